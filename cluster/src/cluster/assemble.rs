@@ -29,6 +29,7 @@ use crate::store_log::Replica;
 use crate::upkeep::granting::Granting;
 use crate::upkeep::holder::Holder;
 use crate::upkeep::room::DiskWord;
+use crate::upkeep::versions;
 
 /// A cluster whose groups and background tasks are running.
 pub(super) struct Assembled {
@@ -83,6 +84,7 @@ pub(super) async fn assemble(
     let set = (LinkTimes::default(), LinkLimits::default());
     let links = Links::start(hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
     let links = Arc::new(links);
+    tokio::spawn(versions::remember(config.dir.clone(), links.clone()));
     let lease = Lease::new(config.lease);
 
     let on_batch = |name: &'static str| {

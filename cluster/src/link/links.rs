@@ -44,6 +44,8 @@ pub struct Links {
     /// down and is back would take new tasks for repeated ones.
     floor: AtomicU64,
     peers: RwLock<BTreeMap<NodeId, PeerLines>>,
+    /// The protocol versions of peers on earlier connections. They apply until there is a new one.
+    earlier_versions: Mutex<BTreeMap<NodeId, u16>>,
     own: mpsc::Sender<Job>,
     runner: Runner,
     /// `None` on a single server.
@@ -56,9 +58,9 @@ struct PeerLines {
 }
 
 impl PeerLines {
-    /// The highest protocol version last agreed on with the peer on any lane; the oldest before the first connection.
-    fn spoken(&self) -> u16 {
-        self.lines.iter().filter_map(|(line, _)| line.spoken()).max().unwrap_or(VERSION_MIN)
+    /// The highest protocol version last agreed on with the peer on any lane; `None` before the first connection.
+    fn spoken(&self) -> Option<u16> {
+        self.lines.iter().filter_map(|(line, _)| line.spoken()).max()
     }
 
     fn line(&self, lane: Lane) -> Option<&Arc<Line>> {
@@ -93,6 +95,7 @@ impl Links {
             applied: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             peers: RwLock::default(),
+            earlier_versions: Mutex::default(),
             own: runner.start(),
             runner,
             context: None,
@@ -190,6 +193,7 @@ impl Links {
         // once.
         let peer = self.peers.write().remove(&node);
         let Some(peer) = peer else { return Vec::new() };
+        self.earlier_versions.lock().extend(peer.spoken().map(|version| (node, version)));
         let Some(line) = peer.line(Lane::Tasks) else { return Vec::new() };
         let left = line.close();
         self.floor.fetch_max(line.next(), Ordering::SeqCst);
@@ -264,14 +268,30 @@ impl Links {
     #[must_use]
     pub fn spoken(&self) -> u16 {
         let peers = self.peers.read();
-        peers.values().map(PeerLines::spoken).min().unwrap_or(VERSION_MAX)
+        peers.iter().map(|(node, lines)| self.version_of(*node, lines)).min().unwrap_or(VERSION_MAX)
     }
 
     /// The protocol version that a peer knows; the oldest if that is unknown.
     #[must_use]
     pub fn spoken_by(&self, node: NodeId) -> u16 {
         let peers = self.peers.read();
-        peers.get(&node).map_or(VERSION_MIN, PeerLines::spoken)
+        peers.get(&node).map_or(VERSION_MIN, |lines| self.version_of(node, lines))
+    }
+
+    fn version_of(&self, node: NodeId, lines: &PeerLines) -> u16 {
+        lines.spoken().or_else(|| self.earlier_versions.lock().get(&node).copied()).unwrap_or(VERSION_MIN)
+    }
+
+    /// The last known protocol version of each node.
+    pub(crate) fn versions(&self) -> BTreeMap<NodeId, u16> {
+        let mut versions = self.earlier_versions.lock().clone();
+        versions.extend(self.peers.read().iter().filter_map(|(node, lines)| Some((*node, lines.spoken()?))));
+        versions
+    }
+
+    /// Sets the versions that an earlier process of this node has seen.
+    pub(crate) fn assume_versions(&self, versions: &BTreeMap<NodeId, u16>) {
+        self.earlier_versions.lock().extend(versions);
     }
 
     /// The status of the lanes to a peer; empty for other nodes.

@@ -1,0 +1,40 @@
+//! Remembers the protocol versions of the other nodes on disk.
+//!
+//! The store accepts a kind of change only if all nodes know it. Without this file, a node that starts while another one is down
+//! would have to assume the oldest version for it, and would refuse all newer changes until it is back.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::link::Links;
+use crate::members::identity::replace;
+use crate::node_id::NodeId;
+use crate::wire;
+
+const FILE: &str = "versions";
+
+/// Interval between two checks for changed versions.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Gives `links` the versions that are stored in `dir`, and stores each change. Never returns.
+pub(crate) async fn remember(dir: PathBuf, links: Arc<Links>) {
+    let path = dir.join(FILE);
+    // A missing or damaged file only means that the versions are unknown.
+    let bytes = tokio::fs::read(&path).await.unwrap_or_default();
+    let mut stored: BTreeMap<NodeId, u16> = wire::decode(&bytes).unwrap_or_default();
+    links.assume_versions(&stored);
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let versions = links.versions();
+        if versions == stored {
+            continue;
+        }
+        let (path, Ok(bytes)) = (path.clone(), wire::encode(&versions)) else { continue };
+        // After a failure, such as a full disk, the next round tries again.
+        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || replace(&path, &bytes)).await {
+            stored = versions;
+        }
+    }
+}

@@ -14,6 +14,7 @@ pub(crate) mod numbers;
 pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
+pub(crate) mod rooms;
 pub(crate) mod rosters;
 pub(crate) mod subscriptions;
 pub(crate) mod tokens;
@@ -251,6 +252,8 @@ concerns! {
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads }
         { 190 GetUploads, 191 CheckUploadRoom, 192 FindDueUploads }
+    rooms since 3 { 200 CommitRoom }
+        { 200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -1,4 +1,4 @@
-//! The deletion of an account: deletes its rows, and ends its subscriptions in the rosters and at the pubsub nodes of other users.
+//! The deletion of an account: deletes its rows, and ends its subscriptions and affiliations in rosters, pubsub nodes and rooms.
 
 use althing_proto::jid::BareJid;
 use althing_proto::roster::RosterItem;
@@ -7,6 +7,7 @@ use super::{ACCOUNTS, DELETIONS};
 use crate::concerns::documents;
 use crate::concerns::keyspaces;
 use crate::concerns::pubsub::memberships;
+use crate::concerns::rooms;
 use crate::concerns::rosters::{self, ROSTERS};
 use crate::embedded::fault::Fault;
 use crate::embedded::messages::take_messages;
@@ -17,7 +18,7 @@ use crate::embedded::view::{Batch, View};
 /// Maximum number of rows that are deleted in one batch. A larger batch would block readers for too long.
 pub(crate) const DELETIONS_PER_BATCH: usize = 1_000;
 
-/// Maximum number of contacts and pubsub nodes that are changed in one batch, since each of them changes several more rows.
+/// Maximum number of contacts, pubsub nodes and rooms that are changed in one batch, since each of them changes several more rows.
 const CONTACTS_PER_BATCH: usize = 200;
 
 /// Deletes the rows in one batch if they fit. If not, the same batch marks the deletion as unfinished, and later
@@ -51,7 +52,7 @@ fn clear(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
         {
             contacts += 1;
             rosters::end_with(rows, user, &item)?;
-        } else if memberships::end_with(rows, user, &key)? {
+        } else if memberships::end_with(rows, user, &key)? || rooms::end_membership(rows, user, &key)? {
             contacts += 1;
         }
         rows.remove(key);

@@ -1,0 +1,435 @@
+//! Chat rooms (XEP-0045): their settings, affiliations, occupants, messages and recent events.
+//!
+//! One node at a time runs a room. It decides in memory and writes the result with [`CommitRoom`], which names the revision that
+//! it was based on. So a node that has lost the room to another one cannot change it. The store does not interpret most values:
+//! they are in the server's own encoding.
+
+mod archive;
+
+use std::ops::Bound::{Excluded, Included};
+use std::ops::Range;
+
+use althing_cluster::disk::Room as FreeSpace;
+use althing_cluster::node_id::NodeId;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::StorageError;
+use crate::concern::{Change, Page, Paged, Question, Refusal};
+use crate::embedded::fault::Fault;
+use crate::embedded::rows::Rows;
+use crate::embedded::tx::{Tx, decode};
+use crate::keyspace::{Keyspace, left_out, push_user};
+
+pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
+
+/// `H` room: the [`RoomHead`].
+const HEADS: Keyspace = Keyspace::of_nobody(b'H');
+/// `G` room: the settings.
+const SETTINGS: Keyspace = Keyspace::of_nobody(b'G');
+/// `W` room: the vCard.
+const VCARDS: Keyspace = Keyspace::of_nobody(b'W');
+/// `A` room user: an affiliation.
+const AFFILIATIONS: Keyspace = Keyspace::of_nobody(b'A');
+/// `O` room nickname: an occupant. No session survives the restore of a backup.
+const OCCUPANTS: Keyspace = Keyspace::of_nobody(b'O').restored(left_out);
+/// `L` room number: the events of one commit.
+const EVENTS: Keyspace = Keyspace::of_nobody(b'L').restored(left_out);
+/// `M` room number: a [`RoomMessage`].
+const MESSAGES: Keyspace = Keyspace::of_nobody(b'M');
+/// `P` room: the name of a public room.
+const DIRECTORY: Keyspace = Keyspace::of_nobody(b'P');
+/// `J` user room: a room in which the user has an affiliation that ends with the account.
+const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'J');
+/// `K` user room: empty. The user has created the room.
+const CREATED: Keyspace = Keyspace::of_users(b'K');
+pub(crate) const ROWS: &[Keyspace] =
+    &[HEADS, SETTINGS, VCARDS, AFFILIATIONS, OCCUPANTS, EVENTS, MESSAGES, DIRECTORY, MEMBERSHIPS, CREATED];
+
+/// Maximum number of rooms in a page.
+const MAX_PAGE_ROOMS: usize = 250;
+/// A page of rows ends when it has this many bytes.
+const MAX_PAGE_BYTES: usize = 512 << 10;
+/// Public rooms are counted only up to this number.
+const MAX_COUNTED_ROOMS: usize = 10_000;
+
+fn pair_key(kind: &Keyspace, first: &BareJid, second: &BareJid) -> Vec<u8> {
+    let mut key = kind.of(first);
+    push_user(&mut key, second);
+    key
+}
+
+fn numbered_key(kind: &Keyspace, room: &BareJid, number: u64) -> Vec<u8> {
+    [kind.of(room).as_slice(), &number.to_be_bytes()].concat()
+}
+
+/// The row of a room that each commit changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomHead {
+    /// Rises with each change of the room's rows.
+    pub revision: u64,
+    /// The number of the last row of events.
+    pub last_events: u64,
+    /// The number of the last deleted row that had events for all occupants. A session before it cannot catch up.
+    pub expired_events: u64,
+    /// The numbers of the messages in the archive. They have no gaps.
+    pub messages: Range<u64>,
+    /// The rows of messages before this number are deleted. Those from here to the start of `messages` are still to be deleted.
+    pub deleted_messages: u64,
+    /// No message in the archive is older.
+    pub oldest_message: Option<Timestamp>,
+    /// The number of occupants.
+    pub occupants: u32,
+    /// Whether a node has to run the room even if nobody writes to it: it has occupants, or rows to delete.
+    pub is_active: bool,
+    /// The last committed request of each node.
+    pub requests: Vec<RoomRequestId>,
+}
+
+/// Identifies a request to a room, so that the room recognizes a repeated one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomRequestId {
+    /// The node that has sent it.
+    pub node: NodeId,
+    /// When the process of this node started.
+    pub started: Timestamp,
+    /// Rises with each request of the process.
+    pub number: u64,
+}
+
+/// A change of one row of a room. A value of `None` deletes the row. New cases are added at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RoomChange {
+    /// Counts the room for its creator. The commit fails with [`StorageError::Full`] if the user has `limit` rooms already.
+    Created {
+        /// The creator.
+        by: BareJid,
+        /// Maximum number of rooms of this user; `None` for no limit.
+        limit: Option<u32>,
+    },
+    /// The room does not count for this creator any more.
+    Destroyed(BareJid),
+    /// The settings.
+    Settings(Option<Bytes>),
+    /// The name in the list of public rooms.
+    Listing(Option<String>),
+    /// The vCard.
+    Vcard(Option<Bytes>),
+    /// An affiliation.
+    Affiliation {
+        /// The user or domain.
+        user: BareJid,
+        /// The affiliation.
+        value: Option<Bytes>,
+        /// Whether it stays when the account is deleted, as a ban does.
+        outlasts_account: bool,
+    },
+    /// The occupant with this nickname.
+    Occupant(String, Option<Bytes>),
+    /// The events with this number.
+    Events(u64, Option<Bytes>),
+    /// Adds a message, or replaces it by its tombstone.
+    Message(RoomMessage),
+    /// Deletes the messages with these numbers.
+    DeleteMessages(Range<u64>),
+}
+
+/// Changes a room. Returns `false` and changes nothing if the room has another revision, also if the commit is repeated.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitRoom {
+    /// The room.
+    pub room: BareJid,
+    /// The revision that the changes are based on; `None` if the room has no head.
+    pub based_on: Option<u64>,
+    /// The new head; `None` when the last rows of the room are deleted.
+    pub head: Option<RoomHead>,
+    /// The changes, in order.
+    pub changes: Vec<RoomChange>,
+}
+
+impl Change for CommitRoom {
+    type Outcome = bool;
+
+    fn room(&self) -> FreeSpace {
+        let grows = |change: &RoomChange| {
+            matches!(change, RoomChange::Created { .. } | RoomChange::Message(_) | RoomChange::Vcard(Some(_)))
+        };
+        if self.changes.iter().any(grows) { FreeSpace::Enough } else { FreeSpace::Routes }
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let key = HEADS.of(&self.room);
+        if rows.read::<RoomHead>(&key)?.map(|head| head.revision) != self.based_on {
+            return Ok(false);
+        }
+        match &self.head {
+            Some(head) => rows.put(key, head)?,
+            None => rows.remove(key),
+        }
+        self.changes.into_iter().try_for_each(|change| change.apply(&self.room, rows))?;
+        Ok(true)
+    }
+}
+
+impl RoomChange {
+    fn apply(self, room: &BareJid, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        let (key, value) = match self {
+            RoomChange::Created { by, limit } => {
+                if let Some(limit) = limit
+                    && rows.keys(&CREATED.of(&by), limit as usize)?.len() >= limit as usize
+                {
+                    return Err(StorageError::Full { what: "rows", limit: limit.into() }.into());
+                }
+                (pair_key(&CREATED, &by, room), Some(Bytes::new()))
+            }
+            RoomChange::Destroyed(creator) => (pair_key(&CREATED, &creator, room), None),
+            RoomChange::Settings(value) => (SETTINGS.of(room), value),
+            RoomChange::Listing(name) => (DIRECTORY.of(room), name.map(Bytes::from)),
+            RoomChange::Vcard(value) => (VCARDS.of(room), value),
+            RoomChange::Affiliation { user, value, outlasts_account } => {
+                let membership = pair_key(&MEMBERSHIPS, &user, room);
+                match value.is_some() && !outlasts_account {
+                    true => rows.put(membership, room)?,
+                    false => rows.remove(membership),
+                }
+                (pair_key(&AFFILIATIONS, room, &user), value)
+            }
+            RoomChange::Occupant(nick, value) => ([OCCUPANTS.of(room), nick.into_bytes()].concat(), value),
+            RoomChange::Events(number, value) => (numbered_key(&EVENTS, room, number), value),
+            RoomChange::Message(message) => {
+                return Ok(rows.put(numbered_key(&MESSAGES, room, message.number()), &message)?);
+            }
+            RoomChange::DeleteMessages(numbers) => {
+                numbers.for_each(|number| rows.remove(numbered_key(&MESSAGES, room, number)));
+                return Ok(());
+            }
+        };
+        match value {
+            Some(value) => rows.put_bytes(key, value),
+            None => rows.remove(key),
+        }
+        Ok(())
+    }
+}
+
+/// Ends the affiliation that the row `key` of a deleted account refers to, so that the next user of the name does not get it.
+/// Returns whether it is such a row.
+pub(crate) fn end_membership(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
+    if !MEMBERSHIPS.has(key) {
+        return Ok(false);
+    }
+    if let Some(room) = rows.read::<BareJid>(key)?
+        && let Some(head) = rows.read::<RoomHead>(&HEADS.of(&room))?
+    {
+        rows.remove(pair_key(&AFFILIATIONS, &room, user));
+        // The next commit of the room's node fails, so it reads the rows again.
+        rows.put(HEADS.of(&room), &RoomHead { revision: head.revision + 1, is_active: true, ..head })?;
+    }
+    Ok(true)
+}
+
+/// The head of a room, if it has any rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetRoomHead {
+    /// The room.
+    pub room: BareJid,
+}
+
+impl Question for GetRoomHead {
+    type Answer = Option<RoomHead>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.read(&HEADS.of(&self.room))
+    }
+}
+
+/// A kind of rows of a room. New cases are added at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RoomPart {
+    /// One row, if the room exists.
+    Settings,
+    /// One row at most.
+    Vcard,
+    /// One row for each affiliation.
+    Affiliations,
+    /// One row for each nickname in use.
+    Occupants,
+    /// The rows of events after this number.
+    EventsAfter(u64),
+}
+
+/// A row of a room.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomRow {
+    /// The end of its key.
+    pub key: Bytes,
+    /// The value, as it was committed.
+    pub value: Bytes,
+}
+
+/// The rows of one kind of a room, sorted by key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadRoomRows {
+    room: BareJid,
+    part: RoomPart,
+    after: Option<Bytes>,
+}
+
+impl ReadRoomRows {
+    /// All rows of `part`, for [`Storage::list`](crate::Storage::list).
+    #[must_use]
+    pub fn new(room: &BareJid, part: RoomPart) -> Self {
+        ReadRoomRows { room: room.clone(), part, after: None }
+    }
+}
+
+impl Question for ReadRoomRows {
+    type Answer = Page<RoomRow>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let (kind, skipped) = match self.part {
+            RoomPart::Settings => (SETTINGS, None),
+            RoomPart::Vcard => (VCARDS, None),
+            RoomPart::Affiliations => (AFFILIATIONS, None),
+            RoomPart::Occupants => (OCCUPANTS, None),
+            RoomPart::EventsAfter(number) => (EVENTS, Some(Bytes::copy_from_slice(&number.to_be_bytes()))),
+        };
+        let prefix = kind.of(&self.room);
+        let start = match self.after.as_ref().or(skipped.as_ref()) {
+            Some(after) => Excluded([prefix.as_slice(), after].concat()),
+            None => Included(prefix.clone()),
+        };
+        rows.between_batches(|tree| {
+            let (mut page, mut bytes) = (Page { rows: Vec::new(), more: false }, 0);
+            for row in tree.range((start, Excluded(end_of(&prefix)))) {
+                if bytes >= MAX_PAGE_BYTES {
+                    page.more = true;
+                    break;
+                }
+                let (key, value) = row?;
+                bytes += key.len() + value.len();
+                page.rows.push(RoomRow { key: key.slice(prefix.len()..), value });
+            }
+            Ok(page)
+        })
+    }
+}
+
+/// The first key after all keys with `prefix`, which ends with the NUL after an address or a domain.
+fn end_of(prefix: &[u8]) -> Vec<u8> {
+    [prefix.strip_suffix(&[0]).unwrap_or(prefix), &[1]].concat()
+}
+
+impl Paged for ReadRoomRows {
+    type Row = RoomRow;
+
+    fn after(self, last: Option<&RoomRow>, _: u64) -> Self {
+        ReadRoomRows { after: last.map(|row| row.key.clone()), ..self }
+    }
+
+    fn limit(&self) -> u64 {
+        u64::MAX
+    }
+}
+
+/// A page of the heads of all rooms, sorted by service and name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListRooms {
+    /// The last room of the previous page.
+    pub after: Option<BareJid>,
+}
+
+impl Question for ListRooms {
+    type Answer = Page<(BareJid, RoomHead)>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let after = self.after.as_ref().map(|room| HEADS.of(room));
+        Page::read(u64::MAX, MAX_PAGE_ROOMS, |limit| {
+            rows.scan(&[HEADS.kind()], after.as_deref(), limit, |key, value| {
+                Ok((HEADS.user(&key)?, decode(&key, &value)?))
+            })
+        })
+    }
+}
+
+/// A page of the public rooms of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListPublicRooms {
+    /// The domain of the service.
+    pub service: String,
+    /// The page continues from this room.
+    pub from: Option<BareJid>,
+    /// Whether the page has the rooms before `from`, or the last ones without it.
+    pub backwards: bool,
+    /// Maximum number of rooms. The store may return fewer.
+    pub limit: u32,
+}
+
+/// The answer to [`ListPublicRooms`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PublicRooms {
+    /// The rooms with their names, sorted by address.
+    pub rooms: Vec<(BareJid, String)>,
+    /// The number of all public rooms, unless there are very many.
+    pub count: Option<u64>,
+}
+
+impl Question for ListPublicRooms {
+    type Answer = PublicRooms;
+
+    fn read(&self, rows: &Rows) -> Result<PublicRooms, Fault> {
+        let prefix = DIRECTORY.of_domain(&self.service);
+        let from = self.from.as_ref().map(|room| DIRECTORY.of(room)).filter(|key| key.starts_with(&prefix));
+        let limit = MAX_PAGE_ROOMS.min(self.limit as usize);
+        let entry = |row: Result<(Bytes, Bytes), Fault>| {
+            let (key, name) = row?;
+            Ok((DIRECTORY.user(&key)?, String::from_utf8_lossy(&name).into_owned()))
+        };
+        rows.between_batches(|tree| {
+            let (first, end) = (prefix.clone(), end_of(&prefix));
+            let rooms = if self.backwards {
+                let page = tree.range(first..from.unwrap_or(end)).rev().take(limit);
+                page.map(entry).collect::<Result<Vec<_>, Fault>>()?.into_iter().rev().collect()
+            } else {
+                let page = tree.range((Excluded(from.unwrap_or(first)), Excluded(end))).take(limit);
+                page.map(entry).collect::<Result<_, Fault>>()?
+            };
+            let count = tree.scan_prefix(&prefix).keys().take(MAX_COUNTED_ROOMS).count();
+            Ok(PublicRooms { rooms, count: (count < MAX_COUNTED_ROOMS).then_some(count as u64) })
+        })
+    }
+}
+
+/// The rooms in which a user has an affiliation that ends with the account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListRoomsOfUser {
+    /// The user.
+    pub user: BareJid,
+    /// The last room of the previous page.
+    pub after: Option<BareJid>,
+}
+
+impl Question for ListRoomsOfUser {
+    type Answer = Page<BareJid>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let after = self.after.as_ref().map(|room| pair_key(&MEMBERSHIPS, &self.user, room));
+        Page::read(u64::MAX, MAX_PAGE_ROOMS, |limit| {
+            rows.scan(&MEMBERSHIPS.of(&self.user), after.as_deref(), limit, |key, value| decode(&key, &value))
+        })
+    }
+}
+
+impl Paged for ListRoomsOfUser {
+    type Row = BareJid;
+
+    fn after(self, last: Option<&BareJid>, _: u64) -> Self {
+        ListRoomsOfUser { after: last.cloned(), ..self }
+    }
+
+    fn limit(&self) -> u64 {
+        u64::MAX
+    }
+}

@@ -1,0 +1,180 @@
+//! The messages of a room, and queries for them (XEP-0313).
+//!
+//! The id of a message contains its number, the numbers have no gaps, and the times never decrease. So queries by id and by time
+//! need no index.
+
+use std::ops::Range;
+
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{HEADS, MAX_PAGE_BYTES, MESSAGES, RoomHead, numbered_key};
+use crate::StorageError;
+use crate::concern::Question;
+use crate::embedded::fault::Fault;
+use crate::embedded::rows::Rows;
+use crate::messages::{ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, UnknownStanzaId, check_query};
+
+/// Maximum number of messages that one query examines.
+const MAX_EXAMINED: usize = 2_000;
+
+/// A message in a room.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomMessage {
+    /// The message, with an id from [`RoomMessage::id_for`].
+    pub archived: ArchivedMessage,
+    /// The user who has sent it; `None` for the room itself.
+    pub author: Option<BareJid>,
+    /// The nickname of the author.
+    pub nick: String,
+    /// Whether new occupants get it as history.
+    pub is_history: bool,
+}
+
+impl RoomMessage {
+    /// The id of the message with this number: the number, and a tag that cannot be guessed without the room's `secret`.
+    #[must_use]
+    pub fn id_for(number: u64, secret: &[u8]) -> StanzaId {
+        let mut id = *StanzaId::derived(secret, &[b"message", &number.to_be_bytes()]).as_bytes();
+        id[..8].copy_from_slice(&number.to_be_bytes());
+        StanzaId::from_bytes(id)
+    }
+
+    /// The number of the message in its room.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        number_in(self.archived.id)
+    }
+
+    /// Whether `with` is the occupant's address or the author's account.
+    fn is_from(&self, room: &BareJid, with: &Jid) -> bool {
+        match with.to_bare() {
+            bare if bare == *room => with.resource().is_none_or(|nick| nick.as_str() == self.nick),
+            bare => self.author == Some(bare),
+        }
+    }
+}
+
+fn number_in(id: StanzaId) -> u64 {
+    (u128::from_be_bytes(*id.as_bytes()) >> 64) as u64
+}
+
+/// A page of the archive of a room.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadRoomArchive {
+    /// The room.
+    pub room: BareJid,
+    /// The conditions.
+    pub query: ArchiveQuery,
+}
+
+/// The answer to [`ReadRoomArchive`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomMessages {
+    /// The messages, oldest first.
+    pub messages: Vec<RoomMessage>,
+    /// See [`ArchivePage::complete`].
+    pub complete: bool,
+    /// The number of messages between the times of the query, if it asks neither for an author nor for ids.
+    pub count: Option<u64>,
+    /// See [`ArchivePage::looked`].
+    pub looked: Option<StanzaId>,
+}
+
+impl From<RoomMessages> for ArchivePage {
+    fn from(RoomMessages { messages, complete, count, looked }: RoomMessages) -> Self {
+        let messages = messages.into_iter().map(|message| message.archived).collect();
+        ArchivePage { messages, complete, count, looked }
+    }
+}
+
+impl ReadRoomArchive {
+    fn message(&self, rows: &Rows, number: u64) -> Result<Option<RoomMessage>, Fault> {
+        rows.read(&numbered_key(&MESSAGES, &self.room, number))
+    }
+
+    /// The first of `numbers` whose message is not early, by binary search.
+    fn partition_point(
+        &self,
+        rows: &Rows,
+        mut numbers: Range<u64>,
+        is_early: impl Fn(Timestamp) -> bool,
+    ) -> Result<u64, Fault> {
+        while !numbers.is_empty() {
+            let middle = numbers.start.midpoint(numbers.end);
+            // The oldest messages can be deleted while the query runs.
+            match self.message(rows, middle)?.is_none_or(|message| is_early(message.archived.stamp)) {
+                true => numbers.start = middle + 1,
+                false => numbers.end = middle,
+            }
+        }
+        Ok(numbers.start)
+    }
+
+    /// Reads matching messages from one end of `numbers`, until the page is full.
+    fn fill_page(
+        &self,
+        rows: &Rows,
+        mut numbers: impl DoubleEndedIterator<Item = u64>,
+    ) -> Result<RoomMessages, Fault> {
+        let query = &self.query;
+        let (mut page, mut bytes) = (RoomMessages::default(), 0);
+        for examined in 1..=MAX_EXAMINED {
+            let Some(number) = (if query.backwards { numbers.next_back() } else { numbers.next() }) else {
+                page.complete = true;
+                break;
+            };
+            let Some(message) = self.message(rows, number)? else { continue };
+            let id = message.archived.id;
+            if query.with.as_ref().is_none_or(|with| message.is_from(&self.room, with)) {
+                if page.messages.len() >= MAX_PAGE.min(query.limit as usize) || bytes >= MAX_PAGE_BYTES {
+                    break;
+                }
+                bytes += message.archived.xml.len();
+                page.messages.push(message);
+            }
+            page.looked = (examined == MAX_EXAMINED).then_some(id);
+        }
+        if query.backwards {
+            page.messages.reverse();
+        }
+        Ok(page)
+    }
+}
+
+impl Question for ReadRoomArchive {
+    type Answer = Result<RoomMessages, UnknownStanzaId>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_query(&self.query)
+    }
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let query = &self.query;
+        let mut numbers = rows.read::<RoomHead>(&HEADS.of(&self.room))?.unwrap_or_default().messages;
+        for &id in query.after.iter().chain(&query.before).chain(&query.ids) {
+            let stored = self.message(rows, number_in(id))?.map(|message| message.archived.id);
+            if stored != Some(id) || !numbers.contains(&number_in(id)) {
+                return Ok(Err(UnknownStanzaId(id)));
+            }
+        }
+        if let Some(start) = query.start {
+            numbers.start = self.partition_point(rows, numbers.clone(), |stamp| stamp < start)?;
+        }
+        if let Some(end) = query.end {
+            numbers.end = self.partition_point(rows, numbers.clone(), |stamp| stamp <= end)?;
+        }
+        let count = (query.with.is_none() && query.ids.is_empty()).then(|| numbers.end - numbers.start);
+        numbers.start = query.after.iter().map(|id| number_in(*id) + 1).fold(numbers.start, u64::max);
+        numbers.end = query.before.iter().map(|id| number_in(*id)).fold(numbers.end, u64::min);
+        let page = if query.ids.is_empty() {
+            self.fill_page(rows, numbers)?
+        } else {
+            let named: std::collections::BTreeSet<u64> = query.ids.iter().map(|id| number_in(*id)).collect();
+            self.fill_page(rows, named.into_iter().filter(|number| numbers.contains(number)))?
+        };
+        Ok(Ok(RoomMessages { count, ..page }))
+    }
+}

@@ -422,6 +422,19 @@ cluster_tasks! {
         /// Maximum number of bytes.
         length: u32,
     } -> Option<Bytes>, since 2, Aside;
+
+    /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
+    /// that were refused, with the reasons. It is `None` if the requests have to be sent again.
+    100 AskRoom {
+        /// The room and the requests, in the server's own encoding.
+        requests: Bytes,
+    } -> Option<Vec<(u64, String)>>, since 3, InOrder;
+
+    /// Passes events of a chat room to the sessions on the node that are in the room.
+    101 PublishRoomEvents {
+        /// The room and the events, in the server's own encoding.
+        events: Bytes,
+    } -> (), since 3, InOrder;
 }
 
 #[cfg(test)]

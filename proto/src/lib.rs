@@ -25,6 +25,7 @@ pub mod disco;
 pub mod entropy;
 pub mod form;
 pub mod jid;
+pub mod muc;
 pub mod ns;
 pub mod privacy;
 pub mod pubsub;

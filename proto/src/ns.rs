@@ -114,6 +114,24 @@ pub const CARBONS: &str = "urn:xmpp:carbons:2";
 pub const FORWARD: &str = "urn:xmpp:forward:0";
 /// XEP-0045 §7: information about the occupants of a room, and invitations that the room forwards.
 pub const MUC_USER: &str = "http://jabber.org/protocol/muc#user";
+/// XEP-0045 §7.2: entering a room.
+pub const MUC: &str = "http://jabber.org/protocol/muc";
+/// XEP-0045 §8, §9: roles and affiliations.
+pub const MUC_ADMIN: &str = "http://jabber.org/protocol/muc#admin";
+/// XEP-0045 §10: configuring and destroying a room.
+pub const MUC_OWNER: &str = "http://jabber.org/protocol/muc#owner";
+/// XEP-0045 §7.10: registering with a room.
+pub const MUC_REGISTER: &str = "http://jabber.org/protocol/muc#register";
+/// XEP-0045 §7.4: a room keeps the ids of messages.
+pub const MUC_STABLE_ID: &str = "http://jabber.org/protocol/muc#stable_id";
+/// XEP-0421: anonymous ids of occupants.
+pub const OCCUPANT_ID: &str = "urn:xmpp:occupant-id:0";
+/// XEP-0317: titles of occupants.
+pub const HATS: &str = "urn:xmpp:hats:0";
+/// XEP-0425: retraction by a moderator.
+pub const MODERATION: &str = "urn:xmpp:message-moderate:1";
+/// XEP-0425 before version 0.3.
+pub const MODERATION_0: &str = "urn:xmpp:message-moderate:0";
 /// XEP-0249: an invitation to a room that comes directly from its sender.
 pub const DIRECT_INVITATION: &str = "jabber:x:conference";
 /// XEP-0352: client state indication.

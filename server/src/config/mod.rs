@@ -18,6 +18,7 @@ mod messages;
 mod node;
 mod pubsub;
 pub mod reference;
+mod rooms;
 pub mod section;
 mod services;
 mod sources;
@@ -44,7 +45,8 @@ pub use listen::{Http, Listen, Tls, TlsVersion};
 pub(crate) use log_filter::directives as log_directives;
 pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Offline, Push, Receipts};
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
-pub use pubsub::{NodeCreators, Pubsub};
+pub use pubsub::{Creators, Pubsub};
+pub use rooms::Rooms;
 pub use services::{ExternalService, Services};
 pub use sources::ENV_PREFIX;
 pub(crate) use text::{decode_text, read_text, without_mark};
@@ -86,6 +88,8 @@ pub struct Config {
     pub search: Search,
     /// Section `[pubsub]`.
     pub pubsub: Pubsub,
+    /// Section `[rooms]`.
+    pub rooms: Rooms,
     /// Section `[messages]`.
     pub messages: Messages,
     /// Section `[archive]`.
@@ -139,6 +143,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Registration>(),
     info::<Search>(),
     info::<Pubsub>(),
+    info::<Rooms>(),
     info::<Messages>(),
     info::<Archive>(),
     info::<Offline>(),

@@ -4,8 +4,8 @@ use super::Config;
 use super::section::{section, words};
 
 words! {
-    /// Who may create nodes at the publish-subscribe service.
-    NodeCreators {
+    /// Who may create nodes at the publish-subscribe service, or rooms.
+    Creators {
         /// All users of this server who have an account.
         Users = "users",
         /// The administrators.
@@ -21,7 +21,7 @@ section! {
         service: bool = true;
         /// Who can create nodes there: all `users` of this server, or only the `admins`. The limits for the nodes of an account
         /// also apply to what one user creates there.
-        creators: NodeCreators = NodeCreators::Users;
+        creators: Creators = Creators::Users;
         /// Maximum number of subscriptions of a node, also of nodes of accounts. Further ones are refused with
         /// `policy-violation`.
         subscriptions: usize = 10_000, in 10..=100000;
@@ -35,7 +35,12 @@ impl Config {
     /// The domain whose publish-subscribe service has the address `domain`, if it is one.
     #[must_use]
     pub fn pubsub_host<'a>(&self, domain: &'a str) -> Option<&'a str> {
-        let host = domain.strip_prefix(LABEL).filter(|_| self.pubsub.service)?;
+        self.service_host(LABEL, domain).filter(|_| self.pubsub.service)
+    }
+
+    /// The served domain that follows `label` in `domain`, unless `domain` is in use for something else.
+    pub(super) fn service_host<'a>(&self, label: &str, domain: &'a str) -> Option<&'a str> {
+        let host = domain.strip_prefix(label)?;
         let is_served = |domain: &str| self.xmpp.domains.iter().any(|served| served == domain);
         let is_external = self.components.external.iter().any(|external| external.domain == domain);
         (is_served(host) && !is_served(domain) && !is_external).then_some(host)

@@ -306,7 +306,7 @@ impl AckGuard {
 
 /// Restores the message as it was first sent. When a client sends it again, XEP-0198 §5 lets it add the time of the first attempt
 /// (XEP-0203). Returns `None` if the message has no `<delay/>`.
-fn without_delay(message: &Stanza) -> Option<Stanza> {
+pub(crate) fn without_delay(message: &Stanza) -> Option<Stanza> {
     let is_delay = |child: &Element| child.is("delay", ns::DELAY);
     if !message.element().children().any(is_delay) {
         return None;

@@ -184,6 +184,14 @@ pub fn policy_of(stanza: &Stanza) -> StoragePolicy {
     policy
 }
 
+/// Whether a chat room archives a message to all occupants. Any content counts, such as a reaction, because no message stays
+/// pending for absent occupants.
+#[must_use]
+pub fn is_archived_in_room(message: &Element) -> bool {
+    let hint = |name| message.has_child(name, ns::HINTS);
+    (by_content(message).waits || hint("store")) && !hint("no-store") && !hint("no-permanent-store")
+}
+
 fn by_content(message: &Element) -> StoragePolicy {
     let mut policy = StoragePolicy::NOWHERE;
     for child in message.children() {

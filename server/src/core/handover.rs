@@ -19,6 +19,7 @@ use althing_proto::stream::management::{Count, TooHigh};
 use althing_proto::time::Timestamp;
 
 use super::published_presence::Interests;
+use super::room_events::Occupancy;
 
 /// How long the transfer of a session from another node may take. Longer than the timeout for a change of the route table.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(28);
@@ -155,6 +156,8 @@ pub struct LaterFields {
 
 /// The first protocol version with [`LaterFields`].
 const KNOWS_MORE: u16 = 2;
+/// The first protocol version with chat rooms, which are encoded after them.
+const KNOWS_ROOMS: u16 = 3;
 
 /// A complete session on its way to another connection. The route table already names its new owner.
 ///
@@ -182,6 +185,9 @@ pub struct TransferredSession {
     /// Fields that the first release does not know.
     #[serde(skip)]
     pub more: LaterFields,
+    /// The chat rooms that the session is in.
+    #[serde(skip)]
+    pub rooms: Vec<Occupancy>,
     /// The rest.
     pub carried: Carried,
 }
@@ -214,6 +220,7 @@ impl TransferredSession {
             unsent: unsent.collect(),
             sent: 0,
             more: LaterFields::default(),
+            rooms: Vec::new(),
             carried,
         }
     }
@@ -247,6 +254,9 @@ impl TransferredSession {
         if version >= KNOWS_MORE {
             bytes.extend(wire::encode(&self.more)?);
         }
+        if version >= KNOWS_ROOMS {
+            bytes.extend(wire::encode(&self.rooms)?);
+        }
         Ok(bytes.into())
     }
 
@@ -256,8 +266,9 @@ impl TransferredSession {
     /// [`WireError`] if the data is damaged.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let (handed, more) = wire::decode_first::<Self>(bytes)?;
-        let more = if more.is_empty() { LaterFields::default() } else { wire::decode(more)? };
-        Ok(TransferredSession { more, ..handed })
+        let (more, rooms) = if more.is_empty() { Default::default() } else { wire::decode_first(more)? };
+        let rooms = if rooms.is_empty() { Vec::new() } else { wire::decode(rooms)? };
+        Ok(TransferredSession { more, rooms, ..handed })
     }
 }
 

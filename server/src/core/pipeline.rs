@@ -153,6 +153,8 @@ pub enum Pass {
     Account(BareJid),
     /// For a service of this server that has a domain of its own, such as `pubsub.example.com`.
     Service(BareJid),
+    /// For the service of the chat rooms, such as `conference.example.com`.
+    RoomService,
     /// For one session of the receiver: may the stanza be delivered?
     Inbound,
 }
@@ -165,7 +167,7 @@ impl Pass {
             Pass::Outbound => "outbound",
             Pass::Server => "server",
             Pass::Account(_) => "account",
-            Pass::Service(_) => "service",
+            Pass::Service(_) | Pass::RoomService => "service",
             Pass::Inbound => "inbound",
         }
     }
@@ -194,6 +196,7 @@ impl Packet {
             Pass::Outbound => At::OUTBOUND,
             Pass::Server => At::SERVER,
             Pass::Service(_) => At::SERVICE,
+            Pass::RoomService => At::ROOM_SERVICE,
             Pass::Inbound => At::INBOUND,
             Pass::Account(account) if self.is_from_account(account) => At::OWN_ACCOUNT,
             Pass::Account(_) => At::OTHER_ACCOUNT,
@@ -211,7 +214,7 @@ impl Packet {
     pub fn account(&self) -> Option<&BareJid> {
         match &self.pass {
             Pass::Account(account) => Some(account),
-            Pass::Outbound | Pass::Server | Pass::Service(_) | Pass::Inbound => None,
+            Pass::Outbound | Pass::Server | Pass::Service(_) | Pass::RoomService | Pass::Inbound => None,
         }
     }
 }
@@ -250,6 +253,8 @@ impl At {
     pub const INBOUND: At = At(16);
     /// The receiver is a service of this server that has a domain of its own.
     pub const SERVICE: At = At(32);
+    /// The receiver is the service of the chat rooms.
+    pub const ROOM_SERVICE: At = At(64);
 
     /// The union of both sets.
     #[must_use]
@@ -558,7 +563,7 @@ pub fn postprocess(registry: &Registry, packet: &Packet, view: &View<'_>) -> Eff
     match (&packet.pass, packet.stanza.kind()) {
         (Pass::Outbound, _) => vec![Effect::Route(packet.stanza.clone())],
         (Pass::Inbound, _) => vec![Effect::Deliver(packet.stanza.clone())],
-        (Pass::Server | Pass::Account(_) | Pass::Service(_), Kind::Iq(IqType::Get | IqType::Set)) => {
+        (_, Kind::Iq(IqType::Get | IqType::Set)) => {
             // R13: the child of the request has no namespace of its own, so its meaning is undefined (RFC 6120 §8.4).
             let vague =
                 packet.stanza.payload().is_none_or(|child| child.is_ns(ns::CLIENT) || child.is_ns(""));
@@ -567,12 +572,10 @@ pub fn postprocess(registry: &Registry, packet: &Packet, view: &View<'_>) -> Eff
             refusal(packet, condition)
         }
         // RFC 6120 §8.2.3 rule 4: an unexpected answer gets no reply.
-        (Pass::Server | Pass::Account(_) | Pass::Service(_), Kind::Iq(_)) => Vec::new(),
+        (_, Kind::Iq(_)) => Vec::new(),
         // Nobody reads messages to the server itself, and presence to it has no meaning.
-        (Pass::Server | Pass::Account(_) | Pass::Service(_), Kind::Message(_)) => {
-            refusal(packet, StanzaCondition::ServiceUnavailable)
-        }
-        (Pass::Server | Pass::Account(_) | Pass::Service(_), Kind::Presence(_)) => Vec::new(),
+        (_, Kind::Message(_)) => refusal(packet, StanzaCondition::ServiceUnavailable),
+        (_, Kind::Presence(_)) => Vec::new(),
     }
 }
 

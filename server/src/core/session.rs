@@ -7,6 +7,7 @@ pub mod directed;
 pub mod invisible;
 pub mod privacy;
 pub mod reception;
+mod rooms;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -85,6 +86,8 @@ pub struct SessionState {
     archive: Option<ArchivePreferences>,
     /// How the client receives pending messages.
     reception: PendingMessageMode,
+    /// The chat rooms that the session is in.
+    rooms: rooms::Rooms,
 }
 
 impl SessionState {
@@ -124,6 +127,7 @@ impl SessionState {
             carbons: Carbons::default(),
             archive: None,
             reception: PendingMessageMode::default(),
+            rooms: rooms::Rooms::default(),
         }
     }
 

@@ -30,6 +30,7 @@ use super::message_entry::Entry;
 use super::pipeline::Effects;
 use super::pressure::Pressure;
 use super::published_presence::PublishedPresence;
+use super::room_events::Publication;
 
 /// Why a session did not accept a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,6 +107,7 @@ session_actor! {
     show(Show),
     notify_message(NewMessage),
     notify(Notify),
+    notify_room_events(RoomEvents),
     tell_lost(LostSessions),
     ;
     return_effects(JobEffects) -> bool,
@@ -251,6 +253,14 @@ impl SessionHandle {
     /// [`Refused`].
     pub fn notify(&self, event: UserEvent) -> Result<(), Refused> {
         Ok(self.actor.notify(Notify(event))?)
+    }
+
+    /// Notifies the session of events of a chat room.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn notify_room_events(&self, publication: &Arc<Publication>) -> Result<(), Refused> {
+        Ok(self.actor.notify_room_events(RoomEvents(Arc::clone(publication)))?)
     }
 
     /// Waits until the session has processed all earlier messages. The caller sets the deadline.
@@ -495,6 +505,11 @@ pub struct Show(pub Vec<Stanza>);
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Notify(pub UserEvent);
+
+/// Events of a chat room. Their stanzas pass the modules for the receiver.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct RoomEvents(pub Arc<Publication>);
 
 /// The effects of a background job. If the session has ended, the sender of this message takes the effects back. The session
 /// answers `false` and takes nothing if they are for a client that first has to read other data.

@@ -8,6 +8,7 @@ mod files;
 mod keeping;
 mod labels;
 mod module;
+mod rooms;
 mod storage;
 mod streams;
 mod table;
@@ -34,6 +35,7 @@ pub use labels::{
 use labels::{Counters, Counters2, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
+pub use rooms::RoomMetrics;
 pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
 pub use turns::ThrottleMetrics;
@@ -76,6 +78,8 @@ pub struct NodeMetrics {
     pub turns: ThrottleMetrics,
     /// Metrics of uploaded files.
     pub files: FileMetrics,
+    /// Metrics of chat rooms.
+    pub rooms: RoomMetrics,
     /// Metrics of stored messages.
     pub keeping: StoredMessageMetrics,
     components: IntGauge,
@@ -151,6 +155,7 @@ impl NodeMetrics {
             streams: StreamMetrics::new(&make)?,
             turns: ThrottleMetrics::new(&make)?,
             files: FileMetrics::new(&make)?,
+            rooms: RoomMetrics::new(&make)?,
             keeping: StoredMessageMetrics::new(&make)?,
             components: make.gauge("althing_components")?,
             component_handshakes: make.by_label("althing_component_handshakes_total")?,

@@ -96,6 +96,28 @@ pub const METRICS: &[Metric] = &[
         &["direction"],
         "Bytes of uploaded files that were received from clients or sent to them.",
     ),
+    gauge("althing_rooms", &[], "Rooms with occupants that this node runs."),
+    gauge("althing_room_occupants", &[], "Occupants of these rooms, on whichever node their clients are."),
+    gauge(
+        "althing_room_requests_waiting",
+        &[],
+        "Stanzas from this node that their rooms have not handled yet.",
+    ),
+    counter(
+        "althing_room_messages_total",
+        &[],
+        "Messages to all occupants that the rooms of this node have accepted.",
+    ),
+    counter(
+        "althing_room_loads_total",
+        &[],
+        "Rooms that this node has read from the store: at their first use, or to take them over.",
+    ),
+    counter(
+        "althing_room_catch_ups_total",
+        &[],
+        "Times that a session has read missing events of a room from the store.",
+    ),
     counter("althing_tls_handshakes_total", &["result"], "TLS handshakes, by TLS version if they succeeded."),
     histogram(
         "althing_tls_handshake_duration_seconds",

@@ -84,7 +84,7 @@ impl Module for Carbons {
             Pass::Outbound => sent(&packet.stanza, session, view.node),
             Pass::Inbound => received_error(&packet.stanza, session, view.node),
             Pass::Server | Pass::Account(_) => asked(packet),
-            Pass::Service(_) => Outcome::Pass,
+            Pass::Service(_) | Pass::RoomService => Outcome::Pass,
         }
     }
 }

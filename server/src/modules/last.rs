@@ -50,7 +50,7 @@ impl Module for Last {
             Pass::Account(account) => of_account(packet, account, view),
             Pass::Outbound => to_resource(packet, view),
             Pass::Inbound => inbound(packet, view),
-            Pass::Service(_) => Outcome::Pass,
+            Pass::Service(_) | Pass::RoomService => Outcome::Pass,
         }
     }
 }

@@ -40,6 +40,7 @@ modules! {
     register,
     private,
     pubsub,
+    pub rooms,
     pub upload,
     vcard,
     vcard4,

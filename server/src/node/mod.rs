@@ -41,7 +41,7 @@ use crate::core::stream_records;
 use crate::core::stream_records::Records;
 use crate::core::workers::Workers;
 use crate::metrics::{Listener, NodeMetrics};
-use crate::modules::{REGISTRY, anonymous, upload};
+use crate::modules::{REGISTRY, anonymous, rooms, upload};
 use crate::net::listener;
 use crate::session::{handoff, node_loss};
 use crate::storage::StorageError;
@@ -196,6 +196,7 @@ impl Node {
         tasks.push(actix_rt::spawn(ticks::tick(Arc::clone(&health), Arc::clone(&context))));
         tasks.push(actix_rt::spawn(ticks::watch_free_space(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::core::clock::now)));
+        tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), crate::core::clock::now)));
         let reloader = source

@@ -33,11 +33,12 @@ use crate::core::known_presences::Lost;
 use crate::core::message_entry::{Entry, Way};
 use crate::core::published_presence::Avatar;
 use crate::core::session_handle::{EndReason, OtherReceivers, Refused, SessionHandle};
-use crate::modules::{figures_of_node, upload};
+use crate::modules::{figures_of_node, rooms, upload};
 use crate::net::hand_over;
 use crate::routing::components::balance::lane_named;
 use crate::routing::remote::arrivals;
 use crate::routing::remote::arrivals::{Arrived, Group};
+use crate::routing::rooms::listeners;
 use crate::routing::{
     account_events, bounce, deliver, inbox, presence_broadcast, presence_probes, remote, spawn_effects,
     stored_messages, to_component, usage,
@@ -206,6 +207,16 @@ impl NodeExecutor {
             ClusterTask::NotifyMessage(task) => TaskReply::NotifyMessage(
                 stored_messages::notify_local_sessions(node, &Arc::new(entry(task)?)),
             ),
+            ClusterTask::AskRoom(task) => {
+                let malformed = |error| TaskRefusal::Malformed(format!("requests to a room: {error}"));
+                let handled = rooms::submit(node, wire::decode(&task.requests).map_err(malformed)?);
+                return Ok(Begun::Later(Box::pin(async move { Ok(TaskReply::AskRoom(handled.await)) })));
+            }
+            ClusterTask::PublishRoomEvents(task) => {
+                let malformed = |error| TaskRefusal::Malformed(format!("events of a room: {error}"));
+                listeners::notify_sessions(node, wire::decode(&task.events).map_err(malformed)?);
+                TaskReply::PublishRoomEvents(())
+            }
             ClusterTask::ReadUpload(piece) => {
                 let node = Arc::clone(node);
                 return Ok(Begun::Later(Box::pin(async move {

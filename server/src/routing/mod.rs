@@ -8,6 +8,7 @@
 //! | `deliver.rs` | hands other stanzas to sessions |
 //! | `remote/` | sends stanzas to sessions on other nodes, in order |
 //! | `components/` | components, which have a domain of their own |
+//! | `rooms/` | takes stanzas to chat rooms, and their events to sessions |
 //!
 //! This file performs the effects that need no session.
 
@@ -22,6 +23,7 @@ pub mod inbox_acks;
 pub mod presence_broadcast;
 pub mod presence_probes;
 pub mod remote;
+pub mod rooms;
 pub mod router;
 pub mod slow;
 pub mod stored_messages;

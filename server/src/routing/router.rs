@@ -1,4 +1,4 @@
-//! Finds the receivers of a stanza: the server itself, an account, sessions on any node, or a component.
+//! Finds the receivers of a stanza: the server itself, an account, sessions on any node, a chat room, or a component.
 //!
 //! A message that is to be stored goes to `stored_messages.rs`, any other stanza to `deliver.rs`. A stanza waits here for earlier
 //! messages of the same client if their order matters, and for receivers that do not keep up.
@@ -20,7 +20,7 @@ use super::remote::pending::QueueResult;
 use super::slow::Pace;
 use super::stored_messages::{Plan, Planned};
 use super::to_component::{ComponentTarget, GiveResult};
-use super::{Next, bounce, deliver, in_flight, stored_messages, to_component, waiting_messages};
+use super::{Next, bounce, deliver, in_flight, rooms, stored_messages, to_component, waiting_messages};
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
 use crate::core::delivery_rules::{Presence, Rule};
@@ -68,6 +68,15 @@ pub enum Origin<'a> {
     Session(&'a SessionState),
     /// No session has caused the stanza.
     Elsewhere,
+}
+
+impl<'a> Origin<'a> {
+    fn session(self) -> Option<&'a SessionState> {
+        match self {
+            Origin::Client(session) | Origin::Session(session) => Some(session),
+            Origin::Elsewhere => None,
+        }
+    }
 }
 
 /// Routes a stanza.
@@ -153,12 +162,32 @@ impl RoutingAttempt<'_> {
             Target::Account(account) => self.to_account(routable, account),
             Target::Resource(full) => self.to_resource(routable, &full),
             Target::Remote if let Some(service) = service(self.node, stanza) => {
-                self.for_receiver(routable.stanza, Pass::Service(service))
+                self.for_receiver(routable.stanza, service)
+            }
+            Target::Remote if let Some(to) = stanza.to().filter(|to| rooms::is_room(self.node, to)) => {
+                self.to_room(to.to_bare(), routable)
             }
             Target::Remote => match to_component::find(self.node, stanza) {
                 Some(target) => self.to_component(routable, &target),
                 None => remote(self.node, stanza),
             },
+        }
+    }
+
+    fn to_room(&self, room: BareJid, mut routable: RoutableStanza) -> Routed {
+        // The archive of the sender stores a private message.
+        let plan = match routable.is_stored.then(|| self.plan(&mut routable, None)).transpose() {
+            Ok(plan) => plan,
+            Err(instead) => return instead,
+        };
+        let session = self.origin.session();
+        if let Err(error) = rooms::requests::send_stanza(self.node, room, &routable.stanza, session) {
+            return Routed::Done(routable.stanza.error(error).map(Effect::Route).into_iter().collect());
+        }
+        self.store_for_sender(routable, plan);
+        match session.and_then(|session| session.wait_for_rooms(rooms::requests::MAX_UNHANDLED_PER_SESSION)) {
+            Some(handled) => self.pause(Box::pin(handled)),
+            None => Routed::Done(Vec::new()),
         }
     }
 
@@ -221,11 +250,7 @@ impl RoutingAttempt<'_> {
             return Routed::Done(Vec::new());
         }
         let packet = Packet::new(stanza, pass);
-        let session = match self.origin {
-            Origin::Client(session) | Origin::Session(session) => Some(session),
-            Origin::Elsewhere => None,
-        };
-        let view = View { node, session, now: node.now() };
+        let view = View { node, session: self.origin.session(), now: node.now() };
         Routed::Done(pipeline::run(&node.modules, &packet, &view))
     }
 
@@ -391,9 +416,11 @@ fn reachable(sessions: &[Receiver]) -> bool {
 }
 
 /// The service of this server that the stanza is for.
-fn service(node: &NodeContext, stanza: &Stanza) -> Option<BareJid> {
+fn service(node: &NodeContext, stanza: &Stanza) -> Option<Pass> {
     let to = stanza.to().filter(|to| to.node().is_none())?;
-    node.config().pubsub_host(to.domain().as_str()).is_some().then(|| to.to_bare())
+    let (config, domain) = (node.config(), to.domain().as_str());
+    let pubsub = config.pubsub_host(domain).map(|_| Pass::Service(to.to_bare()));
+    pubsub.or_else(|| config.rooms_host(domain).map(|_| Pass::RoomService))
 }
 
 fn remote(node: &Arc<NodeContext>, stanza: &Stanza) -> Routed {

@@ -32,7 +32,7 @@ use super::inbox_acks::InboxAcks;
 use super::remote::InFlightStanza;
 use super::slow::SlowReceivers;
 use super::waiting_messages::wait;
-use super::{bounce, deliver, drive, remote, spawn_effects, to_component, waiting_messages};
+use super::{bounce, deliver, drive, remote, rooms, spawn_effects, to_component, waiting_messages};
 use crate::config::Durability;
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
@@ -75,8 +75,10 @@ pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
     // RFC 6120 §10.3.1: a stanza without a recipient is for the sender's own account.
     let is_sent_here = stanza.to().or(stanza.from()).is_some_and(|to| is_ours(node, to));
     let is_sender_here = || stanza.from().is_some_and(|from| is_ours(node, from));
-    let has_owner =
-        is_sent_here || wanted.archive && is_sender_here() && to_component::find(node, stanza).is_some();
+    let is_for_service = || {
+        stanza.to().is_some_and(|to| rooms::is_room(node, to)) || to_component::find(node, stanza).is_some()
+    };
+    let has_owner = is_sent_here || wanted.archive && is_sender_here() && is_for_service();
     let is_small = || {
         stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= MAX_MESSAGE_BYTES
             || stanza.to_standalone().len() <= MAX_MESSAGE_BYTES

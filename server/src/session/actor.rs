@@ -10,6 +10,7 @@ pub mod order;
 mod privacy;
 pub mod receipts;
 mod resumption;
+mod rooms;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -78,6 +79,8 @@ pub struct Session {
     order: order::Order,
     /// Messages for which the client owes a receipt, if it sends receipts.
     owed: PendingReceipts,
+    /// Until this time at most, stanzas of the client wait for its earlier stanzas to chat rooms.
+    room_deadline: Option<tokio::time::Instant>,
     /// Set when the session ends. Completes when the contacts are notified and the route is removed.
     shutdown: Option<Shutdown>,
 }
@@ -114,6 +117,7 @@ impl Session {
             draining: offline_messages::OfflineDelivery::default(),
             order: order::Order::default(),
             owed: PendingReceipts::default(),
+            room_deadline: None,
             shutdown: None,
         }
     }
@@ -177,6 +181,9 @@ impl Session {
                 return Progress::Ended;
             } else if let Some(room) = self.next_stanza(&work) {
                 return Progress::Waiting(room, work);
+            } else if let Some(handled) = work.elements.front().and_then(|next| self.wait_behind_rooms(next))
+            {
+                return Progress::Waiting(handled, work);
             } else if let Some(element) = work.elements.pop_front() {
                 followed = 0;
                 Next::Effects(self.on_client(element))
@@ -436,10 +443,15 @@ impl Session {
         self.show();
         let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
         let turn = BurstThrottle::here(&self.node.metrics.turns).next();
+        let rooms = self.state.wait_for_rooms(0);
         // The route is removed before the contacts are notified, so nothing is sent to a session that seems unavailable.
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
             if let Some(recorded) = recorded {
                 recorded.await;
+            }
+            if let Some(rooms) = rooms {
+                // A room removes an occupant without a route, and would then refuse its last messages.
+                let _ = tokio::time::timeout(rooms::ORDER_TIMEOUT, rooms).await;
             }
             waited.settled(&node, &jid.to_bare()).await;
             // Wait before the address is free. Otherwise the presence of a successor could arrive before the end of this session.

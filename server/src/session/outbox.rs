@@ -35,6 +35,9 @@ use stream_management::Managed;
 /// If more bytes are queued, broadcast presence is deferred.
 const PRESENCE_DEFERRAL_BYTES: usize = 32 * 1024;
 
+/// Bursts raise the limit by at most this many times its size.
+const MAX_BURST_FACTOR: usize = 8;
+
 /// The state of the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -200,6 +203,13 @@ impl Outbox {
             self.filled.notify_one();
         }
         Ok(superseded.is_some() && is_presence)
+    }
+
+    /// Accepts `bytes` more than the limit until most of the queue is written. A client that enters many rooms gets their occupants
+    /// faster than it can read them.
+    pub fn allow_burst(&self, bytes: usize) {
+        let raised = (self.allowance.get() + bytes).min(self.limit.get().saturating_mul(MAX_BURST_FACTOR));
+        self.allowance.set(raised.max(self.allowance.get()));
     }
 
     /// Whether the client is inactive (XEP-0352).

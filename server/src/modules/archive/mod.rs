@@ -5,8 +5,8 @@
 //! number of messages and bytes. A background job reads it, and first waits a moment if the client reads slowly.
 
 mod preferences;
-mod query;
-mod results;
+pub(super) mod query;
+pub(super) mod results;
 mod retraction;
 
 use std::sync::Arc;
@@ -40,12 +40,12 @@ const SPEC: Spec = Spec {
 };
 
 /// §8: supports the fields `before-id`, `after-id` and `ids`, flipped pages and metadata.
-const EXTENDED: &str = "urn:xmpp:mam:2#extended";
+pub(super) const EXTENDED: &str = "urn:xmpp:mam:2#extended";
 /// §8: understands the field `include-groupchat`. It has no effect, because the archives of users contain no groupchat
 /// messages: rooms have their own archives.
 const GROUPCHAT_FIELD: &str = "urn:xmpp:mam:2#groupchat-field";
 /// XEP-0424 §5: replaces retracted messages by tombstones.
-const TOMBSTONES: &str = "urn:xmpp:message-retract:1#tombstone";
+pub(super) const TOMBSTONES: &str = "urn:xmpp:message-retract:1#tombstone";
 
 pub(super) struct Archive;
 
@@ -176,7 +176,7 @@ fn metadata(packet: &Packet, session: &SessionState, node: &Arc<NodeContext>) ->
     })
 }
 
-fn described(ends: Option<&ArchiveEnds>) -> Element {
+pub(super) fn described(ends: Option<&ArchiveEnds>) -> Element {
     let ends = ends.into_iter().flat_map(|ends| [("start", ends.first), ("end", ends.last)]);
     let children = ends.map(|(name, (id, stamp))| {
         Element::builder(name, ns::MAM)

@@ -12,24 +12,24 @@ use althing_proto::xml::Element;
 use crate::storage::messages::ArchiveQuery;
 
 /// Maximum number of messages in a page. It is also the default if the client requests no number.
-pub(super) const PAGE: u32 = 250;
+pub(crate) const PAGE: u32 = 250;
 
 /// A query.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Query {
+pub(crate) struct Query {
     /// The `queryid`. It is repeated in the results, so that the client can assign them to the query.
-    pub(super) id: Option<String>,
+    pub(crate) id: Option<String>,
     /// The messages that the client wants.
-    pub(super) archive: ArchiveQuery,
+    pub(crate) archive: ArchiveQuery,
     /// The filter without the limits of the page, to count all messages that match. `None` if there is no filter.
-    pub(super) count: Option<ArchiveQuery>,
+    pub(crate) count: Option<ArchiveQuery>,
     /// Whether the page is sent in reverse order (§4.3.5).
-    pub(super) flipped: bool,
+    pub(crate) flipped: bool,
 }
 
 impl Query {
     /// Reads the `<query/>` of a request.
-    pub(super) fn read(query: &Element) -> Result<Self, StanzaError> {
+    pub(crate) fn read(query: &Element) -> Result<Self, StanzaError> {
         let bad = |text: String| StanzaError::new(StanzaCondition::BadRequest, text);
         let mut archive = ArchiveQuery::default();
         if let Some(form) = Form::find(query).map_err(|error: FormError| bad(error.to_string()))? {
@@ -99,7 +99,7 @@ fn filter(form: &Form, archive: &mut ArchiveQuery) -> Result<(), StanzaError> {
 }
 
 /// §4.1.5: returns the form with all supported fields.
-pub(super) fn form() -> Element {
+pub(crate) fn form() -> Element {
     let line = |var| Field::text(var);
     let form = Form::new(FormKind::Form)
         .typed(ns::MAM)

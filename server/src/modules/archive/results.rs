@@ -1,6 +1,6 @@
 //! PURE: the stanzas of a page (XEP-0313 §4.2, §4.3): one message for each result, and the `<fin/>` at the end.
 
-use althing_proto::jid::FullJid;
+use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::rsm;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
@@ -15,12 +15,12 @@ const WRAPPER_MAX_BYTES: usize = 1_024;
 
 /// Returns the maximum size of a page, in bytes. Only a page with a single message can be larger. Up to half of the
 /// outbox can be in use already when the page is sent.
-pub(super) fn most_bytes(outbox: usize) -> usize {
+pub(crate) fn most_bytes(outbox: usize) -> usize {
     outbox / 8
 }
 
 /// Returns the results for the requesting resource, in the order in which they are sent, and the `<fin/>` that follows.
-pub(super) fn of(mut page: ArchivePage, query: &Query, to: &FullJid, most: usize) -> (Vec<Stanza>, Element) {
+pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) -> (Vec<Stanza>, Element) {
     let dropped = truncate_page(&mut page.messages, query.archive.backwards, most);
     let complete = page.complete && !dropped;
     let ids: Vec<String> = page.messages.iter().map(|message| message.id.to_string()).collect();
@@ -67,7 +67,7 @@ fn truncate_page(messages: &mut Vec<ArchivedMessage>, backwards: bool, most: usi
     dropped > 0
 }
 
-fn result(message: &ArchivedMessage, id: &str, query: Option<&str>, to: &FullJid) -> Stanza {
+fn result(message: &ArchivedMessage, id: &str, query: Option<&str>, to: &Jid) -> Stanza {
     let delay = Element::builder("delay", ns::DELAY).set(name!("stamp"), message.stamp.to_xep0082()).build();
     // §3.2: if the stored stanza cannot be read, the result is sent without it.
     let stanza = Stanza::from_standalone(&message.xml).map(|stanza| stanza.to_element());
@@ -78,7 +78,7 @@ fn result(message: &ArchivedMessage, id: &str, query: Option<&str>, to: &FullJid
     }
     let element = Element::builder("message", ns::CLIENT).append(result).build();
     let kind = Kind::Message(MessageType::Normal);
-    Stanza::from_parts(kind, Some(to.to_bare().into()), Some(to.clone().into()), element)
+    Stanza::from_parts(kind, Some(to.to_bare().into()), Some(to.clone()), element)
 }
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ mod tests {
             count: Some(3),
             looked: None,
         };
-        let (results, fin) = of(page, query, &FullJid::new("d@e/f").unwrap(), most);
+        let (results, fin) = of(page, query, &Jid::new("d@e/f").unwrap(), most);
         let text = |stanza: &Stanza| String::from_utf8(stanza.to_bytes().to_vec()).unwrap();
         (results.iter().map(text).collect(), String::from(&fin))
     }
@@ -155,7 +155,7 @@ mod tests {
     /// If the store ends a page early, the client continues after the last message that was checked, even if none matched.
     #[test]
     fn a_page_that_ends_before_it_is_full_says_how_far_it_has_come() {
-        let to = FullJid::new("d@e/f").unwrap();
+        let to = Jid::new("d@e/f").unwrap();
         let looked = Some(StanzaId::from_bytes([9; 16]));
         for (messages, backwards, first, last) in [
             (vec![], false, "0909", "0909"),
@@ -179,7 +179,7 @@ mod tests {
         let (results, fin) = of(
             ArchivePage { complete: true, ..ArchivePage::default() },
             &query(false, false),
-            &FullJid::new("d@e/f").unwrap(),
+            &Jid::new("d@e/f").unwrap(),
             9,
         );
         assert!(results.is_empty());

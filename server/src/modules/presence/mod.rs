@@ -74,6 +74,11 @@ impl Module for Presence {
                         None => Outcome::Done(effects),
                     };
                 };
+                if presence == PresenceType::Available
+                    && let Err(error) = super::rooms::check_joined_limit(view.node, session, to)
+                {
+                    return Outcome::refuse(packet, error);
+                }
                 Outcome::Done(directed::decide(session, packet, to))
             }
             (Pass::Account(account), kind) if kind.is_subscription() => {

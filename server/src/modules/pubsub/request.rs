@@ -14,7 +14,7 @@ use althing_proto::xml::build::ElementExt;
 use super::access::{Asker, error};
 use super::notify::Audience;
 use super::{access, bookmarks, discovery, items, nodes, notify, subscriptions};
-use crate::config::NodeCreators;
+use crate::config::Creators;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::{Effects, Packet, View, is_of_account};
 use crate::modules::vcard4;
@@ -166,8 +166,8 @@ impl Request {
             && self.node.serves(self.from.domain().as_str())
             && !is_anonymous(&self.node, &self.from);
         match config.pubsub.creators {
-            NodeCreators::Users => has_account,
-            NodeCreators::Admins => self.node.is_admin(&self.from),
+            Creators::Users => has_account,
+            Creators::Admins => self.node.is_admin(&self.from),
         }
     }
 

@@ -10,6 +10,7 @@ use althing_proto::jid::BareJid;
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
 use crate::modules::pubsub::remove_user;
+use crate::modules::rooms;
 use crate::modules::roster::subscription_stanza;
 use crate::routing;
 use crate::storage::{DeleteAccount, GetAccount, LoadRoster, StorageError};
@@ -68,7 +69,10 @@ pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bo
         // A replica of an older release does not know these queries, and has nothing to remove.
         Err(error) => tracing::warn!(jid = %user, %error, "a removed user may be left in pubsub nodes"),
     }
-    match node.storage.run(DeleteAccount { user: user.clone() }).await {
+    let rooms = rooms::rooms_of(node, user).await;
+    let deleted = node.storage.run(DeleteAccount { user: user.clone() }).await;
+    rooms::refresh(node, &rooms).await;
+    match deleted {
         // The result of the deletion is unknown, so check whether the account still exists.
         Err(StorageError::Unknown) => match node.storage.ask(GetAccount { user: user.clone() }).await? {
             Some(_) => Err(StorageError::Unknown),

@@ -14,12 +14,15 @@ pub const LANES: u8 = 64;
 #[must_use]
 pub fn lane_of(from: Option<&Jid>) -> u8 {
     let bare = from.map_or("", |from| from.as_str().split('/').next().unwrap_or_default());
-    // FNV-1a gives the same result on every node and in every release. A user who chooses addresses that share a lane has only
-    // one connection, as with a single address.
-    let hash = bare.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+    // A user who chooses addresses that share a lane has only one connection, as with a single address.
+    (mix(stable_hash(bare)) % u64::from(LANES)) as u8
+}
+
+/// A hash that is the same on every node and in every release (FNV-1a).
+pub(crate) fn stable_hash(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
-    (mix(hash) % u64::from(LANES)) as u8
+    })
 }
 
 /// The weight of a connection for a lane. The connection with the highest weight serves the lane (rendezvous hashing).
@@ -29,7 +32,7 @@ pub fn claim(lane: u8, connection: BindIndex) -> u64 {
 }
 
 /// Spreads differences in a few bits over all bits (the finalizer of SplitMix64).
-fn mix(mut bits: u64) -> u64 {
+pub(crate) fn mix(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     bits ^ (bits >> 31)

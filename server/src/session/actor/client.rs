@@ -115,7 +115,8 @@ impl Session {
             return;
         };
         let Some(from) = stanza.from().filter(|from| from.resource().is_some()) else { return };
-        if from.as_str() == self.state.jid().as_str() {
+        // A room itself reports the occupants that are lost with their node.
+        if from.as_str() == self.state.jid().as_str() || routing::rooms::is_room(&self.node, from) {
             return;
         }
         let hash = self.node.seen_keys.hash_one(from.as_str());

@@ -17,7 +17,8 @@ use tracing::{debug, warn};
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid};
-use althing_proto::stanza::Stanza;
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management::Count;
 use althing_proto::time::Timestamp;
@@ -176,12 +177,13 @@ impl Session {
     /// Restores the state of the previous actor. Changes in the meantime follow as effects.
     pub(super) fn restore_previous_state(&mut self, ctx: &mut Context<Self>) {
         let Some(handed) = self.resumption.carried.take() else { return };
-        let TransferredSession { from, mut carried, .. } = *handed;
+        let TransferredSession { from, mut carried, rooms, .. } = *handed;
         let messages = (std::mem::take(&mut carried.arrived), std::mem::take(&mut carried.recent));
         if from != self.node.node_id {
             carried.seen = self.probably_seen();
         }
         let effects = self.state.carry(carried);
+        self.restore_rooms(rooms);
         if self.state.gives_receipts() {
             self.start_receipt_check();
         }
@@ -236,9 +238,14 @@ impl Session {
         WaitingMessage { account: self.state.account(), resource, message }.announce(&self.node);
     }
 
-    /// Sends a push notification (XEP-0357) if the client has no connection and the message is one that is stored for it.
+    /// Sends a push notification (XEP-0357) if the client has no connection and the message is one that is stored for it, or a text
+    /// in a room.
     pub(super) fn push_if_away(&self, stanza: &Stanza) {
-        if self.resumption.waiting.is_some() && policy_of(stanza).waits {
+        let is_room_text = || {
+            stanza.kind() == Kind::Message(MessageType::Groupchat)
+                && stanza.element().has_child("body", ns::CLIENT)
+        };
+        if self.resumption.waiting.is_some() && (policy_of(stanza).waits || is_room_text()) {
             self.announce_waiting(Some(stanza));
         }
     }
@@ -257,6 +264,7 @@ impl Session {
         let mut handed =
             TransferredSession::new((from, since), ticket, (handled, acknowledged), unsent.clone(), carried);
         handed.more.last = self.order.position();
+        handed.rooms = self.state.occupancies();
         handed.more.interests = Interests::clone(&self.shown.interests());
         if given.is_some() {
             // The node stops, and the client has not yet said what it has received. A client that resumes has done so already.

@@ -1,0 +1,54 @@
+//! Section `[rooms]`: chat rooms.
+
+use super::section::section;
+use super::{Config, Creators};
+
+section! {
+    /// The chat rooms of each domain, at `conference.DOMAIN` (XEP-0045). Keep the section the same on all nodes of a cluster.
+    Rooms = "rooms" {
+        /// Whether the domains of `xmpp.domains` have rooms. A component with the address `conference.DOMAIN` replaces them.
+        service: bool = true;
+        /// Who can create rooms: all `users` of the domain, or only the `admins`.
+        creators: Creators = Creators::Users;
+        /// Maximum number of existing rooms that one user has created. It does not apply to administrators.
+        created_per_user: u32 = 100, in 1..=100000;
+        /// Maximum number of rooms that one client is in.
+        joined_per_session: usize = 200, in 1..=1000;
+        /// Maximum number of rooms with occupants that one node runs. Beyond it, nobody can enter an empty room there. Rooms that
+        /// the node takes over from another one can exceed it.
+        per_node: usize = 20_000, in 1..=1000000;
+        /// Maximum number of occupants of a room. Its owners can set a lower one.
+        occupants: usize = 10_000, in 2..=100000;
+        /// In a room with this many occupants, the presence of further ones is sent to the others only if they are moderators.
+        broadcast_occupants: usize = 250, in 1..=2000;
+        /// Maximum number of owners, admins, members and bans of a room together.
+        affiliations: usize = 10_000, in 1..=100000;
+        /// Messages, invitations and presence changes that a user can send to a room in a minute; 0 for no limit. A stanza counts once for
+        /// each 4 KiB. Further ones are refused with `resource-constraint`.
+        messages_per_minute: u32 = 300, in 0..=60000;
+        /// How many of them a user can send at once.
+        message_burst: u32 = 100, in 20..=100000;
+        /// Maximum number of earlier messages that a new occupant gets.
+        history: usize = 20, in 0..=250;
+        /// Maximum number of messages in the archive of a room. `archive.enabled` and `archive.retention_days` apply too.
+        archive_messages: u64 = 1_000_000, in 250..=1000000000;
+    }
+}
+
+/// The first label of the service's domain.
+const LABEL: &str = "conference.";
+
+impl Config {
+    /// The domain whose rooms are at the address `domain`, if it is such an address.
+    #[must_use]
+    pub fn rooms_host<'a>(&self, domain: &'a str) -> Option<&'a str> {
+        self.service_host(LABEL, domain).filter(|_| self.rooms.service)
+    }
+
+    /// The domain of the rooms of `host`, if it has any.
+    #[must_use]
+    pub fn rooms_service(&self, host: &str) -> Option<String> {
+        let domain = format!("{LABEL}{host}");
+        self.rooms_host(&domain).is_some().then_some(domain)
+    }
+}

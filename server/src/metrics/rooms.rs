@@ -1,0 +1,35 @@
+//! Metrics of chat rooms (XEP-0045).
+
+use prometheus::{IntCounter, IntGauge, Result};
+
+use super::Maker;
+
+/// Metrics of chat rooms. The table of metrics explains each.
+#[derive(Debug, Clone)]
+pub struct RoomMetrics {
+    /// `althing_rooms`.
+    pub occupied: IntGauge,
+    /// `althing_room_occupants`.
+    pub occupants: IntGauge,
+    /// `althing_room_requests_waiting`.
+    pub waiting: IntGauge,
+    /// `althing_room_messages_total`.
+    pub messages: IntCounter,
+    /// `althing_room_loads_total`.
+    pub loads: IntCounter,
+    /// `althing_room_catch_ups_total`.
+    pub catch_ups: IntCounter,
+}
+
+impl RoomMetrics {
+    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+        Ok(RoomMetrics {
+            occupied: make.gauge("althing_rooms")?,
+            occupants: make.gauge("althing_room_occupants")?,
+            waiting: make.gauge("althing_room_requests_waiting")?,
+            messages: make.counter("althing_room_messages_total")?,
+            loads: make.counter("althing_room_loads_total")?,
+            catch_ups: make.counter("althing_room_catch_ups_total")?,
+        })
+    }
+}

@@ -1,0 +1,362 @@
+//! Runs one room on this node.
+//!
+//! The room works in steps: it decides about all waiting requests in memory, commits the result, and only then publishes its events
+//! and answers. If a commit fails or its result is unknown, the room is read from the store again, exactly as if another node had
+//! taken it over.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::{debug, warn};
+
+use althing_cluster::routes::{BindIndex, NodeState};
+use althing_cluster::wire;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
+
+use super::publisher::Publisher;
+use super::room::{Facts, Incoming, Room, Sender, Step, retracted_id};
+use super::stored::{self, Interruption};
+use crate::auth::anonymous::is_anonymous;
+use crate::config::Creators;
+use crate::core::context::NodeContext;
+use crate::core::effect::Effect;
+use crate::routing::rooms::host_of;
+use crate::routing::rooms::requests::{Batch, Refusals, Request};
+use crate::routing::{drive, spawn_effects};
+use crate::storage::{CommitRoom, GetRoomHead, RoomRequestId, StorageError};
+
+/// Interval at which a room compares its occupants with the route table, and deletes expired events.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause before a room is read again after a failure of the store, and before undelivered events are announced again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a room waits until its private messages and invitations are stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// After a broadcast, a large room pauses this long for each occupant. Under load its steps then get larger, instead of following
+/// each other faster than the sessions can process them.
+const PAUSE_PER_OCCUPANT: Duration = Duration::from_micros(4);
+/// Shorter pauses are left out.
+const MIN_PAUSE: Duration = Duration::from_millis(2);
+
+/// A batch of requests, and how far it is handled.
+pub(super) struct Envelope {
+    batch: Batch,
+    reply: oneshot::Sender<Refusals>,
+    /// The number of requests whose step is complete.
+    completed: usize,
+    /// The same including the current step.
+    decided: usize,
+    refusals: Refusals,
+}
+
+impl Envelope {
+    pub(super) fn new(batch: Batch, reply: oneshot::Sender<Refusals>) -> Self {
+        Envelope { batch, reply, completed: 0, decided: 0, refusals: Refusals::new() }
+    }
+
+    /// Whether the sender still waits. The clients of a node that is down repeat their stanzas themselves.
+    fn is_wanted(&self, node: &NodeContext) -> bool {
+        let is_up = node.routes.node_state(self.batch.node) == Some(NodeState::Up(self.batch.incarnation));
+        !self.reply.is_closed() && (is_up || self.batch.node == node.node_id)
+    }
+}
+
+struct Actor<'a> {
+    node: &'a Arc<NodeContext>,
+    jid: &'a BareJid,
+    mailbox: mpsc::Receiver<Envelope>,
+    envelopes: VecDeque<Envelope>,
+    /// The reason why the store has refused the last step. The room repeats the step without the requests that it concerns.
+    refusal: Option<StorageError>,
+    /// The number of occupants that the metrics include.
+    counted: usize,
+}
+
+/// Runs the room `jid` until it has nothing to do, or until it belongs to another node.
+pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::Receiver<Envelope>) {
+    let mut actor = Actor { node, jid, mailbox, envelopes: VecDeque::new(), refusal: None, counted: 0 };
+    while let Err(interruption) = Box::pin(actor.serve()).await {
+        debug!(%jid, reason = %interruption, "a room is interrupted");
+        match interruption {
+            Interruption::Moved | Interruption::Store(StorageError::Closed) => return,
+            Interruption::Outdated => {}
+            Interruption::Store(error) => {
+                actor.refusal = Some(error);
+                sleep(RETRY_DELAY).await;
+            }
+            Interruption::Damaged(error) => {
+                warn!(%jid, %error, "a room cannot be read: run the same release on all nodes, or restore a backup");
+                sleep(UPKEEP_INTERVAL).await;
+                return;
+            }
+        }
+    }
+}
+
+impl Actor<'_> {
+    /// Reads the room, and handles requests until it has nothing to do.
+    async fn serve(&mut self) -> Result<(), Interruption> {
+        self.check_host().await?;
+        let mut node_changes = self.node.routes.losses();
+        let (mut room, mut publisher) = self.take_over().await?;
+        let mut next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+        loop {
+            self.check_host().await?;
+            room.begin_step(self.facts());
+            if node_changes != self.node.routes.losses() {
+                // Another node may have had the room in between.
+                node_changes = self.node.routes.losses();
+                self.check_revision(&room).await?;
+                next_upkeep = Instant::now();
+            }
+            let is_upkeep = Instant::now() >= next_upkeep;
+            if is_upkeep {
+                next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+                self.check_occupants(&mut room, &mut publisher);
+            }
+            self.decide(&mut room).await?;
+            self.complete_step(&mut room, &mut publisher).await?;
+            if room.has_work() || !self.envelopes.is_empty() || !self.mailbox.is_empty() {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            if !room.is_active() && (is_upkeep || room.revision().is_none()) {
+                return Ok(());
+            }
+            let wake = if publisher.has_failed() { Instant::now() + RETRY_DELAY } else { next_upkeep };
+            self.envelopes.extend(timeout_at(wake, self.mailbox.recv()).await.ok().flatten());
+        }
+    }
+
+    /// Reads the room and raises its revision, so that no earlier commit can succeed any more. Then publishes the last events again.
+    async fn take_over(&mut self) -> Result<(Room, Publisher), Interruption> {
+        let rows = stored::load(self.node, self.jid).await?;
+        let last = rows.events.last().cloned();
+        let mut room = Room::new(self.jid.clone(), rows, self.facts());
+        if let Some(claim) = room.claim() {
+            self.commit(claim).await?;
+            self.node.metrics.rooms.loads.inc();
+        }
+        let mut publisher = Publisher::new(self.node, &room);
+        self.check_occupants(&mut room, &mut publisher);
+        publisher.publish(
+            self.node,
+            last.map_or_else(|| room.announce_position(), |last| last.repeated(self.jid)),
+        );
+        Ok((room, publisher))
+    }
+
+    /// Waits while the node is suspended, and fails if the room is not its own any more.
+    async fn check_host(&self) -> Result<(), Interruption> {
+        let serves = self.node.lease.holds() || self.node.lease.serving().await;
+        if serves && host_of(self.node, self.jid) == self.node.node_id {
+            Ok(())
+        } else {
+            Err(Interruption::Moved)
+        }
+    }
+
+    async fn check_revision(&self, room: &Room) -> Result<(), Interruption> {
+        let head = self.node.storage.ask(GetRoomHead { room: self.jid.clone() }).await?;
+        if head.map(|head| head.revision) == room.revision() { Ok(()) } else { Err(Interruption::Outdated) }
+    }
+
+    async fn commit(&self, commit: CommitRoom) -> Result<(), Interruption> {
+        if self.node.storage.run(commit).await? { Ok(()) } else { Err(Interruption::Outdated) }
+    }
+
+    fn facts(&self) -> Facts {
+        let config = Arc::clone(&self.node.config());
+        let lacks_space =
+            matches!(self.refusal, Some(StorageError::NoRoom { .. } | StorageError::NoRoomInGroup));
+        Facts {
+            now: self.node.now(),
+            random: self.node.random(),
+            is_node_full: self.node.metrics.rooms.occupied.get() >= config.rooms.per_node as i64,
+            is_disk_full: lacks_space || self.node.storage.engine.is_full(),
+            is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
+            config,
+        }
+    }
+
+    /// Removes the occupants whose sessions have ended. A session with another bind index is asked, because it may be the same one
+    /// after a resumption, or a new one.
+    fn check_occupants(&self, room: &mut Room, publisher: &mut Publisher) {
+        let mut nodes = BTreeSet::new();
+        room.check_sessions(|jid| {
+            let route = self.node.routes.locate(jid.try_as_full().ok()?)?;
+            nodes.insert(route.node);
+            Some(route.index)
+        });
+        publisher.set_nodes(nodes);
+    }
+
+    /// Lets the room decide about waiting requests until its step is full.
+    async fn decide(&mut self, room: &mut Room) -> Result<(), Interruption> {
+        self.envelopes.extend(std::iter::from_fn(|| self.mailbox.try_recv().ok()));
+        self.envelopes.retain(|envelope| envelope.is_wanted(self.node));
+        self.envelopes.iter_mut().for_each(|envelope| envelope.decided = envelope.completed);
+        room.continue_work();
+        for at in 0..self.envelopes.len() {
+            while let Envelope { batch, decided, .. } = &self.envelopes[at]
+                && let Some((number, request)) = batch.requests.get(*decided)
+            {
+                if room.is_step_full() {
+                    return Ok(());
+                }
+                let id = RoomRequestId { node: batch.node, started: batch.started, number: *number };
+                let refusal = self.handle(room, id, request).await?;
+                let envelope = &mut self.envelopes[at];
+                envelope.decided += 1;
+                envelope.refusals.extend(refusal.map(|reason| (id.number, reason)));
+                room.continue_work();
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles one request. Returns the reason if it is that of an operator and is refused.
+    async fn handle(
+        &self,
+        room: &mut Room,
+        id: RoomRequestId,
+        request: &Request,
+    ) -> Result<Option<String>, Interruption> {
+        let is_repeated = !room.record_request(id);
+        match request {
+            Request::Stanza { stanza: shared, session, fingerprint } => {
+                let Some(stanza) = shared.stanza() else { return Ok(None) };
+                let Some(jid) = stanza.from() else { return Ok(None) };
+                if session.is_none() && self.is_outdated_exit(room, jid, stanza) {
+                    return Ok(None);
+                }
+                let retracted = match retracted_id(stanza) {
+                    Some(id) => stored::message(self.node, self.jid, id).await?,
+                    None => None,
+                };
+                let (bytes, fingerprint) = (shared.xml().len(), *fingerprint);
+                let sender = self.sender(jid, *session);
+                room.receive(&Incoming { stanza, sender, bytes, fingerprint, is_repeated, retracted });
+            }
+            Request::Attendance { jid, session, attendance } => {
+                room.record_attendance(jid, *session, *attendance)
+            }
+            Request::Operator(_) if is_repeated => {}
+            Request::Operator(change) => {
+                let Ok(change) = wire::decode(change) else {
+                    return Ok(Some(
+                        "the node of the room runs a release that does not know this change".to_owned(),
+                    ));
+                };
+                return Ok(room
+                    .apply_change(change)
+                    .err()
+                    .map(|error| error.text.clone().unwrap_or(error.to_string())));
+            }
+            Request::Refresh => {
+                self.check_revision(room).await?;
+                if let Some(expiry) = room.overdue_expiry() {
+                    room.expire_messages(
+                        stored::last_message_before(self.node, self.jid, expiry).await?,
+                        expiry,
+                    );
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether this is the unavailable presence of an ended session, whose successor has entered the room already.
+    fn is_outdated_exit(&self, room: &Room, jid: &Jid, stanza: &Stanza) -> bool {
+        let route = || jid.try_as_full().ok().and_then(|jid| self.node.routes.locate(jid));
+        stanza.kind() == Kind::Presence(PresenceType::Unavailable)
+            && route().is_some_and(|route| room.session_of(jid) == Some(route.index))
+    }
+
+    fn sender(&self, jid: &Jid, session: Option<BindIndex>) -> Sender {
+        let (config, user, is_operator) = (self.node.config(), jid.to_bare(), self.node.is_admin(jid));
+        let is_of_host = config.rooms_host(self.jid.domain().as_str()) == Some(jid.domain().as_str());
+        let may_create = config.rooms.creators == Creators::Users && is_of_host && !is_anonymous(&user);
+        Sender { jid: jid.clone(), user, session, is_operator, may_create: may_create || is_operator }
+    }
+
+    /// Commits the step, sends its results, and answers the batches that are complete.
+    async fn complete_step(
+        &mut self,
+        room: &mut Room,
+        publisher: &mut Publisher,
+    ) -> Result<(), Interruption> {
+        let node = self.node;
+        let Step { commit, publication, routed, reads, messages } = room.finish_step()?;
+        if let Some(commit) = commit {
+            self.commit(commit).await?;
+        }
+        self.refusal = None;
+        self.count_occupants(room.occupant_count());
+        node.metrics.rooms.messages.inc_by(messages);
+        let is_broadcast = publication.is_for_all();
+        if publisher.has_failed() {
+            publisher.announce_again(node, &publication);
+        }
+        let foreign = publisher.publish(node, publication);
+        self.route(foreign.into_iter().chain(routed)).await;
+        for answer in join_all(reads.into_iter().map(|read| stored::answer(node, self.jid, read))).await {
+            self.route(publisher.publish(node, room.unnumbered(answer.into_iter().collect())).into_iter())
+                .await;
+        }
+        for mut envelope in std::mem::take(&mut self.envelopes) {
+            envelope.completed = envelope.decided;
+            if envelope.completed < envelope.batch.requests.len() {
+                self.envelopes.push_back(envelope);
+            } else {
+                // A sender that has stopped waiting sends the batch again.
+                let _ = envelope.reply.send(envelope.refusals);
+            }
+        }
+        let pause = PAUSE_PER_OCCUPANT.saturating_mul(u32::try_from(self.counted).unwrap_or(u32::MAX));
+        if is_broadcast && pause >= MIN_PAUSE {
+            sleep(pause).await;
+        }
+        Ok(())
+    }
+
+    /// Routes stanzas in order, and waits until the messages among them are stored, since their senders are acknowledged next.
+    async fn route(&self, stanzas: impl Iterator<Item = Stanza>) {
+        let mut messages = Vec::new();
+        for stanza in stanzas {
+            let effects = vec![Effect::Route(stanza.clone())];
+            match stanza.kind() {
+                // The server reads the answer from the store. The room need not wait for that.
+                Kind::Iq(_) if stanza.to().is_some_and(Jid::is_bare) => spawn_effects(self.node, effects),
+                Kind::Iq(_) | Kind::Presence(_) => drive(self.node, effects).await,
+                Kind::Message(_) => {
+                    drive(self.node, effects).await;
+                    messages.push(stanza);
+                }
+            }
+        }
+        // The wait also covers the notification of the receiver's node, which may not answer.
+        let deadline = Instant::now() + STORE_TIMEOUT;
+        for message in messages {
+            let _ =
+                timeout_at(deadline, self.node.waiting().in_flight.wait_until_clear(message.from(), None))
+                    .await;
+        }
+    }
+
+    fn count_occupants(&mut self, count: usize) {
+        let (metrics, before) = (&self.node.metrics.rooms, std::mem::replace(&mut self.counted, count));
+        metrics.occupants.add(count as i64 - before as i64);
+        metrics.occupied.add(i64::from(count > 0) - i64::from(before > 0));
+    }
+}
+
+impl Drop for Actor<'_> {
+    fn drop(&mut self) {
+        self.count_occupants(0);
+    }
+}

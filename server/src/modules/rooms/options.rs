@@ -1,0 +1,184 @@
+//! PURE: the configuration of a room, and the form by which its owners change it (XEP-0045 §10.1.3).
+
+use serde::{Deserialize, Serialize};
+
+use althing_proto::form::{Field, FieldKind, Form};
+use althing_proto::muc::Role;
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+
+/// The `FORM_TYPE` of the form.
+pub(super) const FORM_TYPE: &str = "http://jabber.org/protocol/muc#roomconfig";
+/// The names of the fields begin with this.
+pub(super) const PREFIX: &str = "muc#roomconfig_";
+
+/// Maximum size of a text in the configuration, in bytes.
+const MAX_TEXT_BYTES: usize = 1_024;
+
+/// The values of the field `allowpm`, each with the lowest role that can send private messages.
+const PRIVATE_MESSAGES: [(&str, Option<Role>); 4] = [
+    ("anyone", Some(Role::Visitor)),
+    ("participants", Some(Role::Participant)),
+    ("moderators", Some(Role::Moderator)),
+    ("none", None),
+];
+
+const ROLES: [Role; 3] = [Role::Moderator, Role::Participant, Role::Visitor];
+
+/// The configuration. [`Options::form`] explains the fields. They are stored by their names, so new ones can be added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Options {
+    pub(super) name: String,
+    pub(super) description: String,
+    pub(super) language: String,
+    pub(super) is_persistent: bool,
+    pub(super) is_public: bool,
+    pub(super) is_members_only: bool,
+    pub(super) is_moderated: bool,
+    pub(super) is_non_anonymous: bool,
+    pub(super) is_archived: bool,
+    pub(super) password: Option<String>,
+    pub(super) members_invite: bool,
+    pub(super) participants_change_subject: bool,
+    pub(super) private_messages_from: Option<Role>,
+    pub(super) broadcast_roles: Vec<Role>,
+    pub(super) max_occupants: Option<usize>,
+    pub(super) max_history: Option<usize>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            name: String::new(),
+            description: String::new(),
+            language: String::new(),
+            is_persistent: false,
+            is_public: true,
+            is_members_only: false,
+            is_moderated: false,
+            is_non_anonymous: false,
+            is_archived: true,
+            password: None,
+            members_invite: false,
+            participants_change_subject: false,
+            private_messages_from: Some(Role::Visitor),
+            broadcast_roles: ROLES.into(),
+            max_occupants: None,
+            max_history: None,
+        }
+    }
+}
+
+impl Options {
+    /// The form with the current values.
+    pub(super) fn form(&self) -> Form {
+        let field =
+            |kind, name: &str, label: &str| Field::new(kind, format!("{PREFIX}{name}")).labelled(label);
+        let text = |name, label, value: &str| field(FieldKind::TextSingle, name, label).value(value);
+        let flag =
+            |name: &str, label: &str, value| Field::flag(format!("{PREFIX}{name}"), value).labelled(label);
+        let number = |value: Option<usize>| value.map(|number| number.to_string()).unwrap_or_default();
+        let choice = |kind, name, label, options: &[&str]| {
+            options.iter().fold(field(kind, name, label), |field, option| field.option(Some(option), *option))
+        };
+        let senders = PRIVATE_MESSAGES.map(|(name, _)| name);
+        Form::ask("Room configuration")
+            .typed(FORM_TYPE)
+            .with(text("roomname", "Name", &self.name))
+            .with(text("roomdesc", "Description", &self.description))
+            .with(text("lang", "Language, such as en", &self.language))
+            .with(flag("persistentroom", "Keep the room when it is empty", self.is_persistent))
+            .with(flag("publicroom", "Show the room in the list of rooms", self.is_public))
+            .with(flag("membersonly", "Only members can enter", self.is_members_only))
+            .with(flag("allowinvites", "Members can invite others to become members", self.members_invite))
+            .with(flag("moderatedroom", "Guests need permission to speak", self.is_moderated))
+            .with(flag(
+                "changesubject",
+                "Participants can change the subject",
+                self.participants_change_subject,
+            ))
+            .with(flag("enablearchiving", "Archive the messages", self.is_archived))
+            .with(flag("passwordprotectedroom", "A password is needed to enter", self.password.is_some()))
+            .with(field(FieldKind::TextPrivate, "roomsecret", "Password").all(self.password.clone()))
+            .with(
+                choice(FieldKind::ListSingle, "whois", "Who sees real addresses", &["moderators", "anyone"])
+                    .value(if self.is_non_anonymous { "anyone" } else { "moderators" }),
+            )
+            .with(
+                choice(FieldKind::ListSingle, "allowpm", "Who can send private messages", &senders)
+                    .value(self.private_message_senders()),
+            )
+            .with(
+                choice(
+                    FieldKind::ListMulti,
+                    "presencebroadcast",
+                    "Roles that are shown",
+                    &ROLES.map(Role::name),
+                )
+                .all(self.broadcast_roles.iter().map(|role| role.name())),
+            )
+            .with(text("maxusers", "Maximum number of occupants", &number(self.max_occupants)))
+            .with(text(
+                "historylength",
+                "Maximum number of earlier messages for new occupants",
+                &number(self.max_history),
+            ))
+    }
+
+    /// The value of the field `allowpm`.
+    pub(super) fn private_message_senders(&self) -> &'static str {
+        let current = PRIVATE_MESSAGES.iter().find(|(_, role)| *role == self.private_messages_from);
+        current.map_or("none", |(name, _)| name)
+    }
+
+    /// The configuration after a submitted form. Fields that it does not contain keep their values.
+    pub(super) fn changed_by(&self, submission: &Form) -> Result<Options, StanzaError> {
+        let refuse = |text: String| StanzaError::new(StanzaCondition::NotAcceptable, text);
+        let answers = self.form().read(submission).map_err(|error| refuse(error.to_string()))?;
+        let (mut new, mut wants_password) = (self.clone(), None);
+        for var in submission.fields.iter().filter_map(|field| field.var.as_deref()) {
+            let (text, flag) = (answers.text(var), answers.flag(var));
+            if text.len() > MAX_TEXT_BYTES {
+                return Err(refuse(format!("the field {var} has more than {MAX_TEXT_BYTES} bytes")));
+            }
+            let number = || match text.trim() {
+                "" | "none" => Ok(None),
+                digits => {
+                    digits.parse().map(Some).map_err(|_| refuse(format!("the field {var} is no number")))
+                }
+            };
+            match var.strip_prefix(PREFIX).unwrap_or_default() {
+                "roomname" => new.name = text,
+                "roomdesc" => new.description = text,
+                "lang" => new.language = text,
+                "persistentroom" => new.is_persistent = flag,
+                "publicroom" => new.is_public = flag,
+                "membersonly" => new.is_members_only = flag,
+                "allowinvites" => new.members_invite = flag,
+                "moderatedroom" => new.is_moderated = flag,
+                "changesubject" => new.participants_change_subject = flag,
+                "enablearchiving" => new.is_archived = flag,
+                "passwordprotectedroom" => wants_password = Some(flag),
+                "roomsecret" => new.password = Some(text).filter(|text| !text.is_empty()),
+                "whois" => new.is_non_anonymous = text == "anyone",
+                "allowpm" => {
+                    let chosen = PRIVATE_MESSAGES.iter().find(|(name, _)| *name == text);
+                    new.private_messages_from = chosen.map_or(new.private_messages_from, |(_, role)| *role);
+                }
+                "presencebroadcast" => {
+                    new.broadcast_roles =
+                        ROLES.into_iter().filter(|role| text.contains(role.name())).collect();
+                }
+                "maxusers" => new.max_occupants = number()?.filter(|most| *most > 0),
+                "historylength" => new.max_history = number()?,
+                _ => {}
+            }
+        }
+        match wants_password {
+            Some(true) if new.password.is_none() => return Err(refuse("the password is empty".to_owned())),
+            Some(false) => new.password = None,
+            _ => {}
+        }
+        Ok(new)
+    }
+}

@@ -1,0 +1,107 @@
+//! Sends the events of a room to its occupants: one task to each node that has some of their sessions.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use tracing::debug;
+
+use althing_cluster::node_id::NodeId;
+use althing_cluster::task::PublishRoomEvents;
+use althing_cluster::wire;
+use althing_proto::jid::Jid;
+use althing_proto::stanza::Stanza;
+
+use super::room::Room;
+use crate::core::context::NodeContext;
+use crate::core::room_events::{self, Event, Notice, Occupancy, Publication};
+use crate::routing::rooms::listeners;
+
+/// Where the occupants of a room are.
+pub(super) struct Publisher {
+    /// The nodes that have sessions in the room, or had some recently.
+    nodes: BTreeSet<NodeId>,
+    /// The nodes whose link did not accept a publication.
+    failed: BTreeSet<NodeId>,
+    /// Occupants without a session on this server, such as users of a gateway. The room applies their events itself.
+    foreign: HashMap<Jid, Option<Occupancy>>,
+}
+
+fn is_foreign(node: &NodeContext, jid: &Jid) -> bool {
+    !node.serves(jid.domain().as_str())
+}
+
+impl Publisher {
+    pub(super) fn new(node: &NodeContext, room: &Room) -> Self {
+        let foreign = room.occupancies().filter(|(jid, _)| is_foreign(node, jid));
+        let foreign = foreign.map(|(jid, state)| (jid.clone(), Some(state))).collect();
+        Publisher { nodes: BTreeSet::new(), failed: BTreeSet::new(), foreign }
+    }
+
+    /// Sets the nodes that have sessions in the room now.
+    pub(super) fn set_nodes(&mut self, nodes: BTreeSet<NodeId>) {
+        self.failed.retain(|node| nodes.contains(node));
+        self.nodes = nodes;
+    }
+
+    /// Whether a node has missed events.
+    pub(super) fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
+    /// Tells such nodes the last number before `next`. Their sessions then read the missing events from the store.
+    pub(super) fn announce_again(&mut self, node: &Arc<NodeContext>, next: &Publication) {
+        self.failed.retain(|target| !send(node, *target, Publication::position(&next.room, next.previous)));
+    }
+
+    /// Sends a publication to the nodes that it concerns. Returns the stanzas for foreign receivers, which the caller routes.
+    pub(super) fn publish(&mut self, node: &Arc<NodeContext>, mut publication: Publication) -> Vec<Stanza> {
+        let stanzas = self.apply_for_foreign(node, &publication);
+        let mut targets = if publication.is_for_all() { self.nodes.clone() } else { BTreeSet::new() };
+        let node_of = |event: &Event| Some(node.routes.locate(event.receiver()?.try_as_full().ok()?)?.node);
+        let events: Vec<_> = publication.events.drain(..).map(|event| (node_of(&event), event)).collect();
+        for (target, event) in &events {
+            targets.extend(target);
+            if let Event::Direct { notice: Notice::Entered { .. } | Notice::Confirmed, .. } = event {
+                self.nodes.extend(target);
+            }
+        }
+        for target in targets {
+            // Each node gets all stored events, because a session that has just moved there must not skip its own.
+            let own = events.iter().filter(|(of, event)| event.is_stored() || *of == Some(target));
+            let own =
+                Publication { events: own.map(|(_, event)| event.clone()).collect(), ..publication.clone() };
+            if !self.failed.contains(&target) && !send(node, target, own) {
+                self.failed.insert(target);
+            }
+        }
+        stanzas
+    }
+
+    fn apply_for_foreign(&mut self, node: &NodeContext, publication: &Publication) -> Vec<Stanza> {
+        for receiver in
+            publication.events.iter().filter_map(Event::receiver).filter(|to| is_foreign(node, to))
+        {
+            self.foreign.entry(receiver.clone()).or_default();
+        }
+        let mut stanzas = Vec::new();
+        self.foreign.retain(|jid, state| {
+            stanzas.extend(room_events::apply(state, jid, publication));
+            state.is_some()
+        });
+        stanzas
+    }
+}
+
+/// Returns whether the publication is on its way.
+fn send(node: &Arc<NodeContext>, target: NodeId, publication: Publication) -> bool {
+    if target == node.node_id {
+        listeners::notify_sessions(node, publication);
+        return true;
+    }
+    let Ok(events) = wire::encode(&publication) else { return false };
+    let posted = node.links.post(target, &PublishRoomEvents { events: events.into() }.into());
+    if let Err(error) = &posted {
+        debug!(jid = %publication.room, member = node.links.name(target), %error, "events of a room were not sent");
+    }
+    posted.is_ok()
+}

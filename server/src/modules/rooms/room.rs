@@ -1,0 +1,533 @@
+//! PURE: the state of a room, and its steps. A step collects the results of several requests: changes of rows, events for the
+//! occupants, and stanzas for others. Sections refer to XEP-0045.
+//!
+//! | file | content |
+//! |---|---|
+//! | `occupants.rs` | the occupants, and the presence that the room sends for them |
+//! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
+//! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
+//! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
+//! | `forwarding.rs` | private messages, invitations and requests to occupants (§7.5, §7.8) |
+//! | `rights.rs` | roles and affiliations (§8 to §10) |
+//! | `applications.rs` | requests for voice and registration (§7.10, §7.13) |
+//! | `lifecycle.rs` | creation, configuration and destruction (§10) |
+//! | `queries.rs` | requests to the room: service discovery, archive, vCard |
+//! | `journal.rs` | the stored events of the last minutes |
+
+mod applications;
+mod forwarding;
+mod journal;
+mod lifecycle;
+mod messages;
+mod occupants;
+mod presence;
+mod queries;
+mod retraction;
+mod rights;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use althing_cluster::routes::BindIndex;
+use althing_cluster::wire;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::{Element, name};
+
+use super::stored::Interruption;
+use crate::config::Config;
+use crate::core::rate_limit::RateLimit;
+use crate::core::room_events::{Event, Notice, Publication, StoredEvents};
+use crate::core::shared_stanza::SharedStanza;
+use crate::storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId};
+use journal::Journal;
+use lifecycle::Phase;
+pub(super) use lifecycle::Settings;
+pub(super) use messages::EXPIRY_SLACK;
+use occupants::{Occupant, Review};
+pub(super) use queries::{Read, Wanted};
+pub(super) use retraction::retracted_id;
+pub use rights::{Hat, Member};
+
+/// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, or reads.
+const STEP_STORED_BYTES: usize = 48 << 10;
+const STEP_BYTES: usize = 512 << 10;
+const STEP_ROWS: usize = 256;
+const STEP_READS: usize = 16;
+/// Maximum size of one answer in bytes. With the rest of its step, it has to fit into a task for another node.
+const MAX_ANSWER_BYTES: usize = 2 << 20;
+/// Maximum number of nodes whose last request is remembered.
+const MAX_REQUESTING_NODES: usize = 256;
+/// A stanza counts for the rate limit once for each of this many bytes.
+const RATE_UNIT_BYTES: usize = 4 << 10;
+
+/// The result of a request: the error is for its sender.
+type Handled<T = ()> = Result<T, StanzaError>;
+
+/// The facts outside the room that a step depends on.
+pub(super) struct Facts {
+    pub(super) now: Timestamp,
+    pub(super) config: Arc<Config>,
+    /// The secret for a new room; `None` if the system provides no random numbers.
+    pub(super) random: Option<[u8; 32]>,
+    /// Whether `rooms.per_node` is reached.
+    pub(super) is_node_full: bool,
+    pub(super) is_disk_full: bool,
+    /// Whether the store has refused the creation of the room because of `rooms.created_per_user`.
+    pub(super) is_creator_at_limit: bool,
+}
+
+/// The sender of a stanza.
+pub(super) struct Sender {
+    pub(super) jid: Jid,
+    pub(super) user: BareJid,
+    /// Its session, if it is a client of this server.
+    pub(super) session: Option<BindIndex>,
+    /// Whether it is one of `xmpp.admins`, who can do in every room what an owner can.
+    pub(super) is_operator: bool,
+    pub(super) may_create: bool,
+}
+
+/// A stanza to the room or to an occupant.
+pub(super) struct Incoming<'a> {
+    pub(super) stanza: &'a Stanza,
+    pub(super) sender: Sender,
+    pub(super) bytes: usize,
+    /// Stays the same if the client sends the message again.
+    pub(super) fingerprint: Option<StanzaId>,
+    /// Whether the room has committed the effects of the stanza before. Its answers may be lost.
+    pub(super) is_repeated: bool,
+    /// The stored message with the [`retracted_id`] of the stanza.
+    pub(super) retracted: Option<RoomMessage>,
+}
+
+impl Incoming<'_> {
+    /// The nickname in the address of the stanza.
+    fn nick(&self) -> Option<&str> {
+        self.stanza.to()?.resource().map(|nick| nick.as_str())
+    }
+}
+
+/// A room as the store has it.
+#[derive(Default)]
+pub(super) struct Rows {
+    pub(super) head: Option<RoomHead>,
+    pub(super) settings: Option<Settings>,
+    pub(super) members: Vec<Member>,
+    pub(super) occupants: Vec<Occupant>,
+    pub(super) events: Vec<StoredEvents>,
+    /// The latest messages.
+    pub(super) messages: Vec<RoomMessage>,
+}
+
+/// The results of a step. Nothing else may happen before the commit has succeeded.
+pub(super) struct Step {
+    pub(super) commit: Option<CommitRoom>,
+    pub(super) publication: Publication,
+    /// Stanzas for the router.
+    pub(super) routed: Vec<Stanza>,
+    /// Requests to answer from the store.
+    pub(super) reads: Vec<Read>,
+    /// The number of messages to all occupants.
+    pub(super) messages: u64,
+}
+
+/// The results of the current step so far.
+#[derive(Default)]
+struct Draft {
+    changes: Vec<RoomChange>,
+    has_new_settings: bool,
+    changed_members: BTreeSet<BareJid>,
+    changed_occupants: BTreeSet<String>,
+    events: Vec<Event>,
+    bytes: usize,
+    stored_bytes: usize,
+    fingerprints: Vec<(StanzaId, BindIndex)>,
+    routed: Vec<Stanza>,
+    reads: Vec<Read>,
+    messages: u64,
+}
+
+/// A room. It may not exist yet, or not any more.
+pub(super) struct Room {
+    jid: BareJid,
+    facts: Facts,
+    head: RoomHead,
+    /// Whether the store has the head.
+    is_stored: bool,
+    settings: Settings,
+    members: BTreeMap<BareJid, Member>,
+    /// The owner of each reserved nickname.
+    reserved: HashMap<String, BareJid>,
+    /// The occupants by nickname.
+    occupants: BTreeMap<String, Occupant>,
+    /// The nickname of each client.
+    nicks: HashMap<Jid, String>,
+    /// The nicknames of the occupants that the others see.
+    shown: BTreeSet<String>,
+    /// Occupants to examine before the next request. There can be more than fit into a step.
+    reviews: VecDeque<Review>,
+    history: VecDeque<RoomMessage>,
+    /// The time of the last stored message.
+    last_stamp: Option<Timestamp>,
+    journal: Journal,
+    /// See [`Publication::required`].
+    required: u64,
+    rates: RateLimit<BareJid>,
+    draft: Draft,
+}
+
+impl Room {
+    pub(super) fn new(jid: BareJid, rows: Rows, facts: Facts) -> Self {
+        let is_stored = rows.head.is_some();
+        // The numbers of a new room are above those of any earlier room with its address.
+        let first = facts.now.as_millis() * 1_000;
+        let new_head =
+            || RoomHead { revision: first, last_events: first, expired_events: first, ..RoomHead::default() };
+        let head = rows.head.unwrap_or_else(new_head);
+        let mut room = Room {
+            jid,
+            facts,
+            is_stored,
+            settings: rows.settings.unwrap_or_default(),
+            members: BTreeMap::new(),
+            reserved: HashMap::new(),
+            occupants: BTreeMap::new(),
+            nicks: HashMap::new(),
+            shown: BTreeSet::new(),
+            reviews: VecDeque::new(),
+            history: VecDeque::new(),
+            last_stamp: rows.messages.last().map(|message| message.archived.stamp),
+            journal: Journal::default(),
+            required: head.last_events,
+            head,
+            rates: RateLimit::new(1, 1),
+            draft: Draft::default(),
+        };
+        rows.members.into_iter().for_each(|member| room.put_member(member));
+        rows.occupants.into_iter().for_each(|occupant| room.put_occupant(occupant));
+        rows.messages.into_iter().for_each(|message| room.add_to_history(message));
+        rows.events.iter().for_each(|events| room.journal.add(events));
+        room.draft = Draft::default();
+        // The previous node may have ended in the middle of a review.
+        room.review_all();
+        room
+    }
+
+    /// The commit that only raises the revision; `None` if the store does not know the room.
+    pub(super) fn claim(&mut self) -> Option<CommitRoom> {
+        let based_on = Some(self.revision()?);
+        self.head.revision += 1;
+        Some(CommitRoom {
+            room: self.jid.clone(),
+            based_on,
+            head: Some(self.head.clone()),
+            changes: Vec::new(),
+        })
+    }
+
+    /// The revision that the store should have.
+    pub(super) fn revision(&self) -> Option<u64> {
+        self.is_stored.then_some(self.head.revision)
+    }
+
+    pub(super) fn begin_step(&mut self, facts: Facts) {
+        self.facts = facts;
+        let limits = &self.facts.config.rooms;
+        self.rates.set(limits.message_burst, limits.messages_per_minute * 60);
+        self.unlock_if_overdue();
+    }
+
+    /// Records the number of a request. Returns `false` if the room has seen it before.
+    pub(super) fn record_request(&mut self, id: RoomRequestId) -> bool {
+        let known = &mut self.head.requests;
+        if known
+            .iter()
+            .any(|last| last.node == id.node && last.started == id.started && last.number >= id.number)
+        {
+            return false;
+        }
+        known.retain(|last| last.node != id.node);
+        known.insert(0, id);
+        known.truncate(MAX_REQUESTING_NODES);
+        true
+    }
+
+    /// Handles a stanza.
+    pub(super) fn receive(&mut self, incoming: &Incoming<'_>) {
+        let handled = match (incoming.stanza.kind(), incoming.nick()) {
+            (Kind::Presence(PresenceType::Available), _) => self.receive_presence(incoming),
+            // Forwarded stanzas and the answers to queries are not committed, so these are handled again.
+            (Kind::Presence(_) | Kind::Message(MessageType::Groupchat), _) if incoming.is_repeated => Ok(()),
+            (Kind::Presence(PresenceType::Unavailable), _) => return self.exit(incoming),
+            (Kind::Presence(PresenceType::Error) | Kind::Message(MessageType::Error), _) => {
+                return self.receive_error(incoming);
+            }
+            // Probes and subscriptions neither enter nor leave a room (§17.3).
+            (Kind::Presence(_), _) => Ok(()),
+            (Kind::Iq(IqType::Result | IqType::Error), _) => return self.forward_answer(incoming),
+            (Kind::Iq(_), Some(nick)) => self.forward_request(incoming, nick),
+            _ if !self.exists_for(&incoming.sender) => Err(not_found()),
+            (Kind::Iq(_), None) => self.receive_request(incoming),
+            (Kind::Message(_), Some(nick)) => self.forward_private_message(incoming, nick),
+            (Kind::Message(MessageType::Groupchat), None) => self.receive_groupchat(incoming),
+            (Kind::Message(_), None) if incoming.stanza.element().has_child("x", ns::DATA_FORMS) => {
+                self.receive_form(incoming)
+            }
+            (Kind::Message(_), None) => self.forward_invitations(incoming),
+        };
+        if let Err(error) = handled {
+            self.refuse(incoming, error);
+        }
+    }
+
+    fn refuse(&mut self, incoming: &Incoming<'_>, error: StanzaError) {
+        let Some(answer) = incoming.stanza.error(error) else { return };
+        let mut element = answer.element().clone();
+        // Tells clients that the room has refused the stanza, and not an occupant or a server on the way (XEP-0410 §3.2).
+        element.children_mut().for_each(|error| error.set(name!("by"), self.jid.as_str()));
+        if matches!(answer.kind(), Kind::Presence(_)) {
+            element.append_child(Element::bare("x", ns::MUC));
+        }
+        self.answer(incoming, Stanza::from_parts(answer.kind(), answer.from().cloned(), None, element));
+    }
+
+    /// Sends an answer. It is committed with the step, unless the request can simply be handled again.
+    fn answer(&mut self, incoming: &Incoming<'_>, answer: Stanza) {
+        let answer = SharedStanza::from(answer);
+        if answer.xml().len() > MAX_ANSWER_BYTES {
+            return self.refuse(
+                incoming,
+                StanzaError::new(StanzaCondition::ResourceConstraint, "the answer is too large"),
+            );
+        }
+        let (to, is_stored) = (incoming.sender.jid.clone(), incoming.stanza.kind() != Kind::Iq(IqType::Get));
+        self.emit(Event::Direct { to, notice: Notice::Stanzas(vec![answer]), is_stored });
+    }
+
+    /// Sends a notice that is not committed.
+    fn notify(&mut self, to: &Jid, notice: Notice) {
+        self.emit(Event::Direct { to: to.clone(), notice, is_stored: false });
+    }
+
+    fn broadcast(&mut self, stanza: impl Into<SharedStanza>) {
+        if !self.occupants.is_empty() {
+            self.emit(Event::Broadcast { stanza: stanza.into(), for_moderators: None, except: Vec::new() });
+        }
+    }
+
+    fn emit(&mut self, event: Event) {
+        let bytes = event.bytes() + event.receiver().map_or(0, |to| to.as_str().len());
+        self.draft.bytes += bytes;
+        self.draft.stored_bytes += if event.is_stored() { bytes } else { 0 };
+        self.draft.events.push(event);
+    }
+
+    /// Counts a stanza against `rooms.messages_per_minute`.
+    fn limit_rate(&mut self, incoming: &Incoming<'_>) -> Handled {
+        let limits = &self.facts.config.rooms;
+        let (limit, mut units) = (
+            limits.messages_per_minute,
+            0..incoming.bytes.div_ceil(RATE_UNIT_BYTES).min(limits.message_burst as usize),
+        );
+        if limit == 0 || units.all(|_| self.rates.admit_as(incoming.sender.user.clone(), self.facts.now)) {
+            return Ok(());
+        }
+        let text =
+            format!("you are sending too fast: this room accepts {limit} stanzas a minute from each user");
+        Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
+    }
+
+    fn check_disk(&self) -> Handled {
+        require(
+            !self.facts.is_disk_full,
+            StanzaCondition::ResourceConstraint,
+            "the server has no free disk space",
+        )
+    }
+
+    /// A message of the room itself.
+    fn own_message(&self, kind: MessageType, children: impl IntoIterator<Item = Element>) -> Stanza {
+        let mut element = Element::builder("message", ns::CLIENT).append_all(children).build();
+        if kind != MessageType::Normal {
+            element.set(name!("type"), kind.name());
+        }
+        Stanza::from_parts(Kind::Message(kind), Some(self.jid.clone().into()), None, element)
+    }
+
+    /// Whether further requests have to wait for the next step.
+    pub(super) fn is_step_full(&self) -> bool {
+        let draft = &self.draft;
+        draft.stored_bytes >= STEP_STORED_BYTES
+            || draft.bytes >= STEP_BYTES
+            || draft.changes.len() + draft.changed_members.len() + draft.changed_occupants.len() >= STEP_ROWS
+            || draft.reads.len() >= STEP_READS
+    }
+
+    /// Does the work that earlier requests have left, until it is done or the step is full.
+    pub(super) fn continue_work(&mut self) {
+        while !self.is_step_full() {
+            match self.reviews.pop_front() {
+                Some(review) => self.review(review),
+                None if self.is_abandoned() => self.delete_next_row(),
+                None => return,
+            }
+        }
+    }
+
+    /// Whether another step is necessary, even without a request.
+    pub(super) fn has_work(&self) -> bool {
+        !self.reviews.is_empty()
+            || self.is_abandoned()
+            || self.head.deleted_messages < self.head.messages.start
+    }
+
+    /// Whether the room has to keep running.
+    pub(super) fn is_active(&self) -> bool {
+        !self.occupants.is_empty() || !self.journal.is_empty() || self.has_work()
+    }
+
+    /// Ends the step. From here on, the state is valid only if the commit succeeds.
+    pub(super) fn finish_step(&mut self) -> Result<Step, Interruption> {
+        let mut draft = std::mem::take(&mut self.draft);
+        let mut changes = self.encode_changes(&mut draft)?;
+        let mut publication = self.unnumbered(draft.events);
+        if publication.is_for_all() || !changes.is_empty() {
+            changes.extend(self.store_events(&mut publication, draft.fingerprints)?);
+        } else {
+            // A step that has changed nothing needs no commit: another node would give the same answers.
+            for event in &mut publication.events {
+                if let Event::Direct { is_stored, .. } = event {
+                    *is_stored = false;
+                }
+            }
+        }
+        changes.extend(self.delete_old_messages());
+        self.journal.expire(
+            self.facts.now,
+            self.settings.phase != Phase::Absent,
+            &mut self.head,
+            &mut changes,
+        );
+        let is_changed = !changes.is_empty() || self.head.is_active != self.is_active();
+        let commit = is_changed.then(|| self.commit(changes));
+        Ok(Step { commit, publication, routed: draft.routed, reads: draft.reads, messages: draft.messages })
+    }
+
+    fn encode_changes(&self, draft: &mut Draft) -> Result<Vec<RoomChange>, Interruption> {
+        let mut changes = std::mem::take(&mut draft.changes);
+        if draft.has_new_settings {
+            let settings = (self.settings.phase != Phase::Absent).then(|| serde_json::to_vec(&self.settings));
+            let is_listed = self.settings.phase == Phase::Open && self.settings.options.is_public;
+            changes.push(RoomChange::Settings(settings.transpose()?.map(Into::into)));
+            changes.push(RoomChange::Listing(is_listed.then(|| self.name().to_owned())));
+        }
+        for user in std::mem::take(&mut draft.changed_members) {
+            let member = self.members.get(&user);
+            let value = member.map(wire::encode).transpose()?.map(Into::into);
+            changes.push(RoomChange::Affiliation {
+                user,
+                value,
+                outlasts_account: member.is_some_and(Member::is_banned),
+            });
+        }
+        for nick in std::mem::take(&mut draft.changed_occupants) {
+            let value = self.occupants.get(&nick).map(wire::encode).transpose()?.map(Into::into);
+            changes.push(RoomChange::Occupant(nick, value));
+        }
+        Ok(changes)
+    }
+
+    /// Gives the publication the next number, if it has events to store.
+    fn store_events(
+        &mut self,
+        publication: &mut Publication,
+        fingerprints: Vec<(StanzaId, BindIndex)>,
+    ) -> Result<Option<RoomChange>, Interruption> {
+        let events: Vec<_> = publication.events.iter().filter(|event| event.is_stored()).cloned().collect();
+        if events.is_empty() {
+            return Ok(None);
+        }
+        self.head.last_events += 1;
+        publication.number = self.head.last_events;
+        if publication.is_for_all() {
+            self.required = publication.number;
+        }
+        let stored = StoredEvents { number: publication.number, stamp: self.facts.now, events, fingerprints };
+        self.journal.add(&stored);
+        Ok(Some(RoomChange::Events(stored.number, Some(wire::encode(&stored)?.into()))))
+    }
+
+    fn commit(&mut self, changes: Vec<RoomChange>) -> CommitRoom {
+        let based_on = self.revision();
+        self.head.revision += 1;
+        self.head.occupants = u32::try_from(self.occupants.len()).unwrap_or(u32::MAX);
+        self.head.is_active = self.is_active();
+        self.is_stored = self.head.is_active || self.settings.phase != Phase::Absent;
+        CommitRoom {
+            room: self.jid.clone(),
+            based_on,
+            head: self.is_stored.then(|| self.head.clone()),
+            changes,
+        }
+    }
+
+    /// A publication of events that are not stored.
+    pub(super) fn unnumbered(&self, events: Vec<Event>) -> Publication {
+        Publication { required: self.required, is_repeated: false, events, ..self.announce_position() }
+    }
+
+    /// A publication that only tells all occupants the last number.
+    pub(super) fn announce_position(&self) -> Publication {
+        Publication::position(&self.jid, self.head.last_events)
+    }
+}
+
+/// Refuses a request unless `is_met`.
+fn require(is_met: bool, condition: StanzaCondition, text: &str) -> Handled {
+    if is_met { Ok(()) } else { Err(StanzaError::new(condition, text)) }
+}
+
+/// Refuses something that has more than `limit` bytes.
+fn limit_size(what: &str, bytes: usize, limit: usize) -> Handled {
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(StanzaError::new(StanzaCondition::PolicyViolation, format!("{what} has at most {limit} bytes")))
+}
+
+pub(super) fn bad_request(text: impl ToString) -> StanzaError {
+    StanzaError::new(StanzaCondition::BadRequest, text.to_string())
+}
+
+fn not_found() -> StanzaError {
+    StanzaError::new(StanzaCondition::ItemNotFound, "the room does not exist")
+}
+
+fn text_element(name: &str, namespace: &str, text: &str) -> Element {
+    Element::builder(name, namespace).append(text).build()
+}
+
+/// A copy of a stanza's element without its addresses, and with only those children that `is_kept` accepts.
+fn filtered(stanza: &Stanza, is_kept: impl Fn(&Element) -> bool) -> Element {
+    let mut element = Element::bare(stanza.element().name(), ns::CLIENT);
+    element.attrs_mut().clone_from(stanza.element().attrs());
+    element.unset(name!("from"));
+    element.unset(name!("to"));
+    for child in stanza.element().children().filter(|child| is_kept(child)) {
+        element.append_child(child.clone());
+    }
+    element
+}
+
+/// The time at which the room has received a message (XEP-0203).
+fn delay(room: &BareJid, stamp: Timestamp) -> Element {
+    Element::builder("delay", ns::DELAY)
+        .set(name!("from"), room.as_str())
+        .set(name!("stamp"), stamp.to_xep0082())
+        .build()
+}

@@ -1,0 +1,261 @@
+//! PURE: messages to all occupants (§7.4), the subject (§8.1), the history (§7.2.13), and which messages are stored.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::muc::{self, Affiliation, Role};
+use althing_proto::ns;
+use althing_proto::stanza::{ErrorType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+
+use super::occupants::Occupant;
+use super::retraction::claims_moderation;
+use super::{Handled, Incoming, Room, Sender, delay, filtered, limit_size, require, text_element};
+use crate::core::delivery_rules::is_archived_in_room;
+use crate::core::message_entry::stanza_id;
+use crate::core::shared_stanza::SharedStanza;
+use crate::storage::messages::{ArchivedMessage, MAX_MESSAGE_BYTES};
+use crate::storage::{RoomChange, RoomMessage};
+
+/// Maximum size of the subject in bytes.
+const MAX_SUBJECT_BYTES: usize = 8 << 10;
+/// Maximum size of the history in bytes.
+const MAX_HISTORY_BYTES: usize = 256 << 10;
+/// Maximum number of old messages that one step deletes.
+const DELETIONS_PER_STEP: u64 = 500;
+/// Expired messages are deleted when the oldest has been expired for this long, so that a room is not started for each of them.
+pub(crate) const EXPIRY_SLACK: Duration = Duration::from_secs(24 * 3_600);
+
+/// The subject of a room.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Subject {
+    pub(crate) text: String,
+    /// The occupant who has set it, and its user.
+    address: FullJid,
+    user: BareJid,
+    stamp: Timestamp,
+}
+
+impl Room {
+    /// The occupant that has sent a stanza.
+    pub(super) fn sending_occupant(&self, sender: &Sender) -> Handled<&Occupant> {
+        self.occupant_of(&sender.jid).ok_or_else(|| StanzaError {
+            error_type: ErrorType::Cancel,
+            ..StanzaError::new(StanzaCondition::NotAcceptable, "you are not in the room")
+        })
+    }
+
+    /// A message of an occupant as others get it: without the elements that only the room may add, and with its occupant id.
+    pub(super) fn reflected_message(&self, incoming: &Incoming<'_>) -> Handled<Element> {
+        limit_size("a message in a room", incoming.bytes, MAX_MESSAGE_BYTES)?;
+        let is_forged = claims_moderation(incoming.stanza.element());
+        require(
+            !is_forged,
+            StanzaCondition::Forbidden,
+            "only the room announces that a message was moderated",
+        )?;
+        let is_owner = self.affiliation(&incoming.sender.user) == Affiliation::Owner;
+        let is_other = |address: Option<&str>| {
+            address.and_then(|address| Jid::new(address).ok()).is_some_and(|jid| jid.to_bare() != self.jid)
+        };
+        let mut element = filtered(incoming.stanza, |child| match child.name() {
+            // XEP-0359 §3.
+            "stanza-id" if child.has_ns(ns::STANZA_ID) => is_other(child.attr("by")),
+            // §7.9: an owner can copy a chat into the room. Otherwise clients would take the message for history.
+            "delay" if child.has_ns(ns::DELAY) => {
+                is_owner && self.settings.options.is_non_anonymous && is_other(child.attr("from"))
+            }
+            _ => !child.has_ns(ns::MUC_USER) && !child.has_ns(ns::OCCUPANT_ID),
+        });
+        element.append_child(self.occupant_id(&incoming.sender.user));
+        Ok(element)
+    }
+
+    /// Handles a message of the type `groupchat`.
+    pub(super) fn receive_groupchat(&mut self, incoming: &Incoming<'_>) -> Handled {
+        let sender = &incoming.sender;
+        let fingerprint = incoming.fingerprint.zip(sender.session);
+        if let Some((fingerprint, session)) = fingerprint {
+            let in_step = self.draft.fingerprints.iter().find(|(other, _)| *other == fingerprint);
+            let first = in_step.map(|(_, session)| *session).or_else(|| self.journal.sender_of(fingerprint));
+            if first.is_some_and(|first| first != session) {
+                // The client has lost its connection before the acknowledgement, and repeats the message.
+                return Ok(());
+            }
+        }
+        let occupant = self.sending_occupant(sender)?;
+        let (address, role) = (occupant.address.clone(), occupant.role);
+        require(role >= Role::Participant, StanzaCondition::Forbidden, "you have no voice in this room")?;
+        let element = self.reflected_message(incoming)?;
+        self.check_disk()?;
+        self.limit_rate(incoming)?;
+        let has = |name| element.has_child(name, ns::CLIENT);
+        if let Some(subject) =
+            element.get_child("subject", ns::CLIENT).filter(|_| !has("body") && !has("thread"))
+        {
+            let is_allowed = role == Role::Moderator || self.settings.options.participants_change_subject;
+            require(is_allowed, StanzaCondition::Forbidden, "only moderators can change the subject")?;
+            let (text, user) = (subject.text(), sender.user.clone());
+            limit_size("the subject", text.len(), MAX_SUBJECT_BYTES)?;
+            self.settings.subject =
+                Some(Subject { text, address: address.clone(), user, stamp: self.facts.now });
+            self.draft.has_new_settings = true;
+            self.broadcast(Stanza::from_parts(incoming.stanza.kind(), Some(address.into()), None, element));
+        } else {
+            self.retract_own(incoming)?;
+            self.publish_message(address.into(), Some(sender), element);
+        }
+        self.draft.fingerprints.extend(fingerprint);
+        Ok(())
+    }
+
+    /// Whether the room has an archive (XEP-0313). Without one, it stores only its history.
+    pub(super) fn is_archived(&self) -> bool {
+        self.settings.options.is_archived && self.facts.config.archive.enabled
+    }
+
+    /// Whether users can read the archive without entering the room (§7.2.12).
+    pub(super) fn is_logged(&self) -> bool {
+        self.is_archived()
+            && !self.settings.options.is_members_only
+            && self.settings.options.password.is_none()
+    }
+
+    /// Sends a message to all occupants, and stores it.
+    pub(super) fn publish_message(&mut self, from: Jid, author: Option<&Sender>, mut element: Element) {
+        self.draft.messages += 1;
+        let is_history =
+            element.has_child("body", ns::CLIENT) || element.has_child("retract", ns::RETRACTION);
+        let is_wanted = self.is_archived() || is_history && self.history_limit() > 0;
+        let is_stored = is_wanted && is_archived_in_room(&element);
+        let id = match is_stored {
+            true => RoomMessage::id_for(self.head.messages.end, &self.settings.secret),
+            false => self.unique_id(),
+        };
+        // Clients continue their queries of the archive from such an id. Without an archive, they need it only to refer to a message.
+        if is_stored || is_history && !self.is_archived() {
+            element.append_child(stanza_id(&self.jid, id));
+        }
+        let nick = from.resource().map(|nick| nick.as_str().to_owned()).unwrap_or_default();
+        let message = Stanza::from_parts(Kind::Message(MessageType::Groupchat), Some(from), None, element);
+        let shared = SharedStanza::from(message.clone());
+        self.broadcast(shared.clone());
+        if !is_stored {
+            return;
+        }
+        // XEP-0313 §6.1.2. The address is stored only if it is public now, so a later change of the room reveals nobody.
+        let xml = match author.filter(|_| self.settings.options.is_non_anonymous) {
+            Some(author) => {
+                let item = Element::builder("item", ns::MUC_USER).set(name!("jid"), author.jid.as_str());
+                message.with_child(muc::user_element([item.build()], &[])).to_standalone().into()
+            }
+            None => shared.xml().clone(),
+        };
+        let stamp = self.last_stamp.map_or(self.facts.now, |last| last.max(self.facts.now));
+        self.last_stamp = Some(stamp);
+        self.head.oldest_message.get_or_insert(stamp);
+        self.head.messages.end += 1;
+        let (archived, author) =
+            (ArchivedMessage { id, stamp, xml, retracted: false }, author.map(|author| author.user.clone()));
+        let message = RoomMessage { archived, author, nick, is_history };
+        self.draft.changes.push(RoomChange::Message(message.clone()));
+        self.add_to_history(message);
+        self.limit_archive();
+    }
+
+    /// An id that no other event of the room has.
+    pub(super) fn unique_id(&self) -> StanzaId {
+        let place = [self.head.revision, self.draft.events.len() as u64].map(u64::to_be_bytes);
+        StanzaId::derived(&self.settings.secret, &[b"event", &place[0], &place[1]])
+    }
+
+    pub(super) fn history_limit(&self) -> usize {
+        self.facts.config.rooms.history.min(self.settings.options.max_history.unwrap_or(usize::MAX))
+    }
+
+    pub(super) fn add_to_history(&mut self, message: RoomMessage) {
+        self.history.extend(Some(message).filter(|message| message.is_history));
+        let bytes =
+            |room: &Room| room.history.iter().map(|message| message.archived.xml.len()).sum::<usize>();
+        while self.history.len() > self.history_limit() || bytes(self) > MAX_HISTORY_BYTES {
+            self.history.pop_front();
+        }
+    }
+
+    /// §7.2.14: the last messages that meet all limits of the client's `request`.
+    pub(super) fn history_for(&self, client: &Jid, request: Option<&Element>) -> Vec<SharedStanza> {
+        let attribute = |name| request.and_then(|request| request.attr(name));
+        let number = |name| attribute(name).and_then(|text| text.parse::<usize>().ok()).unwrap_or(usize::MAX);
+        let (since, seconds) =
+            (attribute("since").and_then(Timestamp::from_xep0082), number("seconds") as u64);
+        let is_recent =
+            |stamp| Some(stamp) > since && self.facts.now.since(stamp) < Duration::from_secs(seconds);
+        let (mut stanzas, mut characters) = (Vec::new(), 0);
+        let latest = self.history.iter().rev().take(number("maxstanzas").min(self.history_limit()));
+        for RoomMessage { archived, .. } in latest.take_while(|message| is_recent(message.archived.stamp)) {
+            let Some(stanza) = Stanza::from_standalone(&archived.xml) else { continue };
+            let stanza = stanza.with_child(delay(&self.jid, archived.stamp)).with_to(client.clone());
+            characters += String::from_utf8_lossy(&stanza.to_bytes()).chars().count();
+            if characters > number("maxchars") {
+                break;
+            }
+            stanzas.push(stanza.into());
+        }
+        stanzas.reverse();
+        stanzas
+    }
+
+    /// §7.2.15.
+    pub(super) fn subject_message(&self) -> Stanza {
+        let Some(Subject { text, address, user, stamp }) = &self.settings.subject else {
+            return self.own_message(MessageType::Groupchat, [Element::bare("subject", ns::CLIENT)]);
+        };
+        let children =
+            [text_element("subject", ns::CLIENT, text), delay(&self.jid, *stamp), self.occupant_id(user)];
+        self.own_message(MessageType::Groupchat, children).with_from(address.clone())
+    }
+
+    /// Removes the oldest messages if there are more than the room keeps.
+    pub(super) fn limit_archive(&mut self) {
+        // Not `is_archived`: an operator who turns archives off for a while does not delete them.
+        let limit = match self.settings.options.is_archived {
+            true => self.facts.config.rooms.archive_messages,
+            false => self.history_limit() as u64,
+        };
+        self.remove_messages_before(self.head.messages.end.saturating_sub(limit));
+    }
+
+    /// Removes messages from the archive. Their rows are deleted in the following steps.
+    pub(super) fn remove_messages_before(&mut self, number: u64) {
+        self.head.messages.start = self.head.messages.start.max(number);
+        self.history.retain(|message| message.number() >= number);
+        self.head.oldest_message.take_if(|_| self.head.messages.is_empty());
+    }
+
+    /// The time before which messages have expired, if the room may have such messages.
+    pub(crate) fn overdue_expiry(&self) -> Option<Timestamp> {
+        let expiry = self.facts.config.archive.sweep_rules(self.facts.now).archive_before?;
+        (self.head.oldest_message?.after(EXPIRY_SLACK) < expiry).then_some(expiry)
+    }
+
+    /// Removes the messages up to the number `last`, which is the last one before `expiry`.
+    pub(crate) fn expire_messages(&mut self, last: Option<u64>, expiry: Timestamp) {
+        self.head.oldest_message = Some(expiry);
+        self.remove_messages_before(last.map_or(0, |last| last + 1));
+        // Causes a commit even if no message has expired.
+        self.draft.has_new_settings = true;
+    }
+
+    /// The deletion of the next rows of removed messages.
+    pub(super) fn delete_old_messages(&mut self) -> Option<RoomChange> {
+        let start = self.head.deleted_messages;
+        self.head.deleted_messages = self.head.messages.start.min(start + DELETIONS_PER_STEP);
+        (start < self.head.deleted_messages)
+            .then_some(RoomChange::DeleteMessages(start..self.head.deleted_messages))
+    }
+}

@@ -1,0 +1,421 @@
+//! PURE: roles and affiliations: who can change them, and what follows (§5, §8.2 to §9.8, §10.3 to §10.8).
+
+use std::collections::{BTreeSet, HashSet};
+
+use serde::{Deserialize, Serialize};
+
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::muc::{self, Affiliation, Role, Status};
+use althing_proto::ns;
+use althing_proto::stanza::{MessageType, StanzaCondition};
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+
+use super::occupants::Cause;
+use super::{Handled, Room, Sender, bad_request, limit_size, require, text_element};
+
+/// Maximum number of changes in one request.
+pub(super) const MAX_ITEMS: usize = 100;
+/// Maximum size of a reason in bytes.
+const MAX_REASON_BYTES: usize = 1_024;
+/// Maximum size of the hats of a user in bytes.
+const MAX_HATS_BYTES: usize = 1_024;
+
+/// The affiliation of a user. The store has it in this form, so the fields never change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The user, or a banned domain.
+    pub user: BareJid,
+    /// The affiliation.
+    pub affiliation: Affiliation,
+    /// The nickname that is reserved for the user.
+    pub nick: Option<String>,
+    /// The reason that was given for the affiliation.
+    pub reason: Option<String>,
+    /// The titles that the others see.
+    pub hats: Vec<Hat>,
+}
+
+/// A title of a user in a room (XEP-0317).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hat {
+    /// Identifies the hat.
+    pub uri: String,
+    /// The text that clients show.
+    pub title: String,
+}
+
+impl Member {
+    pub(super) fn new(user: BareJid, affiliation: Affiliation) -> Self {
+        Member { user, affiliation, nick: None, reason: None, hats: Vec::new() }
+    }
+
+    pub(super) fn is_banned(&self) -> bool {
+        self.affiliation == Affiliation::Outcast
+    }
+
+    /// XEP-0317 §3.1.
+    pub(super) fn hats_element(&self) -> Option<Element> {
+        let hat = |hat: &Hat| {
+            Element::builder("hat", ns::HATS).set(name!("uri"), &hat.uri).set(name!("title"), &hat.title)
+        };
+        (!self.hats.is_empty())
+            .then(|| Element::builder("hats", ns::HATS).append_all(self.hats.iter().map(hat)).build())
+    }
+
+    fn item(&self, namespace: &str, shows_reason: bool) -> Element {
+        Element::builder("item", namespace)
+            .set(name!("affiliation"), self.affiliation.name())
+            .set(name!("jid"), self.user.as_str())
+            .attr(name!("nick").to_owned(), self.nick.as_deref())
+            .append_all(
+                self.reason
+                    .as_deref()
+                    .filter(|_| shows_reason)
+                    .map(|text| text_element("reason", namespace, text)),
+            )
+            .build()
+    }
+}
+
+/// A requested affiliation.
+pub(super) struct AffiliationChange {
+    pub(super) user: BareJid,
+    pub(super) affiliation: Affiliation,
+    /// The nickname to reserve. An empty one ends the reservation, and `None` keeps it.
+    pub(super) nick: Option<String>,
+    pub(super) reason: Option<String>,
+}
+
+impl AffiliationChange {
+    pub(super) fn new(user: BareJid, affiliation: Affiliation) -> Self {
+        AffiliationChange { user, affiliation, nick: None, reason: None }
+    }
+}
+
+/// A requested role.
+struct RoleChange {
+    nick: String,
+    role: Role,
+    reason: Option<String>,
+}
+
+pub(super) fn check_reason(reason: Option<String>) -> Handled<Option<String>> {
+    limit_size("a reason", reason.as_ref().map_or(0, String::len), MAX_REASON_BYTES)?;
+    Ok(reason.filter(|reason| !reason.is_empty()))
+}
+
+/// The text of the child `<reason/>`.
+pub(super) fn reason_in(element: &Element) -> Handled<Option<String>> {
+    check_reason(element.children().find(|child| child.name() == "reason").map(Element::text))
+}
+
+/// The subject of an `<item/>` in a request.
+enum Rank {
+    Role(Role),
+    Affiliation(Affiliation),
+}
+
+/// §17.4: an item has either a role or an affiliation.
+fn rank_in(item: &Element) -> Handled<Rank> {
+    let rank = match (item.attr("role"), item.attr("affiliation")) {
+        (Some(role), None) => Role::from_name(role).map(Rank::Role),
+        (None, Some(affiliation)) => Affiliation::from_name(affiliation).map(Rank::Affiliation),
+        _ => None,
+    };
+    rank.ok_or_else(|| bad_request("an item needs either a valid role or a valid affiliation"))
+}
+
+fn items_in(query: &Element) -> Handled<Vec<&Element>> {
+    let items: Vec<_> = query.children().filter(|child| child.is("item", ns::MUC_ADMIN)).collect();
+    match items.len() {
+        1..=MAX_ITEMS => Ok(items),
+        _ => Err(bad_request(format!("a request needs 1 to {MAX_ITEMS} items"))),
+    }
+}
+
+impl Room {
+    /// The affiliation of a user. The ban of a domain applies to those who have none of their own (§9.2).
+    pub(super) fn affiliation(&self, user: &BareJid) -> Affiliation {
+        let ban = || {
+            self.members.get(&BareJid::from_parts(None, user.domain())).filter(|domain| domain.is_banned())
+        };
+        self.members.get(user).or_else(ban).map_or(Affiliation::None, |member| member.affiliation)
+    }
+
+    /// The affiliation whose rights a sender has for requests.
+    pub(super) fn authority(&self, sender: &Sender) -> Affiliation {
+        if sender.is_operator { Affiliation::Owner } else { self.affiliation(&sender.user) }
+    }
+
+    /// Whether the sender has the rights of a moderator. Admins have them without entering.
+    pub(super) fn is_moderator(&self, sender: &Sender) -> bool {
+        self.authority(sender) >= Affiliation::Admin
+            || self.occupant_of(&sender.jid).is_some_and(|occupant| occupant.role == Role::Moderator)
+    }
+
+    /// §5.1.2.
+    pub(super) fn default_role(&self, affiliation: Affiliation) -> Role {
+        let options = &self.settings.options;
+        match affiliation {
+            Affiliation::Owner | Affiliation::Admin => Role::Moderator,
+            Affiliation::Outcast => Role::None,
+            Affiliation::None if options.is_members_only => Role::None,
+            Affiliation::None if options.is_moderated => Role::Visitor,
+            Affiliation::Member | Affiliation::None => Role::Participant,
+        }
+    }
+
+    pub(super) fn take_member(&mut self, user: &BareJid) -> Option<Member> {
+        let member = self.members.remove(user)?;
+        member.nick.iter().for_each(|nick| drop(self.reserved.remove(nick)));
+        self.draft.changed_members.insert(user.clone());
+        Some(member)
+    }
+
+    pub(super) fn put_member(&mut self, member: Member) {
+        self.reserved.extend(member.nick.clone().map(|nick| (nick, member.user.clone())));
+        self.draft.changed_members.insert(member.user.clone());
+        self.members.insert(member.user.clone(), member);
+    }
+
+    pub(super) fn users_with(&self, affiliation: Affiliation) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(move |member| member.affiliation == affiliation)
+    }
+
+    /// Answers a request for the users with a role or an affiliation.
+    pub(super) fn list_rights(&self, sender: &Sender, query: &Element) -> Handled<Element> {
+        let (mut roles, mut affiliations) = (BTreeSet::new(), BTreeSet::new());
+        let (authority, options) = (self.authority(sender), &self.settings.options);
+        for item in items_in(query)? {
+            let is_allowed = match rank_in(item)? {
+                Rank::Role(role) => {
+                    roles.insert(role);
+                    self.is_moderator(sender)
+                }
+                Rank::Affiliation(affiliation) => {
+                    affiliations.insert(affiliation);
+                    authority
+                        >= match affiliation {
+                            Affiliation::Outcast | Affiliation::None => Affiliation::Admin,
+                            // §9.5: members need the addresses of all others to encrypt for them.
+                            _ if options.is_non_anonymous => Affiliation::Member,
+                            Affiliation::Member => Affiliation::Admin,
+                            Affiliation::Admin | Affiliation::Owner => Affiliation::Owner,
+                        }
+                }
+            };
+            require(is_allowed, StanzaCondition::Forbidden, "you cannot read this list")?;
+        }
+        let members = self.members.values().filter(|member| affiliations.contains(&member.affiliation));
+        let occupants =
+            self.occupants.values().filter(|occupant| roles.contains(&occupant.role)).map(|occupant| {
+                Element::builder("item", ns::MUC_ADMIN)
+                    .set(name!("nick"), occupant.nick())
+                    .set(name!("role"), occupant.role.name())
+                    .set(name!("affiliation"), self.affiliation(&occupant.user).name())
+                    .attr(name!("jid").to_owned(), occupant.clients().next_back().map(Jid::as_str))
+            });
+        let members = members.map(|member| member.item(ns::MUC_ADMIN, authority >= Affiliation::Admin));
+        Ok(Element::builder("query", ns::MUC_ADMIN).append_all(members).append_all(occupants).build())
+    }
+
+    /// Makes all changes of a request, or none (§9.2).
+    pub(super) fn change_rights(&mut self, sender: &Sender, query: &Element) -> Handled {
+        require(
+            self.is_moderator(sender),
+            StanzaCondition::Forbidden,
+            "only moderators can change roles and affiliations",
+        )?;
+        let (mut roles, mut affiliations) = (Vec::new(), Vec::new());
+        for item in items_in(query)? {
+            match rank_in(item)? {
+                Rank::Role(role) => roles.push(self.read_role_change(sender, item, role)?),
+                Rank::Affiliation(affiliation) => {
+                    affiliations.push(self.read_affiliation_change(sender, item, affiliation)?)
+                }
+            }
+        }
+        let actor = self.nicks.get(&sender.jid).cloned();
+        self.change_affiliations(&affiliations, actor.as_deref())?;
+        for RoleChange { nick, role, reason } in roles {
+            let cause = Cause { actor: actor.as_deref(), reason: reason.as_deref(), ..Cause::default() };
+            self.set_role(&nick, role, &if role == Role::None { cause.with(Status::Kicked) } else { cause });
+        }
+        Ok(())
+    }
+
+    fn read_role_change(&self, sender: &Sender, item: &Element, role: Role) -> Handled<RoleChange> {
+        let nick = item.attr("nick").ok_or_else(|| bad_request("a change of a role needs a nickname"))?;
+        let target = self.occupant_named(nick)?;
+        let (own, other) = (self.authority(sender), self.affiliation(&target.user));
+        let is_allowed = match role {
+            // §8.2.
+            Role::None => other <= own,
+            // §8.4.
+            Role::Visitor => other < Affiliation::Admin && other < own,
+            // §9.7.
+            Role::Participant => other < Affiliation::Admin,
+            Role::Moderator => true,
+        };
+        require(
+            is_allowed,
+            StanzaCondition::NotAllowed,
+            "the affiliation of this occupant is too high for that",
+        )?;
+        // §9.6, §9.7.
+        let is_allowed =
+            own >= Affiliation::Admin || role != Role::Moderator && target.role != Role::Moderator;
+        require(is_allowed, StanzaCondition::Forbidden, "only admins can appoint and remove moderators")?;
+        Ok(RoleChange { nick: nick.to_owned(), role, reason: reason_in(item)? })
+    }
+
+    fn read_affiliation_change(
+        &self,
+        sender: &Sender,
+        item: &Element,
+        affiliation: Affiliation,
+    ) -> Handled<AffiliationChange> {
+        let own = self.authority(sender);
+        require(
+            own >= Affiliation::Admin,
+            StanzaCondition::Forbidden,
+            "only admins can change affiliations",
+        )?;
+        let (user, nick) = match (item.attr("jid"), item.attr("nick")) {
+            (Some(jid), nick) => {
+                (Jid::new(jid).map_err(|_| StanzaCondition::JidMalformed)?.into_bare(), nick)
+            }
+            (None, Some(nick)) => (self.occupant_named(nick)?.user.clone(), None),
+            (None, None) => return Err(bad_request("a change of an affiliation needs an address")),
+        };
+        let (is_own, is_ban) = (user == sender.user, affiliation == Affiliation::Outcast);
+        // §9.1.
+        require(!(is_own && is_ban), StanzaCondition::Conflict, "you cannot ban yourself")?;
+        if own < Affiliation::Owner {
+            let text = "only owners can appoint and remove admins and owners";
+            let condition = if is_ban { StanzaCondition::NotAllowed } else { StanzaCondition::Forbidden };
+            require(
+                affiliation < Affiliation::Admin && (is_own || self.affiliation(&user) < Affiliation::Admin),
+                condition,
+                text,
+            )?;
+        }
+        let nick = match nick {
+            Some(nick) if !nick.is_empty() => Some(self.address_for(nick)?.resource().as_str().to_owned()),
+            other => other.map(str::to_owned),
+        };
+        Ok(AffiliationChange { user, affiliation, nick, reason: reason_in(item)? })
+    }
+
+    /// Makes changes that their sender is entitled to, all or none. `actor` is its nickname.
+    pub(super) fn change_affiliations(
+        &mut self,
+        changes: &[AffiliationChange],
+        actor: Option<&str>,
+    ) -> Handled {
+        let mut owners: HashSet<_> = self.users_with(Affiliation::Owner).map(|owner| &owner.user).collect();
+        let (had_owner, mut nicks, mut added) = (!owners.is_empty(), HashSet::new(), 0);
+        for change in changes {
+            if change.affiliation == Affiliation::Owner {
+                owners.insert(&change.user)
+            } else {
+                owners.remove(&change.user)
+            };
+            added += usize::from(
+                change.affiliation != Affiliation::None && !self.members.contains_key(&change.user),
+            );
+            if let Some(nick) = change
+                .nick
+                .as_deref()
+                .filter(|nick| !nick.is_empty() && change.affiliation >= Affiliation::Member)
+            {
+                self.check_nick_owner(nick, &change.user)?;
+                require(
+                    nicks.insert(nick),
+                    StanzaCondition::Conflict,
+                    "two users cannot reserve one nickname",
+                )?;
+            }
+        }
+        // §10.4.
+        require(
+            !had_owner || !owners.is_empty(),
+            StanzaCondition::Conflict,
+            "the room needs an owner: appoint another one first",
+        )?;
+        let has_room = added == 0 || self.members.len() + added <= self.facts.config.rooms.affiliations;
+        require(has_room, StanzaCondition::ResourceConstraint, "the room has too many members and bans")?;
+        changes.iter().for_each(|change| self.change_affiliation(change, actor));
+        if changes.iter().any(|change| change.user.node().is_none()) {
+            self.review_all();
+        }
+        Ok(())
+    }
+
+    fn change_affiliation(&mut self, change: &AffiliationChange, actor: Option<&str>) {
+        let AffiliationChange { user, affiliation, nick, reason } = change;
+        let old = self.take_member(user).unwrap_or_else(|| Member::new(user.clone(), Affiliation::None));
+        let mut member = Member { reason: reason.clone(), ..Member::new(user.clone(), *affiliation) };
+        if *affiliation >= Affiliation::Member {
+            member.nick = nick.clone().or(old.nick).filter(|nick| !nick.is_empty());
+            member.hats = old.hats;
+        }
+        let item = member.item(ns::MUC_USER, false);
+        if *affiliation != Affiliation::None {
+            self.put_member(member);
+        }
+        if old.affiliation == *affiliation {
+            return;
+        }
+        let role = self.default_role(self.affiliation(user));
+        let cause = Cause { actor, reason: reason.as_deref(), ..Cause::default() };
+        let cause = match role {
+            Role::None if self.affiliation(user) == Affiliation::Outcast => cause.with(Status::Banned),
+            Role::None => cause.with(Status::MembershipRevoked),
+            _ => cause,
+        };
+        let present = self.roles_of(user);
+        let is_shown = present.iter().any(|(nick, _)| self.shown.contains(nick));
+        for (nick, current) in &present {
+            // A promotion takes no rights away.
+            self.set_role(
+                nick,
+                if *affiliation > old.affiliation { role.max(*current) } else { role },
+                &cause,
+            );
+        }
+        let concerns_member = old.affiliation.max(*affiliation) >= Affiliation::Member;
+        if !is_shown && concerns_member && self.settings.options.is_non_anonymous {
+            // §10.3: clients learn whom they have to encrypt for.
+            self.broadcast(self.own_message(MessageType::Normal, [muc::user_element([item.clone()], &[])]));
+        }
+        if present.is_empty() && old.affiliation >= Affiliation::Member {
+            // §18.1. Only for earlier members, so that nobody can reach strangers in this way.
+            let notice = muc::user_element([item], &[Status::AffiliationChanged]);
+            self.draft.routed.push(self.own_message(MessageType::Headline, [notice]).with_to(user.clone()));
+        }
+    }
+
+    /// The nicknames of a user in the room, each with its role.
+    fn roles_of(&self, user: &BareJid) -> Vec<(String, Role)> {
+        let own = self.occupants.values().filter(|occupant| occupant.user == *user);
+        own.map(|occupant| (occupant.nick().to_owned(), occupant.role)).collect()
+    }
+
+    pub(super) fn set_hats(&mut self, user: &BareJid, hats: Vec<Hat>) -> Handled {
+        let bytes = hats.iter().map(|hat| hat.uri.len() + hat.title.len()).sum();
+        limit_size("the list of hats", bytes, MAX_HATS_BYTES)?;
+        let is_member = self.affiliation(user) >= Affiliation::Member;
+        require(
+            is_member,
+            StanzaCondition::NotAllowed,
+            "only members have hats: give the user an affiliation first",
+        )?;
+        if let Some(member) = self.take_member(user) {
+            self.put_member(Member { hats, ..member });
+        }
+        self.roles_of(user).iter().for_each(|(nick, role)| self.set_role(nick, *role, &Cause::default()));
+        Ok(())
+    }
+}

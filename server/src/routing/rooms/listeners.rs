@@ -1,0 +1,79 @@
+//! Passes the events of a room to the sessions of this node. Each node knows which of its sessions are in which room, so a
+//! message travels to it once, and without addresses.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::BareJid;
+
+use crate::core::context::NodeContext;
+use crate::core::effect::Effect;
+use crate::core::room_events::{Event, Notice, Publication};
+use crate::core::session_handle::Refused;
+use crate::routing::{deliver, spawn_effects};
+
+/// The sessions of this node that get the events of each room. A session ignores those of a room that it has left.
+#[derive(Debug, Default)]
+pub struct RoomListeners(Mutex<HashMap<BareJid, HashSet<BindIndex>>>);
+
+impl RoomListeners {
+    fn add(&self, room: &BareJid, session: BindIndex) {
+        self.0.lock().entry(room.clone()).or_default().insert(session);
+    }
+
+    fn remove(&self, room: &BareJid, session: BindIndex) {
+        let mut rooms = self.0.lock();
+        if rooms.get_mut(room).is_some_and(|sessions| sessions.remove(&session) && sessions.is_empty()) {
+            rooms.remove(room);
+        }
+    }
+
+    /// Forgets the sessions that have ended or moved without another event of their rooms.
+    pub fn remove_ended(&self, node: &NodeContext) {
+        self.0.lock().retain(|_, sessions| {
+            sessions.retain(|session| node.sessions.get(*session).is_some());
+            !sessions.is_empty()
+        });
+    }
+}
+
+/// Notifies the sessions of this node that `publication` concerns.
+pub fn notify_sessions(node: &Arc<NodeContext>, publication: Publication) {
+    let (publication, listeners) = (Arc::new(publication), node.state::<RoomListeners>());
+    let room = &publication.room;
+    let (mut receivers, mut forwarded) = (HashSet::new(), Vec::new());
+    for event in &publication.events {
+        let Event::Direct { to, notice, is_stored } = event else { continue };
+        let route = to.try_as_full().ok().and_then(|jid| node.routes.locate(jid));
+        let session = route.and_then(|route| node.sessions.get(route.index)).map(|session| session.index);
+        receivers.extend(session);
+        match (session, notice) {
+            // Here and not in the session, which would miss the next publication if it were slow.
+            (Some(session), Notice::Entered { .. } | Notice::Confirmed) => listeners.add(room, session),
+            // The session may have entered again since the first publication.
+            (Some(session), Notice::Left(_)) if !publication.is_repeated => listeners.remove(room, session),
+            // The session is moving, and cannot read these answers from the store.
+            (None, Notice::Stanzas(stanzas)) if !is_stored && route.is_some() => {
+                forwarded.extend(stanzas.iter().filter_map(|stanza| stanza.copy_for(to)).map(Effect::Route));
+            }
+            _ => {}
+        }
+    }
+    if publication.is_for_all() {
+        receivers.extend(listeners.0.lock().get(room).into_iter().flatten());
+    }
+    for index in receivers {
+        let Some(session) = node.sessions.get(index) else {
+            listeners.remove(room, index);
+            continue;
+        };
+        if session.notify_room_events(&publication) == Err(Refused::Full) {
+            node.metrics.mailbox_full();
+            deliver::close_congested(&session);
+        }
+    }
+    spawn_effects(node, forwarded);
+}

@@ -294,6 +294,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} closed one in a hundred clients or more in 15 minutes: they read too slowly"
           runbook: deploy/alerts/README.md#althingslowconsumers
+      - alert: AlthingRoomRequestsWait
+        # More than one second's messages of all rooms: on a busy server, some requests always wait for their commit.
+        expr: >-
+          althing_room_requests_waiting > on (job, namespace) group_left ()
+          sum by (job, namespace) (rate(althing_room_messages_total[5m]))
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Stanzas on {{ $labels.instance }} keep waiting for their rooms"
+          runbook: deploy/alerts/README.md#althingroomrequestswait
       - alert: AlthingCertificateExpires
         expr: >-
           (althing_tls_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 24 * 3600

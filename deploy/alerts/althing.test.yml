@@ -518,6 +518,26 @@ tests:
               summary: "a closed one in a hundred clients or more in 15 minutes: they read too slowly"
               runbook: deploy/alerts/README.md#althingslowconsumers
 
+  - name: "AlthingRoomRequestsWait: a lasting queue, but not a takeover, a busy node or an idle server"
+    interval: 1m
+    input_series:
+      - { series: 'althing_room_requests_waiting{job="althing",namespace="chat",instance="a"}', values: '0 900 900 0x6 400x20' }
+      - { series: 'althing_room_requests_waiting{job="althing",namespace="chat",instance="b"}', values: '20x30' }
+      - { series: 'althing_room_requests_waiting{job="althing",namespace="idle",instance="c"}', values: '0x30' }
+      - { series: 'althing_room_messages_total{job="althing",namespace="chat",instance="a"}', values: '0+6000x30' }
+      - { series: 'althing_room_messages_total{job="althing",namespace="chat",instance="b"}', values: '0x30' }
+      - { series: 'althing_room_messages_total{job="althing",namespace="idle",instance="c"}', values: '0x30' }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: AlthingRoomRequestsWait, exp_alerts: [] }
+      - { eval_time: 13m, alertname: AlthingRoomRequestsWait, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: AlthingRoomRequestsWait
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "Stanzas on a keep waiting for their rooms"
+              runbook: deploy/alerts/README.md#althingroomrequestswait
+
   - name: "AlthingCertificateExpires: a certificate for six days more; a node without one shows 0"
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-//! The commands of an operator, for sessions and users on all nodes.
+//! The commands of an operator, for sessions, users and rooms on all nodes.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
@@ -14,7 +14,7 @@ use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
 use althing_tests::setup::binary;
 use althing_tests::stream::Event;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The command `althing` with these arguments, for the node with the configuration `config`.
 fn command(config: &Path, words: &[&str]) -> Command {
@@ -179,6 +179,7 @@ async fn a_reader_that_has_read_enough_is_no_error() {
         &["user", "list"][..],
         &["user", "list", "--json"],
         &["session", "list"],
+        &["room", "list"],
         &["route", alice.jid()],
         &["cluster", "status"],
         &["stats"],
@@ -252,4 +253,153 @@ fn problems_of_a_configuration_are_data_too() {
         (&report["usable"], &report["problems"][0]["key"]),
         (&false.into(), &"limits.stanza_bytes".into())
     );
+}
+
+const ROOM: &str = "hall@conference.localhost";
+
+/// Waits for a stanza whose XML contains all these parts. Attributes are in single quotes.
+async fn expect_stanza(client: &mut Client, parts: &[&str]) {
+    let has_parts = |xml: String| parts.iter().all(|part| xml.replace('"', "'").contains(part));
+    let received = client.recv_until(|stanza| has_parts(String::from(stanza))).await;
+    assert!(received.is_ok(), "{} has not received {parts:?}: {received:?}", client.jid());
+}
+
+/// Asks to enter the room.
+async fn join(client: &mut Client, nick: &str, password: &str) {
+    let request = format!("<x xmlns='http://jabber.org/protocol/muc'><password>{password}</password></x>");
+    client.send(&format!("<presence to='{ROOM}/{nick}'>{request}</presence>")).await.unwrap();
+}
+
+async fn send_to_room(client: &mut Client, payload: &str) {
+    let id = format!("id='{}'", client.fresh_id());
+    client.send(&format!("<message to='{ROOM}' type='groupchat' {id}>{payload}</message>")).await.unwrap();
+    expect_stanza(client, &[&id, "type='groupchat'"]).await;
+}
+
+#[tokio::test]
+async fn occupants_see_the_changes_of_an_operator_on_any_node() {
+    let cluster = TestCluster::start(2, "").await.unwrap();
+    let mut alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
+    let mut bob = newcomer(&cluster.endpoint(1), "bob").await.unwrap();
+    let (one, other) = (cluster.node(0), cluster.node(1));
+    let created = said(one, &["room", "create", ROOM, "--owner", alice.bare(), "publicroom=false"]);
+    assert_eq!(created, format!("{ROOM}: created\n"));
+    join(&mut alice, "Alice", "").await;
+    expect_stanza(&mut alice, &["code='110'", "affiliation='owner'"]).await;
+    join(&mut bob, "Bob", "").await;
+    expect_stanza(&mut bob, &["code='110'", "affiliation='none'"]).await;
+
+    said(other, &["room", "set", ROOM, "roomname=Great hall", "whois=anyone"]);
+    expect_stanza(&mut bob, &["code='104'", "code='172'"]).await;
+    said(one, &["room", "affiliate", ROOM, bob.bare(), "member"]);
+    expect_stanza(&mut alice, &["/Bob'", "affiliation='member'"]).await;
+    said(other, &["room", "hats", ROOM, bob.bare(), "urn:example:speaker=Speaker"]);
+    expect_stanza(&mut alice, &["/Bob'", "uri='urn:example:speaker'", "title='Speaker'"]).await;
+
+    let rooms = objects(one, &["room", "list"]);
+    assert_eq!(rooms, objects(other, &["room", "list"]));
+    let listed = ["room", "name", "occupants", "public"].map(|field| &rooms[0][field]);
+    assert_eq!(json!(listed), json!([ROOM, "Great hall", 2, false]));
+    let shown = said(other, &["room", "show", ROOM]);
+    let rows: Vec<Vec<_>> = shown.lines().map(|line| line.split_whitespace().collect()).collect();
+    assert!(rows.contains(&vec!["publicroom", "false"]), "{shown}");
+    assert!(rows.contains(&vec![bob.bare(), "member", "-", "Speaker", "-"]), "{shown}");
+    assert!(rows.contains(&vec!["Bob", "participant", bob.jid()]), "{shown}");
+
+    said(one, &["room", "hats", ROOM, bob.bare(), "--none"]);
+    let presence = alice.recv_until(|stanza| stanza.name() == "presence").await.unwrap();
+    assert!(!String::from(&presence).contains("Speaker"));
+    said(one, &["room", "kick", ROOM, "Bob", "--reason", "Too loud"]);
+    expect_stanza(&mut bob, &["type='unavailable'", "code='307'", "Too loud"]).await;
+    said(other, &["room", "affiliate", ROOM, bob.bare(), "outcast"]);
+    join(&mut bob, "Bob", "").await;
+    expect_stanza(&mut bob, &["<forbidden"]).await;
+    said(one, &["room", "destroy", ROOM, "--alternative", "yard@conference.localhost", "--reason", "Moved"]);
+    expect_stanza(&mut alice, &["<destroy", "jid='yard@conference.localhost'", "Moved"]).await;
+    assert_eq!(said(other, &["room", "list", "--json"]), "");
+}
+
+#[tokio::test]
+async fn room_commands_explain_mistakes_and_print_no_password_or_control_character() {
+    let node = TestNode::start("").await.unwrap();
+    let mut alice = newcomer(&node.endpoint(), "alice").await.unwrap();
+    let words = ["room", "create", ROOM, "--owner", alice.bare(), "roomname=\u{9b}2J", "--password-stdin"];
+    let mut create = command(&node.setup().file(), &words);
+    let mut create = create.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    create.stdin.take().unwrap().write_all(b"sesame\n").unwrap();
+    assert!(create.wait().unwrap().success());
+    join(&mut alice, "Alice", "wrong").await;
+    expect_stanza(&mut alice, &["<not-authorized"]).await;
+    join(&mut alice, "Alice", "sesame").await;
+    expect_stanza(&mut alice, &["code='110'"]).await;
+    send_to_room(&mut alice, "<subject>\u{9b}2J\u{202e}\nforged</subject>").await;
+    for words in [&["list"][..], &["list", "--json"], &["show", ROOM], &["show", ROOM, "--json"]] {
+        let output = said(&node, &[&["room"], words].concat());
+        assert!(output.is_ascii() && output.contains("\\u009b2J"), "{output:?}");
+        assert!(!output.contains("sesame") && !output.contains("\nforged"), "{output:?}");
+    }
+    let before = objects(&node, &["room", "show", ROOM]);
+    assert_eq!(before[0]["subject"], "\u{9b}2J\u{202e}\nforged");
+
+    for (words, why) in [
+        (&["show", "hall"][..], "NAME@conference.localhost"),
+        (&["show", "yard@conference.localhost"], "does not exist"),
+        (&["create", ROOM, "--owner", alice.bare()], "exists already"),
+        (&["create", "yard@conference.localhost", "--owner", "nobody@localhost"], "has no account"),
+        (&["set", ROOM], "OPTION=VALUE"),
+        (&["set", ROOM, "colour=red"], "use roomname, "),
+        (&["set", ROOM, "membersonly=yes"], "use true or false"),
+        (&["set", ROOM, "whois=all"], "use one of moderators, anyone"),
+        (&["set", ROOM, "roomsecret=sesame"], "--password-stdin"),
+        (&["set", ROOM, "--password-stdin"], "the password is empty"),
+        (&["set", ROOM, "roomname=\u{1b}"], "U+001B"),
+        (&["affiliate", ROOM, "bob", "member"], "user@domain"),
+        (&["affiliate", ROOM, alice.bare(), "none"], "owner"),
+        (&["hats", ROOM, "bob@localhost", "urn:a=A"], "only members"),
+        (&["hats", ROOM, alice.bare(), "urn:a=\u{ffff}"], "U+FFFF"),
+        (&["kick", ROOM, "Alice", "--reason", "\u{7}"], "U+0007"),
+    ] {
+        let said = refused(&node, &[&["room"], words].concat());
+        assert!(said.contains(why) && !said.contains("sesame"), "{words:?}: {said}");
+    }
+    assert_eq!(objects(&node, &["room", "show", ROOM]), before);
+    assert!(!node.log().contains("sesame"));
+}
+
+#[tokio::test]
+async fn a_persistent_room_survives_a_restart_and_a_restore() {
+    let mut node = TestNode::start("").await.unwrap();
+    let account = Account::fresh("alice");
+    register_at(&node.endpoint(), &account).await.unwrap();
+    let mut alice = connect(&node.endpoint(), &account, "phone").await.unwrap();
+    said(&node, &["room", "create", ROOM, "--owner", alice.bare(), "roomname=Great hall"]);
+    said(&node, &["room", "hats", ROOM, alice.bare(), "urn:example:speaker=Speaker"]);
+    join(&mut alice, "Before", "").await;
+    expect_stanza(&mut alice, &["code='110'"]).await;
+    send_to_room(&mut alice, "<subject>The law</subject>").await;
+    send_to_room(&mut alice, "<body>We meet at dawn</body>").await;
+
+    let file = node.setup().file().with_file_name("backup");
+    assert!(run(&node, &["backup", file.to_str().unwrap()]).status.success());
+    let restored = TestNode::start("").await.unwrap();
+    assert!(run(&restored, &["restore", file.to_str().unwrap()]).status.success());
+    node.kill().unwrap();
+    node.restart().await.unwrap();
+
+    for node in [&node, &restored] {
+        let mut alice = connect(&node.endpoint(), &account, "desk").await.unwrap();
+        join(&mut alice, "After", "").await;
+        expect_stanza(&mut alice, &["code='110'", "affiliation='owner'", "title='Speaker'"]).await;
+        expect_stanza(&mut alice, &["We meet at dawn", "<delay"]).await;
+        expect_stanza(&mut alice, &["<subject>The law"]).await;
+        let query = format!("<iq type='set' id='q' to='{ROOM}'><query xmlns='urn:xmpp:mam:2'/></iq>");
+        alice.send(&query).await.unwrap();
+        expect_stanza(&mut alice, &["<forwarded", "We meet at dawn"]).await;
+        let room = &objects(node, &["room", "list"])[0];
+        assert_eq!(room["name"], "Great hall");
+        // The occupant from before has no session any more.
+        if room["occupants"] != 1 {
+            expect_stanza(&mut alice, &["/Before'", "type='unavailable'"]).await;
+        }
+    }
 }

@@ -33,6 +33,12 @@ pub enum FormError {
 pub struct Answers(BTreeMap<String, Vec<String>>);
 
 impl Answers {
+    /// Whether the submission has this field, with or without a value.
+    #[must_use]
+    pub fn has(&self, var: &str) -> bool {
+        self.0.contains_key(var)
+    }
+
     /// The values of a field; empty if the field was omitted.
     #[must_use]
     pub fn all(&self, var: &str) -> &[String] {
@@ -82,15 +88,17 @@ impl Form {
         for asked in &self.fields {
             let Some(var) = asked.var.as_deref().filter(|var| *var != FORM_TYPE) else { continue };
             let mut given = submission.fields.iter().filter(|field| field.var.as_deref() == Some(var));
-            let values = given.next().map_or(&[][..], |field| &field.values);
+            let field = given.next();
             if given.next().is_some() {
                 return Err(FormError::Several(var.to_owned()));
             }
-            let values = asked.take(var, values)?;
+            let values = asked.take(var, field.map_or(&[][..], |field| &field.values))?;
             if values.is_empty() && asked.required {
                 return Err(FormError::Missing(var.to_owned()));
             }
-            answers.insert(var.to_owned(), values);
+            if field.is_some() {
+                answers.insert(var.to_owned(), values);
+            }
         }
         Ok(Answers(answers))
     }

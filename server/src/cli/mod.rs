@@ -15,6 +15,7 @@ pub mod queues;
 mod reference;
 mod reload;
 mod restore;
+mod room;
 mod route;
 mod run;
 mod session;
@@ -70,6 +71,9 @@ enum Command {
     /// List the sessions of all nodes, or end some
     #[command(subcommand)]
     Session(session::SessionCommand),
+    /// List, inspect, create, change and destroy chat rooms
+    #[command(subcommand)]
+    Room(room::RoomCommand),
     /// Send a message to users who are online, on all nodes
     Announce(announce::AnnounceArgs),
     /// Show how many users, sessions and stanzas each node has
@@ -150,6 +154,7 @@ impl Cli {
             Command::Cluster(command) => return cluster::cluster(&command),
             Command::Route(args) => return route::route(&args),
             Command::Session(command) => return session::session(command),
+            Command::Room(command) => room::room(command)?,
             Command::Announce(args) => announce::announce(args)?,
             Command::Stats(args) => stats::stats(&args)?,
             Command::LogLevel(args) => log_level::log_level(&args)?,

@@ -186,7 +186,7 @@ fn prepare(door: &AccountAccess, secret: &Secret) -> anyhow::Result<Password> {
 }
 
 /// Reads the password from standard input, or asks for it twice.
-fn read_password(from_stdin: bool) -> anyhow::Result<String> {
+pub(super) fn read_password(from_stdin: bool) -> anyhow::Result<String> {
     if from_stdin {
         return first_line(std::io::stdin().lock());
     }

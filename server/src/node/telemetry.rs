@@ -126,7 +126,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("answer", "text", "Answer to an HTTP request, with the values of `althing_web_requests_total`."),
     ("applied", "number", "Index in the Raft log of the route table."),
     ("bytes", "number", "Size of the stanza that is written."),
-    ("change", "text", "Change of the members of a Raft group."),
+    ("change", "text", "Change of the members of a Raft group, or of a room."),
     ("changed", "list", "Configuration keys whose value has changed."),
     ("cluster", "text", "Id of the cluster."),
     ("command", "text", "Node of the ad-hoc command (XEP-0050) that a user executes."),

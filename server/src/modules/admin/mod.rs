@@ -117,7 +117,7 @@ fn accounts_field(label: &str) -> Field {
     Field::jids("accountjids").labelled(label).required()
 }
 
-fn not_acceptable(text: impl Into<String>) -> StanzaError {
+pub(super) fn not_acceptable(text: impl Into<String>) -> StanzaError {
     StanzaError::new(StanzaCondition::NotAcceptable, text)
 }
 
@@ -176,12 +176,12 @@ fn max_items() -> Field {
 
 /// Returns the maximum size of an answer, in bytes. It is half of `limits.outbox_bytes`, because other stanzas wait for
 /// the client too, and its stream is closed if the limit is exceeded.
-fn room(node: &NodeContext) -> usize {
+pub(super) fn max_answer_bytes(node: &NodeContext) -> usize {
     node.config().limits.outbox_bytes / 2
 }
 
 /// Returns the size of a serialized element, in bytes.
-fn size_of(element: &Element) -> usize {
+pub(super) fn size_of(element: &Element) -> usize {
     let mut bytes = Vec::new();
     write_element(element, ns::CLIENT, &mut bytes);
     bytes.len()
@@ -189,7 +189,7 @@ fn size_of(element: &Element) -> usize {
 
 /// Creates a result with a list of users. The list is shortened if it is longer than requested, or too large for an answer.
 fn listed(node: &NodeContext, answers: &Answers, var: &str, label: &str, users: BTreeSet<String>) -> Step {
-    let (mut left, mut most) = (room(node), 0);
+    let (mut left, mut most) = (max_answer_bytes(node), 0);
     for user in users.iter().take(requested_list_length(answers)) {
         match left.checked_sub(user.len() + VALUE_BYTES) {
             Some(rest) => (left, most) = (rest, most + 1),

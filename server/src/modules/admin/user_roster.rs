@@ -6,7 +6,8 @@ use althing_proto::ns;
 use althing_proto::xml::Element;
 
 use super::{
-    Call, Step, accounts, accounts_field, failed, form, known, not_acceptable, result, room, size_of,
+    Call, Step, accounts, accounts_field, failed, form, known, max_answer_bytes, not_acceptable, result,
+    size_of,
 };
 use crate::core::command::{NextStep, NoteKind, Simple};
 use crate::core::roster_pushes::item_element;
@@ -34,7 +35,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
             return Err(not_acceptable(format!("at most {MAX_ROSTERS} rosters at a time")));
         }
         let (mut payload, mut notes) = (Vec::new(), Vec::new());
-        let mut room = room(&call.node);
+        let mut room = max_answer_bytes(&call.node);
         for user in users {
             known(&call.node, &user).await?;
             let roster = call

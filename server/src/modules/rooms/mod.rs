@@ -10,8 +10,10 @@
 //! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
 //! | `options.rs` | PURE: the configuration of a room, and its form |
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
+//! | `commands.rs` | the same as ad-hoc commands |
 
 mod actor;
+mod commands;
 mod host;
 pub mod operator;
 mod options;
@@ -33,6 +35,7 @@ use althing_proto::xml::Element;
 use super::roster::storage_failed;
 use super::{Module, Spec};
 use crate::config::Config;
+use crate::core::command::Command;
 use crate::core::context::{NodeContext, State};
 use crate::core::effect::Effect;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};
@@ -82,6 +85,10 @@ impl Module for Rooms {
         state.add(host::RunningRooms::default());
         state.add(LocalRooms(submit));
         Ok(())
+    }
+
+    fn commands(&self) -> &'static [&'static dyn Command] {
+        commands::COMMANDS
     }
 
     /// §6.1.

@@ -10,14 +10,17 @@ use althing_proto::form::FieldKind;
 use althing_proto::jid::BareJid;
 use althing_proto::muc::{Affiliation, Role};
 
-use super::options::PREFIX;
+use super::options::{Options, PREFIX};
 use super::room::Settings;
 pub use super::room::{Hat, Member};
 use super::stored;
 use crate::core::context::NodeContext;
 use crate::routing::rooms::requests::{self, Request};
 use crate::routing::rooms::{host_of, is_room};
-use crate::storage::{ListRooms, RoomHead};
+use crate::storage::{GetAccount, ListRooms, RoomHead};
+
+/// The name of the option with the password. Its value is never shown.
+pub const PASSWORD_OPTION: &str = "roomsecret";
 
 /// A change of a room. Nodes of different releases exchange it: fields never change, and new cases are added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +66,54 @@ pub enum Change {
     },
 }
 
+impl Change {
+    /// What the change has done, in a few words.
+    #[must_use]
+    pub const fn result(&self) -> &'static str {
+        match self {
+            Change::Create { .. } => "created",
+            Change::Configure(_) => "configured",
+            Change::Affiliate { .. } => "affiliation set",
+            Change::SetHats { .. } => "hats set",
+            Change::Kick { .. } => "occupant kicked",
+            Change::Destroy { .. } => "destroyed",
+        }
+    }
+
+    /// Checks what does not depend on the state of the room.
+    fn check(&self) -> Result<(), String> {
+        match self {
+            Change::Create { options, .. } | Change::Configure(options) => {
+                options.iter().try_for_each(RoomOption::check)
+            }
+            Change::SetHats { hats, .. } => hats
+                .iter()
+                .flat_map(|hat| [&hat.uri, &hat.title])
+                .try_for_each(|text| check_text("a hat", text)),
+            Change::Affiliate { user, affiliation, .. }
+                if user.node().is_none() && *affiliation > Affiliation::None =>
+            {
+                Err(format!("{user} is a domain, which can only be banned: write a user as user@domain"))
+            }
+            Change::Affiliate { reason, .. }
+            | Change::Kick { reason, .. }
+            | Change::Destroy { reason, .. } => {
+                check_text("the reason", reason.as_deref().unwrap_or_default())
+            }
+        }
+    }
+}
+
+/// Refuses characters that no stanza can contain (XML 1.0 §2.2).
+fn check_text(what: &str, text: &str) -> Result<(), String> {
+    let is_legal =
+        |character: &char| matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..);
+    match text.chars().find(|character| !is_legal(character)).map(u32::from) {
+        Some(code) => Err(format!("{what} contains U+{code:04X}, which XML does not allow: remove it")),
+        None => Ok(()),
+    }
+}
+
 /// An option of a room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomOption {
@@ -70,6 +121,32 @@ pub struct RoomOption {
     pub name: String,
     /// Its value. Several are separated by commas.
     pub value: String,
+}
+
+impl RoomOption {
+    /// Checks the value. Unlike the errors of a form, the error names the choices, because an operator does not see them.
+    fn check(&self) -> Result<(), String> {
+        let RoomOption { name, value } = self;
+        check_text(name, value)?;
+        let form = Options::default().form();
+        let Some(field) = form.field(&format!("{PREFIX}{name}")) else { return Ok(()) };
+        let choices: Vec<_> = field.options.iter().map(|(_, choice)| choice.as_str()).collect();
+        let allowed = match field.kind {
+            Some(FieldKind::Boolean) if !matches!(value.as_str(), "true" | "false" | "1" | "0") => {
+                "true or false".to_owned()
+            }
+            Some(FieldKind::ListSingle) if !choices.contains(&value.as_str()) => {
+                format!("one of {}", choices.join(", "))
+            }
+            Some(FieldKind::ListMulti)
+                if !value.split_terminator(',').all(|part| choices.contains(&part)) =>
+            {
+                format!("some of {}", choices.join(","))
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{name} cannot be {value:?}: use {allowed}"))
+    }
 }
 
 /// A room in a list.
@@ -139,7 +216,7 @@ fn summary(node: &NodeContext, room: &BareJid, head: &RoomHead, settings: &Setti
     }
 }
 
-fn check_address(node: &NodeContext, room: &BareJid) -> Result<(), String> {
+pub(super) fn check_address(node: &NodeContext, room: &BareJid) -> Result<(), String> {
     let config = node.config();
     match config.xmpp.domains.iter().find_map(|host| config.rooms_service(host)) {
         _ if is_room(node, room) => Ok(()),
@@ -177,7 +254,11 @@ pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, 
     let fields =
         settings.options.form().fields.into_iter().filter(|field| field.kind != Some(FieldKind::TextPrivate));
     let options = fields.filter_map(|field| {
-        Some(RoomOption { name: field.var?.strip_prefix(PREFIX)?.to_owned(), value: field.values.join(",") })
+        let mut value = field.values.join(",");
+        if field.kind == Some(FieldKind::Boolean) {
+            value = matches!(value.as_str(), "1" | "true").to_string();
+        }
+        Some(RoomOption { name: field.var?.strip_prefix(PREFIX)?.to_owned(), value })
     });
     let occupants = rows.occupants.iter().map(|occupant| OccupantDetails {
         nick: occupant.nick().to_owned(),
@@ -196,9 +277,19 @@ pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, 
 /// Changes a room, and notifies its occupants.
 ///
 /// # Errors
-/// The room refuses the change, or does not answer.
+/// The change is invalid, or the room refuses it or does not answer.
 pub async fn change(node: &Arc<NodeContext>, room: &BareJid, change: &Change) -> Result<(), String> {
     check_address(node, room)?;
-    let change = wire::encode(change).map_err(|error| error.to_string())?;
-    requests::ask(node, room, Request::Operator(change.into())).await
+    change.check()?;
+    // After a typing error, the room would belong to whoever registers that name.
+    if let Change::Create { owner, .. } = change {
+        let account = node.storage.ask(GetAccount { user: owner.clone() }).await;
+        if account.map_err(|error| error.to_string())?.is_none() {
+            return Err(format!("{owner} has no account: `althing user add` creates one"));
+        }
+    }
+    let encoded = wire::encode(change).map_err(|error| error.to_string())?;
+    requests::ask(node, room, Request::Operator(encoded.into())).await?;
+    tracing::info!(jid = %room, change = change.result(), "room changed by an operator");
+    Ok(())
 }

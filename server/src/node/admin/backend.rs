@@ -17,6 +17,7 @@ use super::{restore, sessions};
 use crate::auth::{CreateError, create_account, disable_account, enable_account, set_password};
 use crate::core::context::NodeContext;
 use crate::modules::remove_account;
+use crate::modules::rooms::operator as rooms;
 use crate::modules::upload::test_slot;
 use crate::node::Reloader;
 use crate::node::backup::making::CurrentBackup;
@@ -140,6 +141,17 @@ impl NodeAdmin {
             }
             Request::SessionKick { jid, reason } => {
                 sessions::kick(&self.context, &jid, reason.as_deref()).await?
+            }
+            Request::RoomList { after } => {
+                Answer::Rooms(rooms::list(&self.context, after).await.map_err(anyhow::Error::msg)?)
+            }
+            Request::RoomShow { room } => {
+                let details = rooms::inspect(&self.context, &room).await.map_err(anyhow::Error::msg)?;
+                Answer::Room(Box::new(details))
+            }
+            Request::RoomChange { room, change } => {
+                rooms::change(&self.context, &room, &change).await.map_err(anyhow::Error::msg)?;
+                Answer::Done { changed: true }
             }
             Request::UserUsage { jid } => {
                 let user = self.account(&jid)?;

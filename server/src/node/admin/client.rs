@@ -10,7 +10,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::line;
-use super::protocol::{ANSWER_BYTES, Answer, Request, SOCKET, UNKNOWN_REQUEST};
+use super::protocol::{ANSWER_BYTES, Answer, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
 
 /// Timeout for an answer. It is longer than the node's own timeout for a request.
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -53,10 +53,12 @@ impl AdminClient {
     /// # Errors
     /// The node reports a failure, does not answer in time, or ends before it answers.
     pub async fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
+        let limit =
+            if matches!(request, Request::RoomShow { .. }) { ROOM_ANSWER_BYTES } else { ANSWER_BYTES };
         let request = serde_json::to_vec(request)?;
         let answer = timeout(PATIENCE, async {
             line::write(&mut self.stream, request).await?;
-            line::read(&mut self.stream, ANSWER_BYTES).await
+            line::read(&mut self.stream, limit).await
         });
         let answer = answer.await.context("the node does not answer")?.context("the node does not answer")?;
         let answer = answer.context("the node ended before it answered")?;

@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 
 use super::status::ClusterStatus;
+use crate::modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use crate::node::backup::file::Head;
 use crate::storage::Usage;
 
@@ -20,6 +22,8 @@ pub const SOCKET: &str = "admin.sock";
 pub const REQUEST_BYTES: usize = 192 * 1024;
 /// Maximum length of an answer in bytes, including the line break. [`USERS`] and [`SESSIONS`] limit long lists.
 pub const ANSWER_BYTES: usize = 4 * 1024 * 1024;
+/// The same for [`Answer::Room`], which has all affiliations and occupants of a room.
+pub const ROOM_ANSWER_BYTES: usize = 1 << 30;
 /// Maximum number of accounts in one answer.
 pub const USERS: usize = 200;
 /// Maximum number of sessions in one answer.
@@ -148,6 +152,26 @@ pub enum Request {
         /// The text that the client receives.
         reason: Option<String>,
     },
+    /// Returns a page of the list of rooms: [`Answer::Rooms`].
+    #[serde(rename = "room_list.1")]
+    RoomList {
+        /// [`RoomPage::next`] of the previous page.
+        after: Option<BareJid>,
+    },
+    /// Describes a room: [`Answer::Room`].
+    #[serde(rename = "room_show.1")]
+    RoomShow {
+        /// The room.
+        room: BareJid,
+    },
+    /// Creates, changes or destroys a room: [`Answer::Done`].
+    #[serde(rename = "room_change.1")]
+    RoomChange {
+        /// The room.
+        room: BareJid,
+        /// The change.
+        change: Change,
+    },
     /// Sends a message to the sessions of all domains, of one, or of one account: [`Answer::Reached`].
     #[serde(rename = "announce.1")]
     Announce {
@@ -225,6 +249,12 @@ pub enum Answer {
     /// To [`Request::SessionKick`] and [`Request::Announce`].
     #[serde(rename = "reached.1")]
     Reached(Reached),
+    /// To [`Request::RoomList`].
+    #[serde(rename = "rooms.1")]
+    Rooms(RoomPage),
+    /// To [`Request::RoomShow`].
+    #[serde(rename = "room.1")]
+    Room(Box<RoomDetails>),
     /// To [`Request::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics(StatisticsReport),

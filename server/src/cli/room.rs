@@ -1,0 +1,274 @@
+//! `althing room`: lists, inspects and changes the chat rooms of all nodes.
+
+use anyhow::{bail, ensure};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use althing_proto::jid::{self, BareJid};
+use althing_proto::muc::Affiliation;
+
+use super::console::{Format, say_next};
+use super::table::{Table, table};
+use super::user::read_password;
+use super::{NodeDoor, OTHER_ANSWER};
+use crate::modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary};
+use crate::node::admin::protocol::{Answer, Request};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RoomCommand {
+    /// List all rooms, also hidden ones
+    List {
+        #[command(flatten)]
+        door: NodeDoor,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Show the options, affiliations and occupants of a room
+    Show(Target),
+    /// Create a persistent room
+    Create {
+        #[command(flatten)]
+        target: Target,
+        /// The account that owns the room: user@domain
+        #[arg(long, value_name = "USER", value_parser = parse_address)]
+        owner: BareJid,
+        #[command(flatten)]
+        options: OptionArgs,
+    },
+    /// Change options of a room
+    Set {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        options: OptionArgs,
+    },
+    /// Make a user an owner, admin or member of a room, ban the user, or remove the affiliation
+    Affiliate {
+        #[command(flatten)]
+        target: Target,
+        /// user@domain, or a domain to ban
+        #[arg(value_parser = parse_address)]
+        user: BareJid,
+        /// owner, admin, member, none, or outcast for a ban
+        #[arg(value_parser = parse_affiliation)]
+        affiliation: Affiliation,
+        /// The reason, which the occupants see
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Replace the titles that clients show beside the nickname of a member (XEP-0317)
+    Hats {
+        #[command(flatten)]
+        target: Target,
+        /// The member: user@domain
+        #[arg(value_parser = parse_address)]
+        user: BareJid,
+        /// The hats, such as urn:example:teacher=Teacher
+        #[arg(value_name = "URI=TITLE", value_parser = parse_hat, required_unless_present = "none")]
+        hats: Vec<Hat>,
+        /// Remove all hats of the member
+        #[arg(long, conflicts_with = "hats")]
+        none: bool,
+    },
+    /// Remove an occupant, who can enter again
+    Kick {
+        #[command(flatten)]
+        target: Target,
+        /// The nickname of the occupant
+        nick: String,
+        /// The reason, which the occupants see
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Destroy a room with its archive
+    Destroy {
+        #[command(flatten)]
+        target: Target,
+        /// The room that the occupants should use instead
+        #[arg(long, value_name = "ROOM", value_parser = parse_address)]
+        alternative: Option<BareJid>,
+        /// The reason, which the occupants see
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+}
+
+/// The arguments of all commands for one room.
+#[derive(Debug, Args)]
+pub(super) struct Target {
+    /// The room: name@conference.domain
+    #[arg(value_parser = parse_address)]
+    room: BareJid,
+    #[command(flatten)]
+    door: NodeDoor,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct OptionArgs {
+    /// Options, such as roomname=Lobby or membersonly=true; `althing room show` lists them
+    #[arg(value_name = "OPTION=VALUE", value_parser = parse_option)]
+    options: Vec<RoomOption>,
+    /// Protect the room by the password in the first line of standard input
+    #[arg(long)]
+    password_stdin: bool,
+}
+
+impl OptionArgs {
+    /// The options, with the password from standard input.
+    fn read(self) -> anyhow::Result<Vec<RoomOption>> {
+        let mut options = self.options;
+        ensure!(
+            options.iter().all(|option| option.name != PASSWORD_OPTION),
+            "other users of this machine can read arguments: give the password with --password-stdin"
+        );
+        if self.password_stdin {
+            let value = read_password(true)?;
+            ensure!(!value.is_empty(), "the password is empty: passwordprotectedroom=false removes one");
+            options.push(RoomOption { name: PASSWORD_OPTION.to_owned(), value });
+        }
+        Ok(options)
+    }
+}
+
+fn parse_address(text: &str) -> Result<BareJid, String> {
+    let address = jid::parse(text).map_err(|error| format!("it is not an address: {error}"))?;
+    match address.resource() {
+        Some(_) => Err(format!("it has a resource: use {}", address.to_bare())),
+        None => Ok(address.into_bare()),
+    }
+}
+
+fn parse_affiliation(text: &str) -> Result<Affiliation, &'static str> {
+    Affiliation::from_name(text).ok_or("use owner, admin, member, none or outcast")
+}
+
+fn parse_option(text: &str) -> Result<RoomOption, &'static str> {
+    let (name, value) = text.split_once('=').ok_or("write OPTION=VALUE, such as roomname=Lobby")?;
+    Ok(RoomOption { name: name.to_owned(), value: value.to_owned() })
+}
+
+/// The last `=` separates the parts, because a URI can have a query.
+fn parse_hat(text: &str) -> Result<Hat, &'static str> {
+    let parts = text.rsplit_once('=').filter(|(uri, title)| uri.contains(':') && !title.is_empty());
+    let (uri, title) = parts.ok_or("write URI=TITLE, such as urn:example:teacher=Teacher")?;
+    Ok(Hat { uri: uri.to_owned(), title: title.to_owned() })
+}
+
+pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        let (target, change) = match command {
+            RoomCommand::List { door, format } => return list(&door, format).await,
+            RoomCommand::Show(target) => return show(target).await,
+            RoomCommand::Create { target, owner, options } => {
+                (target, Change::Create { owner, options: options.read()? })
+            }
+            RoomCommand::Set { target, options } => {
+                let options = options.read()?;
+                ensure!(!options.is_empty(), "give OPTION=VALUE: `althing room show` lists the options");
+                (target, Change::Configure(options))
+            }
+            RoomCommand::Affiliate { target, user, affiliation, reason } => {
+                (target, Change::Affiliate { user, affiliation, reason })
+            }
+            RoomCommand::Hats { target, user, hats, .. } => (target, Change::SetHats { user, hats }),
+            RoomCommand::Kick { target, nick, reason } => (target, Change::Kick { nick, reason }),
+            RoomCommand::Destroy { target, alternative, reason } => {
+                (target, Change::Destroy { alternative, reason })
+            }
+        };
+        apply(target, change).await
+    })
+}
+
+/// Prints one page after the other, so neither side needs memory for more than one.
+async fn list(door: &NodeDoor, format: Format) -> anyhow::Result<()> {
+    let mut node = door.connect().await?;
+    let mut table = Table::new(SUMMARY_COLUMNS);
+    let mut after = None;
+    loop {
+        let Answer::Rooms(page) = node.ask(&Request::RoomList { after }).await? else { bail!(OTHER_ANSWER) };
+        if format.json {
+            page.rooms.iter().try_for_each(say_json)?;
+        } else {
+            table.part(page.rooms.iter().map(summary_row)).lines().try_for_each(say_next)?;
+        }
+        after = page.next;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+async fn show(Target { room, door, format }: Target) -> anyhow::Result<()> {
+    let Answer::Room(details) = door.connect().await?.ask(&Request::RoomShow { room }).await? else {
+        bail!(OTHER_ANSWER)
+    };
+    if format.json { say_json(&details) } else { say_next(describe(&details).trim_end()) }
+}
+
+/// The output with `--json` for a change.
+#[derive(Serialize)]
+struct Changed<'a> {
+    room: &'a str,
+    result: &'a str,
+}
+
+async fn apply(Target { room, door, format }: Target, change: Change) -> anyhow::Result<()> {
+    let result = change.result();
+    let request = Request::RoomChange { room: room.clone(), change };
+    let Answer::Done { .. } = door.connect().await?.ask(&request).await? else { bail!(OTHER_ANSWER) };
+    format.print(&Changed { room: room.as_str(), result }, || format!("{room}: {result}"))
+}
+
+const SUMMARY_COLUMNS: &[&str] = &["ROOM", "NODE", "OCCUPANTS", "MESSAGES", "PUBLIC", "PERSISTENT", "NAME"];
+
+fn summary_row(summary: &RoomSummary) -> Vec<String> {
+    let RoomSummary { room, name, node, occupants, messages, public, persistent } = summary;
+    let word = |flag: bool| if flag { "yes" } else { "no" };
+    row(&[room, node, &occupants.to_string(), &messages.to_string(), word(*public), word(*persistent), name])
+}
+
+fn describe(details: &RoomDetails) -> String {
+    let options = details.options.iter().map(|option| row(&[&option.name, &option.value]));
+    let affiliations = details.affiliations.iter().map(|member| {
+        let hats: Vec<_> = member.hats.iter().map(|hat| hat.title.as_str()).collect();
+        let [nick, reason] = [&member.nick, &member.reason].map(|text| text.as_deref().unwrap_or_default());
+        row(&[member.user.as_str(), member.affiliation.name(), nick, &hats.join(", "), reason])
+    });
+    let occupants = details.occupants.iter();
+    let occupants =
+        occupants.map(|occupant| row(&[&occupant.nick, occupant.role.name(), &occupant.clients.join(", ")]));
+    let tables = [
+        table(SUMMARY_COLUMNS, [summary_row(&details.summary)]),
+        table(&["SUBJECT"], [row(&[&details.subject])]),
+        table(&["OPTION", "VALUE"], options),
+        table(&["USER", "AFFILIATION", "NICKNAME", "HATS", "REASON"], affiliations),
+        table(&["OCCUPANT", "ROLE", "CLIENTS"], occupants),
+    ];
+    tables.join("\n")
+}
+
+/// Empty values are shown as "-".
+fn row(cells: &[&str]) -> Vec<String> {
+    cells.iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { escape_controls(cell) }).collect()
+}
+
+fn say_json(value: &impl Serialize) -> anyhow::Result<()> {
+    say_next(escape_controls(&serde_json::to_string(value)?))
+}
+
+/// Escapes the characters by which a user could control the terminal, begin a line, or reverse the direction of the text. The
+/// notation is that of JSON, so a JSON text keeps its meaning.
+fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}

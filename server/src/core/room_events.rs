@@ -213,6 +213,12 @@ impl Occupancy {
         Occupancy { is_confirmed: false, ..self }
     }
 
+    /// Whether the room sends its events to the session's node.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        self.is_confirmed
+    }
+
     /// Whether the session has to read earlier events from the store before it applies `publication`.
     #[must_use]
     pub fn is_behind(&self, publication: &Publication) -> bool {

@@ -20,8 +20,8 @@ use crate::routing::rooms::listeners;
 pub(super) struct Publisher {
     /// The nodes that have sessions in the room, or had some recently.
     nodes: BTreeSet<NodeId>,
-    /// The nodes whose link did not accept a publication.
-    failed: BTreeSet<NodeId>,
+    /// The nodes whose link did not accept a publication, each with the sessions that were to enter the room there.
+    failed: HashMap<NodeId, BTreeSet<Jid>>,
     /// Occupants without a session on this server, such as users of a gateway. The room applies their events itself.
     foreign: HashMap<Jid, Option<Occupancy>>,
 }
@@ -30,16 +30,21 @@ fn is_foreign(node: &NodeContext, jid: &Jid) -> bool {
     !node.serves(jid.domain().as_str())
 }
 
+/// Whether the node of the receiver gets the room's events from this one on.
+fn adds_listener(event: &Event) -> bool {
+    matches!(event, Event::Direct { notice: Notice::Entered { .. } | Notice::Confirmed, .. })
+}
+
 impl Publisher {
     pub(super) fn new(node: &NodeContext, room: &Room) -> Self {
         let foreign = room.occupancies().filter(|(jid, _)| is_foreign(node, jid));
         let foreign = foreign.map(|(jid, state)| (jid.clone(), Some(state))).collect();
-        Publisher { nodes: BTreeSet::new(), failed: BTreeSet::new(), foreign }
+        Publisher { nodes: BTreeSet::new(), failed: HashMap::new(), foreign }
     }
 
     /// Sets the nodes that have sessions in the room now.
     pub(super) fn set_nodes(&mut self, nodes: BTreeSet<NodeId>) {
-        self.failed.retain(|node| nodes.contains(node));
+        self.failed.retain(|node, _| nodes.contains(node));
         self.nodes = nodes;
     }
 
@@ -48,9 +53,14 @@ impl Publisher {
         !self.failed.is_empty()
     }
 
-    /// Tells such nodes the last number before `next`. Their sessions then read the missing events from the store.
+    /// Tells such nodes the last number before `next`. Their sessions then read the missing events from the store, or ask to
+    /// enter again.
     pub(super) fn announce_again(&mut self, node: &Arc<NodeContext>, next: &Publication) {
-        self.failed.retain(|target| !send(node, *target, Publication::position(&next.room, next.previous)));
+        self.failed.retain(|target, entering| {
+            let check = |to: &Jid| Event::Direct { to: to.clone(), notice: Notice::Check, is_stored: false };
+            let events = entering.iter().map(check).collect();
+            !send(node, *target, Publication { events, ..Publication::position(&next.room, next.previous) })
+        });
     }
 
     /// Sends a publication to the nodes that it concerns. Returns the stanzas for foreign receivers, which the caller routes.
@@ -61,7 +71,7 @@ impl Publisher {
         let events: Vec<_> = publication.events.drain(..).map(|event| (node_of(&event), event)).collect();
         for (target, event) in &events {
             targets.extend(target);
-            if let Event::Direct { notice: Notice::Entered { .. } | Notice::Confirmed, .. } = event {
+            if adds_listener(event) {
                 self.nodes.extend(target);
             }
         }
@@ -70,8 +80,13 @@ impl Publisher {
             let own = events.iter().filter(|(of, event)| event.is_stored() || *of == Some(target));
             let own =
                 Publication { events: own.map(|(_, event)| event.clone()).collect(), ..publication.clone() };
-            if !self.failed.contains(&target) && !send(node, target, own) {
-                self.failed.insert(target);
+            if self.failed.contains_key(&target) || !send(node, target, own) {
+                let entering =
+                    events.iter().filter(|(of, event)| *of == Some(target) && adds_listener(event));
+                self.failed
+                    .entry(target)
+                    .or_default()
+                    .extend(entering.filter_map(|(_, event)| event.receiver().cloned()));
             }
         }
         stanzas

@@ -149,6 +149,7 @@ impl Handler<LostSessions> for Session {
             self.forward_deliveries(effects, &shutdown);
         } else {
             self.when_serving(ctx, move |session, ctx| {
+                session.report_to_unconfirmed_rooms();
                 let effects = session.on_lost(&lost);
                 session.perform_then(effects, ctx, |session, ctx| session.redrain_after_node_loss(ctx));
             });

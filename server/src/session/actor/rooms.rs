@@ -29,6 +29,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a session waits for a room before it continues with other work. The room may be moving to another node.
 pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A message on a resumable stream waits longer by `cluster.down_ms` and this time, until another node has the room.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Handler<RoomEvents> for Session {
     type Result = ();
@@ -52,8 +54,16 @@ impl Session {
     /// Continues in the rooms of a resumed stream. Each room answers with its last number, which reveals missing events.
     pub(super) fn restore_rooms(&mut self, occupancies: Vec<Occupancy>) {
         self.state.restore_occupancies(occupancies);
+        self.report_to_unconfirmed_rooms();
+    }
+
+    /// Reports to the rooms whose answer the session waits for. A node that fails can have replied to a request without having sent
+    /// its events.
+    pub(super) fn report_to_unconfirmed_rooms(&self) {
         for room in self.state.rooms(|jid| is_room(&self.node, jid)) {
-            requests::report_attendance(&self.node, &room, &self.state);
+            if !self.state.occupancy(&room).is_some_and(Occupancy::is_confirmed) {
+                requests::report_attendance(&self.node, &room, &self.state);
+            }
         }
     }
 
@@ -68,7 +78,10 @@ impl Session {
         if !next.has_ns(ns::CLIENT) || to().is_some_and(|to| is_room(&self.node, &to)) {
             return None;
         }
-        let deadline = *self.room_deadline.get_or_insert_with(|| Instant::now() + ORDER_TIMEOUT);
+        let mut deadline = *self.room_deadline.get_or_insert_with(|| Instant::now() + ORDER_TIMEOUT);
+        if next.name() == "message" && self.resumption.ticket.is_some() {
+            deadline += Duration::from_millis(self.node.config().cluster.down_ms) + TAKEOVER_TIMEOUT;
+        }
         (Instant::now() < deadline)
             .then(|| FutureExt::map(timeout_at(deadline, handled), |_| Effects::new()).boxed())
     }

@@ -82,6 +82,8 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
             "005a02020202020202020202020202020202fb2c0105",
             ReadUpload { id: [2; 16], from: 300, length: 5 }.into(),
         ),
+        ("0064043c612f3e", AskRoom { requests: xml() }.into()),
+        ("0065043c612f3e", PublishRoomEvents { events: xml() }.into()),
         ("0029056a40642f720702043c612f3e", GiveStream { jid: jid(), owner, sent: 2, session: xml() }.into()),
     ]
 }
@@ -145,6 +147,8 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("002901", TaskReply::GiveStream(true)),
         ("005a00", TaskReply::ReadUpload(None)),
         ("005a010178", TaskReply::ReadUpload(Some(Bytes::from_static(b"x")))),
+        ("00640101070178", TaskReply::AskRoom(Some(vec![(7, "x".to_owned())]))),
+        ("0065", TaskReply::PublishRoomEvents(())),
         ("0008", TaskReply::AnswerIq(())),
     ]
 }

@@ -11,7 +11,8 @@ mod log;
 mod moves;
 mod preferences;
 mod pubsub;
-mod reads;
+mod rooms;
+mod store;
 mod streams;
 mod support;
 

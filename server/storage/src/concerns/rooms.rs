@@ -433,3 +433,6 @@ impl Paged for ListRoomsOfUser {
         u64::MAX
     }
 }
+
+#[cfg(test)]
+mod tests;

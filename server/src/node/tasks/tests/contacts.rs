@@ -57,8 +57,8 @@ async fn p9_a_login_costs_a_delivery_a_contact_and_a_few_tasks_a_node() {
         contact.send("<presence />").await;
         contacts.push(contact);
     }
-    let before = nodes[0].reads.so_far();
-    let others: Vec<_> = nodes.iter().map(|node| node.reads.so_far()).skip(1).collect();
+    let before = nodes[0].store.reads();
+    let others: Vec<_> = nodes.iter().map(|node| node.store.reads()).skip(1).collect();
     for login in 1..=LOGINS {
         let mut a = nodes[0].bind("a", &format!("r{login}")).await;
         a.send("<presence />").await;
@@ -83,10 +83,10 @@ async fn p9_a_login_costs_a_delivery_a_contact_and_a_few_tasks_a_node() {
         }
         let shown = nodes[0].tasks.count(TaskKind::ShowPresence);
         assert_eq!(shown, 2 * login, "one answer of each other node");
-        let (logins, rosters) = nodes[0].reads.so_far();
+        let (logins, rosters) = nodes[0].store.reads();
         assert_eq!((logins - before.0, rosters - before.1), (login, 0), "its roster, once");
     }
-    let now: Vec<_> = nodes.iter().map(|node| node.reads.so_far()).skip(1).collect();
+    let now: Vec<_> = nodes.iter().map(|node| node.store.reads()).skip(1).collect();
     assert_eq!(now, others, "nobody else's roster is read for it");
     for contact in &contacts {
         assert_eq!(contact.read.matches("from='a@localhost/").count(), 2 * LOGINS, "{}", contact.read);

@@ -23,7 +23,7 @@ use althing_proto::stream::management::Count;
 use althing_proto::stream::{Framing, ResumeError};
 
 use super::log::{Log, View};
-use super::reads::Reads;
+use super::store::ObservedStore;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::own_requests::Requests;
@@ -46,11 +46,23 @@ pub(crate) struct Counting {
     ran: Mutex<Vec<TaskKind>>,
     /// Stanzas from this node are delayed.
     held: watch::Sender<Option<NodeId>>,
+    /// The next task of this kind is not executed.
+    to_lose: watch::Sender<Option<TaskKind>>,
 }
 
 impl Counting {
     pub(crate) fn count(&self, kind: TaskKind) -> usize {
         self.ran.lock().iter().filter(|ran| **ran == kind).count()
+    }
+
+    /// Refuses the next task of this kind.
+    pub(crate) fn lose_next(&self, kind: TaskKind) {
+        self.to_lose.send_replace(Some(kind));
+    }
+
+    /// Waits until that has happened.
+    pub(crate) async fn wait_until_lost(&self) {
+        self.to_lose.subscribe().wait_for(Option::is_none).await.unwrap();
     }
 
     /// Delays stanzas from `node` from now on. Stanzas from all other nodes continue.
@@ -68,6 +80,9 @@ impl TaskExecutor for Counting {
 
     async fn begin(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
         self.ran.lock().push(task.kind());
+        if self.to_lose.send_if_modified(|kind| kind.take_if(|kind| *kind == task.kind()).is_some()) {
+            return Err(TaskRefusal::StaleSender);
+        }
         if task.kind() == TaskKind::DeliverStanza {
             let held = |node: &Option<NodeId>| *node != Some(source.node);
             self.held.subscribe().wait_for(held).await.expect("it lives as long as this");
@@ -81,7 +96,7 @@ pub(crate) struct Node {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) view: Arc<View>,
     pub(crate) tasks: Arc<Counting>,
-    pub(crate) reads: Arc<Reads>,
+    pub(crate) store: Arc<ObservedStore>,
     runtime: Option<tokio::runtime::Runtime>,
 }
 
@@ -181,6 +196,7 @@ pub(crate) async fn cluster_with(count: u64, lease: impl Fn(u64) -> Lease) -> (A
             inner: Arc::clone(&inner),
             ran: Mutex::default(),
             held: watch::Sender::new(None),
+            to_lose: watch::Sender::new(None),
         });
         let listening = runtime.spawn(Links::listen(SocketAddr::from(([127, 0, 0, 1], 0))));
         let listener = listening.await.unwrap().unwrap();
@@ -210,13 +226,13 @@ pub(crate) async fn cluster_with(count: u64, lease: impl Fn(u64) -> Lease) -> (A
         context.lease = lease(number);
         context.routes = Arc::clone(&view) as Arc<dyn Routes>;
         context.runtime = runtime.handle().clone();
-        let reads = Reads::count(&mut context.storage);
+        let store = ObservedStore::wrap(&mut context.storage);
         context.workers.get_or_init(|| Workers::new([actix_rt::Arbiter::current()]));
         let context = Arc::new(context);
         inner.set_node(&context);
         view.links.get_or_init(|| Arc::clone(&context.links));
         runtime.spawn(node_loss::announce(Arc::clone(&context), ends));
-        nodes.push(Node { context, view, tasks, reads, runtime: Some(runtime) });
+        nodes.push(Node { context, view, tasks, store, runtime: Some(runtime) });
     }
     for node in &nodes {
         log.append(None, NodeUp { node: node.context.node_id, incarnation: Incarnation(1) });

@@ -1,0 +1,271 @@
+//! Tests of what a room does as time passes, with a store but without a node. `tests/wire/rooms*.wire` have the protocol.
+
+use std::time::Duration;
+
+use althing_cluster::node_id::{Incarnation, NodeId};
+
+use super::*;
+use crate::core::context::NodeContext;
+use crate::core::room_events::{self, Attendance, Occupancy};
+use crate::modules::rooms::operator::Change;
+use crate::modules::rooms::stored;
+use crate::routing::rooms::requests::{Batch, Request};
+use crate::storage::{GetRoomHead, ReadRoomRows, RoomPart};
+
+const ENTER: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+/// A room, and the clients that have written to it.
+struct Scene {
+    node: NodeContext,
+    now: Timestamp,
+    room: Room,
+    is_disk_full: bool,
+    clients: HashMap<Jid, (Option<Occupancy>, String)>,
+}
+
+fn address() -> BareJid {
+    BareJid::new("r@conference.localhost").unwrap()
+}
+
+fn client(user: &str) -> Jid {
+    Jid::new(&format!("{user}@localhost/r")).unwrap()
+}
+
+fn facts(node: &NodeContext, now: Timestamp) -> Facts {
+    let config = Arc::clone(&node.config());
+    Facts {
+        now,
+        config,
+        random: Some([1; 32]),
+        is_node_full: false,
+        is_disk_full: false,
+        is_creator_at_limit: false,
+    }
+}
+
+impl Scene {
+    fn new(change: impl FnOnce(&mut Config)) -> Self {
+        let (node, now) = (NodeContext::for_tests(), Timestamp::from_millis(1).after(1_000 * DAY));
+        node.configure(change);
+        Scene {
+            room: Room::new(address(), Rows::default(), facts(&node, now)),
+            node,
+            now,
+            is_disk_full: false,
+            clients: HashMap::new(),
+        }
+    }
+
+    /// A persistent room with its owner in it.
+    async fn open(change: impl FnOnce(&mut Config)) -> Self {
+        let mut scene = Scene::new(change);
+        let create = Change::Create { owner: client("owner").to_bare(), options: Vec::new() };
+        scene.step(|room| room.apply_change(create).unwrap()).await;
+        scene.enter("owner").await;
+        scene
+    }
+
+    async fn step(&mut self, action: impl FnOnce(&mut Room)) {
+        self.room.begin_step(Facts { is_disk_full: self.is_disk_full, ..facts(&self.node, self.now) });
+        action(&mut self.room);
+        self.room.continue_work();
+        let step = self.room.finish_step().unwrap();
+        if let Some(commit) = step.commit {
+            assert!(self.node.storage.run(commit).await.unwrap());
+        }
+        for (jid, (state, read)) in &mut self.clients {
+            for stanza in room_events::apply(state, jid, &step.publication) {
+                read.push_str(std::str::from_utf8(&stanza.to_bytes()).unwrap());
+            }
+        }
+    }
+
+    /// Lets time pass, and the room finish its work.
+    async fn wait(&mut self, time: Duration) {
+        self.now = self.now.after(time);
+        self.step(|_| ()).await;
+        while self.room.has_work() {
+            self.step(|_| ()).await;
+        }
+    }
+
+    /// Continues with what the store has, as another node would.
+    async fn reload(&mut self) {
+        self.room = Room::new(
+            address(),
+            stored::load(&self.node, &address()).await.unwrap(),
+            facts(&self.node, self.now),
+        );
+    }
+
+    /// Returns what the sender gets.
+    async fn send(&mut self, user: &str, xml: &str) -> String {
+        let jid = client(user);
+        self.clients.entry(jid.clone()).or_default().1.clear();
+        let stanza = &Stanza::from_bytes(xml.as_bytes()).unwrap().with_from(jid.clone());
+        let session = Some(BindIndex(1));
+        let sender =
+            Sender { jid: jid.clone(), user: jid.to_bare(), session, is_operator: false, may_create: true };
+        let incoming = Incoming {
+            stanza,
+            sender,
+            bytes: xml.len(),
+            fingerprint: None,
+            is_repeated: false,
+            retracted: None,
+        };
+        self.step(|room| room.receive(&incoming)).await;
+        self.clients[&jid].1.clone()
+    }
+
+    async fn enter(&mut self, user: &str) -> String {
+        self.send(user, &format!("<presence to='{}/{user}'>{ENTER}</presence>", address())).await
+    }
+
+    async fn say(&mut self, user: &str, text: &str) -> String {
+        self.send(
+            user,
+            &format!("<message type='groupchat' to='{}'><body>{text}</body></message>", address()),
+        )
+        .await
+    }
+
+    async fn head(&self) -> Option<RoomHead> {
+        self.node.storage.ask(GetRoomHead { room: address() }).await.unwrap()
+    }
+
+    async fn rows(&self, part: RoomPart) -> usize {
+        self.node.storage.list(ReadRoomRows::new(&address(), part)).await.unwrap().len()
+    }
+}
+
+#[tokio::test]
+async fn a_user_who_sends_too_fast_is_refused_for_a_while_and_others_are_not() {
+    let mut scene =
+        Scene::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (60, 20)).await;
+    scene.enter("other").await;
+    for _ in 1..20 {
+        assert!(scene.say("owner", "hello").await.contains("hello"));
+    }
+    assert!(scene.say("owner", "hello").await.contains("<resource-constraint"));
+    assert!(scene.say("other", "hello").await.contains("hello"));
+    scene.wait(Duration::from_secs(2)).await;
+    assert!(scene.say("owner", "hello").await.contains("hello"));
+    assert!(scene.say("owner", &"long".repeat(2_000)).await.contains("<resource-constraint"));
+}
+
+#[tokio::test]
+async fn a_room_that_its_owner_does_not_configure_opens_by_itself() {
+    let mut scene = Scene::new(|_| ());
+    assert!(scene.enter("owner").await.contains("code='201'"));
+    assert!(scene.enter("guest").await.contains("<item-not-found"));
+    scene.wait(Duration::from_secs(5 * 60)).await;
+    assert!(scene.enter("guest").await.contains("<subject"));
+}
+
+#[tokio::test]
+async fn history_and_archive_keep_their_limits() {
+    let mut scene =
+        Scene::open(|config| (config.rooms.history, config.rooms.archive_messages) = (2, 3)).await;
+    for text in ["one", "two", "three", "four", "five"] {
+        scene.say("owner", text).await;
+    }
+    scene.reload().await;
+    let history = scene.enter("guest").await;
+    assert!(history.contains("four") && history.contains("five") && !history.contains("three"), "{history}");
+    let head = scene.head().await.unwrap();
+    assert_eq!((head.messages, head.deleted_messages), (2..5, 2));
+}
+
+#[tokio::test]
+async fn messages_expire_and_so_do_events() {
+    let mut scene = Scene::open(|config| config.archive.retention_days = 10).await;
+    scene.say("owner", "ancient").await;
+    scene.wait(5 * DAY).await;
+    scene.say("owner", "recent").await;
+    assert_eq!(scene.room.overdue_expiry(), None);
+    scene.wait(7 * DAY).await;
+    let expiry = scene.room.overdue_expiry().unwrap();
+    let last = stored::last_message_before(&scene.node, &address(), expiry).await.unwrap();
+    scene.step(|room| room.expire_messages(last, expiry)).await;
+    assert_eq!(scene.rows(RoomPart::EventsAfter(0)).await, 0);
+    scene.reload().await;
+    let history = scene.enter("guest").await;
+    assert!(history.contains("recent") && !history.contains("ancient"), "{history}");
+    assert_eq!(scene.room.overdue_expiry(), None);
+}
+
+#[tokio::test]
+async fn another_node_completes_the_destruction_of_a_large_room_and_no_row_is_left() {
+    let mut scene = Scene::open(|config| config.rooms.broadcast_occupants = 1).await;
+    for number in 0..400 {
+        scene.enter(&format!("u{number}")).await;
+    }
+    scene.say("owner", "last words").await;
+    scene.step(|room| room.apply_change(Change::Destroy { alternative: None, reason: None }).unwrap()).await;
+    assert!(scene.room.has_work(), "the destruction should need several steps");
+    scene.reload().await;
+    for _ in 0..3 {
+        scene.wait(Duration::from_secs(10)).await;
+    }
+    assert!(
+        scene.clients.values().all(|(state, read)| state.is_none() && read.matches("<destroy").count() == 1)
+    );
+    assert_eq!(scene.head().await, None);
+    for part in [RoomPart::Settings, RoomPart::Affiliations, RoomPart::Occupants, RoomPart::EventsAfter(0)] {
+        assert_eq!(scene.rows(part).await, 0, "{part:?}");
+    }
+}
+
+#[tokio::test]
+async fn occupants_are_told_when_the_service_is_turned_off() {
+    let mut scene = Scene::open(|_| ()).await;
+    scene.node.configure(|config| config.rooms.service = false);
+    scene.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
+    assert!(scene.clients[&client("owner")].1.contains("code='332'"));
+    assert_eq!(scene.rows(RoomPart::Settings).await, 1, "a persistent room stays");
+}
+
+#[tokio::test]
+async fn a_full_disk_refuses_messages_but_lets_occupants_leave() {
+    let mut scene = Scene::open(|_| ()).await;
+    scene.is_disk_full = true;
+    assert!(scene.say("owner", "hello").await.contains("no free disk space"));
+    let exit = format!("<presence to='{}/owner' type='unavailable'/>", address());
+    assert!(scene.send("owner", &exit).await.contains("code='110'"));
+}
+
+/// Stored rooms and nodes of other releases depend on these encodings.
+#[test]
+fn golden_bytes() {
+    fn assert_stable<T: serde::Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> T {
+        let value = wire::decode(bytes).unwrap();
+        assert_eq!(wire::encode(&value).unwrap(), bytes);
+        value
+    }
+    let member: Member = assert_stable(b"\x03u@d\x03\x01\x01n\x01\x01r\x01\x01u\x01t");
+    assert_eq!(
+        (member.affiliation.name(), member.nick.as_deref(), &*member.hats[0].title),
+        ("admin", Some("n"), "t")
+    );
+    let occupant: Occupant = assert_stable(b"\x05r@d/n\x03u@d\x02\x01\x01\x05u@d/r\x01\x07\x01p");
+    assert_eq!((occupant.nick(), occupant.role.name()), ("n", "participant"));
+    let state: Occupancy = assert_stable(b"\x05r@d/n\x01\x09");
+    assert_eq!(state.position, 9);
+    let events =
+        b"\x03\x00\x01s\x01\x01m\x01\x01e\x01\x01t\x01\x05r@d/n\x00\x01\x01s\x01\x00\x01\x01t\x06\x00";
+    let stored: StoredEvents = assert_stable(&[b"\x09\x05", &events[..], b"\x00"].concat());
+    assert!(matches!(stored.events[2], Event::Direct { notice: Notice::Unknown, .. }));
+    let publication: Publication = assert_stable(&[b"\x03r@d\x09\x08\x07\x01", &events[..]].concat());
+    assert_eq!((publication.number, publication.previous, publication.required), (9, 8, 7));
+    let batch: Batch = assert_stable(
+        b"\x03r@d\x01\x02\x03\x04\x04\x00\x01s\x01\x07\x00\x05\x01\x01j\x07\x02\x06\x02\x01c\x07\x03",
+    );
+    assert_eq!((batch.node, batch.incarnation), (NodeId::new(1), Incarnation(2)));
+    assert!(matches!(batch.requests[1], (5, Request::Attendance { attendance: Attendance::Absent, .. })));
+    let settings =
+        r#"{"phase":"Open","options":{"is_members_only":true,"password":"p","of_a_later_release":1}}"#;
+    let Settings { phase, options, .. } = serde_json::from_str(settings).unwrap();
+    assert!(phase == Phase::Open && options.is_members_only && options.password.is_some());
+}

@@ -1,0 +1,82 @@
+//! A store that counts how often logins read from it, and can disturb the commit of a room.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::storage::{Answer, Command, Query, Reply, Storage, StorageBackend, StorageError};
+
+/// What happens to a commit.
+#[derive(PartialEq)]
+pub(crate) enum CommitFault {
+    /// It is made, but its node never learns of it.
+    NeverAnswered,
+    UnknownButMade,
+    UnknownAndNotMade,
+}
+
+/// Counts reads of rosters, as part of the login data and separately.
+pub(crate) struct ObservedStore {
+    backend: Arc<dyn StorageBackend>,
+    of_logins: AtomicUsize,
+    of_rosters: AtomicUsize,
+    fault: Mutex<Option<(CommitFault, oneshot::Sender<()>)>>,
+}
+
+impl ObservedStore {
+    /// Counts the reads of `storage` from now on.
+    pub(crate) fn wrap(storage: &mut Storage) -> Arc<ObservedStore> {
+        let backend = Arc::clone(&storage.backend);
+        let reads = Arc::new(ObservedStore {
+            backend,
+            of_logins: AtomicUsize::new(0),
+            of_rosters: AtomicUsize::new(0),
+            fault: Mutex::default(),
+        });
+        storage.backend = reads.clone();
+        reads
+    }
+
+    /// The result is ready when the fault has happened.
+    pub(crate) fn disturb_next_commit(&self, fault: CommitFault) -> oneshot::Receiver<()> {
+        let (report, happened) = oneshot::channel();
+        *self.fault.lock() = Some((fault, report));
+        happened
+    }
+
+    /// Returns the number of reads by logins, and of separate reads of rosters.
+    pub(crate) fn reads(&self) -> (usize, usize) {
+        (self.of_logins.load(Ordering::SeqCst), self.of_rosters.load(Ordering::SeqCst))
+    }
+}
+
+#[async_trait]
+impl StorageBackend for ObservedStore {
+    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        let fault = self.fault.lock().take_if(|_| matches!(command, Command::CommitRoom(_)));
+        let Some((fault, report)) = fault else { return self.backend.run(command).await };
+        if fault != CommitFault::UnknownAndNotMade {
+            self.backend.run(command).await?;
+        }
+        report.send(()).unwrap();
+        if fault == CommitFault::NeverAnswered {
+            std::future::pending().await
+        } else {
+            Err(StorageError::Unknown)
+        }
+    }
+
+    async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
+        match query {
+            Query::Login(_) => drop(self.of_logins.fetch_add(1, Ordering::SeqCst)),
+            Query::LoadRoster(_) | Query::GetRosterItem(_) | Query::GetRosterNews(_) => {
+                self.of_rosters.fetch_add(1, Ordering::SeqCst);
+            }
+            _ => {}
+        }
+        self.backend.ask(query).await
+    }
+}

@@ -1,0 +1,230 @@
+//! Tests of the rows of rooms, on every backend.
+
+use althing_proto::jid::Jid;
+use althing_proto::stanza_id::StanzaId;
+
+use super::*;
+use crate::conformance::{on_every_place, with_users};
+use crate::messages::{ArchiveQuery, ArchivedMessage, UnknownStanzaId};
+use crate::tagged::assert_golden;
+use crate::{Answer, Command, DeleteAccount, Query, Storage};
+
+fn jid(text: &str) -> BareJid {
+    BareJid::new(text).unwrap()
+}
+
+fn commit(room: &str, based_on: Option<u64>, changes: Vec<RoomChange>) -> CommitRoom {
+    let head = RoomHead { revision: based_on.unwrap_or(0) + 1, messages: 2..10, ..RoomHead::default() };
+    CommitRoom { room: jid(room), based_on, head: Some(head), changes }
+}
+
+async fn values(storage: &Storage, room: &str, part: RoomPart) -> Vec<Bytes> {
+    let rows = storage.list(ReadRoomRows::new(&jid(room), part)).await.unwrap();
+    rows.into_iter().map(|row| row.value).collect()
+}
+
+fn id(number: u64) -> StanzaId {
+    RoomMessage::id_for(number, b"secret")
+}
+
+fn message(number: u64) -> RoomMessage {
+    let stamp = Timestamp::from_millis(number / 2 * 10);
+    let archived = ArchivedMessage { id: id(number), stamp, xml: "x".into(), retracted: false };
+    RoomMessage { archived, author: Some(jid("u@d")), nick: format!("n{}", number % 3), is_history: true }
+}
+
+on_every_place!(
+    only_a_commit_on_the_current_revision_changes_a_room,
+    rows_are_read_in_pages_and_only_of_their_room,
+    a_user_creates_a_limited_number_of_rooms,
+    an_affiliation_ends_with_its_account_and_a_ban_does_not,
+    the_archive_is_searched_by_id_time_and_author,
+    public_rooms_are_listed_in_both_directions,
+);
+
+async fn only_a_commit_on_the_current_revision_changes_a_room(storage: Storage) {
+    for (based_on, value, is_made) in
+        [(None, "a", true), (None, "b", false), (Some(1), "c", true), (Some(1), "d", false)]
+    {
+        let changes = vec![RoomChange::Settings(Some(value.into()))];
+        assert_eq!(storage.run(commit("r@c", based_on, changes)).await, Ok(is_made));
+    }
+    assert_eq!(values(&storage, "r@c", RoomPart::Settings).await, ["c"]);
+}
+
+async fn rows_are_read_in_pages_and_only_of_their_room(storage: Storage) {
+    let value = |number: u64| Bytes::from(vec![number as u8; MAX_PAGE_BYTES / 4]);
+    for room in ["r@c", "ra@c"] {
+        for number in 0..8 {
+            let changes = vec![RoomChange::Events(number, Some(value(number)))];
+            assert!(storage.run(commit(room, Some(number).filter(|it| *it > 0), changes)).await.unwrap());
+        }
+    }
+    assert!(values(&storage, "r@c", RoomPart::EventsAfter(1)).await.into_iter().eq((2..8).map(value)));
+}
+
+async fn a_user_creates_a_limited_number_of_rooms(storage: Storage) {
+    let create = |room| commit(room, None, vec![RoomChange::Created { by: jid("u@d"), limit: Some(1) }]);
+    assert_eq!(storage.run(create("a@c")).await, Ok(true));
+    assert_eq!(storage.run(create("b@c")).await, Err(StorageError::Full { what: "rows", limit: 1 }));
+    assert_eq!(storage.ask(GetRoomHead { room: jid("b@c") }).await, Ok(None));
+    storage.run(commit("a@c", Some(1), vec![RoomChange::Destroyed(jid("u@d"))])).await.unwrap();
+    assert_eq!(storage.run(create("b@c")).await, Ok(true));
+}
+
+async fn an_affiliation_ends_with_its_account_and_a_ban_does_not(storage: Storage) {
+    with_users(&storage).await;
+    let user = jid("juliet@example.com");
+    for (room, outlasts_account) in [("member@c", false), ("banned@c", true)] {
+        let change =
+            RoomChange::Affiliation { user: user.clone(), value: Some("v".into()), outlasts_account };
+        storage.run(commit(room, None, vec![change])).await.unwrap();
+    }
+    assert_eq!(
+        storage.list(ListRoomsOfUser { user: user.clone(), after: None }).await,
+        Ok(vec![jid("member@c")])
+    );
+    storage.run(DeleteAccount { user }).await.unwrap();
+    assert!(values(&storage, "member@c", RoomPart::Affiliations).await.is_empty());
+    assert_eq!(values(&storage, "banned@c", RoomPart::Affiliations).await, ["v"]);
+    assert_eq!(
+        storage.run(commit("member@c", Some(1), Vec::new())).await,
+        Ok(false),
+        "the room has to read its rows"
+    );
+}
+
+async fn the_archive_is_searched_by_id_time_and_author(storage: Storage) {
+    storage.run(commit("r@c", None, (0..10).map(message).map(RoomChange::Message).collect())).await.unwrap();
+    let find = async |query| {
+        let page = storage.ask(ReadRoomArchive { room: jid("r@c"), query }).await.unwrap()?;
+        Ok((page.messages.iter().map(RoomMessage::number).collect::<Vec<_>>(), page.complete, page.count))
+    };
+    let (any, at) = (
+        || ArchiveQuery { limit: 3, ..ArchiveQuery::default() },
+        |millis| Some(Timestamp::from_millis(millis)),
+    );
+    assert_eq!(find(any()).await, Ok((vec![2, 3, 4], false, Some(8))));
+    assert_eq!(find(ArchiveQuery { after: vec![id(6)], ..any() }).await, Ok((vec![7, 8, 9], true, Some(8))));
+    assert_eq!(
+        find(ArchiveQuery { before: vec![id(8)], backwards: true, ..any() }).await,
+        Ok((vec![5, 6, 7], false, Some(8)))
+    );
+    assert_eq!(
+        find(ArchiveQuery { start: at(20), end: at(20), ..any() }).await,
+        Ok((vec![4, 5], true, Some(2)))
+    );
+    assert_eq!(find(ArchiveQuery { start: at(30), end: at(10), ..any() }).await, Ok((vec![], true, Some(0))));
+    assert_eq!(
+        find(ArchiveQuery { with: Jid::new("r@c/n1").ok(), ..any() }).await,
+        Ok((vec![4, 7], true, None))
+    );
+    assert_eq!(find(ArchiveQuery { ids: vec![id(9), id(3)], ..any() }).await, Ok((vec![3, 9], true, None)));
+    for unknown in [id(1), id(u64::MAX), RoomMessage::id_for(5, b"guessed")] {
+        assert_eq!(find(ArchiveQuery { after: vec![unknown], ..any() }).await, Err(UnknownStanzaId(unknown)));
+    }
+}
+
+async fn public_rooms_are_listed_in_both_directions(storage: Storage) {
+    for room in ["a@c", "b@c", "c@c", "a@b", "a@ca"] {
+        storage.run(commit(room, None, vec![RoomChange::Listing(Some(room.to_owned()))])).await.unwrap();
+    }
+    for (from, backwards, expected) in [
+        (None, false, "a@c b@c"),
+        (Some("b@c"), false, "c@c"),
+        (None, true, "b@c c@c"),
+        (Some("b@c"), true, "a@c"),
+        (Some("c"), true, ""),
+    ] {
+        let question = ListPublicRooms { service: "c".to_owned(), from: from.map(jid), backwards, limit: 2 };
+        let PublicRooms { rooms, count } = storage.ask(question).await.unwrap();
+        let names: Vec<_> = rooms.into_iter().map(|(_, name)| name).collect();
+        assert_eq!((names.join(" ").as_str(), count), (expected, Some(3)));
+    }
+}
+
+#[test]
+fn golden_bytes() {
+    let (room, value) = (|| jid("r@c"), || Some(Bytes::from("v")));
+    let head = RoomHead {
+        revision: 1,
+        last_events: 2,
+        expired_events: 3,
+        messages: 4..5,
+        deleted_messages: 6,
+        oldest_message: Some(Timestamp::from_millis(7)),
+        occupants: 8,
+        is_active: true,
+        requests: vec![RoomRequestId {
+            node: NodeId::new(9),
+            started: Timestamp::from_millis(10),
+            number: 11,
+        }],
+    };
+    let mut message = message(2);
+    message.archived.id = StanzaId::from_bytes([2; 16]);
+    let changes = vec![
+        RoomChange::Created { by: room(), limit: Some(5) },
+        RoomChange::Destroyed(room()),
+        RoomChange::Settings(value()),
+        RoomChange::Listing(None),
+        RoomChange::Vcard(None),
+        RoomChange::Affiliation { user: room(), value: value(), outlasts_account: true },
+        RoomChange::Occupant("n".to_owned(), None),
+        RoomChange::Events(7, None),
+        RoomChange::Message(message),
+        RoomChange::DeleteMessages(1..2),
+    ];
+    let golden = concat!(
+        "00c8037240630105",
+        "010102030405060107080101090a0b",
+        "0a",
+        "00037240630105",
+        "0103724063",
+        "02010176",
+        "0300",
+        "0400",
+        "050372406301017601",
+        "06016e00",
+        "070700",
+        "08020202020202020202020202020202020a0178000103754064026e3201",
+        "090102",
+    );
+    assert_golden!(
+        Command,
+        [(golden, Command::from(CommitRoom { room: room(), based_on: Some(5), head: Some(head), changes }))]
+    );
+    let queries: [(_, Query); 6] = [
+        ("00c803724063", GetRoomHead { room: room() }.into()),
+        ("00c903724063040700", ReadRoomRows::new(&room(), RoomPart::EventsAfter(7)).into()),
+        (
+            "00ca03724063000000000000000000",
+            ReadRoomArchive { room: room(), query: ArchiveQuery::default() }.into(),
+        ),
+        ("00cb00", ListRooms { after: None }.into()),
+        (
+            "00cc0163000102",
+            ListPublicRooms { service: "c".to_owned(), from: None, backwards: true, limit: 2 }.into(),
+        ),
+        ("00cd0372406300", ListRoomsOfUser { user: room(), after: None }.into()),
+    ];
+    assert_golden!(Query, queries);
+    let answers = [
+        (
+            "00c901016b017601",
+            Answer::ReadRoomRows(Page {
+                rows: vec![RoomRow { key: "k".into(), value: "v".into() }],
+                more: true,
+            }),
+        ),
+        (
+            "00ca000000010300",
+            Answer::ReadRoomArchive(Ok(RoomMessages { count: Some(3), ..RoomMessages::default() })),
+        ),
+        (
+            "00cc0103724063016e00",
+            Answer::ListPublicRooms(PublicRooms { rooms: vec![(room(), "n".to_owned())], count: None }),
+        ),
+    ];
+    assert_golden!(Answer, answers);
+}

@@ -170,6 +170,8 @@ fn configuration(
         sections
             .push(("components", section(vec![("listen", listen), ("external", Value::Array(external))])));
     }
+    // Test suites and load tests send faster than people.
+    sections.push(("rooms", section(vec![("messages_per_minute", 0.into())])));
     if args.registration {
         let keys = vec![("enabled", true.into()), ("unlimited_on_loopback", true.into())];
         sections.push(("registration", section(keys)));

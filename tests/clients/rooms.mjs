@@ -93,11 +93,12 @@ async function type(page, line) {
   await page.waitForFunction((box) => box.value === "", await box.elementHandle());
 }
 
-/** Creates the room, and names it in the configuration form. */
-async function createRoom(page) {
-  await page.evaluate((room) => window.api.rooms.open(room, { nick: "Owner" }, true).then(() => {}), ROOM);
-  await page.locator("converse-muc-heading converse-dropdown button").first().click();
-  await page.locator(".configure-chatroom-button").click();
+/** Chooses an item without opening its menu, which closes whenever Converse draws it again. */
+const choose = (item) => item.dispatchEvent("click");
+
+/** Names the room in the configuration form. */
+async function configure(page) {
+  await choose(page.locator(".configure-chatroom-button"));
   const form = page.locator("form.chatroom-form");
   await form.locator('[name="muc#roomconfig_roomname"]').fill("Great hall");
   await form.locator("[type=submit]").click();
@@ -107,9 +108,7 @@ async function createRoom(page) {
 
 /** Removes the message of another occupant (XEP-0425). */
 async function moderate(page, text, reason) {
-  await message(page, text).hover();
-  await message(page, text).locator("converse-message-actions button").first().click();
-  await message(page, text).locator(".chat-msg__action-retract").click();
+  await choose(message(page, text).locator(".chat-msg__action-retract"));
   await page.locator(".modal.show input[name=reason]").fill(reason);
   await page.locator(".modal.show [type=submit]").click();
   await page.locator(".chat-msg--retracted__reason", { hasText: reason }).waitFor();
@@ -122,10 +121,12 @@ const profanity = new Profanity();
 let failed = false;
 try {
   const page = await browser.login(owner.user, owner.password, { muc_domain: `conference.${DOMAIN}` });
-  await createRoom(page);
+  await page.evaluate((room) => window.api.rooms.open(room, { nick: "Owner" }, true).then(() => {}), ROOM);
+  await page.locator(".occupant-nick", { hasText: "Owner" }).waitFor();
   await type(page, "We meet at dawn");
   await type(page, "/topic The law");
   await page.locator(".chat-head__desc", { hasText: "The law" }).waitFor();
+  await configure(page);
 
   await profanity.login(others[1], guest);
   profanity.type("/presence room all");

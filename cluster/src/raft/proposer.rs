@@ -30,8 +30,10 @@ use crate::disk::Gate;
 
 /// Maximum number of commands that wait for their batch.
 pub const QUEUE: usize = 16_384;
-/// Approximate maximum size of a batch in bytes. The log handles larger values badly.
+/// Approximate maximum size of a batch in bytes. A larger command is a batch of its own.
 const MAX_BYTES: usize = 64 << 10;
+/// Maximum size of a command in bytes. The step of a chat room cannot be split, and can contain a vCard of 1 MiB.
+const MAX_COMMAND_BYTES: usize = 2 << 20;
 
 /// After a batch with this many commands, the next commands are expected to arrive together too.
 const BUSY: usize = 4;
@@ -138,7 +140,7 @@ impl<C: Group> Proposer<C> {
     /// # Errors
     /// [`ProposeError`].
     pub async fn propose(&self, command: C::Command, deadline: Duration) -> Result<C::Reply, ProposeError> {
-        if C::size(&command) > MAX_BYTES * 3 / 2 {
+        if C::size(&command) > MAX_COMMAND_BYTES {
             return Err(ProposeError::Unfit);
         }
         let (reply, mut answer) = oneshot::channel();

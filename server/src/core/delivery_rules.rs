@@ -224,6 +224,7 @@ fn weight(child: &Element) -> ContentKind {
         (name, ns::CHAT_MARKERS) if MARKERS.contains(&name) => ContentKind::Lasting,
         // These elements request something or describe how to process the rest.
         (_, ns::RECEIPTS | ns::CHAT_MARKERS | ns::CHAT_STATES | ns::HINTS | ns::STANZA_ID | ns::DELAY)
+        | ("occupant-id", ns::OCCUPANT_ID)
         | ("thread", ns::CLIENT) => ContentKind::None,
         _ => ContentKind::Passing,
     }

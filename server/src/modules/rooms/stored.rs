@@ -143,19 +143,18 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
             let (first, last) = try_join(end(false), end(true)).await?;
             (Vec::new(), described(first.zip(last).map(|(first, last)| ArchiveEnds { first, last }).as_ref()))
         }
-        Wanted::ArchivePage(query) => {
+        Wanted::ArchivePage(query, authors) => {
             match node
                 .storage
                 .ask(ReadRoomArchive { room: room.clone(), query: query.archive.clone() })
                 .await?
             {
                 // With the room as their address, the results come from it. Each session addresses its own copies.
-                Ok(page) => results::of(
-                    page.into(),
-                    query,
-                    room,
-                    results::most_bytes(node.config().limits.outbox_bytes),
-                ),
+                Ok(mut page) => {
+                    page.messages.iter_mut().for_each(|message| authors.apply_to(message));
+                    let most_bytes = results::most_bytes(node.config().limits.outbox_bytes);
+                    results::of(page.into(), query, room, most_bytes)
+                }
                 Err(unknown) => {
                     let text = format!("{} is not in the archive", unknown.0);
                     return Ok(read

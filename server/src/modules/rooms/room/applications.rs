@@ -132,10 +132,14 @@ impl Room {
         // Membership brings voice, so it must not be a way around a moderator's decision.
         let is_muted =
             || self.occupants.values().any(|it| it.user == sender.user && it.role == Role::Visitor);
-        if self.affiliation(&sender.user) >= Affiliation::Member || is_open && !is_muted() {
+        // Strangers must not fill the list, because the admins need it for bans.
+        let has_room = self.members.len() < self.facts.config.rooms.affiliations / 2;
+        if self.affiliation(&sender.user) >= Affiliation::Member || is_open && has_room && !is_muted() {
             return self.add_registration(&sender.jid, &nick, None);
         }
         let address = self.address_for(&nick)?;
+        let is_free = !self.reserved.contains_key(address.resource().as_str());
+        require(is_free, StanzaCondition::Conflict, "another user has reserved this nickname")?;
         let form = Form::ask("Registration request")
             .typed(ns::MUC_REGISTER)
             .with(Field::jid("muc#jid").labelled("User").value(sender.user.as_str()))

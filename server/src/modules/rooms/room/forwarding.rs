@@ -1,6 +1,6 @@
 //! PURE: stanzas that a room passes from one user to another: private messages (§7.5), invitations (§7.8.2) and requests (§17.4).
 
-use althing_proto::jid::Jid;
+use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::{self, Affiliation, Status};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
@@ -28,13 +28,22 @@ const DELIVERY_ERRORS: [StanzaCondition; 7] = [
     StanzaCondition::ServiceUnavailable,
 ];
 
-/// A copy of an answer without the attribute by which its error would reveal the real sender.
+/// A copy of an answer without the parts that can name its real sender (§17.4): the address in a vCard, and all of an error but its
+/// type and conditions.
 fn anonymized(answer: &Stanza, is_kept: impl Fn(&Element) -> bool) -> Element {
     let mut element = filtered(answer, is_kept);
-    element
-        .children_mut()
-        .filter(|child| child.is("error", ns::CLIENT))
-        .for_each(|error| drop(error.unset(name!("by"))));
+    for child in element.children_mut() {
+        if child.is("error", ns::CLIENT) {
+            let conditions = child.children().filter(|part| part.name() != "text");
+            *child = Element::builder("error", ns::CLIENT)
+                .attr(name!("type").to_owned(), child.attr("type"))
+                .append_all(conditions.map(|condition| Element::bare(condition.name(), condition.ns())))
+                .build();
+        } else if child.is("vCard", ns::VCARD) {
+            let fields = child.children().filter(|field| field.name() != "JABBERID");
+            *child = Element::builder("vCard", ns::VCARD).append_all(fields.cloned()).build();
+        }
+    }
     element
 }
 
@@ -107,6 +116,8 @@ impl Room {
             StanzaCondition::PolicyViolation,
             "too many invitations at once",
         )?;
+        let is_banned = self.authority(&incoming.sender) == Affiliation::Outcast;
+        require(!is_banned, StanzaCondition::Forbidden, "you are banned from this room")?;
         for request in requests {
             let to =
                 request.attr("to").and_then(|to| Jid::new(to).ok()).ok_or(StanzaCondition::JidMalformed)?;
@@ -120,7 +131,7 @@ impl Room {
             let children = match request.name() {
                 "invite" => self.invite(incoming, &to, forwarded, reason.as_deref())?,
                 // Without an error, which would tell strangers who is in the room.
-                _ if !self.occupants.values().any(|occupant| occupant.user == to.to_bare()) => continue,
+                _ if !self.is_possible_inviter(&to.to_bare()) => continue,
                 _ => vec![muc::user_element([forwarded], &[])],
             };
             let message = self.own_message(MessageType::Normal, children);
@@ -134,6 +145,11 @@ impl Room {
             ));
         }
         Ok(())
+    }
+
+    fn is_possible_inviter(&self, user: &BareJid) -> bool {
+        self.affiliation(user) >= Affiliation::Admin
+            || self.occupants.values().any(|occupant| occupant.user == *user)
     }
 
     /// Returns the content of an invitation. In a members-only room, the invitee becomes a member (§9.5).

@@ -134,6 +134,13 @@ impl Room {
         }
     }
 
+    /// §10.1.3: destroys a room that its owner leaves before it is configured.
+    pub(super) fn cancel_creation_if_empty(&mut self) {
+        if self.occupants.is_empty() && matches!(self.settings.phase, Phase::Locked(_)) {
+            self.destroy(Destruction::default());
+        }
+    }
+
     pub(super) fn check_owner(&self, sender: &Sender) -> Handled {
         require(
             self.authority(sender) == Affiliation::Owner,

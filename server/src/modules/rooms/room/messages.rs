@@ -22,6 +22,8 @@ use crate::core::shared_stanza::SharedStanza;
 use crate::storage::messages::{ArchivedMessage, MAX_MESSAGE_BYTES};
 use crate::storage::{RoomChange, RoomMessage};
 
+/// XEP-0091, which some clients still read in place of XEP-0203.
+const LEGACY_DELAY: &str = "jabber:x:delay";
 /// Maximum size of the subject in bytes.
 const MAX_SUBJECT_BYTES: usize = 8 << 10;
 /// Maximum size of the history in bytes.
@@ -39,6 +41,24 @@ pub(crate) struct Subject {
     address: FullJid,
     user: BareJid,
     stamp: Timestamp,
+}
+
+/// The subject of a message that changes the subject of the room (§8.1).
+fn new_subject(message: &Element) -> Option<&Element> {
+    let has = |name| message.has_child(name, ns::CLIENT);
+    message.get_child("subject", ns::CLIENT).filter(|_| !has("body") && !has("thread"))
+}
+
+/// A message with the real address of its author (XEP-0313 §6.1.2).
+pub(super) fn with_author(message: Stanza, author: &str) -> Stanza {
+    let item = Element::builder("item", ns::MUC_USER).set(name!("jid"), author);
+    message.with_child(muc::user_element([item.build()], &[]))
+}
+
+/// A stored message without the real address of its author.
+pub(super) fn without_author(message: &Stanza) -> Stanza {
+    let element = filtered(message, |child| !child.has_ns(ns::MUC_USER));
+    Stanza::from_parts(message.kind(), message.from().cloned(), None, element)
 }
 
 impl Room {
@@ -70,6 +90,9 @@ impl Room {
             "delay" if child.has_ns(ns::DELAY) => {
                 is_owner && self.settings.options.is_non_anonymous && is_other(child.attr("from"))
             }
+            "x" if child.has_ns(LEGACY_DELAY) => false,
+            // §7.2.13: clients take this for the room's statement of the real sender.
+            "addresses" if child.children().any(|address| address.attr("type") == Some("ofrom")) => false,
             _ => !child.has_ns(ns::MUC_USER) && !child.has_ns(ns::OCCUPANT_ID),
         });
         element.append_child(self.occupant_id(&incoming.sender.user));
@@ -94,22 +117,20 @@ impl Room {
         let element = self.reflected_message(incoming)?;
         self.check_disk()?;
         self.limit_rate(incoming)?;
-        let has = |name| element.has_child(name, ns::CLIENT);
-        if let Some(subject) =
-            element.get_child("subject", ns::CLIENT).filter(|_| !has("body") && !has("thread"))
-        {
+        if let Some(subject) = new_subject(&element) {
             let is_allowed = role == Role::Moderator || self.settings.options.participants_change_subject;
             require(is_allowed, StanzaCondition::Forbidden, "only moderators can change the subject")?;
             let (text, user) = (subject.text(), sender.user.clone());
             limit_size("the subject", text.len(), MAX_SUBJECT_BYTES)?;
+            let is_plain = !element.has_child("retract", ns::RETRACTION);
+            require(is_plain, StanzaCondition::BadRequest, "a retraction cannot change the subject")?;
             self.settings.subject =
                 Some(Subject { text, address: address.clone(), user, stamp: self.facts.now });
             self.draft.has_new_settings = true;
-            self.broadcast(Stanza::from_parts(incoming.stanza.kind(), Some(address.into()), None, element));
         } else {
             self.retract_own(incoming)?;
-            self.publish_message(address.into(), Some(sender), element);
         }
+        self.publish_message(address.into(), Some(sender), element);
         self.draft.fingerprints.extend(fingerprint);
         Ok(())
     }
@@ -132,7 +153,9 @@ impl Room {
         let is_history =
             element.has_child("body", ns::CLIENT) || element.has_child("retract", ns::RETRACTION);
         let is_wanted = self.is_archived() || is_history && self.history_limit() > 0;
-        let is_stored = is_wanted && is_archived_in_room(&element);
+        // Moderators can retract only what is stored, so a room that is open to everybody ignores the hints of XEP-0334.
+        let is_required = is_history && self.is_logged() || new_subject(&element).is_some();
+        let is_stored = is_wanted && (is_required || is_archived_in_room(&element));
         let id = match is_stored {
             true => RoomMessage::id_for(self.head.messages.end, &self.settings.secret),
             false => self.unique_id(),
@@ -150,10 +173,7 @@ impl Room {
         }
         // XEP-0313 §6.1.2. The address is stored only if it is public now, so a later change of the room reveals nobody.
         let xml = match author.filter(|_| self.settings.options.is_non_anonymous) {
-            Some(author) => {
-                let item = Element::builder("item", ns::MUC_USER).set(name!("jid"), author.jid.as_str());
-                message.with_child(muc::user_element([item.build()], &[])).to_standalone().into()
-            }
+            Some(author) => with_author(message, author.jid.as_str()).to_standalone().into(),
             None => shared.xml().clone(),
         };
         let stamp = self.last_stamp.map_or(self.facts.now, |last| last.max(self.facts.now));
@@ -199,7 +219,13 @@ impl Room {
         let latest = self.history.iter().rev().take(number("maxstanzas").min(self.history_limit()));
         for RoomMessage { archived, .. } in latest.take_while(|message| is_recent(message.archived.stamp)) {
             let Some(stanza) = Stanza::from_standalone(&archived.xml) else { continue };
-            let stanza = stanza.with_child(delay(&self.jid, archived.stamp)).with_to(client.clone());
+            let stanza =
+                if self.settings.options.is_non_anonymous { stanza } else { without_author(&stanza) };
+            // §7.9: a message from an earlier chat has its time already.
+            let stanza = match stanza.element().has_child("delay", ns::DELAY) {
+                true => stanza.with_to(client.clone()),
+                false => stanza.with_child(delay(&self.jid, archived.stamp)).with_to(client.clone()),
+            };
             characters += String::from_utf8_lossy(&stanza.to_bytes()).chars().count();
             if characters > number("maxchars") {
                 break;

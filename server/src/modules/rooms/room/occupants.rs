@@ -17,7 +17,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
-use super::{MAX_ANSWER_BYTES, Room, text_element};
+use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
 use crate::core::room_events::{Attendance, Event, Notice, Occupancy, OccupantIdentity};
 use crate::core::shared_stanza::SharedStanza;
 
@@ -102,6 +102,8 @@ pub(super) enum Review {
     Replaced(Jid),
     /// This client has become a moderator, and gets the real addresses of the others.
     Promoted(Jid),
+    /// This change of a role did not fit into the step of its request.
+    Role { nick: String, role: Role, codes: Vec<Status>, actor: Option<String>, reason: Option<String> },
 }
 
 impl Room {
@@ -143,6 +145,7 @@ impl Room {
         self.nicks.extend(occupant.clients().map(|client| (client.clone(), nick.clone())));
         self.shown.extend(occupant.is_shown.then(|| nick.clone()));
         self.draft.changed_occupants.insert(nick.clone());
+        self.draft.stored_bytes += occupant.devices.iter().map(|device| device.presence.len()).sum::<usize>();
         self.occupants.insert(nick, occupant);
     }
 
@@ -251,6 +254,12 @@ impl Room {
 
     /// Gives an occupant a role and sends its presence. Without a role, it leaves the room.
     pub(super) fn set_role(&mut self, nick: &str, role: Role, cause: &Cause<'_>) {
+        // One request can concern so many clients that the store would refuse their presence in one commit.
+        if self.draft.stored_bytes >= 2 * STEP_STORED_BYTES {
+            let (actor, reason) = (cause.actor.map(str::to_owned), cause.reason.map(str::to_owned));
+            let (nick, codes) = (nick.to_owned(), cause.codes.clone());
+            return self.reviews.push_back(Review::Role { nick, role, codes, actor, reason });
+        }
         let Some(mut occupant) = self.take_occupant(nick) else { return };
         if role == Role::None {
             return self.dismiss(occupant, cause);
@@ -282,6 +291,7 @@ impl Room {
         let nick = self.nicks.get(client).cloned();
         let Some(mut occupant) = nick.and_then(|nick| self.take_occupant(&nick)) else { return };
         if occupant.devices.len() == 1 {
+            self.cancel_creation_if_empty();
             return self.dismiss(occupant, cause);
         }
         let was_shown_client = occupant.clients().next_back() == Some(client);
@@ -324,6 +334,10 @@ impl Room {
             // §11.1.
             Review::Ended(client) => self.remove_client(&client, &Cause::default().with(Status::Failure)),
             Review::Replaced(client) => self.notify(&client, Notice::Check),
+            Review::Role { nick, role, codes, actor, reason } => {
+                let (actor, reason) = (actor.as_deref(), reason.as_deref());
+                self.set_role(&nick, role, &Cause { codes, actor, reason, ..Cause::default() });
+            }
             Review::Promoted(client) => {
                 let presences = self.occupant_of(&client).map(|occupant| self.presence_of_others(occupant));
                 self.notify(&client, Notice::Stanzas(presences.unwrap_or_default()));

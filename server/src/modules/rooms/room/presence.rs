@@ -22,6 +22,11 @@ const MAX_DEVICES: usize = 16;
 /// §7.2.9: this many admins and owners can enter a full room.
 const EXTRA_ADMINS: usize = 10;
 
+/// Whether a character looks like a space. Resourceprep permits the Hangul fillers and the empty Braille pattern.
+fn is_blank(letter: char) -> bool {
+    letter.is_whitespace() || matches!(letter, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}' | '\u{2800}')
+}
+
 /// The content of a presence that the others get (§17.3).
 fn reflected(presence: &Stanza) -> Element {
     let reserved = [ns::MUC, ns::MUC_USER, ns::OCCUPANT_ID, ns::HATS, ns::DELAY];
@@ -59,6 +64,10 @@ impl Room {
         self.limit_rate(incoming)?;
         if !is_same_nick {
             self.check_nick(address.resource().as_str(), &sender.user)?;
+            // The other clients keep the old nickname, so the room gets a further occupant.
+            if self.occupant_named(&old_nick)?.devices.len() > 1 {
+                self.check_capacity(address.resource().as_str(), &sender.user)?;
+            }
         }
         // §7.2.1: a client that enters again has lost track of the room. Some clients add the element to a change of the nickname.
         let request = request.filter(|_| is_same_nick || !is_same_session);
@@ -83,7 +92,7 @@ impl Room {
     pub(super) fn address_for(&self, nick: &str) -> Handled<FullJid> {
         limit_size("a nickname", nick.len(), MAX_NICK_BYTES)?;
         let invalid = |_| StanzaError::new(StanzaCondition::JidMalformed, "a visible nickname is needed");
-        self.jid.with_resource_str(nick.trim()).map_err(invalid)
+        self.jid.with_resource_str(nick.trim_matches(is_blank)).map_err(invalid)
     }
 
     /// Refuses a nickname that another user has or has reserved (§7.2.8).
@@ -158,6 +167,12 @@ impl Room {
             )?;
         }
         self.check_nick(nick, &sender.user)?;
+        self.check_capacity(nick, &sender.user)
+    }
+
+    /// §7.2.9.
+    fn check_capacity(&self, nick: &str, user: &BareJid) -> Handled {
+        let (affiliation, options) = (self.affiliation(user), &self.settings.options);
         let limit = self.facts.config.rooms.occupants.min(options.max_occupants.unwrap_or(usize::MAX));
         let limit = if affiliation >= Affiliation::Admin { limit + EXTRA_ADMINS } else { limit };
         let has_room = self.occupants.len() < limit || self.occupants.contains_key(nick);

@@ -9,11 +9,12 @@ use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
 use althing_proto::vcard::Photo;
 use althing_proto::xml::Element;
 
+use super::messages::{with_author, without_author};
 use super::retraction::FASTENING;
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
 use crate::modules::archive::query::{self, Query};
 use crate::modules::archive::{EXTENDED, TOMBSTONES};
-use crate::storage::RoomChange;
+use crate::storage::{RoomChange, RoomMessage};
 
 /// The `FORM_TYPE` of the information about a room.
 const ROOM_INFO: &str = "http://jabber.org/protocol/muc#roominfo";
@@ -51,7 +52,29 @@ pub(crate) struct Read {
 pub(crate) enum Wanted {
     Vcard,
     ArchiveEnds,
-    ArchivePage(Box<Query>),
+    ArchivePage(Box<Query>, Authors),
+}
+
+/// The authors whose real addresses a reader of the archive sees (XEP-0313 §6.1.2).
+#[derive(Clone, Copy)]
+pub(crate) enum Authors {
+    None,
+    /// Those who wrote while the room was non-anonymous.
+    Public,
+    All,
+}
+
+impl Authors {
+    /// Adds the address to a message from the store, or removes it.
+    pub(crate) fn apply_to(self, message: &mut RoomMessage) {
+        let Some(stanza) = Stanza::from_standalone(&message.archived.xml) else { return };
+        let changed = match (self, stanza.element().has_child("x", ns::MUC_USER), &message.author) {
+            (Authors::None, true, _) => without_author(&stanza),
+            (Authors::All, false, Some(author)) => with_author(stanza, author.as_str()),
+            _ => return,
+        };
+        message.archived.xml = changed.to_standalone().into();
+    }
 }
 
 impl Room {
@@ -65,7 +88,7 @@ impl Room {
             self.answer(incoming, stanza.result(self.answer_query(sender, payload)?));
         } else if !incoming.is_repeated {
             self.change(incoming, payload)?;
-            // The occupants are notified before the sender (§8.2, §10.9), as far as they fit into the step.
+            // The occupants are notified before the sender (§10.9), as far as they fit into the step.
             self.continue_work();
             self.answer(incoming, stanza.result(None));
         }
@@ -151,7 +174,12 @@ impl Room {
                     StanzaCondition::Forbidden,
                     "only moderators can search by real addresses",
                 )?;
-                Ok(Some(Wanted::ArchivePage(Box::new(query))))
+                let authors = match (self.is_moderator(sender), self.settings.options.is_non_anonymous) {
+                    (true, _) => Authors::All,
+                    (false, true) => Authors::Public,
+                    (false, false) => Authors::None,
+                };
+                Ok(Some(Wanted::ArchivePage(Box::new(query), authors)))
             }
             _ => Err(bad_request("neither a query nor metadata")),
         }

@@ -236,6 +236,11 @@ impl Room {
                 }
             }
         }
+        // §17.4. A role was checked against the old affiliation, so a new admin could lose its voice.
+        let mut targets = roles.iter().filter_map(|change| self.occupants.get(&change.nick));
+        if targets.any(|target| affiliations.iter().any(|change| change.user == target.user)) {
+            return Err(bad_request("a request changes either the role or the affiliation of a user"));
+        }
         let actor = self.nicks.get(&sender.jid).cloned();
         self.change_affiliations(&affiliations, actor.as_deref())?;
         for RoleChange { nick, role, reason } in roles {
@@ -378,10 +383,10 @@ impl Room {
         let present = self.roles_of(user);
         let is_shown = present.iter().any(|(nick, _)| self.shown.contains(nick));
         for (nick, current) in &present {
-            // A promotion takes no rights away.
+            // A promotion takes no rights away, and a demotion gives none.
             self.set_role(
                 nick,
-                if *affiliation > old.affiliation { role.max(*current) } else { role },
+                if *affiliation > old.affiliation { role.max(*current) } else { role.min(*current) },
                 &cause,
             );
         }
@@ -391,7 +396,7 @@ impl Room {
             self.broadcast(self.own_message(MessageType::Normal, [muc::user_element([item.clone()], &[])]));
         }
         if present.is_empty() && old.affiliation >= Affiliation::Member {
-            // §18.1. Only for earlier members, so that nobody can reach strangers in this way.
+            // §18.1. Without the reason, so that nobody can write to strangers in this way.
             let notice = muc::user_element([item], &[Status::AffiliationChanged]);
             self.draft.routed.push(self.own_message(MessageType::Headline, [notice]).with_to(user.clone()));
         }

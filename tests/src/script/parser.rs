@@ -1,8 +1,12 @@
 //! Parses wire scripts. All errors contain the number of the line.
 
+use std::path::Path;
+
 use althing_proto::ns;
 use anyhow::{Context, Result, bail, ensure};
 use minidom::Element;
+
+use super::definitions::{Definitions, MAX_DEPTH};
 
 /// A parsed script.
 #[derive(Debug, Clone)]
@@ -117,7 +121,52 @@ pub enum Action {
 /// # Errors
 /// The first error, with the number of its line.
 pub fn parse(name: &str, text: &str) -> Result<Script> {
-    let mut script = Script { name: name.to_owned(), clients: Vec::new(), steps: Vec::new() };
+    let script = Script { name: name.to_owned(), clients: Vec::new(), steps: Vec::new() };
+    let mut parser = Parser { script, definitions: Definitions::default() };
+    for_each_line(text, |number, content, block| parser.read(number, content, block, 0))?;
+    ensure!(!parser.script.steps.is_empty(), "the script does nothing");
+    Ok(parser.script)
+}
+
+struct Parser {
+    script: Script,
+    definitions: Definitions,
+}
+
+impl Parser {
+    /// Reads a line with its block. All steps that it stands for get the number `line`.
+    fn read(&mut self, line: usize, content: &str, block: &str, depth: usize) -> Result<()> {
+        ensure!(depth < MAX_DEPTH, "a definition uses itself");
+        let head = content.strip_suffix(':');
+        ensure!(head.is_none() == block.is_empty(), "a line that ends in `:` has a block, and no other");
+        let head = head.unwrap_or(content);
+        if let Some(pattern) = head.strip_prefix("define ") {
+            self.definitions.add(pattern, block);
+            return Ok(());
+        }
+        if let Some(rest) = content.strip_prefix("each of ") {
+            let count = rest.split(' ').take_while(|word| word.ends_with(',')).count() + 1;
+            let mut names: Vec<_> = rest.splitn(count + 1, ' ').collect();
+            let verb =
+                names.pop().filter(|_| names.len() == count).context("expected `each of NAME, NAME VERB`")?;
+            let mut lines = names.iter().map(|name| format!("{} {verb}", name.trim_end_matches(',')));
+            return lines.try_for_each(|content| self.read(line, &content, block, depth));
+        }
+        let lines = if let Some(file) = content.strip_prefix("include ") {
+            std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("wire").join(file))?
+        } else if let Some(steps) = self.definitions.steps_for(head, block) {
+            steps
+        } else {
+            let who = head.split(' ').next().unwrap_or_default();
+            let block = self.definitions.expand(block, 0)?.replace("$me", who);
+            return statement(&mut self.script, line, head, &block);
+        };
+        for_each_line(&lines, |_, content, block| self.read(line, content, block, depth + 1))
+    }
+}
+
+/// Calls `read` with the number, the content and the block of each line that is not indented.
+fn for_each_line(text: &str, mut read: impl FnMut(usize, &str, &str) -> Result<()>) -> Result<()> {
     let mut lines = text.lines().enumerate().peekable();
     while let Some((index, line)) = lines.next() {
         let number = index + 1;
@@ -134,16 +183,12 @@ pub fn parse(name: &str, text: &str) -> Result<Script> {
             block.push(lines.next().map_or("", |(_, line)| line));
         }
         let block = dedent(&block);
-        statement(&mut script, number, content, &block)
-            .with_context(|| format!("line {number}: {content}"))?;
+        read(number, content, &block).with_context(|| format!("line {number}: {content}"))?;
     }
-    ensure!(!script.steps.is_empty(), "the script does nothing");
-    Ok(script)
+    Ok(())
 }
 
 fn statement(script: &mut Script, line: usize, content: &str, block: &str) -> Result<()> {
-    let head = content.strip_suffix(':');
-    ensure!(head.is_none() == block.is_empty(), "a line that ends in `:` has a block, and no other");
     if let Some(declaration) = content.strip_prefix("client ") {
         script.clients.push(declared(declaration)?);
         return Ok(());
@@ -154,7 +199,7 @@ fn statement(script: &mut Script, line: usize, content: &str, block: &str) -> Re
         script.clients.push(Declared { name, role: Role::Component { label } });
         return Ok(());
     }
-    let (who, verb) = head.unwrap_or(content).split_once(' ').context("expected `NAME VERB`")?;
+    let (who, verb) = content.split_once(' ').context("expected `NAME VERB`")?;
     ensure!(script.clients.iter().any(|client| client.name == who), "no client {who} is declared");
     let action = match verb.trim() {
         "connects" => Action::Connect,
@@ -294,6 +339,20 @@ mod tests {
         assert!(wrong("client a = a/b\na receives:\n  <x>").contains("not well-formed"));
         assert!(wrong("client a = a/b\n").contains("does nothing"));
         assert!(wrong("  <x/>").contains("line 1"));
+    }
+
+    #[test]
+    fn definitions_stand_for_text_and_steps() {
+        let text = "client a = a/b\nclient c = c/d\ndefine {tag $name $rest}:\n  <$name>$rest</$name>\n\
+                    define $me says $text:\n  $me sends:\n    {tag x $text}\neach of a, c says:\n  {tag y} {$me}\n  {tag z 1 2}\n";
+        let script = parse("x", text).unwrap();
+        assert_eq!(script.steps.iter().map(|step| step.line).collect::<Vec<_>>(), [8, 8]);
+        assert!(
+            matches!(&script.steps[1].action, Action::Send(text) if text == "<x><y></y> {c} <z>1 2</z></x>")
+        );
+        for endless in ["define a spins:\n  a spins\na spins", "define {x}:\n  {x}\na sends:\n  {x}"] {
+            assert!(format!("{:#}", parse("x", endless).unwrap_err()).contains("uses itself"));
+        }
     }
 
     #[test]

@@ -25,8 +25,9 @@ use crate::auth::anonymous::is_anonymous;
 use crate::config::Creators;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
+use crate::core::room_events::Publication;
 use crate::routing::rooms::host_of;
-use crate::routing::rooms::requests::{Batch, Refusals, Request};
+use crate::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, Refusals, Request};
 use crate::routing::{drive, spawn_effects};
 use crate::storage::{CommitRoom, GetRoomHead, RoomRequestId, StorageError};
 
@@ -46,6 +47,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(2);
 pub(super) struct Envelope {
     batch: Batch,
     reply: oneshot::Sender<Refusals>,
+    /// After this time, a sender on another node has sent the batch again, or has returned errors for it.
+    deadline: Instant,
     /// The number of requests whose step is complete.
     completed: usize,
     /// The same including the current step.
@@ -55,13 +58,16 @@ pub(super) struct Envelope {
 
 impl Envelope {
     pub(super) fn new(batch: Batch, reply: oneshot::Sender<Refusals>) -> Self {
-        Envelope { batch, reply, completed: 0, decided: 0, refusals: Refusals::new() }
+        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+        Envelope { batch, reply, deadline, completed: 0, decided: 0, refusals: Refusals::new() }
     }
 
     /// Whether the sender still waits. The clients of a node that is down repeat their stanzas themselves.
     fn is_wanted(&self, node: &NodeContext) -> bool {
         let is_up = node.routes.node_state(self.batch.node) == Some(NodeState::Up(self.batch.incarnation));
-        !self.reply.is_closed() && (is_up || self.batch.node == node.node_id)
+        !self.reply.is_closed()
+            && Instant::now() < self.deadline
+            && (is_up || self.batch.node == node.node_id)
     }
 }
 
@@ -103,6 +109,7 @@ impl Actor<'_> {
         self.check_host().await?;
         let mut node_changes = self.node.routes.losses();
         let (mut room, mut publisher) = self.take_over().await?;
+        let mut is_taken_over = room.occupant_count() > 0;
         let mut next_upkeep = Instant::now() + UPKEEP_INTERVAL;
         loop {
             self.check_host().await?;
@@ -120,6 +127,11 @@ impl Actor<'_> {
             }
             self.decide(&mut room).await?;
             self.complete_step(&mut room, &mut publisher).await?;
+            if is_upkeep && std::mem::take(&mut is_taken_over) {
+                // A session that the previous node has let in can have learned this only after the first events of this node.
+                publisher
+                    .publish(self.node, Publication { is_repeated: true, ..room.unnumbered(Vec::new()) });
+            }
             if room.has_work() || !self.envelopes.is_empty() || !self.mailbox.is_empty() {
                 tokio::task::yield_now().await;
                 continue;
@@ -138,6 +150,9 @@ impl Actor<'_> {
         let last = rows.events.last().cloned();
         let mut room = Room::new(self.jid.clone(), rows, self.facts());
         if let Some(claim) = room.claim() {
+            // The store can be ahead of the route table, which would lack the latest occupants, or the room's new node.
+            self.update_routes().await?;
+            self.check_host().await?;
             self.commit(claim).await?;
             self.node.metrics.rooms.loads.inc();
         }
@@ -158,6 +173,11 @@ impl Actor<'_> {
         } else {
             Err(Interruption::Moved)
         }
+    }
+
+    /// Waits until the route table has all committed changes.
+    async fn update_routes(&self) -> Result<(), StorageError> {
+        self.node.routes.barrier().await.map_err(|error| StorageError::Unavailable { why: error.to_string() })
     }
 
     async fn check_revision(&self, room: &Room) -> Result<(), Interruption> {
@@ -231,7 +251,7 @@ impl Actor<'_> {
             Request::Stanza { stanza: shared, session, fingerprint } => {
                 let Some(stanza) = shared.stanza() else { return Ok(None) };
                 let Some(jid) = stanza.from() else { return Ok(None) };
-                if session.is_none() && self.is_outdated_exit(room, jid, stanza) {
+                if self.is_outdated_presence(room, jid, *session, stanza) {
                     return Ok(None);
                 }
                 let retracted = match retracted_id(stanza) {
@@ -241,8 +261,18 @@ impl Actor<'_> {
                 let (bytes, fingerprint) = (shared.xml().len(), *fingerprint);
                 let sender = self.sender(jid, *session);
                 room.receive(&Incoming { stanza, sender, bytes, fingerprint, is_repeated, retracted });
+                if matches!(stanza.kind(), Kind::Presence(_))
+                    && session.is_some()
+                    && *session < self.current_session(jid)
+                {
+                    room.withdraw_welcome(jid);
+                }
             }
             Request::Attendance { jid, session, attendance } => {
+                // The answer has to go to the node to which the session has just moved.
+                if self.current_session(jid) < Some(*session) {
+                    self.update_routes().await?;
+                }
                 room.record_attendance(jid, *session, *attendance)
             }
             Request::Operator(_) if is_repeated => {}
@@ -270,11 +300,26 @@ impl Actor<'_> {
         Ok(None)
     }
 
-    /// Whether this is the unavailable presence of an ended session, whose successor has entered the room already.
-    fn is_outdated_exit(&self, room: &Room, jid: &Jid, stanza: &Stanza) -> bool {
-        let route = || jid.try_as_full().ok().and_then(|jid| self.node.routes.locate(jid));
-        stanza.kind() == Kind::Presence(PresenceType::Unavailable)
-            && route().is_some_and(|route| room.session_of(jid) == Some(route.index))
+    /// Whether this is presence of an ended session, whose successor has entered the room already.
+    fn is_outdated_presence(
+        &self,
+        room: &Room,
+        jid: &Jid,
+        session: Option<BindIndex>,
+        stanza: &Stanza,
+    ) -> bool {
+        match (stanza.kind(), session) {
+            (Kind::Presence(_), Some(_)) => session < room.session_of(jid),
+            (Kind::Presence(PresenceType::Unavailable), None) => {
+                self.current_session(jid).is_some_and(|current| room.session_of(jid) == Some(current))
+            }
+            _ => false,
+        }
+    }
+
+    /// The session that has this address in the route table.
+    fn current_session(&self, jid: &Jid) -> Option<BindIndex> {
+        Some(self.node.routes.locate(jid.try_as_full().ok()?)?.index)
     }
 
     fn sender(&self, jid: &Jid, session: Option<BindIndex>) -> Sender {

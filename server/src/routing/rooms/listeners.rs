@@ -15,18 +15,26 @@ use crate::core::room_events::{Event, Notice, Publication};
 use crate::core::session_handle::Refused;
 use crate::routing::{deliver, spawn_effects};
 
-/// The sessions of this node that get the events of each room. A session ignores those of a room that it has left.
+/// The sessions of this node that get the events of each room, each with the number of the events that have added it.
+/// A session ignores those of a room that it has left.
 #[derive(Debug, Default)]
-pub struct RoomListeners(Mutex<HashMap<BareJid, HashSet<BindIndex>>>);
+pub struct RoomListeners(Mutex<HashMap<BareJid, HashMap<BindIndex, u64>>>);
 
 impl RoomListeners {
-    fn add(&self, room: &BareJid, session: BindIndex) {
-        self.0.lock().entry(room.clone()).or_default().insert(session);
+    fn add(&self, room: &BareJid, session: BindIndex, number: u64) {
+        let mut rooms = self.0.lock();
+        let added = rooms.entry(room.clone()).or_default().entry(session).or_default();
+        *added = number.max(*added);
     }
 
-    fn remove(&self, room: &BareJid, session: BindIndex) {
+    /// Removes a session, unless it has entered after the events `number`. Those of a room's previous node can arrive late.
+    fn remove(&self, room: &BareJid, session: BindIndex, number: u64) {
         let mut rooms = self.0.lock();
-        if rooms.get_mut(room).is_some_and(|sessions| sessions.remove(&session) && sessions.is_empty()) {
+        let Some(sessions) = rooms.get_mut(room) else { return };
+        if sessions.get(&session).is_some_and(|added| *added <= number) {
+            sessions.remove(&session);
+        }
+        if sessions.is_empty() {
             rooms.remove(room);
         }
     }
@@ -34,7 +42,7 @@ impl RoomListeners {
     /// Forgets the sessions that have ended or moved without another event of their rooms.
     pub fn remove_ended(&self, node: &NodeContext) {
         self.0.lock().retain(|_, sessions| {
-            sessions.retain(|session| node.sessions.get(*session).is_some());
+            sessions.retain(|session, _| node.sessions.get(*session).is_some());
             !sessions.is_empty()
         });
     }
@@ -52,9 +60,13 @@ pub fn notify_sessions(node: &Arc<NodeContext>, publication: Publication) {
         receivers.extend(session);
         match (session, notice) {
             // Here and not in the session, which would miss the next publication if it were slow.
-            (Some(session), Notice::Entered { .. } | Notice::Confirmed) => listeners.add(room, session),
-            // The session may have entered again since the first publication.
-            (Some(session), Notice::Left(_)) if !publication.is_repeated => listeners.remove(room, session),
+            (Some(session), Notice::Entered { .. } | Notice::Confirmed) => {
+                listeners.add(room, session, publication.number)
+            }
+            // The session may have entered again in the same step, which a repetition does not show.
+            (Some(session), Notice::Left(_)) if !publication.is_repeated => {
+                listeners.remove(room, session, publication.number)
+            }
             // The session is moving, and cannot read these answers from the store.
             (None, Notice::Stanzas(stanzas)) if !is_stored && route.is_some() => {
                 forwarded.extend(stanzas.iter().filter_map(|stanza| stanza.copy_for(to)).map(Effect::Route));
@@ -63,11 +75,11 @@ pub fn notify_sessions(node: &Arc<NodeContext>, publication: Publication) {
         }
     }
     if publication.is_for_all() {
-        receivers.extend(listeners.0.lock().get(room).into_iter().flatten());
+        receivers.extend(listeners.0.lock().get(room).into_iter().flat_map(HashMap::keys));
     }
     for index in receivers {
         let Some(session) = node.sessions.get(index) else {
-            listeners.remove(room, index);
+            listeners.remove(room, index, u64::MAX);
             continue;
         };
         if session.notify_room_events(&publication) == Err(Refused::Full) {

@@ -48,7 +48,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 /// A batch ends when it has this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
 /// How long one attempt waits for the room's node.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
+pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, a request is not sent again. It is much longer than it takes to declare a node down.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same while a node runs a release without rooms. Its version may just be unknown, shortly after a start.

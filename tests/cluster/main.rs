@@ -13,6 +13,7 @@ mod offline;
 mod partition;
 mod pause;
 mod power_cut;
+mod rooms;
 mod start;
 mod streams;
 mod talk;

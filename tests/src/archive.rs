@@ -1,4 +1,4 @@
-//! Reads the archive of a client's account (XEP-0313), like a device that was offline.
+//! Reads the archive of a client's account or of a room (XEP-0313), like a device that was offline.
 
 use althing_proto::ns;
 use anyhow::{Context, Result};
@@ -22,13 +22,26 @@ pub struct CatchUp {
 ///
 /// # Errors
 /// The stream fails, or an answer is not a page of an archive.
-pub async fn catch_up(client: &mut Client, mut after: Option<String>) -> Result<CatchUp> {
+pub async fn catch_up(client: &mut Client, after: Option<String>) -> Result<CatchUp> {
+    catch_up_at(client, None, after).await
+}
+
+/// Like [`catch_up`], for the archive at `address`; `None` for that of the account.
+///
+/// # Errors
+/// See [`catch_up`].
+pub async fn catch_up_at(
+    client: &mut Client,
+    address: Option<&str>,
+    mut after: Option<String>,
+) -> Result<CatchUp> {
+    let to = address.map(|jid| format!(" to='{jid}'")).unwrap_or_default();
     let mut found = CatchUp::default();
     loop {
         let id = client.fresh_id();
         let from = after.iter().map(|last| format!("<after>{last}</after>")).collect::<String>();
         let query = format!(
-            "<iq type='set' id='{id}'><query xmlns='{MAM}'><set xmlns='{RSM}'><max>100</max>{from}</set></query></iq>"
+            "<iq type='set' id='{id}'{to}><query xmlns='{MAM}'><set xmlns='{RSM}'><max>100</max>{from}</set></query></iq>"
         );
         client.send(&query).await?;
         let fin = loop {

@@ -15,6 +15,7 @@
 //! | `component`| an external component                                                     |
 //! | `archive`  | reads the archive like a device that was offline                          |
 //! | `friends`  | rosters and presence between clients                                      |
+//! | `rooms`    | creates and enters chat rooms                                             |
 //! | `away`     | sends offline messages, and receives them later                           |
 //! | `converse` | numbered messages in both directions                                      |
 //! | `history`  | records messages while nodes fail, and checks the guarantees              |
@@ -45,6 +46,7 @@ pub mod metrics_used;
 pub mod nemesis;
 pub mod node;
 pub mod random;
+pub mod rooms;
 pub mod rows;
 pub mod script;
 pub mod setup;

@@ -1,5 +1,6 @@
 //! `make nemesis SEED=… SECONDS=…`: three nodes have one fault after another, derived from a seed. Meanwhile, clients send
-//! messages to each other and resume their streams on any node. Then their logs are checked (`src/nemesis/checker.rs`).
+//! messages to each other and to rooms, and resume their streams on any node. Then their logs are checked
+//! (`src/nemesis/checker.rs`, `src/nemesis/room_checker.rs`).
 //!
 //! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults.
 
@@ -15,12 +16,15 @@ use althing_tests::admin;
 use althing_tests::cluster::{CLOSE, DOWN, SHORT_TIMES, TestCluster};
 use althing_tests::deadline::{number, within_time};
 use althing_tests::lab::Lab;
-use althing_tests::login::Account;
+use althing_tests::login::{Account, connect};
 use althing_tests::nemesis::checker::{Breach, Figures, Rules, check};
-use althing_tests::nemesis::crowd::{Crowd, Stage};
+use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::log::Log;
 use althing_tests::nemesis::person::Person;
 use althing_tests::nemesis::plan::{Fault, Kind, Plan};
+use althing_tests::nemesis::room_checker::Report;
+use althing_tests::nemesis::room_log::check_at_rest;
+use althing_tests::rooms;
 use althing_tests::setup::DOMAIN;
 use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::watch;
@@ -28,11 +32,18 @@ use tokio::task::JoinHandle;
 
 const NODES: usize = 3;
 const CLIENTS: usize = 9;
+/// Number of clients that also talk in rooms. A room without a node delays all their stanzas; the others keep sending meanwhile.
+const OCCUPANTS: usize = 6;
+const ROOMS: usize = 6;
+const ROOMS_PER_OCCUPANT: usize = 4;
+/// Time between two messages of a client to rooms.
+const ROOM_INTERVAL: Duration = Duration::from_millis(400);
 /// Maximum time until all clients are served again, on a busy machine.
 const HEAL: Duration = Duration::from_secs(90);
 /// Minimum number of faults and of acknowledged messages. A run continues until it has reached them, for at most twice its time.
 const LEAST_FAULTS: usize = 5;
 const LEAST_ACKNOWLEDGED: usize = 5_000;
+const LEAST_ACKNOWLEDGED_IN_ROOMS: usize = 200;
 /// Additional time for an election and for a busy machine.
 const LATE: Duration = Duration::from_secs(8);
 /// Time between two checks of a condition.
@@ -75,6 +86,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;
     let seconds = number("ALTHING_NEMESIS_SECONDS", 60) as u64;
     let began = Instant::now();
+    let mut in_rooms = Report::default();
     let (faults, outcome) = match Scene::open(network, seed).await {
         Ok(mut scene) => {
             let outcome = Box::pin(scene.run(Duration::from_secs(seconds))).await;
@@ -84,6 +96,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
             if let Err(error) = scene.write_logs() {
                 println!("the logs of the nodes cannot be written: {error}");
             }
+            in_rooms = std::mem::take(&mut scene.in_rooms);
             (std::mem::take(&mut scene.faults), outcome)
         }
         Err(error) => (Vec::new(), Err(error)),
@@ -95,15 +108,18 @@ async fn report(network: Option<Lab>) -> ExitCode {
             if let Err(error) = write(&logs) {
                 println!("the logs cannot be written: {error}");
             }
-            let enough = faults.len() >= LEAST_FAULTS && figures.acknowledged >= LEAST_ACKNOWLEDGED;
+            let enough = faults.len() >= LEAST_FAULTS
+                && figures.acknowledged >= LEAST_ACKNOWLEDGED
+                && in_rooms.acknowledged >= LEAST_ACKNOWLEDGED_IN_ROOMS;
             if !enough {
                 println!(
-                    "too little happened: {} faults, {} acknowledged",
+                    "too little happened: {} faults, {} acknowledged, {} in rooms",
                     faults.len(),
-                    figures.acknowledged
+                    figures.acknowledged,
+                    in_rooms.acknowledged
                 );
             }
-            (figures, enough && breaches.is_empty())
+            (figures, enough && breaches.is_empty() && in_rooms.breaches.is_empty())
         }
         Err(error) => {
             println!("the run was broken off: {error:#}");
@@ -112,7 +128,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     };
     let word = if held { "held" } else { "FAILED" };
     let (time, faults) = (began.elapsed().as_secs(), faults.len());
-    println!("nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}");
+    println!("nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}");
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -169,6 +185,9 @@ struct Scene {
     people: Vec<JoinHandle<Log>>,
     progress: JoinHandle<()>,
     plan: Plan,
+    /// The owner of the rooms, who reads them at the end.
+    owner: Account,
+    in_rooms: Report,
     /// The beginning and the end of each fault, in milliseconds.
     faults: Vec<(u64, u64)>,
 }
@@ -182,17 +201,28 @@ impl Drop for Scene {
 
 impl Scene {
     async fn open(network: Option<Lab>, seed: u64) -> Result<Scene> {
+        let overlay = format!("{SHORT_TIMES}{}", rooms::UNLIMITED);
         let mut cluster = match &network {
-            Some(lab) => TestCluster::on_hosts(&lab.hosts(), SHORT_TIMES).await?,
-            None => TestCluster::prepare(NODES, SHORT_TIMES).await?,
+            Some(lab) => TestCluster::on_hosts(&lab.hosts(), &overlay).await?,
+            None => TestCluster::prepare(NODES, &overlay).await?,
         };
         cluster.start_all().await?;
         let accounts: Vec<Account> = (0..CLIENTS).map(|_| Account::fresh("person")).collect();
-        for account in &accounts {
+        let owner = Account::fresh("owner");
+        for account in accounts.iter().chain([&owner]) {
             let (data, jid) = (cluster.node(0).setup().data(), account.bare(DOMAIN));
             admin::add_user(&data, &jid, &account.password).await?;
         }
-        let crowd = Arc::new(Crowd::new(cluster.endpoints(), accounts, seed));
+        let mut creator = connect(&cluster.endpoint(0), &owner, "creator").await?;
+        for room in 0..ROOMS {
+            rooms::create(&mut creator, room).await?;
+        }
+        creator.close().await?;
+        let rooms_of = |client| (client..client + ROOMS_PER_OCCUPANT).map(|room| room % ROOMS).collect();
+        let mut rooms: Vec<_> = (0..OCCUPANTS).map(rooms_of).collect();
+        rooms.resize(CLIENTS, Vec::new());
+        let behaviour = Behaviour { rooms, room_interval: ROOM_INTERVAL, is_steady: false };
+        let crowd = Arc::new(Crowd::new(cluster.endpoints(), accounts, seed, behaviour));
         let (stage, stages) = watch::channel(Stage::Talk);
         let person = |own| tokio::spawn(Person::new(own, Arc::clone(&crowd), stages.clone()).live());
         let people = (0..CLIENTS).map(person).collect();
@@ -204,7 +234,18 @@ impl Scene {
             }
         });
         let plan = Plan::new(seed, NODES, network.is_some());
-        let mut scene = Scene { network, cluster, crowd, stage, people, progress, plan, faults: Vec::new() };
+        let mut scene = Scene {
+            network,
+            cluster,
+            crowd,
+            stage,
+            people,
+            progress,
+            plan,
+            owner,
+            in_rooms: Report::default(),
+            faults: Vec::new(),
+        };
         scene.until_served(0).await?;
         Ok(scene)
     }
@@ -230,6 +271,11 @@ impl Scene {
             (!behind.is_empty()).then(|| format!("clients {behind:?} are not there"))
         })
         .await?;
+        let mut reader = connect(&self.cluster.endpoint(0), &self.owner, "reader").await?;
+        self.in_rooms = check_at_rest(&self.crowd, &mut reader).await?;
+        for breach in self.in_rooms.breaches.iter().take(SHOWN * ROOMS) {
+            println!("BREACH {breach:?}");
+        }
         self.stage.send_replace(Stage::Collect);
         self.until(HEAL, "all back once more", |crowd| {
             let behind = crowd.behind(Stage::Collect);
@@ -328,6 +374,11 @@ impl Scene {
         let Some(folder) = folder() else { return Ok(()) };
         for node in 0..NODES {
             std::fs::write(folder.join(format!("node-{node}")), self.cluster.node(node).log())?;
+        }
+        for log in self.crowd.room_logs() {
+            let lines: Vec<String> =
+                log.entries.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
+            std::fs::write(folder.join(format!("room-{}-client-{}", log.room, log.client)), lines.concat())?;
         }
         Ok(())
     }

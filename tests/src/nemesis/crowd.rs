@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::log::Number;
+use super::room_log::{Observation, RoomLog};
 use crate::endpoint::Endpoint;
 use crate::login::Account;
 
@@ -22,6 +23,25 @@ pub enum Stage {
     Leave,
 }
 
+/// The behaviour of the clients.
+#[derive(Debug, Clone)]
+pub struct Behaviour {
+    /// The rooms of each client. They are numbered from 0.
+    pub rooms: Vec<Vec<usize>>,
+    /// Time between two messages of a client to rooms.
+    pub room_interval: Duration,
+    /// Whether the clients talk only in rooms, and keep each connection until the server closes it.
+    pub is_steady: bool,
+}
+
+impl Behaviour {
+    /// The number of rooms.
+    #[must_use]
+    pub fn room_count(&self) -> usize {
+        self.rooms.iter().flatten().max().map_or(0, |last| last + 1)
+    }
+}
+
 /// The addresses of the nodes, the accounts, and the progress of the messages. The progress is only for waiting and for
 /// output. The logs are the basis of the check.
 #[derive(Debug)]
@@ -32,6 +52,8 @@ pub struct Crowd {
     pub accounts: Vec<Account>,
     /// The seed of the run.
     pub seed: u64,
+    /// The behaviour of the clients.
+    pub behaviour: Behaviour,
     began: Instant,
     tally: Mutex<Tally>,
 }
@@ -47,6 +69,8 @@ struct Tally {
     settled: BTreeSet<usize>,
     /// The clients that have logged in again.
     collecting: BTreeSet<usize>,
+    /// The logs of each client in its rooms. They are checked while the clients are still connected.
+    room_logs: Vec<Vec<RoomLog>>,
 }
 
 /// The progress of the messages.
@@ -70,9 +94,13 @@ impl fmt::Display for Progress {
 impl Crowd {
     /// Creates the state for these clients.
     #[must_use]
-    pub fn new(endpoints: Vec<Endpoint>, accounts: Vec<Account>, seed: u64) -> Crowd {
-        let tally = Tally { heard: vec![0; accounts.len()], ..Tally::default() };
-        Crowd { endpoints, accounts, seed, began: Instant::now(), tally: Mutex::new(tally) }
+    pub fn new(endpoints: Vec<Endpoint>, accounts: Vec<Account>, seed: u64, behaviour: Behaviour) -> Crowd {
+        let logs_of = |(client, rooms): (usize, &Vec<usize>)| {
+            rooms.iter().map(|&room| RoomLog { client, room, entries: Vec::new() }).collect()
+        };
+        let room_logs = behaviour.rooms.iter().enumerate().map(logs_of).collect();
+        let tally = Tally { heard: vec![0; accounts.len()], room_logs, ..Tally::default() };
+        Crowd { endpoints, accounts, seed, behaviour, began: Instant::now(), tally: Mutex::new(tally) }
     }
 
     /// Milliseconds since the run began.
@@ -127,6 +155,24 @@ impl Crowd {
             _ => &tally.collecting,
         };
         (0..self.accounts.len()).filter(|client| !there.contains(client)).collect()
+    }
+
+    /// Records an observation of a client in one of its rooms.
+    pub fn observe(&self, client: usize, room: usize, observation: Observation) {
+        if let Some(log) = self.tally().room_logs[client].iter_mut().find(|log| log.room == room) {
+            log.entries.push((self.now(), observation));
+        }
+    }
+
+    /// The observations in rooms so far.
+    #[must_use]
+    pub fn room_logs(&self) -> Vec<RoomLog> {
+        self.tally().room_logs.concat()
+    }
+
+    /// Whether all logs of rooms meet `condition`.
+    pub fn is_true_of_room_logs(&self, condition: impl Fn(&RoomLog) -> bool) -> bool {
+        self.tally().room_logs.iter().flatten().all(condition)
     }
 
     /// The current progress.

@@ -8,6 +8,8 @@
 //! | `person`  | a client with XEP-0198 that reconnects to any node and writes such a log |
 //! | `crowd`   | the state that the clients of a run share                                |
 //! | `checker` | checks all logs against the delivery guarantees                          |
+//! | `room_log` | the observations of the clients in chat rooms                           |
+//! | `room_checker` | checks them against the guarantees of rooms                         |
 
 pub mod checker;
 pub mod crowd;
@@ -15,3 +17,5 @@ pub mod dice;
 pub mod log;
 pub mod person;
 pub mod plan;
+pub mod room_checker;
+pub mod room_log;

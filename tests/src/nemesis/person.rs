@@ -1,5 +1,5 @@
 //! A client with XEP-0198 that reconnects to any node. It resumes its stream, or learns how many stanzas were handled
-//! and sends the others again. It writes a log of its actions and observations.
+//! and sends the others again. On each new stream it enters its rooms. It writes a log of its actions and observations.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -12,13 +12,15 @@ use minidom::Element;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until};
 
-use super::crowd::{Crowd, Stage};
+use super::crowd::{Behaviour, Crowd, Stage};
 use super::dice::Dice;
 use super::log::{Entry, Log, Number, Word};
+use super::room_log::Observation;
 use crate::archive::catch_up;
 use crate::client::Client;
-use crate::deadline::within_time;
+use crate::deadline::{step, within_time};
 use crate::login::{authenticated, bind, connect};
+use crate::rooms;
 use crate::script::parser::Security;
 use crate::setup::DOMAIN;
 use crate::stream::{Event, Stream};
@@ -55,7 +57,9 @@ pub struct Person {
     /// Number of messages that were sent so far.
     count: u64,
     /// Messages that must be sent again.
-    again: VecDeque<Number>,
+    again: VecDeque<Out>,
+    /// Number of streams on which the client has entered its rooms.
+    streams: usize,
     stream: Option<Managed>,
 }
 
@@ -73,13 +77,22 @@ struct Managed {
 #[derive(Clone)]
 enum Out {
     Message(Number),
+    /// A message whose receiver is a room.
+    RoomMessage(Number),
     Other(String),
+}
+
+impl Out {
+    fn is_message(&self) -> bool {
+        !matches!(self, Out::Other(_))
+    }
 }
 
 /// The state of one connection.
 struct Talk {
     client: Client,
     pace: Interval,
+    room_pace: Interval,
     ask: Interval,
     /// The time of the oldest request without an answer.
     asked: Option<Instant>,
@@ -101,6 +114,7 @@ impl Person {
             log: Log::default(),
             count: 0,
             again: VecDeque::new(),
+            streams: 0,
             stream: None,
         }
     }
@@ -120,7 +134,7 @@ impl Person {
                     if collects {
                         self.crowd.collecting(self.own);
                         self.talk(client, collects).await;
-                    } else if awake && self.own.is_multiple_of(DOZER) && self.dice.below(2) == 0 {
+                    } else if awake && self.may_doze() && self.dice.below(2) == 0 {
                         awake = false;
                         self.doze(client).await;
                     } else {
@@ -160,6 +174,21 @@ impl Person {
         self.give_up();
     }
 
+    /// At the end, a client with rooms keeps its stream, so that the rooms come to rest.
+    fn may_doze(&self) -> bool {
+        let is_needed = self.stage() != Stage::Talk && !self.rooms().is_empty();
+        self.own.is_multiple_of(DOZER) && !self.crowd.behaviour.is_steady && !is_needed
+    }
+
+    fn rooms(&self) -> &[usize] {
+        &self.crowd.behaviour.rooms[self.own]
+    }
+
+    /// How long the client waits for the server. A steady one expects no faults, but a busy machine.
+    fn timeout(&self, with_faults: Duration) -> Duration {
+        if self.crowd.behaviour.is_steady { step() } else { with_faults }
+    }
+
     fn stage(&self) -> Stage {
         *self.stage.borrow()
     }
@@ -174,9 +203,9 @@ impl Person {
         let crowd = Arc::clone(&self.crowd);
         let (endpoint, account) = (&crowd.endpoints[node], &crowd.accounts[self.own]);
         let login = authenticated(endpoint, account, Security::StartTls);
-        let mut stream = within_time(LOGIN, "login", login).await?;
+        let mut stream = within_time(self.timeout(LOGIN), "login", login).await?;
         self.note(Entry::Connected(node));
-        let (jid, rest) = within_time(BIND, "bind", self.enter(&mut stream)).await?;
+        let (jid, rest) = within_time(self.timeout(BIND), "bind", self.enter(&mut stream)).await?;
         let mut client = Client::new(stream, jid);
         // `ask` detects a missing answer instead.
         client.set_patience(Duration::from_secs(600));
@@ -224,18 +253,25 @@ impl Person {
         self.note(Entry::Enabled);
         self.stream = Some(Managed { id, came: 0, handled: 0, out: VecDeque::new() });
         let mut first = vec![Out::Other("<presence/>".to_owned())];
-        first.extend(mem::take(&mut self.again).into_iter().map(Out::Message));
+        if matches!(self.stage(), Stage::Talk | Stage::Settle) {
+            self.streams += 1;
+            for &room in self.rooms() {
+                self.crowd.observe(self.own, room, Observation::NewStream);
+                first.push(Out::Other(rooms::join_request(
+                    room,
+                    &self.own.to_string(),
+                    &self.streams.to_string(),
+                )));
+            }
+        }
+        first.extend(mem::take(&mut self.again));
         Ok((jid, first.into_iter().map(|out| self.send(out)).collect()))
     }
 
     /// Ends the stream. Unhandled messages will be sent again on the next one.
     fn give_up(&mut self) {
         let Some(managed) = self.stream.take() else { return };
-        let messages = managed.out.into_iter().filter_map(|out| match out {
-            Out::Message(number) => Some(number),
-            Out::Other(_) => None,
-        });
-        self.again.extend(messages);
+        self.again.extend(managed.out.into_iter().filter(Out::is_message));
     }
 
     /// Records that a stanza is sent on the stream and returns its text.
@@ -243,7 +279,7 @@ impl Person {
         let text = self.text(&out);
         let message = match &out {
             Out::Message(number) => Some(*number),
-            Out::Other(_) => None,
+            Out::RoomMessage(_) | Out::Other(_) => None,
         };
         self.note(Entry::Sent(message));
         if let Some(managed) = &mut self.stream {
@@ -255,6 +291,7 @@ impl Person {
     fn text(&self, out: &Out) -> String {
         match out {
             Out::Other(text) => text.clone(),
+            Out::RoomMessage(number) => rooms::message(number.to, &number.to_string()),
             Out::Message(number) => {
                 let to = self.crowd.accounts[number.to].bare(DOMAIN);
                 format!(
@@ -272,29 +309,34 @@ impl Person {
         let Some(managed) = &mut self.stream else { return };
         let more = handled.saturating_sub(managed.handled) as usize;
         managed.handled = managed.handled.max(handled);
-        let messages: Vec<Number> = managed
-            .out
-            .drain(..more.min(managed.out.len()))
-            .filter_map(|out| match out {
-                Out::Message(number) => Some(number),
-                Out::Other(_) => None,
-            })
-            .collect();
+        let mut messages = Vec::new();
+        for out in managed.out.drain(..more.min(managed.out.len())) {
+            match out {
+                Out::Message(number) => messages.push(number),
+                Out::RoomMessage(number) => {
+                    self.crowd.observe(self.own, number.to, Observation::Acknowledged(number))
+                }
+                Out::Other(_) => {}
+            }
+        }
         self.crowd.acknowledged(self.own, messages);
     }
 
     /// Sends and receives until the connection ends or must be closed.
     async fn talk(&mut self, client: Client, collects: bool) {
+        let Behaviour { room_interval, is_steady, .. } = self.crowd.behaviour;
         let mut talk = Talk {
             client,
             pace: interval(PACE),
-            ask: interval(ASK),
+            room_pace: interval(room_interval),
+            ask: interval(ASK.max(room_interval)),
             asked: None,
             ping: None,
             pings: self.count,
         };
         // A client that was delayed does not send faster afterwards.
         talk.pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        talk.room_pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let range = u64::try_from(TIRED.as_millis()).unwrap_or(u64::MAX);
         let tired = Instant::now() + TIRED + Duration::from_millis(self.dice.below(range));
         let mut stages = self.stage.clone();
@@ -304,15 +346,20 @@ impl Person {
         }
         loop {
             let ended = tokio::select! {
-                () = sleep_until(tired), if !collects => true,
+                () = sleep_until(tired), if !collects && !is_steady => true,
                 changed = stages.changed() => changed.is_err() || is_over(*stages.borrow_and_update()),
                 event = talk.client.event() => match event {
                     Ok(Event::Element(element)) => self.element(&mut talk, &element).await.is_err(),
                     _ => true,
                 },
-                _ = talk.pace.tick(), if self.may_write() => {
+                _ = talk.pace.tick(), if self.may_write() && !is_steady => {
                     let number = self.next_message();
                     let text = self.send(Out::Message(number));
+                    talk.client.send(&text).await.is_err()
+                }
+                _ = talk.room_pace.tick(), if self.may_write() && !self.rooms().is_empty() => {
+                    let number = self.next_room_message();
+                    let text = self.send(Out::RoomMessage(number));
                     talk.client.send(&text).await.is_err()
                 }
                 _ = talk.ask.tick() => self.ask(&mut talk).await.is_err(),
@@ -336,13 +383,20 @@ impl Person {
         Number { from: self.own, to, count: self.count }
     }
 
+    /// Creates the next message to a random room of the client.
+    fn next_room_message(&mut self) -> Number {
+        let index = self.dice.index(self.rooms().len());
+        self.count += 1;
+        Number { from: self.own, to: self.rooms()[index], count: self.count }
+    }
+
     /// Requests an acknowledgement, acknowledges the received stanzas, and fails if the server does not answer.
     async fn ask(&mut self, talk: &mut Talk) -> Result<()> {
-        if talk.asked.is_some_and(|asked| asked.elapsed() > SILENCE) {
+        if talk.asked.is_some_and(|asked| asked.elapsed() > self.timeout(SILENCE)) {
             bail!("no answer");
         }
         let Some(managed) = &self.stream else { bail!("no stream") };
-        let owes = managed.out.iter().any(|out| matches!(out, Out::Message(_)));
+        let owes = managed.out.iter().any(Out::is_message);
         if !owes && self.stage() != Stage::Talk {
             self.crowd.settled(self.own);
         }
@@ -384,8 +438,14 @@ impl Person {
         Ok(())
     }
 
-    /// Records a received message.
+    /// Records a received message, or a stanza from a room.
     fn take(&mut self, element: &Element) {
+        if let Some(room) = rooms::room_of(element) {
+            if let Some(observation) = Observation::read(element) {
+                self.crowd.observe(self.own, room, observation);
+            }
+            return;
+        }
         let id = element.attr("id").unwrap_or_default();
         let Some(number) = (element.name() == "message").then(|| id.parse().ok()).flatten() else { return };
         if element.attr("type") == Some("error") {

@@ -137,6 +137,8 @@ pub enum Notice {
     Stanzas(Vec<SharedStanza>),
     /// The session has entered the room.
     Entered {
+        /// Its bind index, if it is a client of this server.
+        session: Option<BindIndex>,
         /// Its place in the room.
         identity: OccupantIdentity,
         /// The occupants, the history and the subject.

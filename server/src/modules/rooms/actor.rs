@@ -261,12 +261,6 @@ impl Actor<'_> {
                 let (bytes, fingerprint) = (shared.xml().len(), *fingerprint);
                 let sender = self.sender(jid, *session);
                 room.receive(&Incoming { stanza, sender, bytes, fingerprint, is_repeated, retracted });
-                if matches!(stanza.kind(), Kind::Presence(_))
-                    && session.is_some()
-                    && *session < self.current_session(jid)
-                {
-                    room.withdraw_welcome(jid);
-                }
             }
             Request::Attendance { jid, session, attendance } => {
                 // The answer has to go to the node to which the session has just moved.

@@ -314,14 +314,6 @@ impl Room {
         self.emit(Event::Direct { to: to.clone(), notice, is_stored: false });
     }
 
-    /// Takes back the answer to a request to enter, because a later session has the address of `client`. That session would
-    /// otherwise enter in place of the sender, and be removed by its exit. A resumed session asks for the answer again.
-    pub(super) fn withdraw_welcome(&mut self, client: &Jid) {
-        self.draft.events.pop_if(
-            |last| matches!(last, Event::Direct { to, notice: Notice::Entered { .. }, .. } if to == client),
-        );
-    }
-
     fn broadcast(&mut self, stanza: impl Into<SharedStanza>) {
         if !self.occupants.is_empty() {
             self.emit(Event::Broadcast { stanza: stanza.into(), for_moderators: None, except: Vec::new() });

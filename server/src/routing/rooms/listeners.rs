@@ -49,16 +49,17 @@ impl RoomListeners {
 }
 
 /// Notifies the sessions of this node that `publication` concerns.
-pub fn notify_sessions(node: &Arc<NodeContext>, publication: Publication) {
-    let (publication, listeners) = (Arc::new(publication), node.state::<RoomListeners>());
-    let room = &publication.room;
+pub fn notify_sessions(node: &Arc<NodeContext>, mut publication: Publication) {
+    let (room, listeners) = (&publication.room, node.state::<RoomListeners>());
     let (mut receivers, mut forwarded) = (HashSet::new(), Vec::new());
-    for event in &publication.events {
-        let Event::Direct { to, notice, is_stored } = event else { continue };
+    publication.events.retain(|event| {
+        let Event::Direct { to, notice, is_stored } = event else { return true };
         let route = to.try_as_full().ok().and_then(|jid| node.routes.locate(jid));
         let session = route.and_then(|route| node.sessions.get(route.index)).map(|session| session.index);
         receivers.extend(session);
         match (session, notice) {
+            // A later session with the address would be removed by the exit of the one that has entered. A resumed one asks again.
+            (_, Notice::Entered { session: entered @ Some(_), .. }) if *entered != session => return false,
             // Here and not in the session, which would miss the next publication if it were slow.
             (Some(session), Notice::Entered { .. } | Notice::Confirmed) => {
                 listeners.add(room, session, publication.number)
@@ -73,7 +74,10 @@ pub fn notify_sessions(node: &Arc<NodeContext>, publication: Publication) {
             }
             _ => {}
         }
-    }
+        true
+    });
+    let publication = Arc::new(publication);
+    let room = &publication.room;
     if publication.is_for_all() {
         receivers.extend(listeners.0.lock().get(room).into_iter().flat_map(HashMap::keys));
     }

@@ -199,7 +199,8 @@ impl Room {
             self.history_for(client, request.and_then(|request| request.get_child("history", ns::MUC))),
         );
         stanzas.push(self.subject_message().into());
-        self.notify(client, Notice::Entered { identity: occupant.identity(), stanzas, is_repeated });
+        let (session, identity) = (self.session_of(client), occupant.identity());
+        self.notify(client, Notice::Entered { session, identity, stanzas, is_repeated });
     }
 
     /// Answers a request to enter whose first answer may have been lost with the previous node of the room.

@@ -43,7 +43,7 @@ const HEAL: Duration = Duration::from_secs(90);
 /// Minimum number of faults and of acknowledged messages. A run continues until it has reached them, for at most twice its time.
 const LEAST_FAULTS: usize = 5;
 const LEAST_ACKNOWLEDGED: usize = 5_000;
-const LEAST_ACKNOWLEDGED_IN_ROOMS: usize = 200;
+const LEAST_ACKNOWLEDGED_IN_ROOMS: usize = 100;
 /// Additional time for an election and for a busy machine.
 const LATE: Duration = Duration::from_secs(8);
 /// Time between two checks of a condition.

@@ -378,6 +378,11 @@ async fn a_persistent_room_survives_a_restart_and_a_restore() {
     expect_stanza(&mut alice, &["code='110'"]).await;
     send_to_room(&mut alice, "<subject>The law</subject>").await;
     send_to_room(&mut alice, "<body>We meet at dawn</body>").await;
+    // One of the largest rows of a backup.
+    let photo = "AAAA".repeat(60_000);
+    let vcard = format!("<vCard xmlns='vcard-temp'><PHOTO><BINVAL>{photo}</BINVAL></PHOTO></vCard>");
+    alice.send(&format!("<iq type='set' id='v' to='{ROOM}'>{vcard}</iq>")).await.unwrap();
+    expect_stanza(&mut alice, &["id='v'", "type='result'"]).await;
 
     let file = node.setup().file().with_file_name("backup");
     assert!(run(&node, &["backup", file.to_str().unwrap()]).status.success());
@@ -401,5 +406,7 @@ async fn a_persistent_room_survives_a_restart_and_a_restore() {
         if room["occupants"] != 1 {
             expect_stanza(&mut alice, &["/Before'", "type='unavailable'"]).await;
         }
+        alice.send(&format!("<iq type='get' id='v' to='{ROOM}'><vCard xmlns='vcard-temp'/></iq>")).await.unwrap();
+        expect_stanza(&mut alice, &["id='v'", &photo]).await;
     }
 }

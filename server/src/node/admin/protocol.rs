@@ -18,8 +18,8 @@ use crate::storage::Usage;
 
 /// Name of the socket's file in `node.data_dir`.
 pub const SOCKET: &str = "admin.sock";
-/// Maximum length of a request in bytes, including the line break.
-pub const REQUEST_BYTES: usize = 192 * 1024;
+/// Maximum length of a request in bytes, including the line break. A restore sends whole rows, such as the vCard of a room.
+pub const REQUEST_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum length of an answer in bytes, including the line break. [`USERS`] and [`SESSIONS`] limit long lists.
 pub const ANSWER_BYTES: usize = 4 * 1024 * 1024;
 /// The same for [`Answer::Room`], which has all affiliations and occupants of a room.

@@ -157,7 +157,7 @@ impl Room {
         let is_required = is_history && self.is_logged() || new_subject(&element).is_some();
         let is_stored = is_wanted && (is_required || is_archived_in_room(&element));
         let id = match is_stored {
-            true => RoomMessage::id_for(self.head.messages.end, &self.settings.secret),
+            true => RoomMessage::id_for(self.head.messages.end, self.unique_id().as_bytes()),
             false => self.unique_id(),
         };
         // Clients continue their queries of the archive from such an id. Without an archive, they need it only to refer to a message.
@@ -188,10 +188,10 @@ impl Room {
         self.limit_archive();
     }
 
-    /// An id that no other event of the room has.
+    /// An id that no other event of the room has. It depends on the time, since the restore of a backup repeats revisions and numbers.
     pub(super) fn unique_id(&self) -> StanzaId {
-        let place = [self.head.revision, self.draft.events.len() as u64].map(u64::to_be_bytes);
-        StanzaId::derived(&self.settings.secret, &[b"event", &place[0], &place[1]])
+        let place = [self.facts.now.as_millis(), self.head.revision, self.draft.events.len() as u64].map(u64::to_be_bytes);
+        StanzaId::derived(&self.settings.secret, &[b"event", place.as_flattened()])
     }
 
     pub(super) fn history_limit(&self) -> usize {

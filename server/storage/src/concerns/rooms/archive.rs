@@ -34,7 +34,7 @@ pub struct RoomMessage {
 }
 
 impl RoomMessage {
-    /// The id of the message with this number: the number, and a tag that cannot be guessed without the room's `secret`.
+    /// The id of the message with this number: the number, and a tag that cannot be guessed without `secret`.
     #[must_use]
     pub fn id_for(number: u64, secret: &[u8]) -> StanzaId {
         let mut id = *StanzaId::derived(secret, &[b"message", &number.to_be_bytes()]).as_bytes();

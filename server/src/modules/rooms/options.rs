@@ -176,7 +176,8 @@ impl Options {
         }
         match wants_password {
             Some(true) if new.password.is_none() => return Err(refuse("the password is empty".to_owned())),
-            Some(false) => new.password = None,
+            // An owner who types a new password and forgets the flag does not want an open room.
+            Some(false) if self.password.is_some() => new.password = None,
             _ => {}
         }
         Ok(new)

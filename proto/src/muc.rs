@@ -62,7 +62,7 @@ ranks! {
     }
 }
 
-/// A status code (§15.6).
+/// A status code (§16.6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
     /// All occupants see the user's real address.

@@ -32,7 +32,7 @@ use crate::disk::Gate;
 pub const QUEUE: usize = 16_384;
 /// Approximate maximum size of a batch in bytes. A larger command is a batch of its own.
 const MAX_BYTES: usize = 64 << 10;
-/// Maximum size of a command in bytes. The step of a chat room cannot be split, and can contain a vCard of 1 MiB.
+/// Maximum size of a command in bytes. The step of a chat room cannot be split, and can contain a vCard.
 const MAX_COMMAND_BYTES: usize = 2 << 20;
 
 /// After a batch with this many commands, the next commands are expected to arrive together too.

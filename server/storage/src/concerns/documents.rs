@@ -35,7 +35,7 @@ pub const MAX_WORDS: usize = 16;
 /// Maximum size of what the directory shows of a document, in bytes.
 pub const MAX_SHOWN_BYTES: usize = 2 << 10;
 
-/// Maximum size of a part in bytes. The change with its addresses stays below 64 KiB, the limit of the log.
+/// Maximum size of a part in bytes. The change with its addresses stays below 64 KiB, the usual size of a log entry.
 pub(crate) const PART_BYTES: usize = 48 << 10;
 
 /// How often an upload is started again after another upload of the same document has cancelled it.

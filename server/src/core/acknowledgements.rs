@@ -7,6 +7,9 @@
 //!
 //! Messages are committed in the order in which they are submitted to the store. Each has a *position* in this order: an epoch,
 //! and a number in the epoch. If a message is not committed, a new epoch begins, and the positions of the old one are void.
+//!
+//! The commit of a message has to count its stanza as handled. Otherwise the client sends the message again if the node fails.
+//! So a message is submitted only when the record exists, and when all earlier stanzas are handled or have a position.
 
 mod handled_counter;
 
@@ -15,9 +18,11 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::ns;
@@ -37,6 +42,12 @@ use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActio
 /// Maximum number of stanzas of one client that are received but not handled. At this limit, the server stops reading its socket.
 pub const MAX_UNHANDLED_STANZAS: usize = 1_024;
 
+/// How long messages wait for the record of their stream, from the moment at which it was requested.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// How long messages wait for the background job of an earlier stanza. The job may itself wait for the client to read.
+const EARLIER_STANZA_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The stanzas received on one stream, and how many of them are handled.
 pub struct ReceivedStanzas {
     counter: Mutex<HandledCounter>,
@@ -55,6 +66,7 @@ struct RecordedStream {
     key: StreamKey,
     bind: BindIndex,
     node: Weak<NodeContext>,
+    requested: Instant,
 }
 
 impl fmt::Debug for ReceivedStanzas {
@@ -83,7 +95,12 @@ impl ReceivedStanzas {
             handled
         };
         // Only the first call sets it.
-        let _ = self.record.set(RecordedStream { key: key.clone(), bind, node: Arc::downgrade(node) });
+        let _ = self.record.set(RecordedStream {
+            key: key.clone(),
+            bind,
+            node: Arc::downgrade(node),
+            requested: Instant::now(),
+        });
         Records::began(node, self, StreamRecord { key, bind, handled, seconds });
     }
 
@@ -263,6 +280,28 @@ impl AckGuard {
     /// Called on the session's own guard before the session performs an effect. `last`: nothing that has to be stored can follow.
     pub fn mark_last(&self, last: bool) {
         self.inbound.counter.lock().mark_last(self.number, last);
+    }
+
+    /// Whether a message of this stanza can be submitted to the store without waiting for the record or for earlier stanzas.
+    #[must_use]
+    pub fn is_ready_to_commit(&self) -> bool {
+        let counter = self.inbound.counter.lock();
+        !counter.needs_record() && !counter.needs_earlier_stanzas(self.number)
+    }
+
+    /// Waits until the store has the record of the stream, if it needs one. Returns `false` after a timeout.
+    pub async fn wait_for_record(&self) -> bool {
+        let Some(record) = self.inbound.record.get() else { return true };
+        let stored = self.inbound.wait_until(|counter| !counter.needs_record());
+        timeout_at(record.requested + RECORD_TIMEOUT, stored).await.is_ok()
+    }
+
+    /// Waits until a commit can count all earlier stanzas as handled. A slow stanza causes one timeout, not one per message.
+    pub async fn wait_for_earlier_stanzas(&self) {
+        let handled = self.inbound.wait_until(|counter| !counter.needs_earlier_stanzas(self.number));
+        if timeout(EARLIER_STANZA_TIMEOUT, handled).await.is_err() {
+            self.inbound.counter.lock().mark_first_slow();
+        }
     }
 
     /// Gives the message of this guard the next position in the commit order. Must be called in the order in which messages are

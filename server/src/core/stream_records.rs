@@ -79,13 +79,12 @@ struct State {
 }
 
 impl Records {
-    /// Creates the record of a stream that begins or continues on this node. It precedes all messages that are committed for the
-    /// stream from now on.
+    /// Creates the record of a stream that begins or continues on this node. The messages of the stream wait for it.
     pub fn began(node: &Arc<NodeContext>, inbound: &Arc<ReceivedStanzas>, record: StreamRecord) {
         let (node, inbound) = (Arc::downgrade(node), Arc::downgrade(inbound));
         let Some(own) = node.upgrade() else { return };
         let mut writing = create(&own, record.clone());
-        // The first poll normally submits the record to the store, before any message of the stream can be submitted.
+        // The first poll normally submits the record to the store, before any other change of the stream.
         let first = {
             // The write and its timers use the node's runtime, because they must continue if this thread ends.
             let _entered = own.runtime.enter();
@@ -191,9 +190,14 @@ impl Records {
 type Change = BoxFuture<'static, Result<(), StorageError>>;
 
 fn create(node: &NodeContext, record: StreamRecord) -> Change {
-    let storage = node.storage.clone();
+    let (storage, lease) = (node.storage.clone(), node.lease.clone());
     Box::pin(unconstrained(async move {
-        storage.run(ChangeStreams { changes: vec![StreamChange::Began(record)] }).await
+        tokio::select! {
+            biased;
+            // Withdraws the change. When the node returns, it would replace the record of the client's next stream.
+            () = lease.lost() => Err(StorageError::Unknown),
+            result = storage.run(ChangeStreams { changes: vec![StreamChange::Began(record)] }) => result,
+        }
     }))
 }
 
@@ -206,7 +210,7 @@ async fn create_with_retries(
     mut record: StreamRecord,
     mut writing: Change,
 ) {
-    // If the first poll did not submit the record, messages may have been committed before it.
+    // Messages that do not wait for the record, such as those of background jobs, may have been committed before it.
     let mut late = Some(record.handled);
     while let Err(error) = writing.await {
         warn!(jid = %record.key.jid, %error, "the record of a stream could not be made");

@@ -31,6 +31,7 @@ use crate::core::session::SessionState;
 use crate::core::session_handle::{EndReason, SessionHandle};
 use crate::core::{delivery_rules, message_entry, pipeline};
 use crate::metrics::{Delivery, Dropped};
+use crate::storage::StorageError;
 
 /// The result of routing a stanza.
 pub enum Routed {
@@ -465,6 +466,13 @@ impl RoutingAttempt<'_> {
     pub(crate) fn wait_for_earlier(&self, routable: &RoutableStanza, target: &Target) -> Option<Routed> {
         let Origin::Client(session) = self.origin else { return None };
         let (sender, in_flight) = (routable.stanza.from()?, &self.node.waiting().in_flight);
+        if routable.is_stored
+            && let Some(ack_guard) = session.in_hand()
+        {
+            let waits = !ack_guard.is_ready_to_commit() || in_flight.is_retrying(Some(sender));
+            return waits
+                .then(|| self.route_when_ready(routable.stanza.clone(), session.index(), ack_guard.clone()));
+        }
         if !in_flight.contains(Some(sender), None) {
             return None;
         }
@@ -486,6 +494,31 @@ impl RoutingAttempt<'_> {
                 vec![Effect::Route(stanza)]
             }))
         })
+    }
+
+    /// Routes a message of the session `sender` as soon as its commit can count it as handled (XEP-0198).
+    fn route_when_ready(&self, stanza: Stanza, sender: BindIndex, ack_guard: AckGuard) -> Routed {
+        let (node, losses) = (Arc::clone(self.node), self.node.lease.losses());
+        Routed::Later(Box::pin(async move {
+            let has_record = ack_guard.wait_for_record().await;
+            node.waiting().in_flight.wait_until_clear(stanza.from(), None).await;
+            ack_guard.wait_for_earlier_stanzas().await;
+            let is_serving = node.lease.serving().await && node.lease.losses() == losses;
+            if !is_serving || node.sessions.get(sender).is_none() {
+                // The session has ended or moved without counting the message, so the client sends it again.
+                ack_guard.never_acknowledge();
+                return Effects::new();
+            }
+            if !has_record {
+                let error = StorageError::Unavailable { why: "it has no record of the stream".to_owned() };
+                return bounce::not_kept(&node, &stanza, &error);
+            }
+            let routed = {
+                let attempt = RoutingAttempt { node: &node, origin: Origin::Elsewhere, tries: 0 };
+                attempt.route(RoutableStanza { ack_guard: Some(ack_guard), ..attempt.prepare(stanza) })
+            };
+            BoxFuture::from(routed).await
+        }))
     }
 
     /// Stores a message for those sessions of an account, or for the next one that connects. They receive it once it is

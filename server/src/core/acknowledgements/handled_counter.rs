@@ -17,7 +17,8 @@ struct UnhandledStanza {
 
 impl UnhandledStanza {
     fn is_handled_after_commits(self) -> bool {
-        self.outstanding <= self.submitted + u32::from(self.last)
+        // Without a submitted message, the last effect of the session is still to come.
+        self.outstanding <= self.submitted + u32::from(self.last && self.submitted > 0)
     }
 }
 
@@ -50,6 +51,10 @@ pub(super) struct HandledCounter {
     /// The current epoch of the commit order, and the last position in it.
     epoch: u32,
     last_position: u64,
+    /// The latest stanza with a message that got a position.
+    last_message: Option<Count>,
+    /// A stanza that takes so long that later messages no longer wait for it.
+    slow_stanza: Option<Count>,
     /// The last stanza that was received before the client's last `<r/>`, if the answer acknowledged less.
     requested: Option<Count>,
     /// The last number that the client was sent.
@@ -66,7 +71,7 @@ pub(super) struct NextActions {
     pub(super) acknowledge: bool,
     /// Write the number of handled stanzas to the store.
     pub(super) write_count: bool,
-    /// Write it at once, because the client waits for it.
+    /// Write it at once, because the client waits for it, or because it would send a stored message again.
     pub(super) write_now: bool,
 }
 
@@ -126,12 +131,36 @@ impl HandledCounter {
         }
     }
 
+    /// Whether messages have to wait because the store may not have the record of the stream yet.
+    #[must_use]
+    pub(super) fn needs_record(&self) -> bool {
+        self.stored.is_limit && self.stored.awaits_record
+    }
+
+    /// Whether a message of this stanza has to wait for an earlier stanza, because its commit could not count it as handled.
+    #[must_use]
+    pub(super) fn needs_earlier_stanzas(&self, number: Count) -> bool {
+        if !self.stored.is_limit || self.slow_stanza == Some(self.handled.next()) {
+            return false;
+        }
+        let up_to =
+            |last: Count| usize::try_from(last.since(self.handled).unwrap_or(0)).unwrap_or(usize::MAX);
+        let earlier = self.unhandled.iter().take(up_to(number).saturating_sub(1));
+        earlier.skip(up_to(self.handled_after_commits)).any(|stanza| !stanza.is_handled_after_commits())
+    }
+
+    /// Messages no longer wait for the first stanza that is not handled.
+    pub(super) fn mark_first_slow(&mut self) {
+        self.slow_stanza = Some(self.handled.next());
+    }
+
     /// Gives an outstanding part of the stanza the next position in the commit order.
     pub(super) fn assign_position(&mut self, number: Count) -> AssignedPosition {
         if let Some(stanza) = self.find(number) {
             stanza.submitted += 1;
         }
         self.last_position += 1;
+        self.last_message = Some(self.last_message.map_or(number, |last| later(last, number)));
         let handled = self.update_handled_after_commits();
         self.stored.submit(self.last_position, handled);
         AssignedPosition {
@@ -212,10 +241,12 @@ impl HandledCounter {
     #[must_use]
     pub(super) fn next_actions(&self) -> NextActions {
         let write_count = self.stored.needs_write(self.handled);
+        let is_urgent =
+            self.requested.is_some() || self.last_message.is_some_and(|last| self.stored.needs_write(last));
         NextActions {
             acknowledge: self.is_due(),
             write_count,
-            write_now: write_count && self.requested.is_some() && self.stored.limits_acknowledgements(),
+            write_now: write_count && is_urgent && self.stored.limits_acknowledgements(),
         }
     }
 
@@ -535,6 +566,39 @@ mod tests {
         received.mark_last(two, true);
         received.finish_part(two, true, None);
         assert_eq!(received.assign_position(two).handled, two);
+    }
+
+    /// The client would not send the second stanza again after a failure of the node.
+    #[test]
+    fn r1_a_repeated_message_does_not_cover_a_stanza_that_waits_for_it() {
+        let mut received = HandledCounter::default();
+        let [one, two] = [(); 2].map(|()| received.begin());
+        received.add_part(one);
+        received.finish_part(one, true, None);
+        received.assign_position(one);
+        received.void_positions(0);
+        received.mark_last(two, true);
+        assert_eq!(received.assign_position(one).handled, one);
+    }
+
+    #[test]
+    fn r1_a_message_behind_a_refused_one_is_recorded_at_once_and_new_ones_wait() {
+        let mut received = HandledCounter::default();
+        received.stored().begin_record(Count(0), true);
+        received.stored().record_stored();
+        let [one, two, three] = [(); 3].map(|()| received.begin());
+        for number in [one, two] {
+            received.add_part(number);
+            received.finish_part(number, true, None);
+            received.assign_position(number);
+        }
+        assert!(!received.needs_earlier_stanzas(three), "messages do not wait for commits");
+        received.void_positions(0);
+        received.finish_part(one, false, None);
+        assert!(received.needs_earlier_stanzas(three));
+        received.finish_part(two, false, Some(position(0, 2)));
+        assert!(!received.needs_earlier_stanzas(three));
+        assert!(received.next_actions().write_now);
     }
 
     proptest! {

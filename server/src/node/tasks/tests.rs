@@ -2,6 +2,7 @@
 
 mod component;
 mod contacts;
+mod cut_off;
 mod devices;
 mod gaps;
 mod handled;

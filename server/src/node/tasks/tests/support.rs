@@ -22,6 +22,7 @@ use althing_proto::jid::{BareJid, FullJid, ResourcePart};
 use althing_proto::stream::management::Count;
 use althing_proto::stream::{Framing, ResumeError};
 
+use super::cut_off::Delays;
 use super::log::{Log, View};
 use super::reads::Reads;
 use crate::core::context::NodeContext;
@@ -82,6 +83,7 @@ pub(crate) struct Node {
     pub(crate) view: Arc<View>,
     pub(crate) tasks: Arc<Counting>,
     pub(crate) reads: Arc<Reads>,
+    pub(crate) delays: Arc<Delays>,
     runtime: Option<tokio::runtime::Runtime>,
 }
 
@@ -210,13 +212,14 @@ pub(crate) async fn cluster_with(count: u64, lease: impl Fn(u64) -> Lease) -> (A
         context.lease = lease(number);
         context.routes = Arc::clone(&view) as Arc<dyn Routes>;
         context.runtime = runtime.handle().clone();
+        let delays = Delays::add_to(&mut context.storage);
         let reads = Reads::count(&mut context.storage);
         context.workers.get_or_init(|| Workers::new([actix_rt::Arbiter::current()]));
         let context = Arc::new(context);
         inner.set_node(&context);
         view.links.get_or_init(|| Arc::clone(&context.links));
         runtime.spawn(node_loss::announce(Arc::clone(&context), ends));
-        nodes.push(Node { context, view, tasks, reads, runtime: Some(runtime) });
+        nodes.push(Node { context, view, tasks, reads, delays, runtime: Some(runtime) });
     }
     for node in &nodes {
         log.append(None, NodeUp { node: node.context.node_id, incarnation: Incarnation(1) });

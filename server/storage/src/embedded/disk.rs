@@ -101,7 +101,7 @@ impl Disk {
                 let mut writes = OwnedWriteBatch::with_capacity(db.clone(), batch.len());
                 for (key, value) in batch {
                     match value {
-                        Some(value) => writes.insert(tree, key.as_slice(), value.clone()),
+                        Some(value) => writes.insert(tree, key.as_slice(), &**value),
                         None => writes.remove(tree, key.as_slice()),
                     }
                 }

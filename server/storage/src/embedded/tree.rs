@@ -54,7 +54,7 @@ impl Tree {
                 Some(first) => Some(parts::join(tree, key.as_ref(), &first)?),
                 None => None,
             },
-            Tree::Fjall(tree) => tree.get(key)?.map(Bytes::from),
+            Tree::Fjall(tree) => tree.get(key)?.map(|value| Bytes::copy_from_slice(&value)),
         })
     }
 
@@ -123,7 +123,7 @@ impl Tree {
         match self {
             Tree::Memory(rows) => drop(rows.write().insert(key, value)),
             Tree::Sled(tree) => self.write_one(tree, &key, Some(&value))?,
-            Tree::Fjall(tree) => tree.insert(key, value)?,
+            Tree::Fjall(tree) => tree.insert(&*key, &*value)?,
         }
         Ok(())
     }
@@ -252,7 +252,7 @@ fn row(tree: &sled::Tree, row: sled::Result<(sled::IVec, sled::IVec)>) -> Result
 
 fn guarded(row: fjall::Guard) -> Result<Row, Fault> {
     let (key, value) = row.into_inner()?;
-    Ok((key.into(), value.into()))
+    Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
 }
 
 fn first(rows: &BTreeMap<Bytes, Bytes>, bounds: &Bounds) -> Option<Row> {

@@ -53,7 +53,9 @@ impl RecentRows {
         self.new_bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + OVERHEAD;
         self.new.insert(key, value);
         if self.new_bytes > HALF_BYTES {
-            self.old = std::mem::take(&mut self.new);
+            // The emptied map keeps its capacity, so its keys are not hashed again while it fills.
+            std::mem::swap(&mut self.old, &mut self.new);
+            self.new.clear();
             self.new_bytes = 0;
         }
     }

@@ -63,8 +63,9 @@ impl Change for StoreStreamMessage {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<Kept>, Refusal> {
         let StoreStreamMessage { message, handled } = self;
         let StreamKey { jid, hash } = &handled.key;
-        let row: Option<StreamRow> = rows.read(&keys::stream(jid))?;
-        if let Some(row) = row {
+        let key = keys::stream(jid);
+        let row: Option<StreamRow> = rows.read(&key)?;
+        if let Some(row) = &row {
             if row.has_kept(&handled) {
                 return Scope::of(rows, |scope| scope.kept_before(&message));
             }
@@ -73,7 +74,9 @@ impl Change for StoreStreamMessage {
             }
         }
         let kept = Scope::of(rows, |scope| scope.store_message(&message))?;
-        change(rows, &StreamChange::Handled(handled))?;
+        if let Some(row) = StreamRow::changed(row, &StreamChange::Handled(handled)) {
+            rows.put(key, &row)?;
+        }
         Ok(kept)
     }
 }

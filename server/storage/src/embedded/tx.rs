@@ -76,13 +76,7 @@ impl<'a, 'v> Tx<'a, 'v> {
             // `Change::check` refuses such a change before it is submitted.
             return;
         }
-        let before = match self.view.written.get_mut(&key) {
-            Some(written) => Some(std::mem::replace(written, value)),
-            None => {
-                self.view.written.insert(key.clone(), value);
-                None
-            }
-        };
+        let before = self.view.written.insert(key.clone(), value);
         self.replaced.push((key, before));
     }
 

@@ -310,18 +310,15 @@ impl Rows {
         limit: usize,
         row: impl Fn(Bytes, Bytes) -> Result<T, Fault>,
     ) -> Result<Vec<T>, Fault> {
-        use std::ops::Bound::{Excluded, Included, Unbounded};
+        use std::ops::Bound::{Excluded, Included};
         let start = match after {
             Some(after) if after > prefix => Excluded(after),
             _ => Included(prefix),
         };
         let _reading = self.batch.read();
         let mut found = Vec::new();
-        for entry in self.tree.range::<&[u8], _>((start, Unbounded)).take(limit) {
+        for entry in self.tree.rest_of_prefix(prefix, start).take(limit) {
             let (key, value) = entry?;
-            if !key.starts_with(prefix) {
-                break;
-            }
             found.push(row(key, value)?);
         }
         Ok(found)

@@ -95,6 +95,13 @@ impl Tree {
         }
     }
 
+    /// The rows from `start` to the last key that begins with `prefix`. Without this end, fjall would step over the deleted rows
+    /// of other users until it finds one that exists.
+    pub(crate) fn rest_of_prefix(&self, prefix: &[u8], start: Bound<impl AsRef<[u8]>>) -> Rows<'_> {
+        let bounds = (start.map(|key| Bytes::copy_from_slice(key.as_ref())), end_of(prefix).map(Bytes::from));
+        if in_range(&bounds) { self.range(bounds) } else { Rows::None }
+    }
+
     /// The rows in a range of keys. Other threads may write at the same time.
     pub(crate) fn range<K: AsRef<[u8]>, R: RangeBounds<K>>(&self, range: R) -> Rows<'_> {
         let bounds = || {
@@ -320,6 +327,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_rest_of_a_prefix_ends_with_the_prefix() {
+        let tree = Tree::in_memory();
+        ["a1", "a2", "b", "c"].into_iter().for_each(|key| tree.insert(key, "value").unwrap());
+        let after = |key| tree.rest_of_prefix(b"a", Bound::Excluded(key)).count();
+        assert_eq!(["a", "a1", "a2", "b", "c"].map(after), [2, 1, 0, 0, 0]);
     }
 
     /// Clients choose parts of the keys, and an attribute can have 64 KiB.

@@ -108,7 +108,7 @@ impl<'a, 'v> Tx<'a, 'v> {
         loop {
             let from = (Excluded(after.as_slice()), Unbounded);
             let written = self.view.written.range::<[u8], _>(from).next().map(|(key, _)| key.clone());
-            let stored = self.view.tree().range::<&[u8], _>(from).keys().next().transpose()?;
+            let stored = self.view.tree().rest_of_prefix(prefix, from.0).keys().next().transpose()?;
             let next = written.into_iter().chain(stored.map(|key| key.to_vec())).min();
             let Some(key) = next.filter(|key| key.starts_with(prefix)) else { return Ok(None) };
             if let Some(value) = self.get(&key)? {

@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use minidom::Element;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, RouteError};
@@ -42,6 +44,31 @@ const AT_ONCE: usize = 8;
 
 /// How long another node may take to answer whether a client there fetches its messages itself.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The number of locks that accounts are distributed to by a hash.
+const CLAIM_LOCKS: usize = 1_024;
+
+/// Lets one session of an account at a time claim pending messages. A claim stays in the queue of the store when its session
+/// ends, so a client that reconnects quickly could otherwise fill this queue and delay all other changes.
+#[derive(Debug)]
+pub struct ClaimLocks {
+    locks: Vec<Arc<Mutex<()>>>,
+    hashes: RandomState,
+}
+
+impl Default for ClaimLocks {
+    fn default() -> Self {
+        ClaimLocks { locks: (0..CLAIM_LOCKS).map(|_| Arc::default()).collect(), hashes: RandomState::new() }
+    }
+}
+
+impl ClaimLocks {
+    /// Waits for earlier claims of the account. The guard has to be kept until the store has answered.
+    pub async fn lock(&self, account: &BareJid) -> OwnedMutexGuard<()> {
+        let index = usize::try_from(self.hashes.hash_one(account) % CLAIM_LOCKS as u64).unwrap_or(0);
+        self.locks.get(index).cloned().unwrap_or_default().lock_owned().await
+    }
+}
 
 /// The position of a message in the inbox: its number, then its id. The text forms have the same order as the inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -28,6 +28,7 @@ use althing_proto::time::Timestamp;
 
 use super::deliver::Receiver;
 use super::in_flight::{InFlight, InFlightGuard, StorePermit, StorePermits};
+use super::inbox::ClaimLocks;
 use super::inbox_acks::InboxAcks;
 use super::remote::InFlightStanza;
 use super::slow::SlowReceivers;
@@ -417,6 +418,8 @@ pub struct Waiting {
     pub slow: SlowReceivers,
     /// Acknowledgements of receiving clients that are not stored yet.
     pub settles: InboxAcks,
+    /// Limits the claims of pending messages.
+    pub claims: ClaimLocks,
 }
 
 impl NodeContext {

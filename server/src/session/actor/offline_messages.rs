@@ -459,9 +459,16 @@ async fn page(
     if after.is_none() && inbox::has_fetching_client(node, account, taker.bind).await {
         return Ok(Drained::default());
     }
+    let lock = node.waiting().claims.lock(account).await;
     let mut live = inbox::live(node, account).await?;
     live.retain(|bind| !takes_own || *bind != taker.bind);
-    let drained = storage.drain_inbox(account, InboxRead { taker, pass, live, after, limit: PAGE }).await?;
+    let (store, user) = (storage.clone(), account.clone());
+    // A task of its own keeps the lock if the session ends.
+    let claim = tokio::spawn(async move {
+        let _lock = lock;
+        store.drain_inbox(&user, InboxRead { taker, pass, live, after, limit: PAGE }).await
+    });
+    let drained = claim.await.map_err(|_| StorageError::Closed)??;
     if faults::makes(Fault::DrainDeletes) {
         let arrived =
             |message: &InboxMessage| Settle { user: account.clone(), id: message.id, device: taker.device };

@@ -1,6 +1,7 @@
 //! A node is cut off while it stores messages. Each message arrives once, because the client learns which ones the store has.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use futures_util::future::join;
@@ -27,6 +28,9 @@ pub(crate) struct Delays {
     record_replies: Mutex<()>,
     message_replies: Mutex<()>,
     private_xml: Mutex<()>,
+    pub(crate) claims: Mutex<()>,
+    /// How many claims of pending messages were submitted.
+    pub(crate) claim_count: AtomicUsize,
 }
 
 impl Delays {
@@ -50,6 +54,10 @@ impl StorageBackend for DelayedStore {
             Command::ChangeStreams(_) => (Some(&self.delays.records), Some(&self.delays.record_replies)),
             Command::StoreStreamMessage(_) => (None, Some(&self.delays.message_replies)),
             Command::PutPrivateWithQuota(_) => (Some(&self.delays.private_xml), None),
+            Command::ClaimInbox(_) => {
+                self.delays.claim_count.fetch_add(1, Ordering::SeqCst);
+                (Some(&self.delays.claims), None)
+            }
             _ => (None, None),
         };
         if let Some(delay) = before {

@@ -1,6 +1,7 @@
 //! Resumption of streams (XEP-0198 §5), on one node and on several.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
@@ -482,4 +483,24 @@ async fn a_route_without_a_session_ends() {
     assert_eq!(routes.locate(&alice.session.jid), None);
     bob.until("from='a@localhost/r' type='unavailable'", 1).await;
     assert!(routes.locate(&bob.session.jid).is_some());
+}
+
+/// Otherwise one client could fill the queue of the store, and the changes of all others would wait.
+#[actix_rt::test]
+async fn quick_resumptions_leave_one_claim_of_pending_messages_in_the_store() {
+    let (_log, nodes) = cluster(1).await;
+    let (mut alice, bob, id) = pair(&nodes, "a").await;
+    let delays = &nodes[0].delays;
+    let busy = delays.claims.lock().await;
+    alice.send("<presence id='p'/>").await;
+    for _ in 0..ROUNDS {
+        alice = nodes[0].resume("a", &id, 0).await.unwrap().0;
+        alice.until("id='n1'", 1).await;
+    }
+    assert_eq!(delays.claim_count.load(Ordering::SeqCst), 1);
+    drop(busy);
+    bob.send(&message("a@localhost", "chat", 2)).await;
+    alice.until("id='n2'", 1).await;
+    assert_eq!(alice.ids(), [1, 2]);
+    assert!(delays.claim_count.load(Ordering::SeqCst) <= 3, "ended sessions claim nothing");
 }

@@ -406,7 +406,10 @@ async fn a_persistent_room_survives_a_restart_and_a_restore() {
         if room["occupants"] != 1 {
             expect_stanza(&mut alice, &["/Before'", "type='unavailable'"]).await;
         }
-        alice.send(&format!("<iq type='get' id='v' to='{ROOM}'><vCard xmlns='vcard-temp'/></iq>")).await.unwrap();
+        alice
+            .send(&format!("<iq type='get' id='v' to='{ROOM}'><vCard xmlns='vcard-temp'/></iq>"))
+            .await
+            .unwrap();
         expect_stanza(&mut alice, &["id='v'", &photo]).await;
     }
 }

@@ -158,6 +158,7 @@ pub fn send_stanza(
     room: BareJid,
     stanza: &Stanza,
     session: Option<&SessionState>,
+    ack_guard: Option<&AckGuard>,
 ) -> Result<(), StanzaError> {
     let shared = SharedStanza::from(stanza.clone());
     if shared.xml().len() > MAX_STANZA_BYTES {
@@ -166,7 +167,7 @@ pub fn send_stanza(
     }
     let counter = session.map(|session| session.room_stanza_counter().clone());
     let waiters = Waiters {
-        ack_guard: session.and_then(SessionState::in_hand).cloned(),
+        ack_guard: ack_guard.cloned(),
         session: counter.inspect(|unhandled| unhandled.send_modify(|count| *count += 1)),
         caller: None,
     };

@@ -67,8 +67,8 @@ impl Session {
         }
     }
 
-    /// Returns a future if the client's `next` element has to wait until rooms have handled its earlier stanzas. The commit of a chat
-    /// message counts it as handled (XEP-0198) only if all earlier stanzas are; otherwise the client could send it twice.
+    /// Returns a future if the client's `next` element has to wait until rooms have handled its earlier stanzas
+    /// (RFC 6120 §10.1). A direct invitation, for example, must not overtake the request that opens the room.
     pub(super) fn wait_behind_rooms(&mut self, next: &Element) -> Option<BoxFuture<'static, Effects>> {
         let Some(handled) = self.state.wait_for_rooms(0) else {
             self.room_deadline = None;

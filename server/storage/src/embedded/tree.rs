@@ -54,7 +54,7 @@ impl Tree {
                 Some(first) => Some(parts::join(tree, key.as_ref(), &first)?),
                 None => None,
             },
-            Tree::Fjall(tree) => tree.get(key)?.map(Bytes::from),
+            Tree::Fjall(tree) => tree.get(key)?.map(|value| Bytes::copy_from_slice(&value)),
         })
     }
 
@@ -95,6 +95,13 @@ impl Tree {
         }
     }
 
+    /// The rows from `start` to the last key that begins with `prefix`. Without this end, fjall would step over the deleted rows
+    /// of other users until it finds one that exists.
+    pub(crate) fn rest_of_prefix(&self, prefix: &[u8], start: Bound<impl AsRef<[u8]>>) -> Rows<'_> {
+        let bounds = (start.map(|key| Bytes::copy_from_slice(key.as_ref())), end_of(prefix).map(Bytes::from));
+        if in_range(&bounds) { self.range(bounds) } else { Rows::None }
+    }
+
     /// The rows in a range of keys. Other threads may write at the same time.
     pub(crate) fn range<K: AsRef<[u8]>, R: RangeBounds<K>>(&self, range: R) -> Rows<'_> {
         let bounds = || {
@@ -123,7 +130,7 @@ impl Tree {
         match self {
             Tree::Memory(rows) => drop(rows.write().insert(key, value)),
             Tree::Sled(tree) => self.write_one(tree, &key, Some(&value))?,
-            Tree::Fjall(tree) => tree.insert(key, value)?,
+            Tree::Fjall(tree) => tree.insert(&*key, &*value)?,
         }
         Ok(())
     }
@@ -252,7 +259,7 @@ fn row(tree: &sled::Tree, row: sled::Result<(sled::IVec, sled::IVec)>) -> Result
 
 fn guarded(row: fjall::Guard) -> Result<Row, Fault> {
     let (key, value) = row.into_inner()?;
-    Ok((key.into(), value.into()))
+    Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
 }
 
 fn first(rows: &BTreeMap<Bytes, Bytes>, bounds: &Bounds) -> Option<Row> {
@@ -320,6 +327,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_rest_of_a_prefix_ends_with_the_prefix() {
+        let tree = Tree::in_memory();
+        ["a1", "a2", "b", "c"].into_iter().for_each(|key| tree.insert(key, "value").unwrap());
+        let after = |key| tree.rest_of_prefix(b"a", Bound::Excluded(key)).count();
+        assert_eq!(["a", "a1", "a2", "b", "c"].map(after), [2, 1, 0, 0, 0]);
     }
 
     /// Clients choose parts of the keys, and an attribute can have 64 KiB.

@@ -231,7 +231,8 @@ async fn a_message_that_a_client_repeats_on_a_new_stream_is_sent_once() {
 
 #[actix_rt::test]
 async fn the_numbers_of_rooms_are_limited_and_a_free_place_can_be_used_again() {
-    let limits: [(fn(&mut Rooms), &str); 3] = [
+    type SetLimit = fn(&mut Rooms);
+    let limits: [(SetLimit, &str); 3] = [
         (|rooms| rooms.created_per_user = 1, "you have created 1 rooms"),
         (|rooms| rooms.joined_per_session = 1, "can be in 1 rooms at most"),
         (|rooms| rooms.per_node = 1, "too many rooms in use"),

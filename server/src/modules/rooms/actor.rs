@@ -49,6 +49,8 @@ pub(super) struct Envelope {
     reply: oneshot::Sender<Refusals>,
     /// After this time, a sender on another node has sent the batch again, or has returned errors for it.
     deadline: Instant,
+    /// How often this node had lost its lease. Its own sessions end with another loss.
+    losses: u64,
     /// The number of requests whose step is complete.
     completed: usize,
     /// The same including the current step.
@@ -57,9 +59,9 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    pub(super) fn new(batch: Batch, reply: oneshot::Sender<Refusals>) -> Self {
-        let deadline = Instant::now() + ATTEMPT_TIMEOUT;
-        Envelope { batch, reply, deadline, completed: 0, decided: 0, refusals: Refusals::new() }
+    pub(super) fn new(node: &NodeContext, batch: Batch, reply: oneshot::Sender<Refusals>) -> Self {
+        let (deadline, losses) = (Instant::now() + ATTEMPT_TIMEOUT, node.lease.losses());
+        Envelope { batch, reply, deadline, losses, completed: 0, decided: 0, refusals: Refusals::new() }
     }
 
     /// Whether the sender still waits. The clients of a node that is down repeat their stanzas themselves.
@@ -67,6 +69,7 @@ impl Envelope {
         let is_up = node.routes.node_state(self.batch.node) == Some(NodeState::Up(self.batch.incarnation));
         !self.reply.is_closed()
             && Instant::now() < self.deadline
+            && self.losses == node.lease.losses()
             && (is_up || self.batch.node == node.node_id)
     }
 }

@@ -51,7 +51,7 @@ pub fn submit(node: &Arc<NodeContext>, batch: Batch) -> BoxFuture<'static, Optio
     let (reply, handled) = oneshot::channel();
     if let Some(mailbox) = find_or_start(node, &batch.room) {
         // A full or closed mailbox drops the envelope, so the caller gets `None`.
-        let _ = mailbox.try_send(Envelope::new(batch, reply));
+        let _ = mailbox.try_send(Envelope::new(node, batch, reply));
     }
     Box::pin(async move { handled.await.ok() })
 }

@@ -29,7 +29,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a session waits for a room before it continues with other work. The room may be moving to another node.
 pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A message on a resumable stream waits longer by `cluster.down_ms` and this time, until another node has the room.
+/// A message on a resumable stream waits longer by `cluster.down_ms` and this time, until another node has the room. Its commit
+/// could not count it as handled before (XEP-0198), so its client might send it twice.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Handler<RoomEvents> for Session {

@@ -28,10 +28,10 @@ use crate::routing::remote::{InFlightStanza, Posted};
 use crate::session::node_loss;
 use crate::session::outbox::{Entry, Outbox};
 
-const LONG: Duration = Duration::from_secs(600);
+pub(super) const LONG: Duration = Duration::from_secs(600);
 
 /// A lease that is granted for `time` from now on.
-fn granted(close: Duration, time: Duration) -> Lease {
+pub(super) fn granted(close: Duration, time: Duration) -> Lease {
     let lease = Lease::new(LeaseTimes { suspend: LONG, close, down: LONG * 3 });
     lease.begin_anew();
     lease.grant(boot_time(), time);
@@ -57,7 +57,7 @@ async fn was_asked_to_deliver(node: &Node) {
 }
 
 /// Grants the lease again. The other nodes see a new incarnation of the node.
-fn renew_lease(lease: &Lease, log: &Log, node: &NodeContext) {
+pub(super) fn renew_lease(lease: &Lease, log: &Log, node: &NodeContext) {
     log.append(None, NodeUp { node: node.node_id, incarnation: Incarnation(2) });
     node.links.set_incarnation(Incarnation(2));
     lease.begin_anew();

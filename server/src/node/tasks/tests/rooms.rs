@@ -6,9 +6,10 @@ use althing_cluster::task::TaskKind;
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::Stanza;
 
+use super::lease::{LONG, granted, renew_lease};
 use super::log::Log;
 use super::store::CommitFault;
-use super::support::{Client, Node, cluster, message};
+use super::support::{Client, Node, cluster, cluster_with, message};
 use crate::config::{Creators, Rooms};
 use crate::core::room_events::{Event, Notice, Publication};
 use crate::routing::rooms::host_of;
@@ -177,6 +178,22 @@ async fn a_commit_with_unknown_result_takes_effect_once() {
     }
     assert_eq!(client.ids(), [1, 2]);
     assert_eq!(occupant(&nodes[0], "late", &room).await.ids(), [1, 2], "the history");
+}
+
+#[actix_rt::test]
+async fn a_node_that_has_lost_its_lease_does_not_handle_the_messages_of_its_old_sessions() {
+    let (log, nodes) = cluster_with(1, |_| granted(LONG * 2, LONG)).await;
+    let (room, context) = (room_on(&nodes[0]), &nodes[0].context);
+    let old = occupant(&nodes[0], "a", &room).await;
+    let disturbed = nodes[0].store.disturb_next_commit(CommitFault::UnknownAndNotMade);
+    old.send(&message(&room, "groupchat", 1)).await;
+    disturbed.await.unwrap();
+    context.lease.lose();
+    renew_lease(&context.lease, &log, context);
+    let mut new = occupant(&nodes[0], "a", &room).await;
+    new.send(&message(&room, "groupchat", 2)).await;
+    new.until("id='n2'", 1).await;
+    assert_eq!(new.ids(), [2], "{}", new.read);
 }
 
 #[actix_rt::test]

@@ -254,7 +254,7 @@ fn golden_bytes() {
     let state: Occupancy = assert_stable(b"\x05r@d/n\x01\x09");
     assert_eq!(state.position, 9);
     let events =
-        b"\x03\x00\x01s\x01\x01m\x01\x01e\x01\x01t\x01\x05r@d/n\x00\x01\x01s\x01\x00\x01\x01t\x06\x00";
+        b"\x03\x00\x01s\x01\x01m\x01\x01e\x01\x01t\x01\x01\x07\x05r@d/n\x00\x01\x01s\x01\x00\x01\x01t\x06\x00";
     let stored: StoredEvents = assert_stable(&[b"\x09\x05", &events[..], b"\x00"].concat());
     assert!(matches!(stored.events[2], Event::Direct { notice: Notice::Unknown, .. }));
     let publication: Publication = assert_stable(&[b"\x03r@d\x09\x08\x07\x01", &events[..]].concat());

@@ -138,7 +138,8 @@ impl View {
 #[async_trait]
 impl Routes for View {
     async fn bind(&self, jid: &FullJid) -> Result<Bound, RouteError> {
-        let bind = Bind { jid: jid.clone(), node: self.node, incarnation: Incarnation(1) };
+        let incarnation = self.links.get().map_or(Incarnation(1), |links| links.incarnation());
+        let bind = Bind { jid: jid.clone(), node: self.node, incarnation };
         match self.log.append(Some(self), bind) {
             RouteReply::Bound { index, displaced } => Ok(Bound { index, displaced }),
             other => Err(RouteError::Unavailable(format!("{other:?}"))),

@@ -4,7 +4,7 @@ use super::Config;
 use super::section::{section, words};
 
 words! {
-    /// Who may create nodes at the publish-subscribe service, or rooms.
+    /// The users who may create nodes at the publish-subscribe service, or rooms.
     Creators {
         /// All users of this server who have an account.
         Users = "users",

@@ -67,7 +67,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// What the change has done, in a few words.
+    /// The effect of the change, in a few words.
     #[must_use]
     pub const fn result(&self) -> &'static str {
         match self {

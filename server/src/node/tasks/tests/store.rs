@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::storage::{Answer, Command, Query, Reply, Storage, StorageBackend, StorageError};
 
-/// What happens to a commit.
+/// A failure of a commit.
 #[derive(PartialEq)]
 pub(crate) enum CommitFault {
     /// It is made, but its node never learns of it.

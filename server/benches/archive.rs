@@ -17,10 +17,10 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_server::node::backup::file::{Head, Reader, Writer};
 use althing_server::storage::embedded::backup::FORMAT;
-use althing_server::storage::messages::{
-    ArchiveDefault, ArchivePage, ArchiveQuery, MessageOwner, ReadArchive, StoreMessage,
+use althing_server::storage::{
+    Account, ArchiveDefault, ArchivePage, ArchiveQuery, BeginRestore, CreateAccount, EmbeddedOptions,
+    FinishRestore, MessageOwner, ReadArchive, RestoreRows, Storage, StorageEngine, StoreMessage,
 };
-use althing_server::storage::{Account, CreateAccount, EmbeddedOptions, RestoreStep, Storage, StorageEngine};
 
 /// Number of contacts, who write in turn.
 const CONTACTS: u64 = 500;
@@ -147,7 +147,7 @@ async fn walk(storage: &Storage, messages: u64) {
 
 async fn back_up(storage: &Storage, file: &Path) {
     let (start, grown) = (Instant::now(), Growth::begin());
-    let mut reader = storage.backups.clone().read_rows().await.unwrap();
+    let mut reader = storage.engine.read_rows().await.unwrap();
     let head = Head {
         made: Timestamp::from_millis(0).to_xep0082(),
         release: String::new(),
@@ -168,14 +168,14 @@ async fn back_up(storage: &Storage, file: &Path) {
 
 async fn restore(storage: &Storage, file: &Path) {
     let (start, grown) = (Instant::now(), Growth::begin());
-    while !storage.backups.restore(1, RestoreStep::Begin).await.unwrap() {}
+    while !storage.run(BeginRestore { id: 1 }).await.unwrap() {}
     let mut reader = Reader::open(BufReader::new(File::open(file).unwrap())).unwrap();
     while let Some(parts) = reader.next_rows().unwrap() {
         for rows in parts {
-            storage.backups.restore(1, RestoreStep::Rows(rows)).await.unwrap();
+            storage.run(RestoreRows { id: 1, rows }).await.unwrap();
         }
     }
-    storage.backups.restore(1, RestoreStep::Finish).await.unwrap();
+    storage.run(FinishRestore { id: 1 }).await.unwrap();
     println!("restored in {:.1?}, {}", start.elapsed(), grown.said());
 }
 

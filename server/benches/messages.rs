@@ -12,11 +12,11 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::sasl::Credentials;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use althing_server::storage::messages::{
-    AcknowledgeMessages, ArchiveDefault, ArchiveQuery, DeliverySession, InboxDelivery, InboxQuota,
-    MessageOwner, ReadArchive, Settle, StoreMessage,
+use althing_server::storage::{
+    Account, AcknowledgeMessages, ArchiveDefault, ArchiveQuery, CreateAccount, DeliverySession,
+    EmbeddedOptions, InboxDelivery, InboxQuota, MessageOwner, ReadArchive, Settle, Storage, StorageEngine,
+    StoreMessage,
 };
-use althing_server::storage::{Account, CreateAccount, EmbeddedOptions, Storage, StorageEngine};
 
 use althing_cluster::routes::BindIndex;
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Config;
 use super::section::{Described, Kind, section, words};
 use super::validate::{Finding, finding};
-use crate::storage::messages::{ArchiveDefault, InboxQuota, SweepRules};
+use crate::storage::{ArchiveDefault, InboxQuota, SweepRules};
 
 words! {
     /// What is archived for users who have not said what they want.

@@ -36,7 +36,7 @@ use super::stream_records::Records;
 use crate::config::Durability;
 use crate::core::faults;
 use crate::core::faults::Fault;
-use crate::storage::streams::{CommitPosition, Handled, StreamKey, StreamRecord};
+use crate::storage::{CommitPosition, Handled, StreamKey, StreamRecord};
 use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActions};
 
 /// Maximum number of stanzas of one client that are received but not handled. At this limit, the server stops reading its socket.
@@ -432,7 +432,7 @@ mod ack_guard_tests {
 
     use super::*;
     use crate::core::context::NodeContext;
-    use crate::storage::streams::StreamKey;
+    use crate::storage::StreamKey;
 
     /// If the guard of a message is dropped before the commit is confirmed, for example by a panic, its stanza does not count as
     /// handled.

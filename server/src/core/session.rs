@@ -31,7 +31,7 @@ use super::privacy_rules::Decision;
 use super::published_presence::{Avatar, Contacts, PresenceView};
 use super::roster_pushes::{Next, Pushes};
 use super::{known_presences, published_presence};
-use crate::storage::messages::ArchivePreferences;
+use crate::storage::ArchivePreferences;
 use carbons::Carbons;
 use directed::Directed;
 pub use directed::{MAX_DIRECTED, MAX_DIRECTED_BYTES};

@@ -23,10 +23,9 @@ use althing_proto::time::Timestamp;
 
 use super::acknowledgements::ReceivedStanzas;
 use super::context::NodeContext;
-use crate::storage::StorageError;
-use crate::storage::streams::{
-    ChangeStreams, GetStream, ListStreams, MAX_CHANGES, MakeStreamSecret, StreamChange, StreamKey,
-    StreamRecord,
+use crate::storage::{
+    ChangeStreams, GetStream, ListStreams, MAX_CHANGES, MakeStreamSecret, StorageError, StreamChange,
+    StreamKey, StreamRecord,
 };
 
 /// Maximum delay until the number of handled stanzas is written if the stream stores no message.

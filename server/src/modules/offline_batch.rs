@@ -29,8 +29,7 @@ use crate::core::effect::{Effect, SessionChange};
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use crate::core::session::SessionState;
 use crate::routing::inbox::Reader;
-use crate::storage::StorageError;
-use crate::storage::messages::MAX_PAGE;
+use crate::storage::{MAX_PAGE, StorageError};
 
 /// The feature that is announced.
 const BATCHES: &str = "http://jabber.org/protocol/offmsg";

@@ -144,7 +144,7 @@ impl Node {
             let storage = context.storage.clone();
             move || match storage.engine.failure() {
                 Some(error) => Err(error.to_string()),
-                None if storage.backups.is_restoring() => Err(StorageError::Restoring.to_string()),
+                None if storage.engine.is_restoring() => Err(StorageError::Restoring.to_string()),
                 None => Ok(()),
             }
         });

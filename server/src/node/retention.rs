@@ -15,8 +15,7 @@ use althing_proto::time::Timestamp;
 use crate::core::context::NodeContext;
 use crate::core::stream_records;
 use crate::metrics::Dropped;
-use crate::storage::StorageError;
-use crate::storage::messages::{FindDue, SweepMessages, SweepRules, Swept};
+use crate::storage::{FindDue, StorageError, SweepMessages, SweepRules, Swept};
 
 /// Delay between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -106,9 +105,9 @@ mod tests {
     use althing_proto::stanza_id::StanzaId;
 
     use super::*;
-    use crate::storage::Storage;
-    use crate::storage::messages::{
-        ArchiveDefault, ArchiveQuery, GetInboxSummary, InboxDelivery, MessageOwner, ReadArchive, StoreMessage,
+    use crate::storage::{
+        ArchiveDefault, ArchiveQuery, GetInboxSummary, InboxDelivery, MessageOwner, ReadArchive, Storage,
+        StoreMessage,
     };
 
     const DAY: u64 = 24 * 60 * 60 * 1_000;

@@ -14,8 +14,7 @@ use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;
 use crate::metrics::{Delivery, Dropped};
-use crate::storage::StorageError;
-use crate::storage::messages::Settle;
+use crate::storage::{Settle, StorageError};
 
 /// No session is available (RFC 6121 §8.5).
 pub fn unavailable(node: &NodeContext, stanza: &Stanza) -> Effects {

@@ -30,10 +30,9 @@ use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::session::{SenderFilter, SessionState};
-use crate::storage::StorageError;
-use crate::storage::messages::{
+use crate::storage::{
     AcknowledgeMessages, DeviceId, GetInboxMessage, GetInboxSummary, InboxEntry, InboxMessage, ListInbox,
-    MAX_PAGE, Settle,
+    MAX_PAGE, Settle, StorageError,
 };
 
 /// The maximum number of messages that are examined to find out whether one is pending.

@@ -21,8 +21,7 @@ use althing_proto::stanza_id::StanzaId;
 
 use crate::core::context::NodeContext;
 use crate::metrics::Dropped;
-use crate::storage::StorageError;
-use crate::storage::messages::{AcknowledgeEarlyMessages, DeviceId, MAX_PAGE, Settle};
+use crate::storage::{AcknowledgeEarlyMessages, DeviceId, MAX_PAGE, Settle, StorageError};
 
 /// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.
 const MAX_WAITING: usize = 65_536;
@@ -271,7 +270,7 @@ fn retry_unknown(node: &Arc<NodeContext>, mut acks: Vec<PendingAck>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::messages::{
+    use crate::storage::{
         ArchiveDefault, DeliverySession, GetInboxSummary, InboxDelivery, InboxQuota, MessageOwner,
         StoreMessage,
     };

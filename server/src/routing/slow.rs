@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use althing_proto::jid::BareJid;
 
 use crate::core::pressure::MAX_SENDER_DELAY;
-use crate::storage::messages::{InboxQuota, InboxSummary};
+use crate::storage::{InboxQuota, InboxSummary};
 
 /// The maximum number of accounts that are remembered. If there are more, all are forgotten, and their next messages add them
 /// again.

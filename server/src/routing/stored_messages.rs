@@ -44,10 +44,9 @@ use crate::core::message_entry::{Entry, Way, id_of};
 use crate::core::{delivery_rules, faults, message_entry};
 use crate::metrics::{Delivery, Dropped, Keep};
 use crate::storage;
-use crate::storage::StorageError;
-use crate::storage::messages::{
+use crate::storage::{
     DeliverySession, DeviceId, GetInboxSummary, InboxDelivery, Kept, MAX_MESSAGE_BYTES, MessageName,
-    MessageOwner, StoreMessage,
+    MessageOwner, StorageError, StoreMessage,
 };
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.

@@ -24,7 +24,7 @@ use crate::core::message_entry;
 use crate::core::message_entry::Entry;
 use crate::core::module::WaitingMessage;
 use crate::metrics::{Delivery, Dropped};
-use crate::storage::messages::{MAX_MESSAGE_BYTES, ReleaseMessages};
+use crate::storage::{MAX_MESSAGE_BYTES, ReleaseMessages};
 
 /// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it
 /// stays in the store for the next one, or returns to its sender.

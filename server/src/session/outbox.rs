@@ -26,7 +26,7 @@ use crate::core::handover::UnacknowledgedStanza;
 use crate::core::pressure::Pressure;
 use crate::metrics::Waiting;
 use crate::routing::inbox_acks::InboxAcks;
-use crate::storage::messages::{DeviceId, Settle};
+use crate::storage::{DeviceId, Settle};
 pub use queue::Entry;
 use queue::Queue;
 pub use stream_management::HandedOver;

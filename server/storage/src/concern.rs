@@ -2,12 +2,15 @@
 //! CONTRIBUTING.md explains how to add one ("Add a stored concern").
 
 use althing_cluster::disk::Room;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
 
 use crate::StorageError;
 use crate::concerns::{Answer, Command, Query};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::Tx;
+pub(crate) use crate::embedded::fault::Fault;
+pub(crate) use crate::embedded::rows::Rows;
+pub(crate) use crate::embedded::tree::Tree;
+pub(crate) use crate::embedded::tx::{Tx, decode};
 use crate::reply::{Outcome, Reply};
 
 /// A change of the store, made by [`Storage::run`](crate::Storage::run).
@@ -102,6 +105,25 @@ impl<T> Page<T> {
         let rows = read(wanted.min(most))?;
         Ok(Page { more: rows.len() == most && wanted > most, rows })
     }
+}
+
+/// Rows as a change or a query sees them.
+pub(crate) trait ReadRows {
+    /// The bytes of a row.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault>;
+
+    /// All rows whose keys begin with `prefix`, sorted by key.
+    fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault>;
+
+    /// The value of a row.
+    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
+        self.get(key)?.map(|value| decode(key, &value)).transpose()
+    }
+}
+
+/// Refuses a size that exceeds its limit.
+pub(crate) fn within(what: &'static str, size: usize, limit: usize) -> Result<(), StorageError> {
+    if size > limit { Err(StorageError::TooLarge { what, size, limit }) } else { Ok(()) }
 }
 
 /// Why a change was not made.

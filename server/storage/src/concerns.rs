@@ -7,31 +7,33 @@
 //! version.
 
 pub(crate) mod accounts;
+pub(crate) mod archive;
 pub(crate) mod documents;
+pub(crate) mod inbox;
 pub(crate) mod logins;
 pub(crate) mod logouts;
+pub(crate) mod messages;
 pub(crate) mod numbers;
 pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
+pub(crate) mod retention;
 pub(crate) mod rooms;
 pub(crate) mod rosters;
+pub(crate) mod streams;
 pub(crate) mod subscriptions;
 pub(crate) mod tokens;
 pub(crate) mod uploads;
 pub(crate) mod usage;
 
 use althing_cluster::disk::Room;
-use althing_cluster::wire::{self, WireError};
 
 use crate::StorageError;
-use crate::concern::{Asked, Change, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::Tx;
-use crate::embedded::{backup, messages, streams};
+use crate::concern::{Asked, Change, Fault, Question, Refusal, Rows, Tx};
+use crate::embedded::backup;
 use crate::keyspace::Keyspace;
 use crate::reply::{Outcome, Reply};
+use crate::tagged::tagged;
 
 macro_rules! concerns {
     ($(
@@ -39,60 +41,25 @@ macro_rules! concerns {
         { $($number:literal $change:ident),* $(,)? }
         { $($asked:literal $question:ident),* $(,)? }
     )*) => {
-        /// A change of the store.
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        #[allow(missing_docs, reason = "each kind is described by its type, which has the same name")]
-        pub enum Command {
-            $($($change($concern::$change),)*)*
+        tagged! {
+            /// A change of the store.
+            #[allow(missing_docs, reason = "each kind is described by the type with its name")]
+            enum Command { $($($number $change($concern::$change), since $since;)*)* }
         }
 
-        /// A query to the store.
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        #[allow(missing_docs, reason = "each kind is described by its type, which has the same name")]
-        pub enum Query {
-            $($($question($concern::$question),)*)*
+        tagged! {
+            /// A query to the store.
+            #[allow(missing_docs, reason = "each kind is described by the type with its name")]
+            enum Query { $($($asked $question($concern::$question), since $since;)*)* }
         }
 
-        /// The answer to a query. Each kind has the name and the number of its query.
-        #[derive(Debug, Clone, PartialEq, Eq)]
-        #[allow(missing_docs, reason = "each kind is described by the type of the question, which has the same name")]
-        pub enum Answer {
-            $($($question(<$concern::$question as Question>::Answer),)*)*
+        tagged! {
+            /// The answer to a query. Each kind has the name and the number of its query.
+            #[allow(missing_docs, reason = "each kind is described by the type with its name")]
+            enum Answer { $($($asked $question(<$concern::$question as Question>::Answer), since $since;)*)* }
         }
 
         impl Command {
-            /// The name of the kind, for logs.
-            #[must_use]
-            pub const fn name(&self) -> &'static str {
-                match self { $($(Command::$change(_) => stringify!($change),)*)* }
-            }
-
-            /// The first version of the protocol between nodes that knows the kind.
-            #[must_use]
-            pub const fn since(&self) -> u16 {
-                match self { $($(Command::$change(_) => $since,)*)* }
-            }
-
-            /// Encodes the number of the kind, then the fields.
-            ///
-            /// # Errors
-            /// As [`wire::encode`].
-            pub fn encode(&self) -> Result<bytes::Bytes, WireError> {
-                match self { $($(Command::$change(change) => wire::encode_tagged($number, change),)*)* }
-            }
-
-            /// Decodes a change. All of `bytes` must belong to it.
-            ///
-            /// # Errors
-            /// [`WireError::UnknownKind`] for a kind of a later release, another `WireError` if `bytes` is damaged.
-            pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-                let (number, fields) = wire::split_tag(bytes)?;
-                match number {
-                    $($($number => wire::decode(fields).map(Command::$change),)*)*
-                    other => Err(WireError::UnknownKind(other)),
-                }
-            }
-
             /// See [`Change::check`].
             ///
             /// # Errors
@@ -113,38 +80,6 @@ macro_rules! concerns {
         }
 
         impl Query {
-            /// The name of the kind, for logs.
-            #[must_use]
-            pub const fn name(&self) -> &'static str {
-                match self { $($(Query::$question(_) => stringify!($question),)*)* }
-            }
-
-            /// As [`Command::since`].
-            #[must_use]
-            pub const fn since(&self) -> u16 {
-                match self { $($(Query::$question(_) => $since,)*)* }
-            }
-
-            /// As [`Command::encode`].
-            ///
-            /// # Errors
-            /// As [`Command::encode`].
-            pub fn encode(&self) -> Result<bytes::Bytes, WireError> {
-                match self { $($(Query::$question(question) => wire::encode_tagged($asked, question),)*)* }
-            }
-
-            /// As [`Command::decode`].
-            ///
-            /// # Errors
-            /// As [`Command::decode`].
-            pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-                let (number, fields) = wire::split_tag(bytes)?;
-                match number {
-                    $($($asked => wire::decode(fields).map(Query::$question),)*)*
-                    other => Err(WireError::UnknownKind(other)),
-                }
-            }
-
             /// See [`Question::check`].
             ///
             /// # Errors
@@ -155,34 +90,6 @@ macro_rules! concerns {
 
             pub(crate) fn read(&self, rows: &Rows) -> Result<Answer, Fault> {
                 match self { $($(Query::$question(question) => question.read(rows).map(Answer::$question),)*)* }
-            }
-        }
-
-        impl Answer {
-            /// The name of the kind, for logs.
-            #[must_use]
-            pub const fn name(&self) -> &'static str {
-                match self { $($(Answer::$question(_) => stringify!($question),)*)* }
-            }
-
-            /// As [`Command::encode`].
-            ///
-            /// # Errors
-            /// As [`Command::encode`].
-            pub fn encode(&self) -> Result<bytes::Bytes, WireError> {
-                match self { $($(Answer::$question(found) => wire::encode_tagged($asked, found),)*)* }
-            }
-
-            /// As [`Command::decode`].
-            ///
-            /// # Errors
-            /// As [`Command::decode`].
-            pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-                let (number, fields) = wire::split_tag(bytes)?;
-                match number {
-                    $($($asked => wire::decode(fields).map(Answer::$question),)*)*
-                    other => Err(WireError::UnknownKind(other)),
-                }
             }
         }
 
@@ -234,13 +141,13 @@ concerns! {
     documents since 1 { 21 PutPart, 22 SealDocument } { 20 LoadDocument, 21 SearchDirectory }
     logouts since 1 { 23 NoteLogouts } { 22 GetLogout }
     logins since 1 {} { 23 Login }
-    messages since 1 {
-        50 StoreMessage, 51 RetractMessage, 52 ClaimInbox, 53 ReleaseMessages, 54 AcknowledgeMessages, 55 PurgeInbox, 56 RecordDevice,
-        57 SetArchivePreferences, 58 SweepMessages, 90 AcknowledgeEarlyMessages, 91 MoveToInbox,
-    } {
-        50 ReadInbox, 51 ListInbox, 52 GetInboxMessage, 53 GetInboxSummary, 54 ReadArchive, 55 GetArchiveEnds,
-        56 GetArchivePreferences, 57 FindDue,
-    }
+    messages since 1 { 50 StoreMessage, 51 RetractMessage } {}
+    inbox since 1 {
+        52 ClaimInbox, 53 ReleaseMessages, 54 AcknowledgeMessages, 55 PurgeInbox, 56 RecordDevice, 90 AcknowledgeEarlyMessages,
+        91 MoveToInbox,
+    } { 50 ReadInbox, 51 ListInbox, 52 GetInboxMessage, 53 GetInboxSummary }
+    archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
+    retention since 1 { 58 SweepMessages } { 57 FindDue }
     streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams }
     tokens since 2 { 140 IssueToken, 141 UseToken, 142 DropTokens } { 140 GetTokens }
     numbers since 2 {} { 150 GetLastNumber, 151 ReadNumbers }

@@ -65,7 +65,7 @@ pub(crate) fn jid(text: &str) -> BareJid {
     BareJid::new(text).unwrap()
 }
 
-#[async_trait]
+#[async_trait::async_trait]
 impl<P: StorageBackend + ?Sized> StorageBackend for Arc<P> {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
         (**self).run(command).await
@@ -368,13 +368,11 @@ async fn who_has_no_account_owns_nothing(storage: Storage) {
 
 async fn a_closed_store_says_so(storage: Storage) {
     with_users(&storage).await;
-    storage.flush().await.unwrap();
     storage.close().await.unwrap();
     storage.close().await.unwrap();
     let juliet = jid("juliet@example.com");
     assert_eq!(storage.ask(GetAccount { user: juliet.clone() }).await, Err(StorageError::Closed));
     assert_eq!(storage.run(DeleteAccount { user: juliet.clone() }).await, Err(StorageError::Closed));
-    assert_eq!(storage.flush().await, Err(StorageError::Closed));
 }
 
 use profile::{

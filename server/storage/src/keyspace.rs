@@ -66,6 +66,13 @@ impl Keyspace {
         key
     }
 
+    /// The key of the row of `user` with this number. Such rows are sorted by number.
+    pub(crate) fn numbered(&self, user: &BareJid, number: u64) -> Vec<u8> {
+        let mut key = self.of(user);
+        key.extend(number.to_be_bytes());
+        key
+    }
+
     /// The common prefix of all keys of users of `domain`.
     pub(crate) fn of_domain(&self, domain: &str) -> Vec<u8> {
         let stored = DomainPart::new(domain).map(|domain| domain.stored().into_owned());
@@ -77,6 +84,12 @@ impl Keyspace {
         let user = user(key).filter(|_| self.has(key));
         user.ok_or_else(|| Fault::Row(format!("the row {:?} names nobody", String::from_utf8_lossy(key))))
     }
+}
+
+/// The number at the end of a key.
+pub(crate) fn number_in(key: &[u8]) -> Result<u64, Fault> {
+    let number = key.last_chunk().copied().map(u64::from_be_bytes);
+    number.ok_or_else(|| Fault::Row(format!("the row {:?} has no number", String::from_utf8_lossy(key))))
 }
 
 /// Appends `user` to a key.

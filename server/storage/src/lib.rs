@@ -16,16 +16,14 @@
 //! [`StorageError::UnknownUser`], so a change that races with the deletion of the account leaves no rows for the next
 //! owner of the name. Queries about such a user find nothing.
 
-mod backup;
 mod concern;
 mod concerns;
+mod engine;
 mod error;
 mod keyspace;
-pub mod messages;
 mod reply;
 pub mod space;
 mod storage;
-pub mod streams;
 mod tagged;
 
 pub mod embedded;
@@ -37,12 +35,10 @@ mod conformance;
 #[cfg(test)]
 mod golden;
 
-use async_trait::async_trait;
-
-pub use backup::{Backups, RestoreStep};
 pub use concern::{Asked, Change, Page, Paged, Question, Refusal};
 pub use concerns::*;
 pub use embedded::{EmbeddedOptions, StorageEngine};
+pub use engine::Engine;
 pub use error::StorageError;
 pub use metered::{Meter, Work};
 pub use reply::{Outcome, Reply};
@@ -51,30 +47,3 @@ pub use storage::{Storage, StorageBackend, StoreMessageFuture};
 
 /// The log filter for the database engines: only warnings and errors, which is what operators need.
 pub const QUIET_LOG: &str = "fjall=warn,lsm_tree=warn";
-
-/// Operations of a backend that concern the store as a whole, not its data.
-#[async_trait]
-pub trait Engine: Send + Sync {
-    /// Returns when all earlier writes are durable.
-    async fn flush(&self) -> Result<(), StorageError>;
-
-    /// Completes the queued writes, flushes, and closes the files. Later requests fail with [`StorageError::Closed`].
-    /// May be called twice.
-    async fn close(&self) -> Result<(), StorageError>;
-
-    /// The failure after which the store refuses all writes, if there was one. A node with such a store is not ready.
-    fn failure(&self) -> Option<StorageError>;
-
-    /// Number of writes that wait in the queue; 0 for a backend without a queue.
-    fn queued(&self) -> usize;
-
-    /// Bytes on disk; 0 for a backend without a disk.
-    async fn size_on_disk(&self) -> Result<u64, StorageError>;
-
-    /// Reads the free space of the disk. While there is too little, new data is refused ([`StorageError::NoRoom`]).
-    /// `None` for a backend without a disk.
-    async fn room(&self) -> Result<Option<Room>, StorageError>;
-
-    /// Whether the last call of [`room`](Self::room) found too little free space.
-    fn is_full(&self) -> bool;
-}

@@ -1,14 +1,8 @@
-//! A backend that wraps another one, times its reads and writes, and counts its failures.
+//! Times the reads and writes of a store, and counts its failures.
 
-use std::sync::Arc;
 use std::time::Instant;
 
-use async_trait::async_trait;
-
 use super::StorageError;
-use super::concerns::{Answer, Command, Query};
-use super::reply::Reply;
-use super::storage::StorageBackend;
 
 /// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,30 +22,20 @@ pub trait Meter: Send + Sync {
     fn failed(&self);
 }
 
-/// Measures the backend `inner`.
-pub(crate) struct Metered {
-    inner: Arc<dyn StorageBackend>,
-    meter: Arc<dyn Meter>,
-}
-
-impl Metered {
-    pub(crate) fn new(inner: Arc<dyn StorageBackend>, meter: Arc<dyn Meter>) -> Self {
-        Metered { inner, meter }
+/// Waits for the answer of the store, and reports it to `meter`.
+pub(crate) async fn measure<T>(
+    meter: Option<&dyn Meter>,
+    work: Work,
+    answer: impl Future<Output = Result<T, StorageError>>,
+) -> Result<T, StorageError> {
+    let Some(meter) = meter else { return answer.await };
+    let began = Instant::now();
+    let answer = answer.await;
+    meter.record_duration(work, began.elapsed().as_secs_f64());
+    if answer.as_ref().is_err_and(is_failure) {
+        meter.failed();
     }
-
-    async fn record_duration<T>(
-        &self,
-        work: Work,
-        answer: impl Future<Output = Result<T, StorageError>>,
-    ) -> Result<T, StorageError> {
-        let began = Instant::now();
-        let answer = answer.await;
-        self.meter.record_duration(work, began.elapsed().as_secs_f64());
-        if answer.as_ref().is_err_and(is_failure) {
-            self.meter.failed();
-        }
-        answer
-    }
+    answer
 }
 
 /// Whether the error is a failure of the store, not of the request.
@@ -71,20 +55,5 @@ fn is_failure(error: &StorageError) -> bool {
         | StorageError::Unavailable { .. }
         | StorageError::Unknown => true,
         StorageError::Restoring | StorageError::Backup { .. } => false,
-    }
-}
-
-#[async_trait]
-impl StorageBackend for Metered {
-    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        self.record_duration(Work::Write, self.inner.run(command)).await
-    }
-
-    async fn run_unflushed(&self, command: Command) -> Result<Reply, StorageError> {
-        self.record_duration(Work::Write, self.inner.run_unflushed(command)).await
-    }
-
-    async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
-        self.record_duration(Work::Read, self.inner.ask(query)).await
     }
 }

@@ -5,26 +5,22 @@ use althing_proto::privacy::{PrivacyChanged, PrivacyError};
 use althing_proto::roster::RosterError;
 use serde::{Deserialize, Serialize};
 
+use super::StorageError;
 use super::concerns::rosters::Changed;
 use super::embedded::backup::RestoreRefusal;
-use super::embedded::messages::{DrainedRows, Purged};
-use super::messages::{Kept, Swept};
 use super::tagged::tagged;
-use super::{StorageError, messages};
+use crate::{DrainedRows, Kept, Purged, Swept};
 
-/// The values of `what` in [`StorageError::TooLarge`], except those for messages. A reply from another node is mapped
-/// to one of them.
-const SIZED: &[&str] = &[
-    "namespace",
-    "key",
-    "value",
-    "document",
-    "name",
-    "note",
+/// The values of `what` in [`StorageError::TooLarge`]. A reply from another node is mapped to one of them.
+const SIZED: [&str; 9] =
+    ["namespace", "key", "value", "document", "name", "note", "word", "entry", "message"];
+const SIZED_LISTS: [&str; 6] = [
     "list of words",
-    "word",
-    "entry",
     "list of logouts",
+    "list of owners",
+    "list of takers",
+    "list of ids",
+    "list of preferences",
 ];
 
 /// The content of [`Reply::TooLarge`].
@@ -198,7 +194,7 @@ impl Reply {
         match self {
             Reply::UnknownUser(user) => StorageError::UnknownUser { user },
             Reply::TooLarge(TooLarge { what, size, limit }) => {
-                let known = SIZED.iter().chain(messages::SIZED);
+                let known = SIZED.iter().chain(&SIZED_LISTS);
                 let known = known.into_iter().find(|known| **known == what);
                 let what = known.copied().unwrap_or("part");
                 StorageError::TooLarge { what, size: bytes(size), limit: bytes(limit) }
@@ -209,18 +205,7 @@ impl Reply {
             }
             Reply::NotRestored(why) => why.refusal(),
             // A reply of another kind says nothing about the result of this command.
-            Reply::Lost(())
-            | Reply::Done(_)
-            | Reply::Roster(_)
-            | Reply::Privacy(_)
-            | Reply::Revision(_)
-            | Reply::Kept(_)
-            | Reply::Drained(_)
-            | Reply::Count(_)
-            | Reply::Purged(_)
-            | Reply::Swept(_)
-            | Reply::Secret(_)
-            | Reply::Places(_) => StorageError::Unknown,
+            _ => StorageError::Unknown,
         }
     }
 }

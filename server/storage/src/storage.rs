@@ -14,12 +14,12 @@ use tokio::task::unconstrained;
 
 use crate::concern::{Asked, Change, Paged};
 use crate::concerns::{Answer, Command, Query};
-use crate::embedded::streams::StoreStreamMessage;
-use crate::messages::{Kept, MessageOwner, StoreMessage};
-use crate::metered::{Meter, Metered};
+use crate::metered::{Meter, Work, measure};
 use crate::reply::{Outcome as _, Reply};
-use crate::streams::Handled;
-use crate::{Backups, EmbeddedOptions, Engine, StorageError, embedded, replicated};
+use crate::{
+    EmbeddedOptions, Engine, Handled, Kept, MessageOwner, StorageError, StoreMessage, StoreStreamMessage,
+    embedded, replicated,
+};
 
 /// A backend that makes changes and answers queries: memory, a disk, or the replicas of a cluster.
 #[async_trait]
@@ -53,17 +53,16 @@ pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<Kept>, Stor
 pub struct Storage {
     /// Makes changes and answers queries.
     pub backend: Arc<dyn StorageBackend>,
-    /// Reads and restores all rows at once.
-    pub backups: Arc<dyn Backups>,
-    /// Flushes, closes and observes the store.
-    pub engine: Arc<dyn Engine>,
+    /// The store as a whole.
+    pub engine: Engine,
+    meter: Option<Arc<dyn Meter>>,
 }
 
 impl Storage {
     /// A store in memory. It lives as long as this value.
     #[must_use]
     pub fn memory() -> Self {
-        Self::of(Arc::new(embedded::Memory::default()))
+        Self::of(Arc::new(embedded::Memory::default()), Engine::Memory)
     }
 
     /// Opens or creates the embedded store below `dir`, for a single server. Blocks until recovery is complete.
@@ -73,23 +72,23 @@ impl Storage {
     /// created it, [`StorageError::Corrupt`] if it is damaged, [`StorageError::Io`] if the system refuses to read or
     /// write.
     pub fn open_embedded(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
-        Ok(Self::of(Arc::new(embedded::Embedded::open_alone(dir, options)?)))
+        Ok(Self::of(Arc::new(embedded::Embedded::open_alone(dir, options)?), Engine::Embedded))
     }
 
     /// The store of a clustered node.
     #[must_use]
     pub fn replicated(store: Arc<replicated::Replicated>) -> Self {
-        Self::of(store)
+        Self::of(store, Engine::Replicated)
     }
 
-    fn of<S: StorageBackend + Backups + Engine + 'static>(store: Arc<S>) -> Self {
-        Storage { backend: store.clone(), backups: store.clone(), engine: store }
+    fn of<S: StorageBackend + 'static>(store: Arc<S>, engine: fn(Arc<S>) -> Engine) -> Self {
+        Storage { backend: store.clone(), engine: engine(store), meter: None }
     }
 
     /// The same store, with a meter that times reads and writes and counts failures.
     #[must_use]
     pub fn metered(self, meter: Arc<dyn Meter>) -> Self {
-        Storage { backend: Arc::new(Metered::new(self.backend, meter)), ..self }
+        Storage { meter: Some(meter), ..self }
     }
 
     /// Makes a change and returns its outcome. The change is durable then: it survives a crash of the process, except
@@ -98,7 +97,9 @@ impl Storage {
     /// # Errors
     /// The reason why the change was not made; [`StorageError::Unknown`] if it is unknown whether it was made.
     pub async fn run<C: Change>(&self, change: C) -> Result<C::Outcome, StorageError> {
-        C::Outcome::of_reply(self.backend.run(change.into()).await?)
+        C::Outcome::of_reply(
+            measure(self.meter.as_deref(), Work::Write, self.backend.run(change.into())).await?,
+        )
     }
 
     /// Answers a query. The answer never contains half of a change. It may contain a change for which
@@ -107,7 +108,7 @@ impl Storage {
     /// # Errors
     /// The reason why there is no answer.
     pub async fn ask<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
-        let answer = self.backend.ask(question.into()).await?;
+        let answer = measure(self.meter.as_deref(), Work::Read, self.backend.ask(question.into())).await?;
         let name = answer.name();
         Q::answer(answer).ok_or_else(|| StorageError::Unavailable {
             why: format!("a replica answered another question: {name}"),
@@ -150,7 +151,7 @@ impl Storage {
         handled: Option<Handled>,
         is_durable: bool,
     ) -> StoreMessageFuture {
-        let backend = Arc::clone(&self.backend);
+        let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
         // Without tokio's cooperative budget: a session handles many messages in one poll. With the budget exhausted
         // the future would yield before the message is queued, and the message would lose its position.
         let mut storing: StoreMessageFuture = Box::pin(unconstrained(async move {
@@ -159,7 +160,7 @@ impl Storage {
                 None => message.into(),
             };
             let answered = if is_durable { backend.run(command) } else { backend.run_unflushed(command) };
-            Vec::<Kept>::of_reply(answered.await?)
+            Vec::<Kept>::of_reply(measure(meter.as_deref(), Work::Write, answered).await?)
         }));
         match storing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(kept) => Box::pin(std::future::ready(kept)),
@@ -180,15 +181,8 @@ impl Storage {
         self.store_message(nothing).await.map(|_not| ())
     }
 
-    /// See [`Engine::flush`].
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn flush(&self) -> Result<(), StorageError> {
-        self.engine.flush().await
-    }
-
-    /// See [`Engine::close`].
+    /// Completes the queued writes and closes the files. Later requests fail with [`StorageError::Closed`]. In a cluster, the Raft
+    /// group must have stopped before.
     ///
     /// # Errors
     /// If the last flush failed.

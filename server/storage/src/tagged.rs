@@ -20,12 +20,6 @@ macro_rules! tagged {
         }
 
         impl $enum {
-            /// The number of the kind in the encoding.
-            #[must_use]
-            pub const fn tag(&self) -> u16 {
-                match self { $($enum::$name(_) => $tag,)* }
-            }
-
             /// The first version of the store protocol that knows the kind.
             #[must_use]
             pub const fn since(&self) -> u16 {

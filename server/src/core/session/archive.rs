@@ -10,7 +10,7 @@ use althing_proto::xml::Element;
 use super::SessionState;
 use crate::core::message_entry::Way;
 use crate::core::{delivery_rules, message_entry};
-use crate::storage::messages::{ArchiveDefault, ArchivePreferences};
+use crate::storage::{ArchiveDefault, ArchivePreferences};
 
 impl SessionState {
     /// Sets the archive settings of the account. `None`: there are none, or they are not known.

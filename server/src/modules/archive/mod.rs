@@ -25,8 +25,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, Verdict, View, refusal};
 use crate::core::session::SessionState;
-use crate::storage::messages::{ArchiveEnds, GetArchiveEnds, ReadArchive};
-use crate::storage::{Storage, StorageError};
+use crate::storage::{ArchiveEnds, GetArchiveEnds, ReadArchive, Storage, StorageError};
 use query::Query;
 
 /// The module.

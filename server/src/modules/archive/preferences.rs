@@ -13,9 +13,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::pipeline::{Outcome, Packet};
 use crate::core::session::SessionState;
-use crate::storage::messages::{
-    ArchiveDefault, ArchivePreferences, GetArchivePreferences, SetArchivePreferences,
-};
+use crate::storage::{ArchiveDefault, ArchivePreferences, GetArchivePreferences, SetArchivePreferences};
 
 /// §2.1: answers with the preferences of the user, or with the default of the operator if the user has set none.
 pub(super) fn get(packet: &Packet, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {

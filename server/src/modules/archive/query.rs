@@ -9,7 +9,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 
-use crate::storage::messages::ArchiveQuery;
+use crate::storage::ArchiveQuery;
 
 /// Maximum number of messages in a page. It is also the default if the client requests no number.
 pub(crate) const PAGE: u32 = 250;

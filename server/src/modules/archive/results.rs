@@ -8,7 +8,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use super::query::Query;
-use crate::storage::messages::{ArchivePage, ArchivedMessage};
+use crate::storage::{ArchivePage, ArchivedMessage};
 
 /// Maximum size of the elements around an archived message, in bytes.
 const WRAPPER_MAX_BYTES: usize = 1_024;
@@ -88,7 +88,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::storage::messages::ArchiveQuery;
+    use crate::storage::ArchiveQuery;
 
     fn message(number: u8) -> ArchivedMessage {
         ArchivedMessage {

@@ -19,8 +19,7 @@ use althing_proto::xml::{Element, name};
 use crate::core::context::NodeContext;
 use crate::core::delivery_rules::policy_of;
 use crate::core::pipeline::{Packet, Pass, Verdict, View, is_of_account};
-use crate::storage::StorageError;
-use crate::storage::messages::{ArchiveQuery, MessageName, ReadArchive, RetractMessage};
+use crate::storage::{ArchiveQuery, MessageName, ReadArchive, RetractMessage, StorageError};
 
 /// Maximum number of pages that are searched for a message with the right hash.
 const PAGES: usize = 10;
@@ -122,8 +121,9 @@ mod tests {
     use althing_proto::stanza_id::StanzaId;
 
     use super::*;
-    use crate::storage::messages::{ArchiveDefault, MessageOwner, StoreMessage};
-    use crate::storage::{EmbeddedOptions, Storage, StoreMessageFuture};
+    use crate::storage::{
+        ArchiveDefault, EmbeddedOptions, MessageOwner, Storage, StoreMessage, StoreMessageFuture,
+    };
 
     fn message(from: &str, to: &str, id: &str) -> Stanza {
         let xml = format!(

@@ -10,7 +10,7 @@ use althing_proto::time::Timestamp;
 use super::*;
 use crate::core::pipeline;
 use crate::core::pipeline::Pass;
-use crate::storage::messages::{ArchiveDefault, MessageOwner, StoreMessage};
+use crate::storage::{ArchiveDefault, MessageOwner, StoreMessage};
 
 const ALICE: &str = "alice@localhost";
 

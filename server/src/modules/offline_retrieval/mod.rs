@@ -21,8 +21,7 @@ use crate::core::effect::{Effect, SessionChange};
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use crate::core::session::SessionState;
 use crate::routing::inbox::{InboxPosition, Reader};
-use crate::storage::StorageError;
-use crate::storage::messages::InboxEntry;
+use crate::storage::{InboxEntry, StorageError};
 use asked::{Asked, Headers};
 
 /// The namespace. It is also the feature, the disco node and the `FORM_TYPE`.

@@ -11,7 +11,7 @@ use althing_proto::stanza_id::StanzaId;
 use super::*;
 use crate::core::pipeline;
 use crate::core::pipeline::Pass;
-use crate::storage::messages::{DeliverySession, InboxDelivery, InboxQuota, MessageOwner, StoreMessage};
+use crate::storage::{DeliverySession, InboxDelivery, InboxQuota, MessageOwner, StoreMessage};
 
 const ALICE: &str = "alice@localhost";
 

@@ -31,8 +31,7 @@ use crate::core::pipeline::{Effects, Packet, Pass};
 use crate::metrics::Pushed;
 use crate::modules::truncate_to_bytes;
 use crate::routing::background;
-use crate::storage::messages::GetInboxSummary;
-use crate::storage::{DeletePrivate, GetPrivate, ListPrivate};
+use crate::storage::{DeletePrivate, GetInboxSummary, GetPrivate, ListPrivate};
 
 const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 const SUMMARY: &str = "urn:xmpp:push:summary";

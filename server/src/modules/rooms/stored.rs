@@ -15,8 +15,10 @@ use super::room::{Read, Rows, Settings, Wanted};
 use crate::core::context::NodeContext;
 use crate::core::room_events::{Event, Notice};
 use crate::modules::archive::{described, results};
-use crate::storage::messages::{ArchiveEnds, ArchiveQuery};
-use crate::storage::{GetRoomHead, ReadRoomArchive, ReadRoomRows, RoomMessage, RoomPart, StorageError};
+use crate::storage::{
+    ArchiveEnds, ArchiveQuery, GetRoomHead, ReadRoomArchive, ReadRoomRows, RoomMessage, RoomPart,
+    StorageError,
+};
 
 /// The history is searched for among this many times as many messages. The others are reactions, read marks and the like.
 const HISTORY_SEARCH_FACTOR: usize = 5;

@@ -22,7 +22,7 @@ use crate::modules::upload::test_slot;
 use crate::node::Reloader;
 use crate::node::backup::making::CurrentBackup;
 use crate::node::telemetry::LogFilter;
-use crate::storage::{ListAccounts, ListDisabled, MeasureAccount, RestoreStep};
+use crate::storage::{ListAccounts, ListDisabled, MeasureAccount, RestoreRows};
 
 /// The size of a test file in bytes.
 const CHECKED_BYTES: u64 = 1_024;
@@ -127,7 +127,7 @@ impl NodeAdmin {
             }
             Request::RestoreBegin { id, head } => restore::begin(&self.context, id, &head).await?,
             Request::RestoreRows { id, rows } => {
-                restore::step(&self.context, id, RestoreStep::Rows(rows)).await?
+                restore::step(&self.context, RestoreRows { id, rows }).await?
             }
             Request::RestoreFinish { id } => restore::finish(&self.context, id).await?,
             Request::UserList { after, disabled } => self.list(after.as_deref(), disabled).await?,

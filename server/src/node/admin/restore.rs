@@ -8,7 +8,7 @@ use super::protocol::Answer;
 use crate::core::context::NodeContext;
 use crate::node::backup::file::Head;
 use crate::storage::embedded::backup::FORMAT;
-use crate::storage::{RestoreStep, StorageError};
+use crate::storage::{BeginRestore, Change, Engine, FinishRestore, StorageError};
 
 /// How long a step is retried if the store does not accept it. This is shorter than the socket's timeout for a request.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -37,21 +37,27 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
             missing.join(", ")
         );
     }
-    step(node, id, RestoreStep::Begin).await
+    if matches!(node.storage.engine, Engine::Memory(_)) {
+        node.storage.engine.backup_source()?;
+    }
+    step(node, BeginRestore { id }).await
 }
 
 /// Ends a restore.
 pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<Answer> {
-    let done = step(node, id, RestoreStep::Finish).await?;
+    let done = step(node, FinishRestore { id }).await?;
     tracing::info!("a backup was restored");
     Ok(done)
 }
 
 /// Executes one step, and retries it if necessary. Each step can be repeated, even if its result is unknown.
-pub(crate) async fn step(node: &NodeContext, id: u64, step: RestoreStep) -> anyhow::Result<Answer> {
+pub(crate) async fn step(
+    node: &NodeContext,
+    step: impl Change<Outcome = bool> + Clone,
+) -> anyhow::Result<Answer> {
     let began = Instant::now();
     loop {
-        match node.storage.backups.restore(id, step.clone()).await {
+        match node.storage.run(step.clone()).await {
             Ok(changed) => return Ok(Answer::Done { changed }),
             Err(StorageError::Busy | StorageError::Unavailable { .. } | StorageError::Unknown)
                 if began.elapsed() < PATIENCE => {}

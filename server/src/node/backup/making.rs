@@ -1,6 +1,5 @@
 //! Backups that a running node is making. A backup is abandoned if its client stops asking for rows.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,15 +38,15 @@ impl CurrentBackup {
     /// Begins a backup with the number `id`.
     ///
     /// # Errors
-    /// See [`Backups::read_rows`](crate::storage::Backups::read_rows). It also fails if the disk is nearly full.
+    /// See [`Engine::read_rows`]. It also fails if the disk is nearly full.
     pub async fn begin(&self, node: &NodeContext, id: u64) -> Result<Head, StorageError> {
         let over = self.0.lock().take_if(|current| current.questions.is_none());
         if let Some(over) = over {
             // The task ends as soon as it notices that its client has gone. If it has panicked, its snapshot is closed too.
             let _ = over.reading.await;
         }
-        has_room(&*node.storage.engine).await?;
-        let reader = Arc::clone(&node.storage.backups).read_rows().await?;
+        has_room(&node.storage.engine).await?;
+        let reader = node.storage.engine.read_rows().await?;
         let config = node.config();
         let head = Head {
             made: node.now().to_xep0082(),
@@ -58,7 +57,7 @@ impl CurrentBackup {
             index: reader.mark().and_then(|mark| store_machine::index_of(&mark)),
         };
         let (questions, asked) = mpsc::channel(1);
-        let reading = tokio::spawn(read(reader, Arc::clone(&node.storage.engine), asked));
+        let reading = tokio::spawn(read(reader, node.storage.engine.clone(), asked));
         *self.0.lock() = Some(Current { id, questions: Some(questions), reading });
         tracing::info!("a backup begins");
         Ok(head)
@@ -89,7 +88,7 @@ impl CurrentBackup {
 
 /// Refuses a backup if the disk is nearly full. The old values of changed rows need space while a backup is made, and so may the
 /// backup itself. This space is reserved for the data of the node.
-async fn has_room(engine: &dyn Engine) -> Result<(), StorageError> {
+async fn has_room(engine: &Engine) -> Result<(), StorageError> {
     match engine.room().await? {
         Some(room) if room.is_low => {
             let mib = room.free >> 20;
@@ -106,11 +105,11 @@ async fn has_room(engine: &dyn Engine) -> Result<(), StorageError> {
 /// Answers requests until all rows are read or the client has gone.
 async fn read(
     mut reader: Box<dyn RowReader>,
-    engine: Arc<dyn Engine>,
+    engine: Engine,
     mut asked: mpsc::Receiver<oneshot::Sender<Part>>,
 ) {
     while let Ok(Some(answer)) = timeout(PATIENCE, asked.recv()).await {
-        let part = match has_room(&*engine).await {
+        let part = match has_room(&engine).await {
             Ok(()) => reader.next().await.map_err(|error| error.to_string()),
             Err(full) => Err(full.to_string()),
         };

@@ -15,9 +15,9 @@ use crate::config::HostMessages;
 use crate::core::acknowledgements::ReceivedStanzas;
 use crate::routing::in_flight;
 use crate::storage;
-use crate::storage::messages::{ArchiveQuery, GetInboxSummary, ReadArchive};
-use crate::storage::streams::{GetStream, StreamKey};
-use crate::storage::{Answer, Command, Reply, StorageBackend};
+use crate::storage::{
+    Answer, ArchiveQuery, Command, GetInboxSummary, GetStream, ReadArchive, Reply, StorageBackend, StreamKey,
+};
 
 /// A store that is unavailable for the first messages.
 struct Failing {

@@ -27,8 +27,7 @@ use crate::core::session_handle::{
 };
 use crate::routing;
 use crate::session::logouts;
-use crate::storage::messages::GetArchivePreferences;
-use crate::storage::{GetLastNumber, GetRosterNews, Login, LoginData};
+use crate::storage::{GetArchivePreferences, GetLastNumber, GetRosterNews, Login, LoginData};
 
 impl Actor for Session {
     type Context = Context<Self>;

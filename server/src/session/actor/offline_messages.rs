@@ -28,10 +28,9 @@ use crate::core::{faults, message_entry};
 use crate::metrics::Dropped;
 use crate::routing::{deliver, inbox, stored_messages, waiting_messages};
 use crate::session::outbox::Acknowledger;
-use crate::storage::StorageError;
-use crate::storage::messages::{
+use crate::storage::{
     AcknowledgeMessages, DeliverySession, DeviceId, Drained, GetInboxSummary, InboxMessage, InboxQuota,
-    InboxRead, RecordDevice, Settle,
+    InboxRead, RecordDevice, Settle, StorageError,
 };
 
 /// Maximum number of messages of one page.

@@ -23,8 +23,7 @@ use crate::core::session_handle::{NewMessage, OtherReceivers};
 use crate::core::{delivery_rules, message_entry};
 use crate::metrics::Dropped;
 use crate::routing::{inbox, stored_messages};
-use crate::storage::messages::InboxMessage;
-use crate::storage::{GetLastNumber, NumberedMessage, NumberedPage, ReadNumbers, StorageError};
+use crate::storage::{GetLastNumber, InboxMessage, NumberedMessage, NumberedPage, ReadNumbers, StorageError};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.
 const MAX_QUEUED_STANZAS: usize = 1_024;

@@ -44,7 +44,7 @@ use crate::routing;
 use crate::routing::{account_events, remote, router, stored_messages, waiting_messages};
 use crate::session::logouts;
 use crate::session::outbox::{HandedOver, Outbox};
-use crate::storage::streams::{Handled, StreamChange};
+use crate::storage::{Handled, StreamChange};
 
 /// How long a transfer waits until all stanzas of the client are handled and stored. After that, the client gets a lower number
 /// and sends the others again.

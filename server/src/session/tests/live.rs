@@ -8,7 +8,7 @@ use super::*;
 use crate::config::Durability;
 use crate::core::message_entry::{Entry, Way};
 use crate::routing::stored_messages;
-use crate::storage::messages::{
+use crate::storage::{
     ArchiveDefault, ArchivePreferences, ArchiveQuery, DeliverySession, GetInboxSummary, InboxDelivery,
     InboxQuota, MessageOwner, ReadArchive, SetArchivePreferences, StoreMessage,
 };

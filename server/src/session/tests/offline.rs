@@ -9,8 +9,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::Element;
 
 use super::*;
-use crate::storage::messages::{GetInboxSummary, InboxDelivery, MessageOwner, StoreMessage};
-use crate::storage::{EmbeddedOptions, Storage};
+use crate::storage::{EmbeddedOptions, GetInboxSummary, InboxDelivery, MessageOwner, Storage, StoreMessage};
 
 /// How many messages are sent while a session starts.
 const MESSAGES: usize = 4;

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::offline::{turns, until_messages, work};
 use super::*;
-use crate::storage::messages::{GetInboxSummary, ListInbox};
+use crate::storage::{GetInboxSummary, ListInbox};
 
 const ENABLE: &str =
     "<iq xmlns='jabber:client' type='set' id='e'><enable xmlns='urn:althing:receipts:0'/></iq>";

@@ -15,8 +15,7 @@ use althing_proto::stream::management::Count;
 use crate::core::acknowledgements::ReceivedStanzas;
 use crate::core::context::NodeContext;
 use crate::core::stream_records;
-use crate::storage::streams::{GetStream, StreamRecord};
-use crate::storage::{Answer, Command, Query, Reply, StorageBackend, StorageError};
+use crate::storage::{Answer, Command, GetStream, Query, Reply, StorageBackend, StorageError, StreamRecord};
 
 /// The hash of the stream's id.
 const HASH: [u8; 32] = [7; 32];

@@ -15,7 +15,7 @@ use crate::core::published_presence::Interests;
 use crate::core::session_handle::{EndReason, OtherReceivers, SessionHandle, Work};
 use crate::net::resume::resume;
 use crate::session::outbox::Outbox;
-use crate::storage::streams::GetStream;
+use crate::storage::GetStream;
 
 /// The old session completes a stanza that has to wait, and counts it as handled. Otherwise the client would send it again, and
 /// it would be processed twice.

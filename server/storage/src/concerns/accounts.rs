@@ -8,10 +8,7 @@ use althing_proto::sasl::Credentials;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::concern::{Change, Page, Paged, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::Tx;
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx};
 use crate::keyspace::Keyspace;
 
 #[cfg(test)]

@@ -10,11 +10,7 @@ use althing_proto::jid::{BareJid, Jid};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::concern::{Change, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tree::Tree;
-use crate::embedded::tx::{Tx, decode};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
 use crate::keyspace::Keyspace;
 use crate::{Storage, StorageError};
 
@@ -435,10 +431,6 @@ impl Storage {
         }
         Ok(Some(left))
     }
-}
-
-pub(crate) fn within(what: &'static str, size: usize, limit: usize) -> Result<(), StorageError> {
-    if size > limit { Err(StorageError::TooLarge { what, size, limit }) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -8,12 +8,9 @@ use super::accounts::{ACCOUNTS, DISABLED};
 use super::documents::{DocumentHead, document_head};
 use super::privacy::{LoadPrivacy, WhichList};
 use super::rosters::{LoadRoster, Roster};
-use crate::concern::Question;
-use crate::embedded::fault::Fault;
-use crate::embedded::messages::GetArchivePreferences;
-use crate::embedded::rows::Rows;
+use crate::concern::{Fault, Question, Rows};
 use crate::keyspace::Keyspace;
-use crate::messages::ArchivePreferences;
+use crate::{ArchivePreferences, GetArchivePreferences};
 
 pub(crate) const ROWS: &[Keyspace] = &[];
 

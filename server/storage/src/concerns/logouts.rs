@@ -7,10 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::Tx;
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::Keyspace;
 
 /// `l` user: the last [`Logout`].
@@ -51,11 +48,7 @@ impl Change for NoteLogouts {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
-        let (what, size) = ("list of logouts", self.logouts.iter().map(Logout::size).sum());
-        if size > MAX_LOGOUT_BYTES {
-            return Err(StorageError::TooLarge { what, size, limit: MAX_LOGOUT_BYTES });
-        }
-        Ok(())
+        within("list of logouts", self.logouts.iter().map(Logout::size).sum(), MAX_LOGOUT_BYTES)
     }
 
     fn room(&self) -> Room {

@@ -9,16 +9,12 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::concern::Question;
-use crate::embedded::fault::Fault;
-use crate::embedded::keys;
-use crate::embedded::messages::text_of;
-use crate::embedded::rows::Rows;
-use crate::embedded::tree::Tree;
-use crate::embedded::tx::decode;
-use crate::keyspace::Keyspace;
-use crate::messages::MAX_PAGE;
-use crate::messages::rules::{ArchiveRow, InboxRow, MailboxTotals, PageFill};
+use super::archive::ArchiveRow;
+use super::inbox::InboxRow;
+use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, PageFill, text_of};
+use crate::MAX_PAGE;
+use crate::concern::{Fault, Question, Rows, Tree, decode};
+use crate::keyspace::{Keyspace, number_in};
 
 /// This concern only reads the rows of messages.
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -34,7 +30,7 @@ impl Question for GetLastNumber {
     type Answer = u64;
 
     fn read(&self, rows: &Rows) -> Result<u64, Fault> {
-        let head: Option<MailboxTotals> = rows.read(&keys::mailbox(&self.user))?;
+        let head: Option<MailboxTotals> = rows.read(&MAILBOXES.of(&self.user))?;
         Ok(head.map_or(0, |head| head.next - 1))
     }
 }
@@ -124,21 +120,22 @@ impl ReadNumbers {
         if self.first > self.last {
             return Ok((found, through));
         }
-        let rows = |key: fn(&BareJid, u64) -> Vec<u8>| {
-            tree.range(key(&self.user, self.first)..=key(&self.user, self.last)).take(MAX_PAGE)
+        let rows = |kind: Keyspace| {
+            tree.range(kind.numbered(&self.user, self.first)..=kind.numbered(&self.user, self.last))
+                .take(MAX_PAGE)
         };
         let mut count = 0;
-        for row in rows(keys::archive_row) {
+        for row in rows(ARCHIVES) {
             let (key, value) = row?;
-            let number = keys::seq(&key)?;
+            let number = number_in(&key)?;
             found.entry(number).or_default().0 = Some(decode(&key, &value)?);
             count += 1;
             through = if count == MAX_PAGE { number } else { through };
         }
         count = 0;
-        for row in rows(keys::inbox_row) {
+        for row in rows(INBOXES) {
             let (key, value) = row?;
-            let number = keys::seq(&key)?;
+            let number = number_in(&key)?;
             found.entry(number).or_default().1 = Some(decode(&key, &value)?);
             count += 1;
             through = if count == MAX_PAGE { through.min(number) } else { through };
@@ -154,12 +151,11 @@ mod tests {
 
     use super::*;
     use crate::conformance::{on_every_place, with_users};
-    use crate::messages::{
-        AcknowledgeMessages, ArchiveDefault, DeliverySession, InboxDelivery, InboxQuota, MessageOwner,
-        Settle, StoreMessage,
-    };
     use crate::tagged::assert_golden;
-    use crate::{Answer, Query, Storage};
+    use crate::{
+        AcknowledgeMessages, Answer, ArchiveDefault, DeliverySession, InboxDelivery, InboxQuota,
+        MessageOwner, Query, Settle, Storage, StoreMessage,
+    };
 
     fn juliet() -> BareJid {
         BareJid::new("juliet@example.com").unwrap()

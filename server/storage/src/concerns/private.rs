@@ -8,10 +8,7 @@ use althing_proto::jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Page, Paged, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::Tx;
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::Keyspace;
 
 /// `p` user length(namespace, u16) namespace key: the value as given.
@@ -86,16 +83,9 @@ impl Change for PutPrivate {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
-        for (what, size, limit) in [
-            ("namespace", self.namespace.len(), MAX_KEY_BYTES),
-            ("key", self.key.len(), MAX_KEY_BYTES),
-            ("value", self.value.len(), MAX_VALUE_BYTES),
-        ] {
-            if size > limit {
-                return Err(StorageError::TooLarge { what, size, limit });
-            }
-        }
-        Ok(())
+        within("namespace", self.namespace.len(), MAX_KEY_BYTES)?;
+        within("key", self.key.len(), MAX_KEY_BYTES)?;
+        within("value", self.value.len(), MAX_VALUE_BYTES)
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

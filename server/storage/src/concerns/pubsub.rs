@@ -14,12 +14,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Page, Paged, Question, Refusal};
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode};
 use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::{Tx, decode};
 use crate::keyspace::{Keyspace, push_user};
 pub use large_items::{DropItemParts, ItemUpload, PutItemPart};
 

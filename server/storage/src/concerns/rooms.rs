@@ -17,10 +17,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Page, Paged, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::{Tx, decode};
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, push_user};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};

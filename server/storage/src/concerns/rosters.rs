@@ -1,24 +1,20 @@
 //! Rosters (RFC 6121 §2). The last changes of each roster are stored too, so that a client gets only those it has
 //! missed (§2.6).
 
-mod rules;
+use std::collections::HashMap;
 
 use althing_cluster::disk::Room;
+use althing_cluster::wire;
 use althing_proto::jid::BareJid;
-use althing_proto::roster::{RosterChange, RosterError, RosterItem, RosterOutcome};
+use althing_proto::roster::{
+    Direction, RosterChange, RosterError, RosterItem, RosterOutcome, SubscriptionEvent, apply,
+};
+use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account};
-use crate::concern::{Change, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tree::Tree;
-use crate::embedded::tx::{Tx, decode};
-use crate::keyspace::{Keyspace, left_out, push_user, user};
-use althing_cluster::wire;
-
-pub(crate) use rules::{HISTORY, RosterHead};
-use rules::{UNBOUNDED, ended_with, missed};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode};
+use crate::keyspace::{Keyspace, left_out, number_in, push_user, user};
 
 /// `r` user: the [`RosterHead`]. `r` user contact: the [`RosterItem`] of a contact.
 pub(crate) const ROSTERS: Keyspace = Keyspace::of_users(b'r').restored(restored);
@@ -31,12 +27,6 @@ pub(crate) const ROWS: &[Keyspace] = &[ROSTERS, CHANGES];
 pub(crate) fn item_key(owner: &BareJid, contact: &BareJid) -> Vec<u8> {
     let mut key = ROSTERS.of(owner);
     push_user(&mut key, contact);
-    key
-}
-
-fn change_key(owner: &BareJid, version: u64) -> Vec<u8> {
-    let mut key = CHANGES.of(owner);
-    key.extend_from_slice(&version.to_be_bytes());
     key
 }
 
@@ -168,8 +158,8 @@ fn put_item(
         rows.put(ROSTERS.of(owner), &head)?;
     }
     for version in old_head.version + 1..=head.version {
-        rows.put(change_key(owner, version), contact)?;
-        rows.take(change_key(owner, version.saturating_sub(HISTORY)))?;
+        rows.put(CHANGES.numbered(owner, version), contact)?;
+        rows.take(CHANGES.numbered(owner, version.saturating_sub(HISTORY)))?;
     }
     let key = item_key(owner, contact);
     match item {
@@ -284,11 +274,10 @@ impl GetRosterNews {
             return Ok(None);
         }
         let mut noted = Vec::new();
-        for entry in rows.range(change_key(owner, version + 1)..=change_key(owner, head.version)) {
+        for entry in rows.range(CHANGES.numbered(owner, version + 1)..=CHANGES.numbered(owner, head.version))
+        {
             let (key, value) = entry?;
-            let number = key.last_chunk().copied().map(u64::from_be_bytes);
-            let number = number.ok_or_else(|| Fault::Row("a change without a version".to_owned()))?;
-            noted.push((number, decode::<BareJid>(&key, &value)?));
+            noted.push((number_in(&key)?, decode::<BareJid>(&key, &value)?));
         }
         let Some(noted) = missed(head, *version, noted, *most) else { return Ok(None) };
         let mut changes = Vec::with_capacity(noted.len());
@@ -298,4 +287,105 @@ impl GetRosterNews {
         }
         Ok(Some(RosterUpdates::Changes { version: head.version, changes }))
     }
+}
+
+/// Number of changes that are stored per roster, for clients that return with an older version.
+pub(crate) const HISTORY: u64 = 100;
+
+/// Larger than all versions of rosters that were never restored from a backup: these begin at the time in milliseconds
+/// since 1970.
+const VERSIONS_PER_RESTORE: u64 = 1 << 42;
+
+/// Number of restores with different versions. After so many, the versions repeat.
+const RESTORES: u64 = 1 << 20;
+
+/// The data of a roster besides its items.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct RosterHead {
+    /// Increases by one with each change that is sent as a roster push.
+    pub(crate) version: u64,
+    /// Number of items that are listed.
+    items: u32,
+    /// Number of items that only represent a subscription request.
+    requests: u32,
+}
+
+impl RosterHead {
+    /// The empty roster of an account that was created at this time. Its version begins there, so a client never knows
+    /// a version from an earlier account with the same name.
+    pub(crate) fn of_new(created: Timestamp) -> Self {
+        RosterHead { version: created.as_millis(), ..RosterHead::default() }
+    }
+
+    /// The head after the restore with this number. Its version differs from all versions before the restore and from
+    /// those of other restores, because clients may know versions that are newer than the backup.
+    pub(crate) fn restored(self, restore: u64) -> Self {
+        let epoch = 1 + restore % RESTORES;
+        RosterHead { version: self.version % VERSIONS_PER_RESTORE + epoch * VERSIONS_PER_RESTORE, ..self }
+    }
+
+    /// Applies `change` to the item `before` of `contact`. Returns the new head, and the outcome with the new item.
+    pub(crate) fn change(
+        self,
+        before: Option<RosterItem>,
+        contact: &BareJid,
+        change: RosterChange,
+        limits: RosterLimits,
+    ) -> Result<(RosterHead, RosterOutcome), RosterError> {
+        let (old_items, old_requests) = count(before.as_ref());
+        let outcome = apply(before, contact, change)?;
+        let (new_items, new_requests) = count(outcome.item.as_ref());
+        if new_items > old_items && self.items >= limits.items {
+            return Err(RosterError::RosterFull);
+        }
+        if new_requests > old_requests && self.requests >= limits.requests {
+            return Err(RosterError::TooManyRequests);
+        }
+        let head = RosterHead {
+            version: self.version + u64::from(outcome.push),
+            items: (self.items + new_items).saturating_sub(old_items),
+            requests: (self.requests + new_requests).saturating_sub(old_requests),
+        };
+        Ok((head, outcome))
+    }
+
+    /// Whether all changes since `version` can still be stored.
+    pub(crate) fn remembers(self, version: u64) -> bool {
+        version <= self.version && self.version - version <= HISTORY
+    }
+}
+
+/// The changes since `version`, as version and contact. Each contact is listed once, with its last change. `noted` has
+/// the stored changes in order. `None` if one of them is missing, or if more than `most` contacts have changed.
+pub(crate) fn missed(
+    head: RosterHead,
+    version: u64,
+    noted: Vec<(u64, BareJid)>,
+    most: u32,
+) -> Option<Vec<(u64, BareJid)>> {
+    if !noted.iter().map(|(number, _)| *number).eq(version + 1..=head.version) {
+        return None;
+    }
+    let mut last = HashMap::new();
+    for (number, contact) in &noted {
+        last.insert(contact.clone(), *number);
+    }
+    let mut missed = noted;
+    missed.retain(|(number, contact)| last.get(contact) == Some(number));
+    (missed.len() <= most as usize).then_some(missed)
+}
+
+/// No limits, for changes that add no item.
+pub(crate) const UNBOUNDED: RosterLimits = RosterLimits { items: u32::MAX, requests: u32::MAX };
+
+/// The changes of a contact's item for a user whose account is deleted. `item` is the user's item for the contact.
+pub(crate) fn ended_with(item: &RosterItem) -> impl Iterator<Item = RosterChange> + use<> {
+    item.cancellations().map(|kind| {
+        RosterChange::Subscription(SubscriptionEvent { direction: Direction::Inbound, kind, request: None })
+    })
+}
+
+/// The number of listed items (0 or 1), and of items that only represent a subscription request.
+fn count(item: Option<&RosterItem>) -> (u32, u32) {
+    item.map_or((0, 0), |item| (u32::from(item.listed), u32::from(!item.listed)))
 }

@@ -8,10 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::pubsub::memberships::Membership;
 use super::pubsub::{PubsubNode, Used, node_key, row_bytes, within, write_node};
 use crate::StorageError;
-use crate::concern::{Change, Page, Paged, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::{Tx, decode};
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
 
 /// `S` owner length(node, u16) node subscriber: the [`SubscriptionState`].

@@ -12,10 +12,7 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Question, Refusal};
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::{Tx, decode};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
 
 /// `U` user id: the [`Upload`].

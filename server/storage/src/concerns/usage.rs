@@ -3,13 +3,10 @@
 use althing_proto::jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::concern::Question;
+use super::messages::{MAILBOXES, MailboxTotals};
+use crate::concern::{Fault, Question, Rows};
 use crate::concerns::keyspaces_by_concern;
-use crate::embedded::fault::Fault;
-use crate::embedded::keys;
-use crate::embedded::rows::Rows;
 use crate::keyspace::Keyspace;
-use crate::messages::rules::MailboxTotals;
 
 /// This concern only reads the rows of others.
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -47,10 +44,10 @@ impl Question for MeasureAccount {
                     usage.bytes += (key.len() + value.len()) as u64;
                 }
             }
-            if kinds.iter().any(|kind| kind.has(&keys::mailbox(&self.user))) {
+            if kinds.iter().any(|kind| kind.has(&MAILBOXES.of(&self.user))) {
                 // The text of a message is shared by its owners and has no user in its key. Its full size counts for
                 // each owner.
-                let head: Option<MailboxTotals> = rows.read(&keys::mailbox(&self.user))?;
+                let head: Option<MailboxTotals> = rows.read(&MAILBOXES.of(&self.user))?;
                 usage.bytes += head.map_or(0, |head| head.archived_bytes.max(head.waiting_bytes));
             }
             usages.extend((usage.rows > 0).then_some(usage));

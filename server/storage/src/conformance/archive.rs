@@ -4,19 +4,15 @@ use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 
-use super::super::messages::{
-    ArchiveDefault, ArchiveEnds, ArchivePage, ArchivePreferences, ArchiveQuery, DeliverySession, InboxRead,
-    Kept, MAX_MESSAGE_BYTES, MAX_PAGE_BYTES, MAX_PREFERENCES, MessageName, MessageOwner, StoreMessage,
-    SweepRules, UnknownStanzaId,
-};
 use super::super::{Storage, StorageError};
 use super::messages::{JULIET, ROMEO, id, keep, message};
 use super::{account, change, jid, named, with_users};
-use crate::messages::{
-    GetArchiveEnds, GetArchivePreferences, GetInboxSummary, ReadArchive, RetractMessage,
-    SetArchivePreferences, SweepMessages,
+use crate::{
+    ArchiveDefault, ArchiveEnds, ArchivePage, ArchivePreferences, ArchiveQuery, CreateAccount, DeleteAccount,
+    DeliverySession, GetArchiveEnds, GetArchivePreferences, GetInboxSummary, InboxRead, Kept,
+    MAX_MESSAGE_BYTES, MAX_PAGE_BYTES, MAX_PREFERENCES, MessageName, MessageOwner, ReadArchive,
+    RetractMessage, SetArchivePreferences, StoreMessage, SweepMessages, SweepRules, UnknownStanzaId,
 };
-use crate::{CreateAccount, DeleteAccount};
 
 fn at(millis: u64) -> Timestamp {
     Timestamp::from_millis(millis)

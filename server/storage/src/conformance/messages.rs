@@ -8,7 +8,7 @@ use althing_proto::time::Timestamp;
 
 use super::super::{PrivacyLimits, Storage, StorageError};
 use super::{account, jid, with_users};
-use crate::messages::*;
+use crate::*;
 use crate::{ChangePrivacy, CreateAccount, DeleteAccount, SetDisabled};
 
 pub(crate) const ROMEO: &str = "romeo@example.com";

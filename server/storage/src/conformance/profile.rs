@@ -5,10 +5,9 @@ use althing_proto::privacy::PrivacyChange;
 use althing_proto::time::Timestamp;
 use bytes::Bytes;
 
-use super::super::messages::{ArchiveDefault, ArchivePreferences};
 use super::{account, change, jid, named, with_users};
-use crate::messages::SetArchivePreferences;
 use crate::*;
+use crate::{ArchiveDefault, ArchivePreferences, SetArchivePreferences};
 
 fn document(byte: u8, size: usize) -> NewDocument {
     let content = (0..size).map(|at| byte.wrapping_add((at / 1_000) as u8)).collect::<Vec<_>>();

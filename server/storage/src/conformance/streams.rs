@@ -5,14 +5,14 @@ use althing_proto::jid::FullJid;
 use althing_proto::stream::management::Count;
 use althing_proto::time::Timestamp;
 
-use super::super::messages::{Kept, Settle};
-use super::super::streams::{CommitPosition, Handled, MAX_CHANGES, StreamChange, StreamKey, StreamRecord};
 use super::super::{Storage, StorageError};
 use super::messages::{JULIET, id, message};
 use super::{account, jid, with_users};
-use crate::messages::{AcknowledgeMessages, GetInboxMessage};
-use crate::streams::{ChangeStreams, GetStream, ListStreams, MakeStreamSecret};
-use crate::{CreateAccount, DeleteAccount};
+use crate::{
+    AcknowledgeMessages, ChangeStreams, CommitPosition, CreateAccount, DeleteAccount, GetInboxMessage,
+    GetStream, Handled, Kept, ListStreams, MAX_CHANGES, MakeStreamSecret, Settle, StreamChange, StreamKey,
+    StreamRecord,
+};
 
 pub(crate) fn stream(user: &str, resource: &str, seed: u8) -> StreamKey {
     StreamKey { jid: FullJid::new(&format!("{user}/{resource}")).unwrap(), hash: [seed; 32] }

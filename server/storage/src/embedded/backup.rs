@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use althing_cluster::disk::Room;
 use althing_cluster::store_log::RowReader;
-use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -17,14 +16,13 @@ use super::fault::Fault;
 use super::tx::{Tx, decode};
 use super::undo::Purpose;
 use super::{Embedded, keys, replica};
-use crate::backup::{Backups, RestoreStep};
-use crate::concern::{Change, Refusal};
+use crate::StorageError;
+use crate::concern::{Change, ReadRows, Refusal};
 use crate::concerns::accounts::{ACCOUNTS, Account};
 use crate::concerns::keyspaces;
 use crate::concerns::rosters::{ROSTERS, RosterHead};
 use crate::keyspace::Keyspace;
-use crate::reply::{Outcome as _, Reply};
-use crate::{Engine as _, StorageBackend, StorageError};
+use crate::reply::Reply;
 
 pub(crate) const ROWS: &[Keyspace] = &[keys::STORE];
 
@@ -210,23 +208,9 @@ impl Change for FinishRestore {
     }
 }
 
-/// Runs a step of a restore as a command.
-pub(crate) async fn restore<S: StorageBackend + ?Sized>(
-    store: &S,
-    id: u64,
-    step: RestoreStep,
-) -> Result<bool, StorageError> {
-    let command = match step {
-        RestoreStep::Begin => BeginRestore { id }.into(),
-        RestoreStep::Rows(rows) => RestoreRows { id, rows }.into(),
-        RestoreStep::Finish => FinishRestore { id }.into(),
-    };
-    bool::of_reply(store.run(command).await?)
-}
-
-#[async_trait]
-impl Backups for Embedded {
-    async fn read_rows(self: Arc<Self>) -> Result<Box<dyn RowReader>, StorageError> {
+impl Embedded {
+    /// Begins the snapshot for a backup.
+    pub(crate) async fn read_rows(self: Arc<Self>) -> Result<Box<dyn RowReader>, StorageError> {
         if self.is_restoring() {
             return Err(StorageError::Restoring);
         }
@@ -243,14 +227,6 @@ impl Backups for Embedded {
                 other => other,
             }
         })
-    }
-
-    async fn restore(&self, id: u64, step: RestoreStep) -> Result<bool, StorageError> {
-        restore(self, id, step).await
-    }
-
-    fn is_restoring(&self) -> bool {
-        self.rows_restoring()
     }
 }
 

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::samples::any_command;
 use super::{Embedded, EmbeddedOptions, Memory, chunk};
-use crate::{Backups as _, Engine as _, StorageBackend as _, StorageEngine};
+use crate::{StorageBackend as _, StorageEngine};
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(8))]

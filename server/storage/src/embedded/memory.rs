@@ -1,15 +1,11 @@
 //! A store in memory, for tests and for `storage.backend = "memory"`. The rows are lost with the value.
 
-use std::sync::Arc;
-
-use althing_cluster::store_log::RowReader;
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
 
 use super::rows::Rows;
 use super::writer;
-use crate::backup::{Backups, RestoreStep};
-use crate::{Answer, Command, Engine, Query, Reply, Room, StorageBackend, StorageError};
+use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
 
 /// Applies each command immediately, in the thread of the caller.
 pub struct Memory {
@@ -52,55 +48,9 @@ impl StorageBackend for Memory {
     }
 }
 
-#[async_trait]
-impl Backups for Memory {
-    async fn read_rows(self: Arc<Self>) -> Result<Box<dyn RowReader>, StorageError> {
-        Err(nothing_lasts())
-    }
-
-    async fn restore(&self, _: u64, _: RestoreStep) -> Result<bool, StorageError> {
-        Err(nothing_lasts())
-    }
-
-    fn is_restoring(&self) -> bool {
-        false
-    }
-}
-
-fn nothing_lasts() -> StorageError {
-    StorageError::Backup {
-        why: "storage.backend is \"memory\": nothing of it lasts, and it has no backups".to_owned(),
-    }
-}
-
-#[async_trait]
-impl Engine for Memory {
-    async fn flush(&self) -> Result<(), StorageError> {
-        self.rows.read().as_ref().map(|_| ()).ok_or(StorageError::Closed)
-    }
-
-    async fn close(&self) -> Result<(), StorageError> {
+impl Memory {
+    /// Drops the rows.
+    pub(crate) fn close(&self) {
         drop(self.rows.write().take());
-        Ok(())
-    }
-
-    fn failure(&self) -> Option<StorageError> {
-        None
-    }
-
-    fn queued(&self) -> usize {
-        0
-    }
-
-    async fn size_on_disk(&self) -> Result<u64, StorageError> {
-        Ok(0)
-    }
-
-    async fn room(&self) -> Result<Option<Room>, StorageError> {
-        Ok(None)
-    }
-
-    fn is_full(&self) -> bool {
-        false
     }
 }

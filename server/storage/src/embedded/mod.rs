@@ -13,8 +13,6 @@
 //! | `tree`       | the sorted map that contains the rows                                         |
 //! | `parts`      | splits large rows of sled into parts                                          |
 //! | `memory`     | the store in memory, without threads and files                                |
-//! | [`messages`] | stored messages: commands, rows, queries                                      |
-//! | [`streams`]  | records of streams                                                            |
 //! | [`backup`]   | reads all rows for a backup, and restores them                                |
 //! | `keys`       | the trees and keys                                                            |
 //! | `domains`    | converts rows of internationalized domains that an earlier release wrote      |
@@ -26,8 +24,6 @@
 //! The threads of callers never use the engine directly, because it may block for many milliseconds.
 
 pub mod backup;
-pub mod messages;
-pub mod streams;
 
 mod chunk;
 mod disk;
@@ -55,7 +51,7 @@ mod replica_tests;
 #[cfg(test)]
 mod samples;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use memory::Memory;
 pub use replica::EmbeddedReplica;

@@ -11,12 +11,12 @@ use proptest::prelude::*;
 
 use super::super::conformance::{account, ask, jid, named, run};
 use super::chunk;
-use super::messages::tests::assert_whole;
 use super::samples::{any_command, create, delete, keep, put, roster};
 use super::tests::with_sled;
 use super::tree::Tree;
 use super::{Embedded, EmbeddedOptions, EmbeddedReplica, keys};
 use crate::concerns::accounts::{ACCOUNTS, DELETIONS, DELETIONS_PER_BATCH};
+use crate::concerns::messages::tests::assert_whole;
 use crate::*;
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -178,7 +178,7 @@ async fn a_deletion_in_steps_leaves_the_same_rows() {
     with_sled(cut.dir.path(), |_, tree| {
         let user = jid(user);
         tree.remove(ACCOUNTS.of(&user)).unwrap();
-        tree.remove(keys::mailbox(&user)).unwrap();
+        tree.remove(MAILBOXES.of(&user)).unwrap();
         tree.insert(DELETIONS.of(&user), b"").unwrap();
         tree.insert(keys::APPLIED_AFTER_MARK, &1_u64.to_be_bytes()).unwrap();
     });

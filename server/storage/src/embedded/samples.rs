@@ -6,7 +6,7 @@ use althing_proto::roster::{Direction, RosterChange, SubscriptionEvent, Subscrip
 use althing_proto::time::Timestamp;
 use proptest::prelude::*;
 
-use super::messages::tests as messages;
+use crate::concerns::messages::tests as messages;
 use crate::conformance::messages::message;
 use crate::conformance::{account, jid, named};
 use crate::*;
@@ -106,7 +106,7 @@ pub(super) fn any_command() -> impl Strategy<Value = Command> {
     ]);
     prop_oneof![
         15 => messages::any_command(&["a@example.com", "b@example.com", "c@example.org"]),
-        3 => user().prop_flat_map(super::streams::any_command),
+        3 => user().prop_flat_map(crate::concerns::streams::tests::any_command),
         2 => user().prop_map(create),
         1 => user().prop_map(delete),
         1 => (user(), any::<u8>()).prop_map(|(user, seed)| {

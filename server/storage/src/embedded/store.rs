@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
-use althing_cluster::disk::Room as Level;
 use async_trait::async_trait;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
@@ -13,8 +12,8 @@ use super::fault::Fault;
 use super::reader::{self, Read, Readers};
 use super::rows::Rows;
 use super::writer::{self, Caller, Write};
-use crate::space::{DiskSpace, Room};
-use crate::{Answer, Command, Engine, Query, Reply, StorageBackend, StorageError};
+use crate::space::DiskSpace;
+use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
 
 /// Database engines for the embedded store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,11 +47,11 @@ impl Default for EmbeddedOptions {
     }
 }
 
-/// The embedded store. If it is dropped without [`Engine::close`], its threads complete the queued requests and end.
+/// The embedded store. If it is dropped without being closed, its threads complete the queued requests and end.
 pub struct Embedded {
     /// Weak, so that the database is closed when its threads end, not when the last handle is dropped.
     rows: Weak<Rows>,
-    space: Arc<DiskSpace>,
+    pub(crate) space: Arc<DiskSpace>,
     /// `None` after the store was closed.
     queues: RwLock<Option<Queues>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -104,17 +103,8 @@ impl Embedded {
         })
     }
 
-    /// Answers a query.
-    ///
-    /// # Errors
-    /// The same as for every read.
-    pub async fn read(&self, query: Query) -> Result<Answer, StorageError> {
-        query.check()?;
-        self.on_reader(move |rows| query.read(rows)).await
-    }
-
     /// Whether a backup is being restored.
-    pub(crate) fn rows_restoring(&self) -> bool {
+    pub(crate) fn is_restoring(&self) -> bool {
         self.rows.upgrade().is_some_and(|rows| rows.is_restoring())
     }
 
@@ -123,21 +113,12 @@ impl Embedded {
         Arc::clone(&self.space)
     }
 
-    /// Refuses a change that needs more free space than the disk has. This is checked before the change is queued,
-    /// because a store cannot be used after the system has refused a write.
-    fn admit(&self, command: &Command) -> Result<(), StorageError> {
-        self.space.admit(command.room())
-    }
-
-    async fn write(
-        &self,
-        command: impl Into<Option<Command>>,
-        is_durable: bool,
-    ) -> Result<Reply, StorageError> {
-        let command = command.into();
-        command.as_ref().map_or(Ok(()), |command| self.admit(command))?;
+    async fn write(&self, command: Command, is_durable: bool) -> Result<Reply, StorageError> {
+        command.check()?;
+        // Checked before the change is queued, because a store cannot be used after the system has refused a write.
+        self.space.admit(command.room())?;
         let (reply, answer) = oneshot::channel();
-        self.queue(Write::Command { command: command.map(Box::new), caller: Caller { reply, is_durable } })?;
+        self.queue(Write::Command(Box::new(command), Caller { reply, is_durable }))?;
         answer.await.unwrap_or_else(|_| Err(self.gone()))
     }
 
@@ -150,7 +131,7 @@ impl Embedded {
         })
     }
 
-    async fn on_reader<T, F>(&self, read: F) -> Result<T, StorageError>
+    pub(crate) async fn on_reader<T, F>(&self, read: F) -> Result<T, StorageError>
     where
         T: Send + 'static,
         F: FnOnce(&Rows) -> Result<T, Fault> + Send + 'static,
@@ -197,17 +178,16 @@ impl Embedded {
 #[async_trait]
 impl StorageBackend for Embedded {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        command.check()?;
         self.write(command, true).await
     }
 
     async fn run_unflushed(&self, command: Command) -> Result<Reply, StorageError> {
-        command.check()?;
         self.write(command, false).await
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
-        self.read(query).await
+        query.check()?;
+        self.on_reader(move |rows| query.read(rows)).await
     }
 }
 
@@ -234,13 +214,9 @@ fn spawn(
     })
 }
 
-#[async_trait]
-impl Engine for Embedded {
-    async fn flush(&self) -> Result<(), StorageError> {
-        self.write(None, true).await.map(|_done| ())
-    }
-
-    async fn close(&self) -> Result<(), StorageError> {
+impl Embedded {
+    /// Completes the queued writes and closes the files.
+    pub(crate) async fn close(&self) -> Result<(), StorageError> {
         // Keeps the rows alive until the threads have ended, so that a failure can still be read.
         let rows = self.rows.upgrade();
         drop(self.queues.write().take());
@@ -257,26 +233,12 @@ impl Engine for Embedded {
         closing.await.map_err(|_| StorageError::Closed)?.map_or(Ok(()), Err)
     }
 
-    fn failure(&self) -> Option<StorageError> {
+    pub(crate) fn failure(&self) -> Option<StorageError> {
         self.rows.upgrade().and_then(|rows| rows.failure())
     }
 
-    fn queued(&self) -> usize {
+    pub(crate) fn queued(&self) -> usize {
         let queues = self.queues.read();
         queues.as_ref().map_or(0, |queues| queues.writes.max_capacity() - queues.writes.capacity())
-    }
-
-    async fn size_on_disk(&self) -> Result<u64, StorageError> {
-        self.on_reader(Rows::size_on_disk).await
-    }
-
-    async fn room(&self) -> Result<Option<Room>, StorageError> {
-        let space = Arc::clone(&self.space);
-        let looked = tokio::task::spawn_blocking(move || space.look());
-        looked.await.map_err(|_| StorageError::Closed)?.map(Some)
-    }
-
-    fn is_full(&self) -> bool {
-        self.space.admit(Level::Enough).is_err()
     }
 }

@@ -6,7 +6,7 @@ use althing_proto::time::Timestamp;
 
 use super::super::conformance::messages::{JULIET, archived, ids, keep, message};
 use super::super::conformance::{account, ask, change, jid, named, run, with_users};
-use super::super::{Engine as _, Roster, Storage, StorageError};
+use super::super::{Roster, Storage, StorageError};
 use super::{Embedded, EmbeddedOptions, keys};
 use crate::concerns::accounts::{ACCOUNTS, DELETIONS, DELETIONS_PER_BATCH};
 use crate::concerns::private::row_key;

@@ -10,8 +10,8 @@ use parking_lot::RwLock;
 
 use super::fault::Fault;
 use super::parts;
-use super::tx::decode;
 use super::view::Batch;
+use crate::concern::ReadRows;
 
 /// Rows sorted by key. A clone refers to the same rows.
 #[derive(Clone)]
@@ -38,11 +38,6 @@ impl Tree {
     /// An empty map in memory.
     pub(crate) fn in_memory() -> Self {
         Tree::Memory(Arc::default())
-    }
-
-    /// The value of a row.
-    pub(crate) fn read<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
-        self.get(key)?.map(|value| decode(key, &value)).transpose()
     }
 
     /// The bytes of a row.
@@ -165,6 +160,16 @@ impl Tree {
             Tree::Fjall(tree) => tree.iter().try_for_each(|row| tree.remove(row.key()?))?,
         }
         Ok(())
+    }
+}
+
+impl ReadRows for Tree {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.get(key)
+    }
+
+    fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
+        self.scan_prefix(prefix).map(|row| row.map(|(key, value)| (key.to_vec(), value))).collect()
     }
 }
 

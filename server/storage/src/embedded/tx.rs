@@ -13,7 +13,7 @@ use super::fault::Fault;
 use super::tree::MAX_KEY_BYTES;
 use super::view::View;
 use crate::StorageError;
-use crate::concern::Refusal;
+use crate::concern::{ReadRows, Refusal};
 use crate::concerns::accounts::ACCOUNTS;
 
 /// See the module documentation.
@@ -42,16 +42,6 @@ impl<'a, 'v> Tx<'a, 'v> {
     /// Records that `user` has more rows to delete, by further batches.
     pub(crate) fn leave_unfinished(&mut self, user: BareJid) {
         self.view.unfinished = Some(user);
-    }
-
-    /// The bytes of a row.
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        self.view.get(key)
-    }
-
-    /// The value of a row.
-    pub(crate) fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
-        self.get(key)?.map(|value| decode(key, &value)).transpose()
     }
 
     /// Writes a row.
@@ -136,19 +126,24 @@ impl<'a, 'v> Tx<'a, 'v> {
         Ok(keys)
     }
 
-    /// All rows whose keys begin with `prefix`, sorted by key.
-    pub(crate) fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
-        let mut keys = self.keys(prefix, usize::MAX)?;
-        keys.sort_unstable();
-        let rows = keys.into_iter().map(|key| Ok(self.get(&key)?.map(|value| (key, value))));
-        rows.filter_map(Result::transpose).collect()
-    }
-
     /// Number of rows whose keys begin with `prefix`, and the size of their values and the rest of their keys in bytes.
     pub(crate) fn fill(&self, prefix: &[u8]) -> Result<(u64, u64), Fault> {
         let rows = self.rows(prefix)?;
         let bytes = rows.iter().map(|(key, value)| key.len() - prefix.len() + value.len()).sum::<usize>();
         Ok((rows.len() as u64, bytes as u64))
+    }
+}
+
+impl ReadRows for Tx<'_, '_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.view.get(key)
+    }
+
+    fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
+        let mut keys = self.keys(prefix, usize::MAX)?;
+        keys.sort_unstable();
+        let rows = keys.into_iter().map(|key| Ok(self.get(&key)?.map(|value| (key, value))));
+        rows.filter_map(Result::transpose).collect()
     }
 }
 

@@ -21,13 +21,8 @@ const GROUP: usize = 512;
 
 /// An entry of the writer's queue.
 pub(crate) enum Write {
-    /// A change.
-    Command {
-        /// The command to apply; `None` only requests a flush. It is boxed, because the queue is long and mostly empty.
-        command: Option<Box<Command>>,
-        /// The caller that waits for the answer.
-        caller: Caller,
-    },
+    /// A change and its caller. It is boxed, because the queue is long and mostly empty.
+    Command(Box<Command>, Caller),
     /// A job that runs between two groups of commands, and delivers its own result.
     Alone(Box<dyn FnOnce(&Rows) + Send>),
 }
@@ -49,7 +44,7 @@ impl Caller {
 }
 
 /// Commands that share one flush, each with its caller.
-type Group = (Vec<Option<Box<Command>>>, Vec<Caller>);
+type Group = (Vec<Command>, Vec<Caller>);
 
 /// Runs until all senders are dropped and the queue is empty. The database is closed afterwards.
 pub(crate) fn run(rows: &Arc<Rows>, mut queue: mpsc::Receiver<Write>) {
@@ -67,8 +62,8 @@ fn work(rows: &Rows, taken: &mut Vec<Write>) {
     let mut group = Group::default();
     for write in taken.drain(..) {
         match write {
-            Write::Command { command, caller } => {
-                group.0.push(command);
+            Write::Command(command, caller) => {
+                group.0.push(*command);
                 group.1.push(caller);
             }
             Write::Alone(job) => {
@@ -106,24 +101,19 @@ fn answer(rows: &Rows, (commands, callers): Group) {
 
 /// Applies a single command.
 pub(crate) fn apply_one(rows: &Rows, command: Command) -> Result<Reply, StorageError> {
-    let answer = apply(rows, vec![Some(Box::new(command))])?.pop();
+    let answer = apply(rows, vec![command])?.pop();
     rows.flush().map_err(|fault| rows.fail(fault))?;
     answer.unwrap_or(Err(StorageError::Closed))
 }
 
 /// Applies `commands` without a flush. After an error of the whole call, it is unknown whether they are on disk.
-fn apply(
-    rows: &Rows,
-    commands: Vec<Option<Box<Command>>>,
-) -> Result<Vec<Result<Reply, StorageError>>, StorageError> {
+fn apply(rows: &Rows, commands: Vec<Command>) -> Result<Vec<Result<Reply, StorageError>>, StorageError> {
     usable(rows)?;
     let mut answers = Vec::with_capacity(commands.len());
     let written = (|| {
         let mut view = View::new(rows);
         for command in commands {
-            answers.push(command.map_or(Ok(Reply::Done(true)), |command| {
-                view.apply(*command).map_err(|fault| rows.explain(fault, "apply a change to"))
-            }));
+            answers.push(view.apply(command).map_err(|fault| rows.explain(fault, "apply a change to")));
             if view.is_full() {
                 write(rows, std::mem::replace(&mut view, View::new(rows)))?;
             }

@@ -7,7 +7,6 @@
 //! | `lanes`  | the order in which messages are sent to replicas of other nodes    |
 //! | `serve`  | how a replica answers requests of other nodes                      |
 //! | `lag`    | whether the replica of this node is behind, so that others are used |
-//! | `traits` | the implementation of the storage traits                           |
 //!
 //! **Reads** wait until the replica has all changes that were committed when the read began. So a node reads its own
 //! writes and those of all others, through any replica. If the replica of this node is behind by more than
@@ -69,7 +68,6 @@ mod lag;
 mod lanes;
 mod remote;
 mod serve;
-mod traits;
 
 #[cfg(test)]
 pub(crate) mod fake;
@@ -84,12 +82,12 @@ use std::time::Duration;
 use althing_cluster::disk::{Disk, Gate, Room};
 use althing_cluster::store_log::{StoreLog, StoreLogError};
 use althing_proto::jid::BareJid;
+use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::embedded::Embedded;
-use super::messages::StoreMessage;
-use super::streams::StoreStreamMessage;
-use super::{Answer, Command, Query, Reply, StorageError};
+use super::{Answer, Command, Query, Reply, StorageBackend, StorageError};
+use crate::{StoreMessage, StoreStreamMessage};
 
 use lag::Lag;
 use lanes::{Lanes, Way};
@@ -132,9 +130,9 @@ const MAX_PAUSE: Duration = Duration::from_millis(400);
 
 /// The store of a node in a cluster.
 pub struct Replicated {
-    log: Arc<dyn StoreLog>,
+    pub(crate) log: Arc<dyn StoreLog>,
     /// The rows of this node, if it may have a replica. Only the Raft group writes them.
-    local: Option<Arc<Embedded>>,
+    pub(crate) local: Option<Arc<Embedded>>,
     remote: Arc<dyn RemoteStore>,
     deadlines: Deadlines,
     closed: AtomicBool,
@@ -165,7 +163,7 @@ impl Replicated {
 
     /// The rows of this node, if they are a working replica. While the disk has too little free space, the replica
     /// stands still, and other nodes are asked.
-    fn replica(&self) -> Option<&Arc<Embedded>> {
+    pub(crate) fn replica(&self) -> Option<&Arc<Embedded>> {
         self.local.as_ref().filter(|_| self.gate.is_open() && self.log.is_replica())
     }
 
@@ -174,35 +172,13 @@ impl Replicated {
         self.replica().filter(|_| !self.lag.is_behind())
     }
 
-    fn check_open(&self) -> Result<(), StorageError> {
-        if self.closed.load(Ordering::Acquire) { Err(StorageError::Closed) } else { Ok(()) }
+    /// Refuses all later requests.
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
     }
 
-    /// Answers a query, through the replica of this node or of another one.
-    async fn read(&self, query: Query) -> Result<Answer, StorageError> {
-        self.check_open()?;
-        query.check()?;
-        let mut attempts = Attempts::until(Instant::now() + self.deadlines.request);
-        loop {
-            let why = match self.current_replica() {
-                Some(rows) => match self.read_before(attempts.deadline, rows, &query).await {
-                    Some(Err(StorageError::Unavailable { why })) => why,
-                    Some(other) => return other,
-                    None if self.lag.is_behind() => continue,
-                    None => "this node's replica did not catch up in time".to_owned(),
-                },
-                // The replicas of older releases would not answer.
-                None if query.since() > self.log.version() => return Err(unknown_elsewhere(query.name())),
-                None => match self.read_there(&query, attempts.deadline).await? {
-                    Ok(answer) => return Ok(answer),
-                    Err(why) => why,
-                },
-            };
-            if !attempts.pause().await {
-                return Err(StorageError::Unavailable { why });
-            }
-            self.check_open()?;
-        }
+    fn check_open(&self) -> Result<(), StorageError> {
+        if self.closed.load(Ordering::Acquire) { Err(StorageError::Closed) } else { Ok(()) }
     }
 
     /// Reads the rows of this node. Returns `None` if it takes too long, which may mean that the replica is behind others.
@@ -234,7 +210,7 @@ impl Replicated {
                 return Err(StorageError::Unavailable { why: "the disk of this node has no room".to_owned() });
             }
         }
-        rows.read(query.clone()).await
+        rows.ask(query.clone()).await
     }
 
     /// Asks each replica once, until one answers. The inner error is the reason why none did.
@@ -257,36 +233,6 @@ impl Replicated {
             };
         }
         Ok(Err(why))
-    }
-
-    /// Makes a change, through the replica of this node or of another one.
-    async fn write(&self, command: Command) -> Result<Reply, StorageError> {
-        self.check_open()?;
-        command.check()?;
-        if command.since() > self.log.version() {
-            return Err(unknown_elsewhere(command.name()));
-        }
-        self.admit(&command)?;
-        let deadline =
-            if is_in_order(&command) { self.deadlines.request * 3 } else { self.deadlines.request };
-        let deadline = Instant::now() + deadline;
-        let elsewhere = RetryPolicy { deadline, elsewhere: true, again: false, here: false };
-        let (Command::StoreMessage(message)
-        | Command::StoreStreamMessage(StoreStreamMessage { message, .. })) = &command
-        else {
-            return self.write_until(command, elsewhere).await;
-        };
-        let is_replica = || self.current_replica().is_some();
-        match self.lanes.way(|| sender(message), is_replica()) {
-            Way::Here(_under_way) => self.write_until(command, RetryPolicy { here: true, ..elsewhere }).await,
-            Way::Lane(lane) => {
-                let Ok(_turn) = timeout_at(deadline, lane.wait_for_turn(is_replica)).await else {
-                    let why = "earlier messages of the sender are under way".to_owned();
-                    return Err(StorageError::Unavailable { why });
-                };
-                self.write_until(command, RetryPolicy { again: true, ..elsewhere }).await
-            }
-        }
     }
 
     /// Refuses a change that takes space permanently, while too few replicas have free space. This is checked once,
@@ -364,6 +310,64 @@ impl Replicated {
             return RemoteWrite::Unknown(unknown);
         }
         RemoteWrite::Not(why)
+    }
+}
+
+#[async_trait]
+impl StorageBackend for Replicated {
+    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        self.check_open()?;
+        command.check()?;
+        if command.since() > self.log.version() {
+            return Err(unknown_elsewhere(command.name()));
+        }
+        self.admit(&command)?;
+        let deadline =
+            if is_in_order(&command) { self.deadlines.request * 3 } else { self.deadlines.request };
+        let deadline = Instant::now() + deadline;
+        let elsewhere = RetryPolicy { deadline, elsewhere: true, again: false, here: false };
+        let (Command::StoreMessage(message)
+        | Command::StoreStreamMessage(StoreStreamMessage { message, .. })) = &command
+        else {
+            return self.write_until(command, elsewhere).await;
+        };
+        let is_replica = || self.current_replica().is_some();
+        match self.lanes.way(|| sender(message), is_replica()) {
+            Way::Here(_under_way) => self.write_until(command, RetryPolicy { here: true, ..elsewhere }).await,
+            Way::Lane(lane) => {
+                let Ok(_turn) = timeout_at(deadline, lane.wait_for_turn(is_replica)).await else {
+                    let why = "earlier messages of the sender are under way".to_owned();
+                    return Err(StorageError::Unavailable { why });
+                };
+                self.write_until(command, RetryPolicy { again: true, ..elsewhere }).await
+            }
+        }
+    }
+
+    async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
+        self.check_open()?;
+        query.check()?;
+        let mut attempts = Attempts::until(Instant::now() + self.deadlines.request);
+        loop {
+            let why = match self.current_replica() {
+                Some(rows) => match self.read_before(attempts.deadline, rows, &query).await {
+                    Some(Err(StorageError::Unavailable { why })) => why,
+                    Some(other) => return other,
+                    None if self.lag.is_behind() => continue,
+                    None => "this node's replica did not catch up in time".to_owned(),
+                },
+                // The replicas of older releases would not answer.
+                None if query.since() > self.log.version() => return Err(unknown_elsewhere(query.name())),
+                None => match self.read_there(&query, attempts.deadline).await? {
+                    Ok(answer) => return Ok(answer),
+                    Err(why) => why,
+                },
+            };
+            if !attempts.pause().await {
+                return Err(StorageError::Unavailable { why });
+            }
+            self.check_open()?;
+        }
     }
 }
 

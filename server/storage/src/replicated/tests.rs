@@ -12,11 +12,10 @@ use tokio::time::Instant;
 
 use super::super::conformance::messages::{JULIET, ROMEO, id, message};
 use super::super::conformance::{account, ask, jid, run};
-use super::super::messages::Kept;
 use super::super::*;
 use super::fake::{Cluster, Links, Outside};
 use super::{Deadlines, RemoteError, Replicated, Reply};
-use crate::messages::GetInboxMessage;
+use crate::{GetInboxMessage, Kept};
 
 fn unavailable() -> StoreLogError {
     StoreLogError::Unavailable("an election is going on".to_owned())

@@ -5,8 +5,10 @@ use althing_proto::time::Timestamp;
 
 use super::*;
 use crate::routing::drive;
-use crate::storage::messages::{InboxDelivery, InboxQuota, MessageOwner, StoreMessage};
-use crate::storage::{GetPrivate, PutPrivate, PutPrivateWithQuota, RowQuota};
+use crate::storage::{
+    GetPrivate, InboxDelivery, InboxQuota, MessageOwner, PutPrivate, PutPrivateWithQuota, RowQuota,
+    StoreMessage,
+};
 
 const KEY: &str = "push.localhost\u{0}n";
 

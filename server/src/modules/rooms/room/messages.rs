@@ -19,8 +19,7 @@ use super::{Handled, Incoming, Room, Sender, delay, filtered, limit_size, requir
 use crate::core::delivery_rules::is_archived_in_room;
 use crate::core::message_entry::stanza_id;
 use crate::core::shared_stanza::SharedStanza;
-use crate::storage::messages::{ArchivedMessage, MAX_MESSAGE_BYTES};
-use crate::storage::{RoomChange, RoomMessage};
+use crate::storage::{ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage};
 
 /// XEP-0091, which some clients still read in place of XEP-0203.
 const LEGACY_DELAY: &str = "jabber:x:delay";

@@ -15,8 +15,7 @@ use althing_proto::stream::ResumeError;
 use super::LONG;
 use super::log::Log;
 use super::support::{Client, Node, cluster_with, message};
-use crate::storage::streams::GetStream;
-use crate::storage::{Answer, Command, Query, Reply, Storage, StorageBackend, StorageError};
+use crate::storage::{Answer, Command, GetStream, Query, Reply, Storage, StorageBackend, StorageError};
 
 const PRIVATE_XML: &str =
     "<iq type='set' id='x'><query xmlns='jabber:iq:private'><note xmlns='urn:example'>x</note></query></iq>";

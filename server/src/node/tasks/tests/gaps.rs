@@ -4,7 +4,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 
 use super::support::{cluster, message};
-use crate::storage::messages::{ArchiveDefault, DeliverySession, InboxDelivery, MessageOwner, StoreMessage};
+use crate::storage::{ArchiveDefault, DeliverySession, InboxDelivery, MessageOwner, StoreMessage};
 
 /// Another device has acknowledged the message already: it is in the archive, and pending for nobody.
 #[actix_rt::test]

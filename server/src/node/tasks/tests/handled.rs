@@ -12,8 +12,7 @@ use super::support::{Client, Node, cluster, message};
 use crate::core::context::NodeContext;
 use crate::routing::in_flight;
 use crate::routing::in_flight::StorePermit;
-use crate::storage::messages::GetInboxSummary;
-use crate::storage::streams::GetStream;
+use crate::storage::{GetInboxSummary, GetStream};
 
 /// Takes all store permits, so that no other message can be stored.
 async fn all_places(node: &NodeContext) -> Vec<StorePermit> {

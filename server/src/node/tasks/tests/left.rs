@@ -15,7 +15,7 @@ use super::log::Log;
 use super::support::{Node, cluster, message};
 use crate::core::session_handle::EndReason;
 use crate::session::handoff::Handoff;
-use crate::storage::messages::{DeliverySession, InboxDelivery, InboxQuota, MessageOwner, StoreMessage};
+use crate::storage::{DeliverySession, InboxDelivery, InboxQuota, MessageOwner, StoreMessage};
 
 /// Timeout for what must happen.
 const PATIENCE: Duration = Duration::from_secs(120);

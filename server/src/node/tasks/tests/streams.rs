@@ -22,10 +22,9 @@ use crate::core::session_handle::EndReason;
 use crate::core::{handover, stream_records};
 use crate::session::handoff::{Handoff, Orphans};
 use crate::session::node_loss;
-use crate::storage::messages::{
-    GetInboxSummary, InboxDelivery, InboxQuota, ListInbox, MessageOwner, StoreMessage,
+use crate::storage::{
+    GetInboxSummary, GetStream, InboxDelivery, InboxQuota, ListInbox, MessageOwner, StoreMessage,
 };
-use crate::storage::streams::GetStream;
 
 /// Timeout for transferring sessions to other nodes.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -4,16 +4,14 @@ use althing_proto::jid::BareJid;
 use althing_proto::roster::RosterItem;
 
 use super::{ACCOUNTS, DELETIONS};
+use crate::concern::{Fault, ReadRows, Rows, Tx};
 use crate::concerns::documents;
 use crate::concerns::keyspaces;
 use crate::concerns::pubsub::memberships;
 use crate::concerns::rooms;
 use crate::concerns::rosters::{self, ROSTERS};
-use crate::embedded::fault::Fault;
-use crate::embedded::messages::take_messages;
-use crate::embedded::rows::Rows;
-use crate::embedded::tx::Tx;
 use crate::embedded::view::{Batch, View};
+use crate::take_messages;
 
 /// Maximum number of rows that are deleted in one batch. A larger batch would block readers for too long.
 pub(crate) const DELETIONS_PER_BATCH: usize = 1_000;

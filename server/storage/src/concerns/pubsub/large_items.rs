@@ -6,12 +6,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_ITEM_BYTES, PublishItem, PubsubItem, Room, check_sizes, need_owner};
-use crate::concern::{Change, Refusal};
+use crate::concern::{Change, Fault, Refusal, Tx};
 use crate::concerns::documents::{
     MAX_DOCUMENT_BYTES, PART_BYTES, SealDocument, cancel_upload, new_upload, put_part, seal,
 };
-use crate::embedded::fault::Fault;
-use crate::embedded::tx::Tx;
 use crate::{Storage, StorageError};
 
 /// The parts of a payload that are stored already.

@@ -6,9 +6,8 @@ use althing_proto::pubsub::Affiliation;
 use serde::{Deserialize, Serialize};
 
 use super::{NODES, PubsubNode, Used, delete_node, node_key, write_node};
+use crate::concern::{Fault, ReadRows, Tx};
 use crate::concerns::subscriptions;
-use crate::embedded::fault::Fault;
-use crate::embedded::tx::Tx;
 use crate::keyspace::{Keyspace, push_user};
 
 /// `R` user owner length(node, u16) node subscriber: the [`Membership`]. The subscriber is empty for an affiliation.

@@ -11,11 +11,10 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{HEADS, MAX_PAGE_BYTES, MESSAGES, RoomHead, numbered_key};
-use crate::StorageError;
-use crate::concern::Question;
-use crate::embedded::fault::Fault;
-use crate::embedded::rows::Rows;
-use crate::messages::{ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, UnknownStanzaId, check_query};
+use crate::concern::{Fault, Question, Rows};
+use crate::{
+    ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, StorageError, UnknownStanzaId, check_query,
+};
 
 /// Maximum number of messages that one query examines.
 const MAX_EXAMINED: usize = 2_000;

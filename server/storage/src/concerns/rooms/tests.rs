@@ -5,9 +5,8 @@ use althing_proto::stanza_id::StanzaId;
 
 use super::*;
 use crate::conformance::{on_every_place, with_users};
-use crate::messages::{ArchiveQuery, ArchivedMessage, UnknownStanzaId};
 use crate::tagged::assert_golden;
-use crate::{Answer, Command, DeleteAccount, Query, Storage};
+use crate::{Answer, ArchiveQuery, ArchivedMessage, Command, DeleteAccount, Query, Storage, UnknownStanzaId};
 
 fn jid(text: &str) -> BareJid {
     BareJid::new(text).unwrap()

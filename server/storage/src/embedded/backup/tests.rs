@@ -7,16 +7,16 @@ use althing_proto::stanza_id::StanzaId;
 
 use super::super::super::conformance::messages::{JULIET, id, message};
 use super::super::super::conformance::{account, change, jid, named, run};
-use super::super::super::messages::{DeliverySession, InboxRead};
 use super::super::super::{EmbeddedOptions, PrivacyLimits, RosterUpdates, Storage};
 use super::super::EmbeddedReplica;
 use super::super::tests::with_sled;
 use super::*;
 use crate::keyspace::user;
-use crate::messages::GetInboxSummary;
-use crate::streams::MakeStreamSecret;
 use crate::tagged::assert_golden;
-use crate::{ChangePrivacy, Command, CreateAccount, DeleteAccount, GetAccount, GetRosterNews, LoadRoster};
+use crate::{
+    ChangePrivacy, Command, CreateAccount, DeleteAccount, DeliverySession, GetAccount, GetInboxSummary,
+    GetRosterNews, InboxRead, LoadRoster, MakeStreamSecret,
+};
 
 fn open(dir: &std::path::Path) -> Storage {
     Storage::open_embedded(
@@ -63,7 +63,7 @@ async fn fill(storage: &Storage) {
 }
 
 async fn all(storage: &Storage) -> Vec<Bytes> {
-    let mut reader = storage.backups.clone().read_rows().await.unwrap();
+    let mut reader = storage.engine.read_rows().await.unwrap();
     let mut parts = Vec::new();
     while let Some(rows) = reader.next().await.unwrap() {
         parts.extend(split_rows(&rows).unwrap().parts);
@@ -72,14 +72,14 @@ async fn all(storage: &Storage) -> Vec<Bytes> {
 }
 
 async fn put_back(storage: &Storage, id: u64, parts: Vec<Bytes>) {
-    while !storage.backups.restore(id, RestoreStep::Begin).await.unwrap() {}
+    while !storage.run(BeginRestore { id }).await.unwrap() {}
     for rows in parts {
         assert!(rows.len() <= PART_BYTES);
-        assert!(storage.backups.restore(id, RestoreStep::Rows(rows)).await.unwrap());
+        assert!(storage.run(RestoreRows { id, rows }).await.unwrap());
     }
     // The step is repeated, as if its answer had been lost.
     for _ in 0..2 {
-        assert!(storage.backups.restore(id, RestoreStep::Finish).await.unwrap());
+        assert!(storage.run(FinishRestore { id }).await.unwrap());
     }
 }
 
@@ -163,16 +163,16 @@ async fn a_late_beginning_takes_nothing_away() {
     let (from, to) = (open(one.path()), open(other.path()));
     fill(&from).await;
     let parts = all(&from).await;
-    while !to.backups.restore(4, RestoreStep::Begin).await.unwrap() {}
+    while !to.run(BeginRestore { id: 4 }).await.unwrap() {}
     for (number, rows) in parts.into_iter().enumerate() {
-        to.backups.restore(4, RestoreStep::Rows(rows)).await.unwrap();
+        to.run(RestoreRows { id: 4, rows }).await.unwrap();
         if number == 1 {
-            assert!(to.backups.restore(4, RestoreStep::Begin).await.unwrap());
+            assert!(to.run(BeginRestore { id: 4 }).await.unwrap());
         }
     }
     let accounts = all(&from).await.remove(0);
-    to.backups.restore(4, RestoreStep::Rows(accounts)).await.unwrap();
-    to.backups.restore(4, RestoreStep::Finish).await.unwrap();
+    to.run(RestoreRows { id: 4, rows: accounts }).await.unwrap();
+    to.run(FinishRestore { id: 4 }).await.unwrap();
     assert_eq!(to.ask(GetAccount { user: jid(JULIET) }).await.unwrap(), Some(account(1)));
     let version =
         async |storage: &Storage| storage.ask(LoadRoster { owner: jid(JULIET) }).await.unwrap().version;
@@ -187,8 +187,8 @@ async fn changes_meanwhile_are_not_in_it() {
     let storage = open(dir.path());
     fill(&storage).await;
     let before: usize = all(&storage).await.iter().map(Bytes::len).sum();
-    let mut reader = storage.backups.clone().read_rows().await.unwrap();
-    let second = storage.backups.clone().read_rows().await.err().unwrap().to_string();
+    let mut reader = storage.engine.read_rows().await.unwrap();
+    let second = storage.engine.read_rows().await.err().unwrap().to_string();
     assert!(second.contains("another backup is being made"), "{second}");
     storage.run(DeleteAccount { user: jid(JULIET) }).await.unwrap();
     storage.run(CreateAccount { user: jid("late@example.com"), account: account(3) }).await.unwrap();
@@ -223,31 +223,31 @@ async fn a_store_is_never_half_there() {
     fill(&from).await;
     let parts = all(&from).await;
     // A store with accounts refuses a restore.
-    let refused = from.backups.restore(1, RestoreStep::Begin).await.unwrap_err().to_string();
+    let refused = from.run(BeginRestore { id: 1 }).await.unwrap_err().to_string();
     assert!(refused.contains("has accounts"), "{refused}");
-    while !to.backups.restore(1, RestoreStep::Begin).await.unwrap() {}
-    to.backups.restore(1, RestoreStep::Rows(parts[0].clone())).await.unwrap();
+    while !to.run(BeginRestore { id: 1 }).await.unwrap() {}
+    to.run(RestoreRows { id: 1, rows: parts[0].clone() }).await.unwrap();
     for _ in 0..2 {
         assert_eq!(to.ask(GetAccount { user: jid(JULIET) }).await, Err(StorageError::Restoring));
         assert_eq!(
             to.run(CreateAccount { user: jid("x@example.com"), account: account(1) }).await,
             Err(StorageError::Restoring)
         );
-        assert!(to.backups.is_restoring());
-        assert_eq!(to.backups.clone().read_rows().await.err(), Some(StorageError::Restoring));
+        assert!(to.engine.is_restoring());
+        assert_eq!(to.engine.read_rows().await.err(), Some(StorageError::Restoring));
     }
     to.close().await.unwrap();
     // The restore continues after a restart, and another restore can replace it.
     let to = open(other.path());
     assert_eq!(to.ask(GetAccount { user: jid(JULIET) }).await, Err(StorageError::Restoring));
-    while !to.backups.restore(2, RestoreStep::Begin).await.unwrap() {}
-    let late = to.backups.restore(1, RestoreStep::Rows(parts[0].clone())).await.unwrap_err().to_string();
+    while !to.run(BeginRestore { id: 2 }).await.unwrap() {}
+    let late = to.run(RestoreRows { id: 1, rows: parts[0].clone() }).await.unwrap_err().to_string();
     assert!(late.contains("another restore"), "{late}");
-    assert!(to.backups.restore(1, RestoreStep::Finish).await.is_err());
+    assert!(to.run(FinishRestore { id: 1 }).await.is_err());
     put_back(&to, 2, parts).await;
-    assert!(!to.backups.is_restoring());
+    assert!(!to.engine.is_restoring());
     assert_eq!(to.ask(GetAccount { user: jid(JULIET) }).await.unwrap(), Some(account(1)));
-    assert!(to.backups.restore(3, RestoreStep::Begin).await.is_err());
+    assert!(to.run(BeginRestore { id: 3 }).await.is_err());
 }
 
 #[test]

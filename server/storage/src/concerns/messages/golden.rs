@@ -8,14 +8,9 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::super::super::messages::rules::{ArchiveRow, InboxRow, MailboxTotals, PreferencesSummary};
-use super::super::super::messages::{
-    ArchiveDefault, ArchiveEnds, ArchivePage, ArchivePreferences, ArchiveQuery, ArchivedMessage,
-    DeliverySession, DeviceId, Due, InboxDelivery, InboxEntry, InboxMessage, InboxQuota, InboxRead,
-    InboxSummary, Kept, MessageName, MessageOwner, Settle, StoreMessage, SweepRules, Swept, UnknownStanzaId,
-};
-use super::command::*;
+use super::*;
 use crate::tagged::assert_golden;
+use crate::*;
 use crate::{Answer, Command, Query, Reply};
 
 const ID: StanzaId = StanzaId::from_bytes([0xee; 16]);
@@ -264,4 +259,19 @@ fn golden_bytes_of_rows() {
         devices: vec![DeviceId(4)],
     };
     golden(&waiting, "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee036a40640509c801fb2c010104020104");
+}
+
+#[test]
+fn head_and_text_come_back_and_damage_is_seen() {
+    let user = BareJid::new("j@d").unwrap();
+    let head = BodyHead { retracted: true, owners: vec![(user.clone(), 300)] };
+    let row = head.join(b"k", b"<m/>").unwrap();
+    assert_eq!(row.as_ref(), b"\x00\x09\x01\x01\x03j@d\xfb\x2c\x01<m/>");
+    assert_eq!(BodyHead::split(b"k", &row).unwrap(), (head.clone(), &b"<m/>"[..]));
+    assert!(BodyHead::split(b"k", &row.slice(..9)).is_err());
+    assert!(BodyHead::split(b"k", &row.slice(..1)).is_err());
+    assert_eq!((head.seq(&user), head.bit(&user, 300), head.bit(&user, 7)), (Some(300), Some(1), None));
+    assert_eq!(head.all(), 1);
+    let seq = |user: &str| BodyHead::seq_in_row(b"k", &row, &BareJid::new(user).unwrap()).unwrap();
+    assert_eq!((seq("j@d"), seq("r@d")), (Some(300), None));
 }

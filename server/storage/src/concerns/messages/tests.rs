@@ -8,24 +8,14 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use proptest::prelude::*;
 
-use super::super::super::conformance::messages::{JULIET, ROMEO, id, message};
-use super::super::super::conformance::{account, jid};
-use super::super::super::messages::rules::{ArchiveRow, InboxRow, MailboxTotals};
-use super::super::super::messages::{
-    ArchiveDefault, ArchivePreferences, ArchiveQuery, DeliverySession, DeviceId, InboxDelivery, InboxRead,
-    Settle, StoreMessage, SweepRules,
-};
-use super::super::super::{EmbeddedOptions, Storage};
-use super::super::keys;
-use super::super::tests::with_sled;
-use super::super::tx::decode;
-use super::body::BodyHead;
-use super::command::{
-    AcknowledgeMessages, ClaimInbox, PurgeInbox, RecordDevice, ReleaseMessages, RetractMessage,
-    SetArchivePreferences, SweepMessages,
-};
-use crate::messages::ReadArchive;
-use crate::{Command, CreateAccount, DeleteAccount};
+use super::*;
+use crate::concern::decode;
+use crate::conformance::messages::{JULIET, ROMEO, id, message};
+use crate::conformance::{account, jid};
+use crate::embedded::tests::with_sled;
+use crate::keyspace::number_in;
+use crate::*;
+use crate::{Command, CreateAccount, DeleteAccount, EmbeddedOptions, Storage};
 
 /// The same message between two other users.
 pub(crate) fn between(mut message: StoreMessage, from: &str, to: &str) -> StoreMessage {
@@ -155,7 +145,7 @@ pub(crate) fn assert_whole(rows: &BTreeMap<Vec<u8>, Vec<u8>>) {
         let user = || key[1..key.len() - 8].to_vec();
         match key[0] {
             b'e' => {
-                let (row, seq): (ArchiveRow, u64) = (decode(key, value).unwrap(), keys::seq(key).unwrap());
+                let (row, seq): (ArchiveRow, u64) = (decode(key, value).unwrap(), number_in(key).unwrap());
                 let counted = users.entry(user()).or_default();
                 counted.archived += 1;
                 counted.archived_bytes += u64::from(row.size);
@@ -170,7 +160,7 @@ pub(crate) fn assert_whole(rows: &BTreeMap<Vec<u8>, Vec<u8>>) {
                 }
             }
             b'i' => {
-                let (row, seq): (InboxRow, u64) = (decode(key, value).unwrap(), keys::seq(key).unwrap());
+                let (row, seq): (InboxRow, u64) = (decode(key, value).unwrap(), number_in(key).unwrap());
                 users.entry(user()).or_default().wait(&row);
                 holders.entry(row.id).or_default().insert((user(), seq));
             }
@@ -192,12 +182,12 @@ pub(crate) fn assert_whole(rows: &BTreeMap<Vec<u8>, Vec<u8>>) {
         let text = StanzaId::from_bytes(key[1..].try_into().unwrap());
         let (head, _) = BodyHead::split(key, &value.clone().into()).unwrap();
         let has = holders.remove(&text).expect("somebody has each text");
-        let released: u64 = match rows.get(&keys::released(text)) {
+        let released: u64 = match rows.get(&id_key(&RELEASED, text)) {
             Some(bits) => decode(key, bits).unwrap(),
             None => 0,
         };
         for (owner, seq) in &head.owners {
-            let prefix = keys::archive(owner)[1..].to_vec();
+            let prefix = ARCHIVES.of(owner)[1..].to_vec();
             let let_go = released & head.bit(owner, *seq).unwrap() != 0;
             assert_eq!(has.contains(&(prefix, *seq)), !let_go, "{owner} {seq}");
         }

@@ -1,0 +1,494 @@
+//! Archive queries and preferences (XEP-0313, XEP-0441).
+
+use std::collections::BTreeSet;
+
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::inbox::InboxRow;
+use super::messages::{
+    ARCHIVE_PREFERENCES, ARCHIVES, InboxDelivery, MAILBOXES, MAX_PAGE, MAX_PREFERENCE_BYTES, MAX_PREFERENCES,
+    MailboxTotals, MessageName, MessageOwner, PageFill, PreferencesSummary, change_totals, contact_index_key,
+    name_index_key, number_of, text_of,
+};
+use crate::StorageError;
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::keyspace::{Keyspace, number_in};
+
+/// `messages.rs` declares the rows.
+pub(crate) const ROWS: &[Keyspace] = &[];
+
+/// A query for messages of an archive. A message must match all given conditions.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ArchiveQuery {
+    /// The other party. An address with a resource matches only itself, one without matches all its resources.
+    pub with: Option<Jid>,
+    /// The earliest time.
+    pub start: Option<Timestamp>,
+    /// The latest time.
+    pub end: Option<Timestamp>,
+    /// Only messages after each of these.
+    pub after: Vec<StanzaId>,
+    /// Only messages before each of these.
+    pub before: Vec<StanzaId>,
+    /// Only messages with these ids; if empty, all.
+    pub ids: Vec<StanzaId>,
+    /// Maximum number of messages of the page; at most [`MAX_PAGE`]. 0: only the number of matching messages is
+    /// returned.
+    pub limit: u32,
+    /// Whether the page has the last matching messages, not the first.
+    pub backwards: bool,
+    /// Only messages that the owner sent under this name; at most the last [`MAX_PAGE`] of them.
+    pub name: Option<MessageName>,
+}
+
+/// A message of an archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedMessage {
+    /// Its id.
+    pub id: StanzaId,
+    /// The time at which it was archived; never earlier than that of the previous message.
+    pub stamp: Timestamp,
+    /// The stanza; a tombstone if it was retracted.
+    pub xml: Bytes,
+    /// Whether it was retracted.
+    pub retracted: bool,
+}
+
+/// A page of an archive.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ArchivePage {
+    /// The messages, oldest first, also if [`ArchiveQuery::backwards`] is set.
+    pub messages: Vec<ArchivedMessage>,
+    /// Whether the page reaches the end of the matching messages, or their beginning if [`ArchiveQuery::backwards`] is set.
+    pub complete: bool,
+    /// The number of matching messages, if it is known. For a page with messages, this is the size of the archive, and
+    /// only known if the query has no conditions except `after` and `before`. With a [`limit`](ArchiveQuery::limit) of
+    /// 0 the messages are counted, unless that takes longer than reading a page.
+    pub count: Option<u64>,
+    /// The last message that was examined, if the page ended early because too many messages did not match. The next
+    /// page continues from there. The message itself need not match.
+    pub looked: Option<StanzaId>,
+}
+
+/// The query names a message that is not in the archive (XEP-0313: `item-not-found`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnknownStanzaId(pub StanzaId);
+
+/// First and last message of an archive (XEP-0313 §4.2), each with its id and time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveEnds {
+    /// The oldest message.
+    pub first: (StanzaId, Timestamp),
+    /// The newest message.
+    pub last: (StanzaId, Timestamp),
+}
+
+/// Which messages are archived if the address is on no list (XEP-0441).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArchiveDefault {
+    /// All messages.
+    Always,
+    /// No messages.
+    Never,
+    /// Messages from and to contacts in the roster.
+    Roster,
+}
+
+/// The archive preferences of an account (XEP-0441).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivePreferences {
+    /// Applies to addresses that are on no list.
+    pub default: ArchiveDefault,
+    /// Addresses whose messages are always archived. One without a resource stands for all its resources. An entry with
+    /// a resource takes precedence over one without. An address on both lists is always archived.
+    pub always: Vec<Jid>,
+    /// Addresses whose messages are never archived.
+    pub never: Vec<Jid>,
+}
+
+/// Refuses a query with too many ids.
+pub(crate) fn check_query(query: &ArchiveQuery) -> Result<(), StorageError> {
+    within("list of ids", query.ids.len() + query.after.len() + query.before.len(), MAX_PAGE)
+}
+
+impl ArchivePreferences {
+    /// The preference for messages with `peer`. [`ArchiveDefault::Roster`]: the roster decides.
+    #[must_use]
+    pub fn of(&self, peer: &Jid) -> ArchiveDefault {
+        let bare: Jid = peer.to_bare().into();
+        for jid in [peer, &bare] {
+            if self.always.contains(jid) {
+                return ArchiveDefault::Always;
+            }
+            if self.never.contains(jid) {
+                return ArchiveDefault::Never;
+            }
+        }
+        self.default
+    }
+
+    /// A summary of the preferences.
+    pub(crate) fn wish(&self) -> PreferencesSummary {
+        match self.always.is_empty() && self.never.is_empty() {
+            true => PreferencesSummary::Plain(self.default),
+            false => PreferencesSummary::Lists,
+        }
+    }
+}
+
+impl ArchiveQuery {
+    /// Whether the size of the archive is the number of matching messages. For a page this is so if the query has no
+    /// conditions except `after` and `before`; for a count, if it has none.
+    pub(crate) fn is_counted_already(&self) -> bool {
+        (self.limit > 0 || (self.after.is_empty() && self.before.is_empty()))
+            && self.with.is_none()
+            && self.start.is_none()
+            && self.end.is_none()
+            && self.ids.is_empty()
+            && self.name.is_none()
+    }
+}
+
+/// An archived message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ArchiveRow {
+    pub(crate) id: StanzaId,
+    pub(crate) stamp: Timestamp,
+    pub(crate) with: Jid,
+    pub(crate) outgoing: bool,
+    pub(crate) size: u32,
+    /// The name by which the owner finds the message, if the owner sent it and the client chose an `id`.
+    pub(crate) name: Option<MessageName>,
+}
+
+impl ArchiveRow {
+    /// Whether `with` is the other party.
+    pub(crate) fn is_with(&self, with: &Jid) -> bool {
+        if with.resource().is_some() { self.with == *with } else { self.with.to_bare() == with.to_bare() }
+    }
+
+    /// The row for the inbox of `owner`, for a message that is only in the archive so far.
+    pub(crate) fn waits(&self, owner: &BareJid, inbox: &InboxDelivery, head: &MailboxTotals) -> InboxRow {
+        let (peer, outgoing) = (self.with.clone(), self.outgoing);
+        let of = MessageOwner { owner: owner.clone(), peer, outgoing, archive: None, inbox: None };
+        InboxRow::new(self.id, self.stamp, self.size, &of, inbox, head)
+    }
+
+    /// Whether `sender` sent the message, which is in the archive of `owner`.
+    pub(crate) fn is_of(&self, owner: &BareJid, sender: &BareJid) -> bool {
+        if self.outgoing { owner == sender } else { self.with.to_bare() == *sender }
+    }
+}
+
+/// The message `id` in the archive of `user`, with its number.
+pub(crate) fn find_archived(
+    rows: &impl ReadRows,
+    user: &BareJid,
+    id: StanzaId,
+) -> Result<Option<(u64, ArchiveRow)>, Fault> {
+    let Some(seq) = number_of(rows, user, id)? else { return Ok(None) };
+    let row: Option<ArchiveRow> = rows.read(&ARCHIVES.numbered(user, seq))?;
+    Ok(row.filter(|row| row.id == id).map(|row| (seq, row)))
+}
+
+/// Sets the archive preferences of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetArchivePreferences {
+    /// The user.
+    pub user: BareJid,
+    /// The preferences.
+    pub preferences: ArchivePreferences,
+}
+
+impl Change for SetArchivePreferences {
+    type Outcome = ();
+
+    fn check(&self) -> Result<(), StorageError> {
+        let lists = || self.preferences.always.iter().chain(&self.preferences.never);
+        within("list of preferences", lists().count(), MAX_PREFERENCES)?;
+        within("list of preferences", lists().map(|jid| jid.as_str().len()).sum(), MAX_PREFERENCE_BYTES)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        rows.put(ARCHIVE_PREFERENCES.of(&self.user), &self.preferences)?;
+        change_totals(rows, self.user, |head| head.wish = self.preferences.wish())
+    }
+}
+
+/// The archive preferences of a user, if there are any.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetArchivePreferences {
+    /// The user.
+    pub user: BareJid,
+}
+
+impl Question for GetArchivePreferences {
+    type Answer = Option<ArchivePreferences>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.read(&ARCHIVE_PREFERENCES.of(&self.user))
+    }
+}
+
+/// First and last message of an archive; `None` if it is empty.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetArchiveEnds {
+    /// The owner of the archive.
+    pub user: BareJid,
+}
+
+impl Question for GetArchiveEnds {
+    type Answer = Option<ArchiveEnds>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.between_batches(|tree| {
+            let mut rows = tree.scan_prefix(ARCHIVES.of(&self.user));
+            let Some(first) = rows.next().transpose()? else { return Ok(None) };
+            let last = rows.next_back().transpose()?.unwrap_or_else(|| first.clone());
+            let first: ArchiveRow = decode(&first.0, &first.1)?;
+            let last: ArchiveRow = decode(&last.0, &last.1)?;
+            Ok(Some(ArchiveEnds { first: (first.id, first.stamp), last: (last.id, last.stamp) }))
+        })
+    }
+}
+
+/// A page of an archive. It reads only the rows of the page, except that a search by time reads about 20 more, and a
+/// search for one resource several thousand. A page ends early at [`MAX_PAGE_BYTES`](crate::MAX_PAGE_BYTES),
+/// and when too many messages were examined ([`ArchivePage::looked`]).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadArchive {
+    /// The owner of the archive.
+    pub user: BareJid,
+    /// The conditions.
+    pub query: ArchiveQuery,
+}
+
+impl Question for ReadArchive {
+    type Answer = Result<ArchivePage, UnknownStanzaId>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_query(&self.query)
+    }
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let ReadArchive { user, query } = self;
+        let plan = rows.between_batches(|tree| plan(tree, user, query))?;
+        let mut plan = match plan {
+            Ok(plan) => plan,
+            Err(unknown) => return Ok(Err(unknown)),
+        };
+        if query.limit == 0 && plan.count.is_none() {
+            plan.count = count(rows, user, query, &plan)?;
+        }
+        let mut filling = Filling::default();
+        let mut steps = 0;
+        while !filling.full && plan.low <= plan.high && (steps < STEPS || filling.looked.is_none()) {
+            rows.between_batches(|tree| step(tree, user, query, &mut plan, &mut filling))?;
+            steps += 1;
+        }
+        let Filling { mut page, full, looked, .. } = filling;
+        let more = !full && plan.low <= plan.high;
+        if query.backwards {
+            page.messages.reverse();
+        }
+        let looked = looked.filter(|_| more);
+        Ok(Ok(ArchivePage { complete: !full && !more, count: plan.count, looked, ..page }))
+    }
+}
+
+/// Maximum number of rows that are examined while a lock delays the writer.
+const STEP: usize = 1_000;
+
+/// Maximum number of steps for one page, so that other queries are not delayed. The next page continues where this one
+/// ended.
+const STEPS: usize = 5;
+
+/// The rows that a page has to examine.
+struct Plan {
+    /// The first and the last number.
+    low: u64,
+    high: u64,
+    /// Only these numbers; `None` for all.
+    only: Option<BTreeSet<u64>>,
+    /// The number of matching messages, if it is known.
+    count: Option<u64>,
+}
+
+/// A page that is being filled.
+#[derive(Default)]
+struct Filling {
+    page: ArchivePage,
+    fill: PageFill,
+    /// Whether the page is full.
+    full: bool,
+    /// The last message that was examined.
+    looked: Option<StanzaId>,
+}
+
+fn plan(tree: &Tree, user: &BareJid, query: &ArchiveQuery) -> Result<Result<Plan, UnknownStanzaId>, Fault> {
+    let head: MailboxTotals = tree.read(&MAILBOXES.of(user))?.unwrap_or_default();
+
+    let mut numbers = Vec::new();
+    for id in query.after.iter().chain(&query.before).chain(&query.ids) {
+        let Some((seq, _)) = find_archived(tree, user, *id)? else { return Ok(Err(UnknownStanzaId(*id))) };
+        numbers.push(seq);
+    }
+    let mut numbers = numbers.into_iter();
+    let mut low = numbers.by_ref().take(query.after.len()).fold(0, u64::max) + 1;
+    let mut high = numbers.by_ref().take(query.before.len()).fold(head.next, u64::min) - 1;
+    let only: BTreeSet<u64> = numbers.collect();
+    if let Some(start) = query.start {
+        low = first(tree, user, low, high, |stamp| stamp >= start)?;
+    }
+    if let Some(end) = query.end {
+        high = first(tree, user, low, high, |stamp| stamp > end)? - 1;
+    }
+    let mut only = (!query.ids.is_empty()).then_some(only);
+    if let Some(name) = query.name {
+        let named = named(tree, user, name, (low, high))?;
+        only = Some(match only {
+            Some(only) => &only & &named,
+            None => named,
+        });
+    }
+    Ok(Ok(Plan { low, high, only, count: query.is_counted_already().then_some(head.archived) }))
+}
+
+/// Counts the matching messages; `None` if more rows would have to be examined than for a page.
+fn count(rows: &Rows, user: &BareJid, query: &ArchiveQuery, plan: &Plan) -> Result<Option<u64>, Fault> {
+    let query = ArchiveQuery { backwards: false, ..query.clone() };
+    let with_resource = query.with.as_ref().filter(|with| with.resource().is_some());
+    let mut rest = Plan { only: plan.only.clone(), ..*plan };
+    let mut count = 0;
+    for _ in 0..STEPS {
+        let all = rows.between_batches(|tree| {
+            let numbers = numbers(tree, user, &query, &rest, STEP)?;
+            for seq in &numbers {
+                rest.low = seq + 1;
+                let matches = match with_resource {
+                    None => true,
+                    Some(with) => tree
+                        .read::<ArchiveRow>(&ARCHIVES.numbered(user, *seq))?
+                        .is_some_and(|row| row.is_with(with)),
+                };
+                count += u64::from(matches);
+            }
+            Ok(numbers.len() < STEP || rest.low > rest.high)
+        })?;
+        if all {
+            return Ok(Some(count));
+        }
+    }
+    Ok(None)
+}
+
+/// The messages between two numbers that `user` sent under this name; only the last [`MAX_PAGE`].
+fn named(
+    tree: &Tree,
+    user: &BareJid,
+    name: MessageName,
+    (low, high): (u64, u64),
+) -> Result<BTreeSet<u64>, Fault> {
+    if low > high {
+        return Ok(BTreeSet::new());
+    }
+    let key = |seq| name_index_key(user, name, seq);
+    let keys = tree.range(key(low)..=key(high)).keys().rev().take(MAX_PAGE);
+    keys.map(|key| number_in(&key?)).collect()
+}
+
+/// The first number from `low` to `high` at which `late` is true; `high + 1` if there is none. A binary search is
+/// possible, because the times in an archive never decrease.
+fn first(
+    tree: &Tree,
+    user: &BareJid,
+    low: u64,
+    high: u64,
+    late: impl Fn(Timestamp) -> bool,
+) -> Result<u64, Fault> {
+    let (mut low, mut end) = (low, high.saturating_add(1).max(low));
+    while low < end {
+        let middle = low + (end - low) / 2;
+        let found = tree.range(ARCHIVES.numbered(user, middle)..ARCHIVES.numbered(user, end)).next();
+        match found.transpose()? {
+            Some((key, value)) => {
+                let row: ArchiveRow = decode(&key, &value)?;
+                if late(row.stamp) {
+                    end = middle;
+                } else {
+                    low = number_in(&key)? + 1;
+                }
+            }
+            None => end = middle,
+        }
+    }
+    Ok(low)
+}
+
+/// Adds the next rows to the page, and removes them from the plan.
+fn step(
+    tree: &Tree,
+    user: &BareJid,
+    query: &ArchiveQuery,
+    plan: &mut Plan,
+    filling: &mut Filling,
+) -> Result<(), Fault> {
+    // One row more than requested shows whether the page is complete. In a search for one resource, many rows may
+    // belong to other resources.
+    let with_resource = query.with.as_ref().is_some_and(|with| with.resource().is_some());
+    let limit = usize::try_from(query.limit).unwrap_or(usize::MAX).saturating_add(1);
+    let most = if with_resource { STEP } else { limit.min(STEP) };
+    let numbers = numbers(tree, user, query, plan, most)?;
+    let all = numbers.len() < most;
+    for seq in numbers {
+        if query.backwards {
+            plan.high = seq - 1
+        } else {
+            plan.low = seq + 1
+        }
+        let Some(row) = tree.read::<ArchiveRow>(&ARCHIVES.numbered(user, seq))? else { continue };
+        if query.with.as_ref().is_some_and(|with| !row.is_with(with)) {
+            filling.looked = Some(row.id);
+            continue;
+        }
+        let Some((xml, retracted)) = text_of(tree, row.id)? else { continue };
+        if !filling.fill.takes(query.limit, xml.len()) {
+            filling.full = true;
+            return Ok(());
+        }
+        filling.looked = Some(row.id);
+
+        filling.page.messages.push(ArchivedMessage { id: row.id, stamp: row.stamp, xml, retracted });
+    }
+    if all {
+        (plan.low, plan.high) = (1, 0);
+    }
+    Ok(())
+}
+
+/// The next numbers to examine, at most `most`.
+fn numbers(
+    tree: &Tree,
+    user: &BareJid,
+    query: &ArchiveQuery,
+    plan: &Plan,
+    most: usize,
+) -> Result<Vec<u64>, Fault> {
+    let backwards = query.backwards;
+    fn taken<T>(items: impl DoubleEndedIterator<Item = T>, backwards: bool, most: usize) -> Vec<T> {
+        if backwards { items.rev().take(most).collect() } else { items.take(most).collect() }
+    }
+    if let Some(only) = &plan.only {
+        return Ok(taken(only.range(plan.low..=plan.high).copied(), backwards, most));
+    }
+    let key = |seq| match &query.with {
+        Some(with) => contact_index_key(user, with, seq),
+        None => ARCHIVES.numbered(user, seq),
+    };
+    let keys = tree.range(key(plan.low)..=key(plan.high)).keys();
+    taken(keys, backwards, most).into_iter().map(|key| number_in(&key?)).collect()
+}

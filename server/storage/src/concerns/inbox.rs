@@ -1,0 +1,825 @@
+//! The inbox: offline messages (XEP-0160, XEP-0013), and messages that are being delivered but not yet acknowledged.
+
+use althing_cluster::disk::Room;
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::archive::find_archived;
+use super::messages::{
+    DeviceId, INBOXES, InboxDelivery, InboxQuota, MAILBOXES, MAX_PAGE, MailboxTotals, MessageOwner, PageFill,
+    Scope, change_totals, number_of, text_of,
+};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::keyspace::{Keyspace, number_in};
+use crate::{Storage, StorageError};
+
+/// `messages.rs` declares the rows.
+pub(crate) const ROWS: &[Keyspace] = &[];
+
+/// Maximum number of rows that are examined for one page of the inbox, including those that are skipped.
+pub(crate) const MAX_EXAMINED_ROWS: usize = 2_000;
+
+/// A session to which messages are being delivered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliverySession {
+    /// The bind index of the session.
+    pub bind: BindIndex,
+    /// The device of the session, if messages wait for each device.
+    pub device: Option<DeviceId>,
+}
+
+/// A session reads the inbox. The messages become pending for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxRead {
+    /// The session.
+    pub taker: DeliverySession,
+    /// A number that the session has not used for an earlier reading of the inbox. All pages of one reading have the
+    /// same number. A page whose answer was lost is requested again with the same number, and returns the same
+    /// messages.
+    pub pass: u32,
+    /// The bind indexes of all live sessions of the account, including this one. A message is skipped if it is pending
+    /// for one of them, unless that session belongs to another device. A message that is pending only for ended
+    /// sessions is returned.
+    pub live: Vec<BindIndex>,
+    /// The number at which the previous page ended; `None` for the first page.
+    pub after: Option<u64>,
+    /// Maximum number of messages; at most [`MAX_PAGE`].
+    pub limit: u32,
+}
+
+/// A page of the inbox.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Drained {
+    /// The messages, oldest first. They are now pending for the session.
+    pub messages: Vec<InboxMessage>,
+    /// The value of [`InboxRead::after`] for the next page; `None` after the last page.
+    pub next: Option<u64>,
+}
+
+/// A waiting message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxMessage {
+    /// Its id.
+    pub id: StanzaId,
+    /// Its number.
+    pub seq: u64,
+    /// When the server received it (XEP-0203).
+    pub stamp: Timestamp,
+    /// The stanza; a tombstone if it was retracted.
+    pub xml: Bytes,
+    /// Whether it was retracted, so that it need not be delivered any more.
+    pub retracted: bool,
+}
+
+/// A waiting message without its text (XEP-0013 §2.2).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxEntry {
+    /// Its id.
+    pub id: StanzaId,
+    /// Its number.
+    pub seq: u64,
+    /// The sender.
+    pub from: Jid,
+    /// When the server received it.
+    pub stamp: Timestamp,
+    /// When it expires.
+    pub expires: Timestamp,
+    /// Size of its XML in bytes.
+    pub size: u32,
+    /// The sessions for which it is pending, including ended ones.
+    pub takers: Vec<DeliverySession>,
+    /// The devices that have not received it. If empty, it waits for the first session that reads the inbox.
+    pub devices: Vec<DeviceId>,
+}
+
+impl InboxEntry {
+    /// Whether the message is being delivered to one of the `live` sessions, as seen by `device`: sessions of other
+    /// devices do not count if it waits for each device.
+    #[must_use]
+    pub fn is_pending(&self, device: Option<DeviceId>, live: &[BindIndex]) -> bool {
+        is_pending(self.takers.iter(), &self.devices, device, live)
+    }
+}
+
+/// Whether a message is being delivered to one of the `live` sessions. If it waits for certain `devices`, only sessions
+/// of `device` or of an unknown device count.
+pub(crate) fn is_pending<'a>(
+    mut takers: impl Iterator<Item = &'a DeliverySession>,
+    devices: &[DeviceId],
+    device: Option<DeviceId>,
+    live: &[BindIndex],
+) -> bool {
+    takers.any(|taker| {
+        let same = devices.is_empty() || device.is_none() || taker.device.is_none();
+        (same || taker.device == device) && live.contains(&taker.bind)
+    })
+}
+
+/// The content of an inbox, including pending messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct InboxSummary {
+    /// Number of messages.
+    pub messages: u32,
+    /// Size of their XML in bytes.
+    pub bytes: u64,
+}
+
+impl InboxSummary {
+    /// Whether the inbox exceeds the quota.
+    #[must_use]
+    pub fn is_beyond(self, quota: InboxQuota) -> bool {
+        self.messages > quota.messages || self.bytes > quota.bytes
+    }
+}
+
+/// A message was received.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settle {
+    /// Its owner.
+    pub user: BareJid,
+    /// Its id.
+    pub id: StanzaId,
+    /// The device that has received it. A message that waits for each device is deleted when the last one has received
+    /// it. `None`: it is deleted at once.
+    pub device: Option<DeviceId>,
+}
+
+/// Refuses a command with too many messages.
+pub(crate) fn check_ids(count: usize) -> Result<(), StorageError> {
+    within("list of ids", count, MAX_PAGE)
+}
+/// A message of the inbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InboxRow {
+    pub(crate) id: StanzaId,
+    pub(crate) from: Jid,
+    pub(crate) stamp: Timestamp,
+    pub(crate) expires: Timestamp,
+    pub(crate) size: u32,
+    /// The sessions for which it is pending, each with the [`pass`](InboxRead::pass) in which it has read the message; 0 if
+    /// the message was delivered when it arrived.
+    pub(crate) takers: Vec<(DeliverySession, u32)>,
+    /// The devices that have not received it. If empty, it waits for the first session that reads the inbox.
+    pub(crate) devices: Vec<DeviceId>,
+}
+
+/// What the reading of an inbox does with a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClaimResult {
+    /// The row is skipped: it waits for another device, or is pending for another session.
+    Left,
+    /// The row becomes pending for the session.
+    Taken,
+    /// The row was already read in the same pass. It is returned again.
+    Again,
+}
+
+/// The effect of an acknowledgement on a row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Arrived {
+    /// The row is deleted.
+    Gone,
+    /// The row stays for other devices.
+    Stays,
+    /// The row did not wait for this device.
+    Before,
+}
+
+impl InboxRow {
+    /// The row of a new message. With [`InboxDelivery::each_device`], the message waits for other devices only if the
+    /// inbox has capacity.
+    pub(crate) fn new(
+        id: StanzaId,
+        stamp: Timestamp,
+        size: u32,
+        owner: &MessageOwner,
+        inbox: &InboxDelivery,
+        head: &MailboxTotals,
+    ) -> Self {
+        let bytes = usize::try_from(size).unwrap_or(usize::MAX);
+        let each = inbox.each_device && head.admits(inbox.quota, bytes).is_ok();
+        let devices = head.devices.iter().filter(|_| each).map(|(device, _)| *device);
+        InboxRow {
+            id,
+            from: if owner.outgoing { owner.owner.clone().into() } else { owner.peer.clone() },
+            stamp,
+            expires: inbox.expires,
+            size,
+            takers: inbox.takers.iter().map(|taker| (*taker, 0)).collect(),
+            devices: devices.collect(),
+        }
+    }
+
+    /// Whether the message waits for this device, or for the first session that reads the inbox.
+    pub(crate) fn is_for(&self, device: Option<DeviceId>) -> bool {
+        self.devices.is_empty() || device.is_none_or(|device| self.devices.contains(&device))
+    }
+
+    /// See [`InboxEntry::is_pending`].
+    pub(crate) fn is_pending(&self, device: Option<DeviceId>, live: &[BindIndex]) -> bool {
+        is_pending(self.takers.iter().map(|(taker, _)| taker), &self.devices, device, live)
+    }
+
+    /// Makes the message pending for the session that reads the inbox, unless another session or device prevents this.
+    pub(crate) fn take(&mut self, drain: &InboxRead) -> ClaimResult {
+        let device = drain.taker.device;
+        if !self.is_for(device) {
+            return ClaimResult::Left;
+        }
+        if self.takers.contains(&(drain.taker, drain.pass)) {
+            return ClaimResult::Again;
+        }
+        if self.is_pending(device, &drain.live) {
+            return ClaimResult::Left;
+        }
+        self.takers.retain(|(taker, _)| drain.live.contains(&taker.bind));
+        self.takers.push((drain.taker, drain.pass));
+        ClaimResult::Taken
+    }
+
+    /// Records that `device` has received the message; `None`: that no device needs it any more.
+    pub(crate) fn arrive(&mut self, device: Option<DeviceId>) -> Arrived {
+        if !self.is_for(device) {
+            return Arrived::Before;
+        }
+        self.devices.retain(|other| Some(*other) != device);
+        if device.is_none() || self.devices.is_empty() {
+            return Arrived::Gone;
+        }
+        self.takers.retain(|(taker, _)| taker.device != device);
+        Arrived::Stays
+    }
+
+    /// The description of the message without its text.
+    pub(crate) fn entry(&self, seq: u64) -> InboxEntry {
+        InboxEntry {
+            id: self.id,
+            seq,
+            from: self.from.clone(),
+            stamp: self.stamp,
+            expires: self.expires,
+            size: self.size,
+            takers: self.takers.iter().map(|(taker, _)| *taker).collect(),
+            devices: self.devices.clone(),
+        }
+    }
+}
+
+/// The message `id` in the inbox of `user`, with its number.
+pub(crate) fn find_waiting(
+    rows: &impl ReadRows,
+    user: &BareJid,
+    id: StanzaId,
+) -> Result<Option<(u64, InboxRow)>, Fault> {
+    let Some(seq) = number_of(rows, user, id)? else { return Ok(None) };
+    let row: Option<InboxRow> = rows.read(&INBOXES.numbered(user, seq))?;
+    Ok(row.filter(|row| row.id == id).map(|row| (seq, row)))
+}
+
+fn read_waiting(tree: &Tree, user: &BareJid, seq: u64) -> Result<Option<InboxMessage>, Fault> {
+    let Some(row) = tree.read::<InboxRow>(&INBOXES.numbered(user, seq))? else { return Ok(None) };
+    let Some((xml, retracted)) = text_of(tree, row.id)? else { return Ok(None) };
+    Ok(Some(InboxMessage { id: row.id, seq, stamp: row.stamp, xml, retracted }))
+}
+
+impl Scope<'_, '_, '_> {
+    /// The first message in the inbox of `user` after the number `after`.
+    pub(crate) fn waiting_after(&self, user: &BareJid, after: u64) -> Result<Option<(u64, InboxRow)>, Fault> {
+        let Some((key, value)) = self.next(&INBOXES.of(user), &INBOXES.numbered(user, after))? else {
+            return Ok(None);
+        };
+        Ok(Some((number_in(&key)?, decode(&key, &value)?)))
+    }
+
+    /// Records that a message was received. Returns whether it was waiting for the device; `None` if it is unknown.
+    fn acknowledge(&mut self, Settle { user, id, device }: &Settle) -> Result<Option<bool>, Fault> {
+        let Some(seq) = number_of(&**self, user, *id)? else { return Ok(None) };
+        let row = self.read::<InboxRow>(&INBOXES.numbered(user, seq))?.filter(|row| row.id == *id);
+        row.map_or(Ok(false), |row| self.mark_received(user, seq, row, *device)).map(Some)
+    }
+
+    /// Updates the row of a message that `device` has received. Returns whether it was waiting for this device.
+    fn mark_received(
+        &mut self,
+        user: &BareJid,
+        seq: u64,
+        mut row: InboxRow,
+        device: Option<DeviceId>,
+    ) -> Result<bool, Fault> {
+        match row.arrive(device) {
+            Arrived::Before => return Ok(false),
+            Arrived::Stays => self.put(INBOXES.numbered(user, seq), &row)?,
+            Arrived::Gone => self.take_waiting(user, seq, &row)?,
+        }
+        Ok(true)
+    }
+}
+
+/// Makes the next messages of an inbox pending for a session. A page ends early at
+/// [`MAX_PAGE_BYTES`](crate::MAX_PAGE_BYTES). The reply has only the numbers of the messages, because the
+/// store's Raft group keeps recent replies. [`Storage::drain_inbox`](crate::Storage::drain_inbox) also reads the texts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimInbox {
+    /// The owner of the inbox.
+    pub user: BareJid,
+    /// The session, and the range of messages.
+    pub drain: InboxRead,
+}
+
+impl Change for ClaimInbox {
+    type Outcome = DrainedRows;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_ids(self.drain.live.len())
+    }
+
+    fn room(&self) -> Room {
+        Room::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<DrainedRows, Refusal> {
+        Scope::of(rows, |rows| {
+            let ClaimInbox { user, drain } = &self;
+
+            let mut last = drain.after.unwrap_or(0);
+            let (mut fill, mut drained) = (PageFill::default(), DrainedRows { seqs: Vec::new(), next: None });
+            let mut looked = 0;
+            while let Some((seq, mut row)) = rows.waiting_after(user, last)? {
+                let take = row.take(drain);
+                let fits = take == ClaimResult::Left
+                    || fill.takes(drain.limit, usize::try_from(row.size).unwrap_or(usize::MAX));
+                if looked == MAX_EXAMINED_ROWS || !fits {
+                    drained.next = Some(last);
+                    break;
+                }
+                (last, looked) = (seq, looked + 1);
+                if take != ClaimResult::Left {
+                    drained.seqs.push(seq);
+                }
+                if take == ClaimResult::Taken {
+                    rows.put(INBOXES.numbered(user, seq), &row)?;
+                }
+            }
+            Ok(drained)
+        })
+    }
+}
+
+/// The result of a [`ClaimInbox`]. It has only numbers, because the store's Raft group keeps recent replies.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainedRows {
+    /// The numbers of the messages that are now pending for the session.
+    pub seqs: Vec<u64>,
+    /// The value of [`InboxRead::after`] for the next page; `None` after the last page.
+    pub next: Option<u64>,
+}
+
+/// The messages are no longer pending for any session. Messages that are not in an inbox are ignored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseMessages {
+    /// The messages, each with its owner.
+    pub messages: Vec<(BareJid, StanzaId)>,
+}
+
+impl Change for ReleaseMessages {
+    type Outcome = ();
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_ids(self.messages.len())
+    }
+
+    fn room(&self) -> Room {
+        Room::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        Scope::of(rows, |rows| {
+            for (user, id) in &self.messages {
+                if let Some((seq, mut row)) = find_waiting(&**rows, user, *id)?
+                    && !row.takers.is_empty()
+                {
+                    row.takers.clear();
+                    rows.put(INBOXES.numbered(user, seq), &row)?;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Messages of one or more users were received. Returns how many of them were waiting for the given device.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcknowledgeMessages {
+    /// The messages.
+    pub messages: Vec<Settle>,
+}
+
+impl Change for AcknowledgeMessages {
+    type Outcome = u32;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_ids(self.messages.len())
+    }
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {
+        Scope::of(rows, |rows| {
+            let mut count = 0;
+            for message in &self.messages {
+                count += u32::from(rows.acknowledge(message)? == Some(true));
+            }
+            Ok(count)
+        })
+    }
+}
+
+/// As [`AcknowledgeMessages`], for messages that may be acknowledged before they are stored. Returns the indexes of unknown
+/// messages: they are stored later, or were already deleted by all owners.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcknowledgeEarlyMessages {
+    /// The messages.
+    pub messages: Vec<Settle>,
+}
+
+impl Change for AcknowledgeEarlyMessages {
+    type Outcome = Vec<u32>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_ids(self.messages.len())
+    }
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<u32>, Refusal> {
+        Scope::of(rows, |rows| {
+            let mut unknown = Vec::new();
+            for (index, message) in (0_u32..).zip(&self.messages) {
+                unknown.extend(rows.acknowledge(message)?.is_none().then_some(index));
+            }
+            Ok(unknown)
+        })
+    }
+}
+
+/// Puts a message of the archive that no session has received into the inbox. If it is already there, it is no longer
+/// pending for any session. Returns `false` if the user has no such message, and fails with [`StorageError::Full`] if
+/// the inbox is full.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveToInbox {
+    /// The owner of the message.
+    pub user: BareJid,
+    /// The message.
+    pub id: StanzaId,
+    /// How the message waits in the inbox.
+    pub inbox: InboxDelivery,
+}
+
+impl Change for MoveToInbox {
+    type Outcome = bool;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_ids(self.inbox.takers.len())
+    }
+
+    fn room(&self) -> Room {
+        Room::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        Scope::of(rows, |rows| {
+            let MoveToInbox { user, id, inbox } = &self;
+            if let Some((seq, mut row)) = find_waiting(&**rows, user, *id)? {
+                row.takers.clear();
+                rows.put(INBOXES.numbered(user, seq), &row)?;
+                return Ok(true);
+            }
+            let Some((seq, archived)) = find_archived(&**rows, user, *id)? else { return Ok(false) };
+            let Some(head) = rows.head(user)? else { return Ok(false) };
+            head.takes(inbox, usize::try_from(archived.size).unwrap_or(usize::MAX))?;
+            let row = archived.waits(user, inbox, head);
+            head.wait(&row);
+            rows.put(INBOXES.numbered(user, seq), &row)?;
+            Ok(true)
+        })
+    }
+}
+
+/// One step of [`Storage::purge_inbox`](crate::Storage::purge_inbox).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PurgeInbox {
+    /// The owner of the inbox.
+    pub user: BareJid,
+    /// The device for which the messages are removed; `None` for all devices.
+    pub device: Option<DeviceId>,
+    /// Messages that are pending for one of these sessions stay.
+    pub live: Vec<BindIndex>,
+    /// The number of the last message that an earlier step has examined.
+    pub after: u64,
+    /// Maximum number of messages to examine.
+    pub limit: u32,
+}
+
+impl Change for PurgeInbox {
+    type Outcome = Purged;
+
+    fn check(&self) -> Result<(), StorageError> {
+        check_ids(self.live.len())
+    }
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Purged, Refusal> {
+        Scope::of(rows, |rows| {
+            let PurgeInbox { user, device, live, after, limit } = &self;
+            let mut purged = Purged { count: 0, next: None };
+            let (mut last, mut looked) = (*after, 0);
+            while let Some((seq, row)) = rows.waiting_after(user, last)? {
+                if looked == *limit {
+                    purged.next = Some(last);
+                    break;
+                }
+                (last, looked) = (seq, looked + 1);
+                if !row.is_pending(*device, live) {
+                    purged.count += u32::from(rows.mark_received(user, seq, row, *device)?);
+                }
+            }
+            Ok(purged)
+        })
+    }
+}
+
+/// The result of a [`PurgeInbox`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Purged {
+    /// Number of messages that were removed.
+    pub count: u32,
+    /// The value of [`PurgeInbox::after`] for the next step; `None` after the last step.
+    pub next: Option<u64>,
+}
+
+/// Records that a device was connected. From now on, messages that wait for each device wait for this one too. Devices
+/// not seen since `forget` are removed; messages that wait for them are deleted when they expire.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordDevice {
+    /// The user.
+    pub user: BareJid,
+    /// The device.
+    pub device: DeviceId,
+    /// The time at which it was connected.
+    pub seen: Timestamp,
+    /// Devices that were last seen before this time are removed.
+    pub forget: Timestamp,
+}
+
+impl Change for RecordDevice {
+    type Outcome = ();
+
+    fn room(&self) -> Room {
+        Room::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        change_totals(rows, self.user, |head| {
+            head.note_device(self.device, self.seen, self.forget);
+        })
+    }
+}
+
+/// Messages of an inbox by their numbers, in the same order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadInbox {
+    /// The owner of the inbox.
+    pub user: BareJid,
+    /// The numbers. Those without a message are skipped.
+    pub seqs: Vec<u64>,
+}
+
+impl Question for ReadInbox {
+    type Answer = Vec<InboxMessage>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.between_batches(|tree| {
+            let found = self.seqs.iter().take(MAX_PAGE).map(|seq| read_waiting(tree, &self.user, *seq));
+            found.filter_map(Result::transpose).collect()
+        })
+    }
+}
+
+/// The messages of an inbox after a number, without their texts, oldest first; at most
+/// [`MAX_PAGE`](crate::MAX_PAGE).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListInbox {
+    /// The owner of the inbox.
+    pub user: BareJid,
+    /// Only messages that this device has not received; `None` for all messages.
+    pub device: Option<DeviceId>,
+    /// The last number of the previous page; `None` for the first page.
+    pub after: Option<u64>,
+    /// Maximum number of entries.
+    pub limit: u32,
+}
+
+impl Question for ListInbox {
+    type Answer = Vec<InboxEntry>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.between_batches(|tree| {
+            let limit = usize::try_from(self.limit).unwrap_or(usize::MAX).min(MAX_PAGE);
+            let first = INBOXES.numbered(&self.user, self.after.unwrap_or(0).saturating_add(1));
+            let mut found = Vec::new();
+            for entry in tree.range(first..=INBOXES.numbered(&self.user, u64::MAX)) {
+                if found.len() >= limit {
+                    break;
+                }
+                let (key, value) = entry?;
+                let row: InboxRow = decode(&key, &value)?;
+                if row.is_for(self.device) {
+                    found.push(row.entry(number_in(&key)?));
+                }
+            }
+            Ok(found)
+        })
+    }
+}
+
+/// A message of the inbox by its id. The message stays in the inbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetInboxMessage {
+    /// The owner of the inbox.
+    pub user: BareJid,
+    /// The message.
+    pub id: StanzaId,
+}
+
+impl Question for GetInboxMessage {
+    type Answer = Option<InboxMessage>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.between_batches(|tree| {
+            find_waiting(tree, &self.user, self.id)?
+                .map_or(Ok(None), |(seq, _)| read_waiting(tree, &self.user, seq))
+        })
+    }
+}
+
+/// Number and size of the messages in an inbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetInboxSummary {
+    /// The owner of the inbox.
+    pub user: BareJid,
+}
+
+impl Question for GetInboxSummary {
+    type Answer = InboxSummary;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let head: Option<MailboxTotals> = rows.read(&MAILBOXES.of(&self.user))?;
+        Ok(head.map_or_else(InboxSummary::default, |head| head.summary()))
+    }
+}
+
+/// Number of messages that one step of a purge examines. Each of them may change several rows of a batch.
+const PURGED_AT_ONCE: u32 = 200;
+
+impl Storage {
+    /// Reads the next messages of an inbox, and makes them pending for the session.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn drain_inbox(&self, user: &BareJid, drain: InboxRead) -> Result<Drained, StorageError> {
+        let DrainedRows { seqs, next } = self.run(ClaimInbox { user: user.clone(), drain }).await?;
+        let messages = match seqs.is_empty() {
+            true => Vec::new(),
+            false => self.ask(ReadInbox { user: user.clone(), seqs }).await?,
+        };
+        Ok(Drained { messages, next })
+    }
+
+    /// Removes all messages from an inbox, as if `device` had received them ([`Settle`](crate::Settle)).
+    /// Messages that are pending for one of the `live` sessions stay. Returns the number of removed messages. This
+    /// takes several changes.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn purge_inbox(
+        &self,
+        user: &BareJid,
+        device: Option<DeviceId>,
+        live: Vec<BindIndex>,
+    ) -> Result<u32, StorageError> {
+        let (mut after, mut count) = (0, 0_u32);
+        loop {
+            let (user, live) = (user.clone(), live.clone());
+            let purged = self.run(PurgeInbox { user, device, live, after, limit: PURGED_AT_ONCE }).await?;
+            count = count.saturating_add(purged.count);
+            match purged.next {
+                Some(next) => after = next,
+                None => return Ok(count),
+            }
+        }
+    }
+}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::concerns::messages::*;
+    use crate::*;
+
+    const PHONE: Option<DeviceId> = Some(DeviceId(1));
+    const DESK: Option<DeviceId> = Some(DeviceId(2));
+
+    fn row(devices: &[DeviceId]) -> InboxRow {
+        InboxRow {
+            id: StanzaId::from_bytes([1; 16]),
+            from: Jid::new("romeo@example.net/orchard").unwrap(),
+            stamp: Timestamp::from_millis(5),
+            expires: Timestamp::from_millis(9),
+            size: 7,
+            takers: Vec::new(),
+            devices: devices.to_vec(),
+        }
+    }
+
+    fn drain(bind: u64, device: Option<DeviceId>, pass: u32, live: &[u64]) -> InboxRead {
+        let taker = DeliverySession { bind: BindIndex(bind), device };
+        let live = live.iter().map(|bind| BindIndex(*bind)).collect();
+        InboxRead { taker, pass, live, after: None, limit: 9 }
+    }
+
+    #[test]
+    fn a_row_is_taken_once_among_the_living() {
+        let mut row = row(&[]);
+        assert_eq!(row.take(&drain(1, None, 1, &[1, 2])), ClaimResult::Taken);
+        assert_eq!(row.take(&drain(1, None, 1, &[1, 2])), ClaimResult::Again, "the answer was lost");
+        assert_eq!(row.take(&drain(1, None, 2, &[1, 2])), ClaimResult::Left, "it is on its way");
+        assert_eq!(row.take(&drain(2, None, 1, &[1, 2])), ClaimResult::Left);
+        assert_eq!(row.take(&drain(2, None, 1, &[2])), ClaimResult::Taken, "the first one is dead");
+        assert_eq!(row.takers.len(), 1);
+        assert_eq!(row.arrive(None), Arrived::Gone);
+    }
+
+    /// R9, R23: a message that the phone has received still waits for the desktop.
+    #[test]
+    fn r9_r23_each_device_has_its_own() {
+        let mut row = row(&[DeviceId(1), DeviceId(2)]);
+        assert_eq!(row.take(&drain(1, PHONE, 1, &[1, 2])), ClaimResult::Taken);
+        assert_eq!(row.take(&drain(2, DESK, 1, &[1, 2])), ClaimResult::Taken);
+        assert_eq!(
+            row.take(&drain(3, PHONE, 1, &[1, 2, 3])),
+            ClaimResult::Left,
+            "another session of the phone"
+        );
+        assert_eq!(row.take(&drain(4, Some(DeviceId(4)), 1, &[4])), ClaimResult::Left, "it came later");
+        assert_eq!(row.arrive(PHONE), Arrived::Stays);
+        assert_eq!(row.arrive(PHONE), Arrived::Before);
+        assert_eq!(row.take(&drain(3, PHONE, 1, &[3])), ClaimResult::Left);
+        assert_eq!(row.take(&drain(5, DESK, 1, &[5])), ClaimResult::Taken, "the desktop's session is dead");
+        assert_eq!(row.arrive(DESK), Arrived::Gone);
+    }
+
+    #[test]
+    fn devices_are_forgotten_and_bounded() {
+        let (at, mut head) = (Timestamp::from_millis, MailboxTotals::default());
+        assert!(head.note_device(DeviceId(1), at(5), at(0)));
+        assert!(!head.note_device(DeviceId(1), at(5), at(0)));
+        assert!(head.note_device(DeviceId(2), at(20), at(10)));
+        assert_eq!(head.devices, [(DeviceId(2), at(20))], "the first one was not seen since");
+        for device in 3..=18 {
+            head.note_device(DeviceId(device), at(device + 20), at(10));
+        }
+        assert_eq!((head.devices.len(), head.devices[0].0), (MAX_DEVICES, DeviceId(3)));
+    }
+
+    #[test]
+    fn lists_go_before_the_default_and_resources_before_all() {
+        let jid = |text: &str| Jid::new(text).unwrap();
+        let preferences = ArchivePreferences {
+            default: ArchiveDefault::Roster,
+            always: vec![jid("a@b"), jid("c@d/one")],
+            never: vec![jid("a@b/loud"), jid("c@d")],
+        };
+        assert_eq!(preferences.of(&jid("a@b/any")), ArchiveDefault::Always);
+        assert_eq!(preferences.of(&jid("a@b/loud")), ArchiveDefault::Never);
+        assert_eq!(preferences.of(&jid("c@d/one")), ArchiveDefault::Always);
+        assert_eq!(preferences.of(&jid("c@d")), ArchiveDefault::Never);
+        assert_eq!(preferences.of(&jid("e@f")), ArchiveDefault::Roster);
+    }
+
+    #[test]
+    fn a_page_takes_one_message_of_any_size_and_no_more_than_its_bytes() {
+        let mut fill = PageFill::default();
+        assert!(fill.takes(9, 2 * MAX_PAGE_BYTES) && !fill.takes(9, 1));
+        assert!(!PageFill::default().takes(0, 1));
+    }
+}

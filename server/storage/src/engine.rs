@@ -1,0 +1,119 @@
+//! Operations on the store as a whole: its state, backups, and closing it.
+
+use std::sync::Arc;
+
+use althing_cluster::disk::Room as Level;
+use althing_cluster::store_log::RowReader;
+
+use crate::embedded::{Embedded, Memory};
+use crate::replicated::Replicated;
+use crate::{Room, StorageError};
+
+/// Where the rows of a store are.
+#[derive(Clone)]
+pub enum Engine {
+    /// In memory.
+    Memory(Arc<Memory>),
+    /// On the disk of a single server.
+    Embedded(Arc<Embedded>),
+    /// On the replicas of a cluster.
+    Replicated(Arc<Replicated>),
+}
+
+impl Engine {
+    /// The rows on the disk of this node.
+    fn local(&self) -> Option<&Arc<Embedded>> {
+        match self {
+            Engine::Memory(_) => None,
+            Engine::Embedded(store) => Some(store),
+            Engine::Replicated(store) => store.local.as_ref(),
+        }
+    }
+
+    /// See [`Storage::close`](crate::Storage::close).
+    pub(crate) async fn close(&self) -> Result<(), StorageError> {
+        match self {
+            Engine::Memory(store) => store.close(),
+            Engine::Embedded(_) => {}
+            Engine::Replicated(store) => store.close(),
+        }
+        if let Some(local) = self.local() { local.close().await } else { Ok(()) }
+    }
+
+    /// The failure after which the store refuses all writes, if there was one. A node with such a store is not ready.
+    #[must_use]
+    pub fn failure(&self) -> Option<StorageError> {
+        self.local()?.failure()
+    }
+
+    /// Number of writes that wait in the queue.
+    #[must_use]
+    pub fn queued(&self) -> usize {
+        self.local().map_or(0, |local| local.queued())
+    }
+
+    /// Bytes on the disk of this node.
+    ///
+    /// # Errors
+    /// The same as for every read.
+    pub async fn size_on_disk(&self) -> Result<u64, StorageError> {
+        let Some(local) = self.local() else { return Ok(0) };
+        local.on_reader(|rows| rows.size_on_disk()).await
+    }
+
+    /// Reads the free space of the disk; `None` without a disk. While there is too little, new data is refused.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`] if the system does not answer.
+    pub async fn room(&self) -> Result<Option<Room>, StorageError> {
+        let Some(space) = self.local().map(|local| local.disk()) else { return Ok(None) };
+        tokio::task::spawn_blocking(move || space.look()).await.map_err(|_| StorageError::Closed)?.map(Some)
+    }
+
+    /// Whether new data is refused for lack of space. In a cluster, other replicas store it if only this node's disk is full.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        match self {
+            Engine::Memory(_) => false,
+            Engine::Embedded(store) => store.space.admit(Level::Enough).is_err(),
+            Engine::Replicated(store) => !store.log.has_room(),
+        }
+    }
+
+    /// Whether a restore has begun and is not finished.
+    #[must_use]
+    pub fn is_restoring(&self) -> bool {
+        self.backup_source().is_ok_and(|rows| rows.is_restoring())
+    }
+
+    /// The rows of this node, if they can be backed up and restored.
+    ///
+    /// # Errors
+    /// [`StorageError::Backup`] with the reason why they cannot.
+    pub fn backup_source(&self) -> Result<&Arc<Embedded>, StorageError> {
+        let rows = match self {
+            Engine::Memory(_) => Err("storage.backend is \"memory\": nothing of it lasts, and it has no backups"),
+            Engine::Embedded(store) => Ok(store),
+            Engine::Replicated(store) => store.replica().ok_or(
+                "this node has no replica of the store: ask one of those that vote on it, by `althing cluster status`",
+            ),
+        };
+        rows.map_err(|why| StorageError::Backup { why: why.to_owned() })
+    }
+
+    /// Reads all rows for a backup, with all changes that any node has answered so far. Changes continue meanwhile.
+    ///
+    /// # Errors
+    /// [`StorageError::Backup`] if no backup can be made, for example because another one is being read.
+    pub async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
+        let rows = Arc::clone(self.backup_source()?);
+        if let Engine::Replicated(store) = self {
+            store
+                .log
+                .barrier()
+                .await
+                .map_err(|error| StorageError::Unavailable { why: error.to_string() })?;
+        }
+        rows.read_rows().await
+    }
+}

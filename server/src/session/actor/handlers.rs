@@ -6,7 +6,7 @@ use std::sync::Arc;
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, ResponseActFuture, WrapFuture,
 };
-use futures_util::future::{BoxFuture, join};
+use futures_util::future::{BoxFuture, try_join};
 use tracing::{debug, warn};
 
 use althing_proto::jid::FullJid;
@@ -273,14 +273,14 @@ impl Session {
         let load = async move {
             let login = storage
                 .ask(Login { user: account.clone(), documents: published_presence::login_documents() });
-            join(login, storage.ask(GetLastNumber { user: account.clone() })).await
+            try_join(login, storage.ask(GetLastNumber { user: account.clone() })).await
         };
-        ctx.wait(load.into_actor(self).map(|(loaded, last), session, ctx| match loaded {
+        ctx.wait(load.into_actor(self).map(|loaded, session, ctx| match loaded {
             // The account was removed or disabled between login and bind.
-            Ok(LoginData { account: false, .. }) => {
+            Ok((LoginData { account: false, .. }, _)) => {
                 drop(session.end(&EndReason::Error(StreamCondition::NotAuthorized.into())));
             }
-            Ok(LoginData { roster, documents, privacy, archive, .. }) => {
+            Ok((LoginData { roster, documents, privacy, archive, .. }, last)) => {
                 let (jid, index) = (session.state.jid().clone(), session.state.index());
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
                 let privacy = privacy::prepare_rules(privacy, &roster.items, &session.node.seen_keys);

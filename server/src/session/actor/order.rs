@@ -23,7 +23,7 @@ use crate::core::session_handle::{NewMessage, OtherReceivers};
 use crate::core::{delivery_rules, message_entry};
 use crate::metrics::Dropped;
 use crate::routing::{inbox, stored_messages};
-use crate::storage::{GetLastNumber, InboxMessage, NumberedMessage, NumberedPage, ReadNumbers, StorageError};
+use crate::storage::{GetLastNumber, InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.
 const MAX_QUEUED_STANZAS: usize = 1_024;
@@ -103,12 +103,9 @@ impl Handler<NewMessage> for Session {
 
 impl Session {
     /// Starts after `last`, the account's last message, or where the previous session of a resumed stream stopped.
-    pub(crate) fn start_order(&mut self, last: Result<u64, StorageError>) {
-        // A replica of an older release does not know the query: then the first notification sets the start.
-        if let Some(start) = self.resumption.position().or(last.as_ref().ok().copied()) {
-            self.order.buffer.start_after(start);
-        }
-        self.order.buffer.expect_up_to(last.unwrap_or(0));
+    pub(crate) fn start_order(&mut self, last: u64) {
+        self.order.buffer.start_after(self.resumption.position().unwrap_or(last));
+        self.order.buffer.expect_up_to(last);
     }
 
     fn enqueue_message(&mut self, entry: Arc<Entry>, ctx: &mut Context<Self>) {

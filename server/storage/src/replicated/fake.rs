@@ -127,10 +127,16 @@ impl StoreLog for Member {
 pub(crate) struct Outside {
     pub(crate) replicas: u64,
     pub(crate) turn: AtomicUsize,
+    /// The protocol version of the oldest node.
+    pub(crate) version: u16,
 }
 
 #[async_trait]
 impl StoreLog for Outside {
+    fn version(&self) -> u16 {
+        self.version
+    }
+
     fn is_replica(&self) -> bool {
         false
     }
@@ -221,7 +227,7 @@ impl Cluster {
             })
             .collect();
         let links = Arc::new(Links { nodes: nodes.clone(), ..Links::default() });
-        let outside = Outside { replicas: nodes.len() as u64, turn: AtomicUsize::new(0) };
+        let outside = Outside { replicas: nodes.len() as u64, turn: AtomicUsize::new(0), version: u16::MAX };
         let outsider = Arc::new(patient(Replicated::new(Arc::new(outside), None, links.clone())));
         Cluster { members, nodes, links, outsider, dirs }
     }

@@ -6,6 +6,7 @@
 //! | `remote` | how a node without a replica reaches the replicas of other nodes   |
 //! | `lanes`  | the order in which messages are sent to replicas of other nodes    |
 //! | `serve`  | how a replica answers requests of other nodes                      |
+//! | `older`  | queries that replicas of release 0.1.0 do not know                 |
 //! | `lag`    | whether the replica of this node is behind, so that others are used |
 //!
 //! **Reads** wait until the replica has all changes that were committed when the read began. So a node reads its own
@@ -66,6 +67,7 @@
 
 mod lag;
 mod lanes;
+mod older;
 mod remote;
 mod serve;
 
@@ -356,8 +358,9 @@ impl StorageBackend for Replicated {
                     None if self.lag.is_behind() => continue,
                     None => "this node's replica did not catch up in time".to_owned(),
                 },
-                // The replicas of older releases would not answer.
-                None if query.since() > self.log.version() => return Err(unknown_elsewhere(query.name())),
+                None if query.since() > self.log.version() => {
+                    return Box::pin(self.ask_older_replicas(query)).await;
+                }
                 None => match self.read_there(&query, attempts.deadline).await? {
                     Ok(answer) => return Ok(answer),
                     Err(why) => why,

@@ -116,7 +116,7 @@ async fn the_next_replica_is_asked_when_one_refuses() {
 
 #[tokio::test]
 async fn without_a_group_requests_end_at_the_deadline() {
-    let outside = Outside { replicas: 0, turn: AtomicUsize::new(0) };
+    let outside = Outside { replicas: 0, turn: AtomicUsize::new(0), version: u16::MAX };
     let store = Replicated::new(Arc::new(outside), None, Arc::new(Links::default()));
     let store = within(Duration::from_millis(150), store);
     let juliet = jid("juliet@example.com");
@@ -311,7 +311,7 @@ async fn what_nobody_knows_of_is_given_up_at_the_deadline() {
     for user in [ROMEO, JULIET] {
         run(&cluster.nodes[0], CreateAccount { user: jid(user), account: account(1) }).await.unwrap();
     }
-    let outside = Arc::new(Outside { replicas: 1, turn: AtomicUsize::new(0) });
+    let outside = Arc::new(Outside { replicas: 1, turn: AtomicUsize::new(0), version: u16::MAX });
     let node = Replicated::new(outside, None, cluster.links.clone());
     let node = within(Duration::from_millis(100), node);
     let unknown = || RemoteError::Unknown("the link broke".to_owned());

@@ -31,10 +31,17 @@ pub enum WireError {
 /// [`WireError::TooLarge`] above [`MAX_VALUE`]; [`WireError::Malformed`] for a sequence whose length is not known in
 /// advance.
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, WireError> {
-    let bytes = bincode::serde::encode_to_vec(value, bincode::config::standard())
+    encode_after(&[], value)
+}
+
+fn encode_after<T: Serialize>(prefix: &[u8], value: &T) -> Result<Vec<u8>, WireError> {
+    // Most values fit, so the buffer need not grow step by step.
+    let mut bytes = Vec::with_capacity(128);
+    bytes.extend_from_slice(prefix);
+    let length = bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard())
         .map_err(|error| WireError::Malformed(error.to_string()))?;
-    if bytes.len() > MAX_VALUE {
-        return Err(WireError::TooLarge(bytes.len()));
+    if length > MAX_VALUE {
+        return Err(WireError::TooLarge(length));
     }
     Ok(bytes)
 }
@@ -70,7 +77,8 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Wir
 /// # Errors
 /// As [`encode`].
 pub fn encode_tagged<T: Serialize>(tag: u16, value: &T) -> Result<Bytes, WireError> {
-    Ok([&tag.to_be_bytes()[..], &encode(value)?].concat().into())
+    // Without spare capacity: queues count only the length.
+    Ok(encode_after(&tag.to_be_bytes(), value)?.into_boxed_slice().into())
 }
 
 /// Splits the output of [`encode_tagged`] into the number of the kind and the encoded value.

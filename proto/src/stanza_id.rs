@@ -50,7 +50,10 @@ impl StanzaId {
 
 impl fmt::Display for StanzaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+        // Every delivered message has an id, and formatting a `u128` takes several times as long.
+        let digits =
+            self.0.map(|byte| [byte >> 4, byte & 15].map(|half| b"0123456789abcdef"[usize::from(half)]));
+        f.write_str(str::from_utf8(digits.as_flattened()).map_err(|_| fmt::Error)?)
     }
 }
 
@@ -65,11 +68,13 @@ impl FromStr for StanzaId {
 
     /// Parses the text form and accepts no other notation, because ids from clients are compared as text.
     fn from_str(text: &str) -> Result<Self, NoStanzaId> {
-        let digits = text.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte));
-        match u128::from_str_radix(text, 16) {
-            Ok(number) if digits && text.len() == 2 * Self::BYTES => Ok(StanzaId(number.to_be_bytes())),
-            _ => Err(NoStanzaId),
+        // No branch depends on a digit: they are random, so the processor could not predict it.
+        let (mut number, mut is_valid) = (0_u128, text.len() == 2 * Self::BYTES);
+        for byte in text.bytes() {
+            is_valid &= byte.is_ascii_digit() | (b'a'..=b'f').contains(&byte);
+            number = number << 4 | u128::from((byte & 15) + 9 * (byte >> 6));
         }
+        is_valid.then(|| StanzaId(number.to_be_bytes())).ok_or(NoStanzaId)
     }
 }
 

@@ -7,6 +7,7 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::str::FromStr;
 
+use compact_str::CompactString;
 use ref_cast::{RefCastCustom, ref_cast_custom};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -15,7 +16,7 @@ use super::{AddressError, DomainPart, DomainRef, NodePart, NodeRef, ResourcePart
 /// An address, with or without a resource.
 #[derive(Clone)]
 pub struct Jid {
-    text: String,
+    text: CompactString,
     /// Position of the `@`. A `u16` is enough, because parts have at most 1,023 bytes.
     at: Option<u16>,
     /// Position of the first `/`.
@@ -57,6 +58,30 @@ impl Jid {
     /// # Errors
     /// [`AddressError`].
     pub fn new(text: &str) -> Result<Self, AddressError> {
+        Self::already_prepared(text).map_or_else(|| Self::prepare(text), Ok)
+    }
+
+    /// Recognises the usual addresses, which consist of characters that no rule changes or refuses.
+    fn already_prepared(text: &str) -> Option<Self> {
+        let (mut at, mut slash, mut previous) = (None, None, b'@');
+        // No part and no label of such a short address is too long.
+        let bytes = (text.len() < 64).then_some(text.bytes())?;
+        for (position, byte) in (0..).zip(bytes) {
+            let follows_letter = previous.is_ascii_alphanumeric();
+            match byte {
+                b'a'..=b'z' | b'0'..=b'9' => {}
+                b'A'..=b'Z' | b'.' | b'-' | b'_' if slash.is_some() => {}
+                b'.' | b'-' if follows_letter => {}
+                b'@' if follows_letter && at.is_none() && slash.is_none() => at = Some(position),
+                b'/' if follows_letter && slash.is_none() => slash = Some(position),
+                _ => return None,
+            }
+            previous = byte;
+        }
+        previous.is_ascii_alphanumeric().then(|| Jid { text: text.into(), at, slash })
+    }
+
+    fn prepare(text: &str) -> Result<Self, AddressError> {
         let TextParts { node, domain, resource } = split(text);
         let node = node.map(NodePart::new).transpose()?;
         let domain = DomainPart::new(domain)?;
@@ -70,7 +95,8 @@ impl Jid {
         let (node, domain) = (node.map(NodeRef::as_str), domain.as_str());
         let resource = resource.map(ResourceRef::as_str);
         let length = node.map_or(0, |node| node.len() + 1) + domain.len();
-        let mut text = String::with_capacity(length + resource.map_or(0, |resource| resource.len() + 1));
+        let mut text =
+            CompactString::with_capacity(length + resource.map_or(0, |resource| resource.len() + 1));
         if let Some(node) = node {
             text.push_str(node);
             text.push('@');
@@ -93,7 +119,7 @@ impl Jid {
     /// The address as text.
     #[must_use]
     pub fn into_inner(self) -> String {
-        self.text
+        self.text.into()
     }
 
     /// The part before the `@`.
@@ -132,7 +158,7 @@ impl Jid {
     #[must_use]
     pub fn to_bare(&self) -> BareJid {
         let end = self.slash.map_or(self.text.len(), usize::from);
-        BareJid(Jid { text: self.text[..end].to_owned(), at: self.at, slash: None })
+        BareJid(Jid { text: self.text[..end].into(), at: self.at, slash: None })
     }
 
     /// The address without its resource.
@@ -180,7 +206,7 @@ impl Jid {
     /// # Errors
     /// [`AddressError`].
     pub fn from_stored(text: &str) -> Result<Self, AddressError> {
-        Self::new(&stored::read(text))
+        Self::already_prepared(text).map_or_else(|| Self::prepare(&stored::read(text)), Ok)
     }
 }
 
@@ -219,7 +245,7 @@ impl BareJid {
     /// The address as text.
     #[must_use]
     pub fn into_inner(self) -> String {
-        self.0.text
+        self.0.text.into()
     }
 }
 
@@ -251,7 +277,7 @@ impl FullJid {
     /// The address as text.
     #[must_use]
     pub fn into_inner(self) -> String {
-        self.0.text
+        self.0.text.into()
     }
 }
 
@@ -273,7 +299,7 @@ impl TryFrom<Jid> for BareJid {
 
 impl From<DomainPart> for BareJid {
     fn from(domain: DomainPart) -> Self {
-        BareJid(Jid { text: domain.into_inner(), at: None, slash: None })
+        BareJid(Jid { text: domain.as_str().into(), at: None, slash: None })
     }
 }
 
@@ -410,3 +436,17 @@ macro_rules! kinds {
 }
 
 kinds!(BareJid, FullJid);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #![proptest_config(proptest::test_runner::Config::with_cases(5_000))]
+        #[test]
+        fn usual_addresses_are_parsed_like_all_others(text in "(xn|ab|a{30}|0|9|Z|_|-|\\.|@|/){0,7}") {
+            let parts = |jid: Jid| (jid.text, jid.at, jid.slash);
+            assert_eq!(Jid::new(&text).map(parts), Jid::prepare(&text).map(parts));
+        }
+    }
+}

@@ -93,13 +93,12 @@ impl Stanza {
     /// The same stanza with `child` added at the end.
     #[must_use]
     pub fn with_child(&self, child: Element) -> Stanza {
+        let wire = self.bytes_with_child(&child).map_or_else(OnceLock::new, OnceLock::from);
         let mut element = self.element().clone();
         element.append_child(child);
         let Inner { kind, from, to, id, .. } = &*self.inner;
         let (kind, from, to, id) = (*kind, from.clone(), to.clone(), id.clone());
-        Stanza {
-            inner: Arc::new(Inner { kind, from, to, id, element: Arc::new(element), wire: OnceLock::new() }),
-        }
+        Stanza { inner: Arc::new(Inner { kind, from, to, id, element: Arc::new(element), wire }) }
     }
 
     fn with_addresses(&self, from: Option<Jid>, to: Option<Jid>) -> Stanza {

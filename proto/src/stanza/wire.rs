@@ -30,14 +30,20 @@ impl Stanza {
     /// The stanza as a standalone XML document with its namespace, for the store and for other nodes.
     #[must_use]
     pub fn to_standalone(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(512);
-        self.write_name(&mut out);
-        writer::write_attribute("xmlns", ns::CLIENT, &mut out);
-        if let Some(to) = self.to() {
-            writer::write_attribute("to", to.as_str(), &mut out);
-        }
-        self.write_rest(&mut out);
-        out
+        let bytes = self.to_bytes();
+        let (name, rest) = bytes.split_at(1 + self.kind().element_name().len());
+        [name, b" xmlns='", ns::CLIENT.as_bytes(), b"'", rest].concat()
+    }
+
+    /// The serialized stanza with one more child, if the stanza is serialized already and has an end tag.
+    pub(super) fn bytes_with_child(&self, child: &minidom::Element) -> Option<Bytes> {
+        let bytes = self.inner.wire.get().filter(|_| self.element().nodes().len() > 0)?;
+        let (content, end_tag) = bytes.split_at(bytes.len() - "</>".len() - self.kind().element_name().len());
+        let mut out = Vec::with_capacity(bytes.len() + 160);
+        out.extend_from_slice(content);
+        writer::write_child(child, ns::CLIENT, &mut out);
+        out.extend_from_slice(end_tag);
+        Some(out.into())
     }
 
     /// Parses the output of [`Stanza::to_standalone`]; `None` if it is not a stanza. Only for bytes that this server
@@ -176,5 +182,16 @@ mod tests {
         assert!(Stanza::from_bytes(&stanza.to_bytes()).is_some());
         let earlier = b"<message xmlns='jabber:client'><stream:x/></message>";
         assert_eq!(Stanza::from_standalone(earlier).unwrap().to_standalone(), xml.as_bytes());
+    }
+
+    #[test]
+    fn a_child_is_added_in_the_same_way_to_a_stanza_that_is_serialized_already() {
+        for xml in ["<message to='a@b'><body>x</body></message>", "<presence/>", "<presence>x</presence>"] {
+            let stanza = Stanza::from_bytes(xml.as_bytes()).unwrap();
+            let with_child = || stanza.with_child(minidom::Element::bare("x", "urn:example")).to_bytes();
+            let before = with_child();
+            assert_eq!(stanza.to_bytes(), xml);
+            assert_eq!(with_child(), before);
+        }
     }
 }

@@ -116,7 +116,9 @@ fn positive(text: &str) -> Option<u64> {
 
 /// The beginning of a start tag in the namespace of stream management.
 fn begin(name: &str) -> Vec<u8> {
-    let mut out = format!("<{name}").into_bytes();
+    let mut out = Vec::with_capacity(MAX_ANSWER.len());
+    out.push(b'<');
+    out.extend_from_slice(name.as_bytes());
     write_attribute("xmlns", ns::STREAM_MANAGEMENT, &mut out);
     out
 }
@@ -143,6 +145,9 @@ pub fn enabled(resumable: Option<(&str, u64)>) -> Vec<u8> {
 pub fn ask() -> Vec<u8> {
     end(begin("r"))
 }
+
+/// The longest [`answer`].
+pub const MAX_ANSWER: &[u8] = b"<a xmlns='urn:xmpp:sm:3' h='4294967295'/>";
 
 /// `<a/>` (§4).
 #[must_use]

@@ -6,7 +6,7 @@ use rxml::{AttrMap, Namespace, NcName, Options, Parse, RawEvent, RawParser, With
 
 use super::error::not_well_formed;
 pub use super::error::{LimitExceeded, XmlError};
-use super::limits::{Limits, TOKEN_BYTES};
+use super::limits::{BINDINGS, Limits, TOKEN_BYTES};
 use super::scope::Scope;
 use crate::ns;
 
@@ -189,6 +189,9 @@ impl StreamReader {
         loop {
             if self.used == 0 && !self.drain {
                 self.skip_whitespace(input);
+                if let Some(request) = self.acknowledgement_request(input) {
+                    return Ok(Some(XmlEvent::Element(request)));
+                }
                 match input.first() {
                     None => return Ok(None),
                     Some(b'<') if self.phase != Phase::Ended => {}
@@ -220,6 +223,19 @@ impl StreamReader {
                 Ok(None) => return Err(not_well_formed("unexpected end")),
             }
         }
+    }
+
+    /// Reads `<r/>` (XEP-0198 §4) without the tokenizer, if it has a usual form. Many clients send one after each message.
+    fn acknowledgement_request(&self, input: &mut &[u8]) -> Option<Element> {
+        const FORMS: [&[u8]; 2] = [b"<r xmlns='urn:xmpp:sm:3'/>", b"<r xmlns=\"urn:xmpp:sm:3\"/>"];
+        let rest = FORMS.iter().find_map(|form| input.strip_prefix(*form))?;
+        let Limits { stanza_bytes, depth, attributes, .. } = self.limits;
+        let fits =
+            stanza_bytes >= FORMS[0].len() && depth.min(attributes) > 0 && self.scope.mark() < BINDINGS;
+        (fits && self.phase == Phase::Stream).then(|| {
+            *input = rest;
+            Element::bare("r", ns::STREAM_MANAGEMENT)
+        })
     }
 
     /// Skips whitespace between elements. The tokenizer would buffer it for a text event.
@@ -446,5 +462,23 @@ mod tests {
         let mut bytes = &b"<stream/>"[..];
         assert!(matches!(reader.next(&mut bytes), Ok(Some(XmlEvent::StreamStart(_)))));
         assert!(matches!(reader.next(&mut bytes), Ok(Some(XmlEvent::StreamEnd))));
+    }
+
+    #[test]
+    fn acknowledgement_requests_are_the_same_however_the_bytes_are_split() {
+        let request = "<r xmlns='urn:xmpp:sm:3'/>";
+        let stream =
+            format!("<s xmlns='x'>{request}<m>{request}</m> {}<m/></s>", request.replace('\'', "\""));
+        let events = |size| {
+            let (mut reader, mut events) = (StreamReader::new(Limits::BEFORE_LOGIN), Vec::new());
+            for mut bytes in stream.as_bytes().chunks(size) {
+                while let Some(event) = reader.next(&mut bytes).unwrap() {
+                    events.push(format!("{event:?}"));
+                }
+            }
+            events
+        };
+        assert_eq!(events(1).len(), 6);
+        (2..=stream.len()).for_each(|size| assert_eq!(events(size), events(1), "{size}"));
     }
 }

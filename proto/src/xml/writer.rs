@@ -126,6 +126,13 @@ const REPLACEMENT: &[u8] = "\u{FFFD}".as_bytes();
 
 fn escape(text: &str, attribute: bool, out: &mut Vec<u8>) {
     let bytes = text.as_bytes();
+    // Most texts need no escaping. Without an early exit, the compiler checks many bytes with one instruction.
+    let is_special = |byte: u8| {
+        (byte < b' ') | (byte == b'&') | (byte == b'<') | (byte == b'>') | (byte == b'\'') | (byte == 0xEF)
+    };
+    if !bytes.iter().fold(false, |found, byte| found | is_special(*byte)) {
+        return out.extend_from_slice(bytes);
+    }
     let mut plain = 0;
     for (at, &byte) in bytes.iter().enumerate() {
         // Most bytes are letters and need only this comparison.

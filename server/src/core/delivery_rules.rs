@@ -216,11 +216,12 @@ enum ContentKind {
 
 fn weight(child: &Element) -> ContentKind {
     const MARKERS: [&str; 3] = ["received", "displayed", "acknowledged"];
+    if child.is("body", ns::CLIENT) {
+        return ContentKind::Lasting;
+    }
     match (child.name(), child.ns().as_str()) {
         // XEP-0424 §5: clients that have already received the message learn from the archive that it was retracted.
-        ("body", ns::CLIENT) | ("received", ns::RECEIPTS) | ("retract", ns::RETRACTION) => {
-            ContentKind::Lasting
-        }
+        ("received", ns::RECEIPTS) | ("retract", ns::RETRACTION) => ContentKind::Lasting,
         (name, ns::CHAT_MARKERS) if MARKERS.contains(&name) => ContentKind::Lasting,
         // These elements request something or describe how to process the rest.
         (_, ns::RECEIPTS | ns::CHAT_MARKERS | ns::CHAT_STATES | ns::HINTS | ns::STANZA_ID | ns::DELAY)

@@ -100,10 +100,14 @@ pub(super) async fn wait_for_sockets(context: &NodeContext) {
     }
 }
 
-/// Waits until the background jobs of the modules are done, 2 s at most. They may have stanzas for other users.
+/// Waits until the last messages are delivered and the background jobs of the modules are done, 2 s at most. They run on the
+/// threads of the sessions, and may have stanzas for other users.
 pub(super) async fn wait_for_background_jobs(context: &NodeContext) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
-    let busy = || context.modules.members().iter().any(|member| !member.queue.is_empty());
+    let busy = || {
+        !context.waiting().in_flight.is_empty()
+            || context.modules.members().iter().any(|member| !member.queue.is_empty())
+    };
     while busy() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -10,8 +10,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use althing_proto::jid::{BareJid, Jid};
 
-use crate::core::context::NodeContext;
-
 /// The messages of this node that are being stored. [`StorePermits`] limits their number.
 #[derive(Debug, Default)]
 pub struct InFlight {
@@ -54,8 +52,14 @@ impl InFlight {
         InFlightGuard { all: Arc::clone(self), sender: sender.cloned(), number }
     }
 
+    /// Whether no message is being stored.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.count.load(Ordering::Acquire) == 0
+    }
+
     fn with_sender<T: Default>(&self, sender: Option<&Jid>, look: impl FnOnce(&Sender) -> T) -> T {
-        if self.count.load(Ordering::Acquire) == 0 {
+        if self.is_empty() {
             return T::default();
         }
         self.senders.lock().get(&sender.cloned()).map(look).unwrap_or_default()
@@ -145,10 +149,10 @@ impl Drop for InFlightGuard {
 }
 
 /// The maximum number of messages that a node stores at the same time. The senders of further messages wait.
-const MAX_KEEPS: usize = 1_024;
+const MAX_PERMITS: usize = 1_024;
 
 /// The maximum number of these messages from one sender, so that a fast sender leaves permits for others.
-const MAX_PERMITS_PER_SENDER_GROUP: usize = MAX_KEEPS / 4;
+const MAX_PERMITS_PER_SENDER_GROUP: usize = MAX_PERMITS / 4;
 
 /// The number of groups that senders are distributed to by a hash. Each group has [`MAX_PERMITS_PER_SENDER_GROUP`] permits.
 const SHARES: usize = 64;
@@ -171,7 +175,7 @@ pub struct StorePermits {
 impl Default for StorePermits {
     fn default() -> Self {
         let shares = std::array::from_fn(|_| Arc::new(Semaphore::new(MAX_PERMITS_PER_SENDER_GROUP)));
-        StorePermits { all: Arc::new(Semaphore::new(MAX_KEEPS)), shares, hashes: RandomState::new() }
+        StorePermits { all: Arc::new(Semaphore::new(MAX_PERMITS)), shares, hashes: RandomState::new() }
     }
 }
 
@@ -191,15 +195,10 @@ impl StorePermits {
 
     /// Waits for a permit. The caller that has waited longest gets the next one. `None` would mean that the semaphore is closed,
     /// which never happens.
-    async fn next(&self, sender: Option<&Jid>) -> Option<StorePermit> {
+    pub(crate) async fn next(&self, sender: Option<&Jid>) -> Option<StorePermit> {
         let of_one = self.of(sender).acquire_owned().await.ok()?;
         Some(StorePermit { _of_one: of_one, _of_all: Arc::clone(&self.all).acquire_owned().await.ok()? })
     }
-}
-
-/// Waits for the permit to store one more message of this sender. Never returns `None`, since nothing closes the semaphores.
-pub async fn room(node: &NodeContext, sender: Option<&Jid>) -> Option<StorePermit> {
-    node.waiting().keeps.next(sender).await
 }
 
 #[cfg(test)]
@@ -234,13 +233,14 @@ mod places_tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::core::context::NodeContext;
 
     #[tokio::test]
     async fn a_place_that_becomes_free_is_given_to_one_of_those_who_wait() {
         let node = NodeContext::for_tests();
-        let many = u32::try_from(MAX_KEEPS).unwrap();
-        let mut taken = Arc::clone(&node.waiting().keeps.all).acquire_many_owned(many).await.unwrap();
-        let (first, second) = (room(&node, None), room(&node, None));
+        let many = u32::try_from(MAX_PERMITS).unwrap();
+        let mut taken = Arc::clone(&node.waiting().permits.all).acquire_many_owned(many).await.unwrap();
+        let (first, second) = (node.waiting().permits.next(None), node.waiting().permits.next(None));
         tokio::pin!(first, second);
         assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
         drop(taken.split(1));
@@ -259,16 +259,16 @@ mod places_tests {
     async fn a_sender_leaves_places_to_others() {
         let node = NodeContext::for_tests();
         let [phone, desk] = ["a@localhost/phone", "a@localhost/desk"].map(|jid| Jid::new(jid).unwrap());
-        let places = &node.waiting().keeps;
+        let places = &node.waiting().permits;
         let mut taken: Vec<_> =
-            std::iter::from_fn(|| places.free(Some(&phone))).take(MAX_KEEPS + 1).collect();
+            std::iter::from_fn(|| places.free(Some(&phone))).take(MAX_PERMITS + 1).collect();
         assert_eq!(taken.len(), MAX_PERMITS_PER_SENDER_GROUP);
-        let next = room(&node, Some(&desk));
+        let next = node.waiting().permits.next(Some(&desk));
         tokio::pin!(next);
         assert!(next.as_mut().now_or_never().is_none(), "it is the same sender");
-        let others = (0..MAX_KEEPS).map(|number| Jid::new(&format!("b{number}@localhost/x")).unwrap());
+        let others = (0..MAX_PERMITS).map(|number| Jid::new(&format!("b{number}@localhost/x")).unwrap());
         let found = others.filter(|other| places.free(Some(other)).is_some()).count();
-        assert!(found > MAX_KEEPS * 9 / 10, "{found}");
+        assert!(found > MAX_PERMITS * 9 / 10, "{found}");
         taken.pop();
         assert!(next.await.is_some());
     }

@@ -7,10 +7,11 @@
 //! If an acknowledgement is dropped, or lost with the node, the message stays pending for a session that has ended, and is
 //! delivered again.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use foldhash::HashSet;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
@@ -85,7 +86,7 @@ impl InboxAcks {
     }
 
     fn add(node: &Arc<NodeContext>, ack: PendingAck) {
-        let settles = &node.waiting().settles;
+        let settles = &node.waiting().acks;
         let (begin, is_full) = {
             let mut state = settles.state.lock();
             if state.waiting.len() + state.resting >= MAX_WAITING {
@@ -197,8 +198,8 @@ impl State {
 /// Writes until no acknowledgement waits. During each write, the next ones are collected.
 async fn write(node: Arc<NodeContext>) {
     loop {
-        node.waiting().settles.gathered().await;
-        let Some(mut acks) = node.waiting().settles.take() else { return };
+        node.waiting().acks.gathered().await;
+        let Some(mut acks) = node.waiting().acks.take() else { return };
         let unknown = write_acks(&node, &acks).await;
         let mut again = Vec::new();
         for index in unknown.into_iter().rev() {
@@ -208,7 +209,7 @@ async fn write(node: Arc<NodeContext>) {
         }
         node.metrics.keeping.settled(acks.len() as u64);
         {
-            let mut state = node.waiting().settles.state.lock();
+            let mut state = node.waiting().acks.state.lock();
             for ack in acks
                 .iter()
                 .chain(again.iter().filter(|ack| ack.attempts >= UNKNOWN_MESSAGE_RETRY_DELAYS.len()))
@@ -254,12 +255,12 @@ fn retry_unknown(node: &Arc<NodeContext>, mut acks: Vec<PendingAck>) {
             debug!(messages = those.len(), "messages that have arrived are not in the store");
             continue;
         };
-        node.waiting().settles.state.lock().resting += those.len();
+        node.waiting().acks.state.lock().resting += those.len();
         let node = Arc::clone(node);
         let runtime = node.runtime.clone();
         runtime.spawn(async move {
             tokio::time::sleep(delay).await;
-            node.waiting().settles.state.lock().resting -= those.len();
+            node.waiting().acks.state.lock().resting -= those.len();
             for ack in those.into_iter().rev() {
                 InboxAcks::add(&node, PendingAck { attempts: attempts + 1, ..ack });
             }
@@ -285,7 +286,7 @@ mod tests {
         let [early, refused] = [7, 8].map(|byte| StanzaId::from_bytes([byte; 16]));
         InboxAcks::queue(&node, Settle { user: user.clone(), id: early, device: phone });
         InboxAcks::queue(&node, Settle { user: user.clone(), id: refused, device: None });
-        let settles = &node.waiting().settles;
+        let settles = &node.waiting().acks;
         assert_eq!(settles.arrived(&user, phone).len(), 2);
         assert_eq!(settles.arrived(&user, desk), [refused], "that one is for nobody");
         let known = [(early, phone), (early, desk), (refused, desk)];
@@ -303,11 +304,11 @@ mod tests {
         let id = StanzaId::from_bytes([7; 16]);
         InboxAcks::queue(&node, Settle { user: user.clone(), id, device: None });
         // A session that moves to another node takes this list along, although the store does not know the message yet.
-        assert_eq!(node.waiting().settles.arrived(&user, None), [id]);
-        let flushed = node.waiting().settles.flush(&user);
+        assert_eq!(node.waiting().acks.arrived(&user, None), [id]);
+        let flushed = node.waiting().acks.flush(&user);
         let kept = async {
             // Wait for the first attempt, at which the store does not know the message.
-            while !node.waiting().settles.state.lock().waiting.is_empty() {
+            while !node.waiting().acks.state.lock().waiting.is_empty() {
                 tokio::task::yield_now().await;
             }
             let inbox = InboxDelivery {
@@ -331,7 +332,7 @@ mod tests {
             assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 1);
         };
         tokio::join!(flushed, kept);
-        assert!(!node.waiting().settles.has_arrived(&user, id, None), "nobody has to know it any more");
+        assert!(!node.waiting().acks.has_arrived(&user, id, None), "nobody has to know it any more");
         assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 0);
     }
 }

@@ -43,16 +43,12 @@ use crate::core::own_requests::{Answer, NoAnswer};
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, View};
 use crate::metrics::Dropped;
-use router::{Origin, Routed};
+use router::Origin;
+pub use router::route;
 
 /// The maximum number of effects that may follow from one effect. The rest is dropped, so that a module that answers its own
 /// answers cannot cause an endless loop. The number of effects to begin with is not limited.
 const MAX_CHAIN: usize = 10_000;
-
-/// Routes a stanza. Returns the effects that the caller must perform next.
-pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
-    router::route(node, stanza, origin).into()
-}
 
 /// The effects that must be performed next, before all others.
 pub enum Next {
@@ -65,13 +61,20 @@ pub enum Next {
 impl Next {
     /// No effects follow.
     pub const NOTHING: Next = Next::Effects(Vec::new());
-}
 
-impl From<Routed> for Next {
-    fn from(routed: Routed) -> Self {
-        match routed {
-            Routed::Done(effects) => Next::Effects(effects),
-            Routed::Later(future) => Next::Wait(future),
+    /// Appends effects to those of the result.
+    fn and(self, more: Effects) -> Next {
+        match self {
+            routed if more.is_empty() => routed,
+            Next::Effects(mut effects) => {
+                effects.extend(more);
+                Next::Effects(effects)
+            }
+            Next::Wait(future) => Next::Wait(Box::pin(async move {
+                let mut effects = future.await;
+                effects.extend(more);
+                effects
+            })),
         }
     }
 }

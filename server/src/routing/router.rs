@@ -18,9 +18,9 @@ use super::deliver::{Delivered, Receiver, Slow};
 use super::in_flight::StorePermit;
 use super::remote::pending::QueueResult;
 use super::slow::Pace;
-use super::stored_messages::{Plan, Planned};
+use super::stored_messages::Plan;
 use super::to_component::{ComponentTarget, GiveResult};
-use super::{Next, bounce, deliver, in_flight, rooms, stored_messages, to_component, waiting_messages};
+use super::{Next, bounce, deliver, rooms, stored_messages, to_component, waiting_messages};
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
 use crate::core::delivery_rules::{Presence, Rule};
@@ -32,32 +32,6 @@ use crate::core::session_handle::{EndReason, SessionHandle};
 use crate::core::{delivery_rules, message_entry, pipeline};
 use crate::metrics::{Delivery, Dropped};
 use crate::storage::StorageError;
-
-/// The result of routing a stanza.
-pub enum Routed {
-    /// The stanza was delivered, answered or dropped by a rule. These effects follow.
-    Done(Effects),
-    /// The stanza is handled when the future ends. Its effects follow.
-    Later(BoxFuture<'static, Effects>),
-}
-
-impl Routed {
-    /// Appends effects to those of the result.
-    fn and(self, more: Effects) -> Routed {
-        match self {
-            routed if more.is_empty() => routed,
-            Routed::Done(mut effects) => {
-                effects.extend(more);
-                Routed::Done(effects)
-            }
-            Routed::Later(future) => Routed::Later(Box::pin(async move {
-                let mut effects = future.await;
-                effects.extend(more);
-                effects
-            })),
-        }
-    }
-}
 
 /// The origin of a stanza.
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +55,7 @@ impl<'a> Origin<'a> {
 }
 
 /// Routes a stanza.
-pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Routed {
+pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
     let attempt = RoutingAttempt { node, origin, tries: 0 };
     attempt.route(attempt.prepare(stanza))
 }
@@ -123,20 +97,11 @@ pub fn reroute(node: &Arc<NodeContext>, stanza: Stanza, tries: u8) -> BoxFuture<
     routed.into()
 }
 
-impl From<Routed> for BoxFuture<'static, Effects> {
-    fn from(routed: Routed) -> Self {
+impl From<Next> for BoxFuture<'static, Effects> {
+    fn from(routed: Next) -> Self {
         match routed {
-            Routed::Done(effects) => Box::pin(std::future::ready(effects)),
-            Routed::Later(future) => future,
-        }
-    }
-}
-
-impl From<Next> for Routed {
-    fn from(next: Next) -> Self {
-        match next {
-            Next::Effects(effects) => Routed::Done(effects),
-            Next::Wait(future) => Routed::Later(future),
+            Next::Effects(effects) => Box::pin(std::future::ready(effects)),
+            Next::Wait(future) => future,
         }
     }
 }
@@ -151,7 +116,7 @@ pub(crate) struct RoutingAttempt<'a> {
 }
 
 impl RoutingAttempt<'_> {
-    pub(crate) fn route(&self, routable: RoutableStanza) -> Routed {
+    pub(crate) fn route(&self, routable: RoutableStanza) -> Next {
         let stanza = &routable.stanza;
         let target = classify(stanza.to(), stanza.from(), &self.node.config().xmpp.domains);
         debug!(stop = "router", to = stanza.to().map(tracing::field::display));
@@ -175,7 +140,7 @@ impl RoutingAttempt<'_> {
         }
     }
 
-    fn to_room(&self, room: BareJid, mut routable: RoutableStanza) -> Routed {
+    fn to_room(&self, room: BareJid, mut routable: RoutableStanza) -> Next {
         // The archive of the sender stores a private message.
         let plan = match routable.is_stored.then(|| self.plan(&mut routable, None)).transpose() {
             Ok(plan) => plan,
@@ -185,16 +150,16 @@ impl RoutingAttempt<'_> {
         if let Err(error) =
             rooms::requests::send_stanza(self.node, room, &routable.stanza, session, ack_guard)
         {
-            return Routed::Done(routable.stanza.error(error).map(Effect::Route).into_iter().collect());
+            return Next::Effects(routable.stanza.error(error).map(Effect::Route).into_iter().collect());
         }
         self.store_for_sender(routable, plan);
         match session.and_then(|session| session.wait_for_rooms(rooms::requests::MAX_UNHANDLED_PER_SESSION)) {
             Some(handled) => self.pause(Box::pin(handled)),
-            None => Routed::Done(Vec::new()),
+            None => Next::NOTHING,
         }
     }
 
-    fn to_component(&self, mut routable: RoutableStanza, target: &ComponentTarget) -> Routed {
+    fn to_component(&self, mut routable: RoutableStanza, target: &ComponentTarget) -> Next {
         let address = target.address();
         // The archive of the sender stores the message.
         let plan = match routable.is_stored.then(|| self.plan(&mut routable, None)) {
@@ -213,23 +178,23 @@ impl RoutingAttempt<'_> {
                     self.store_for_sender(routable, plan);
                     return self.pause_until_queue_empty(address);
                 }
-                QueueResult::Full => return Routed::Done(bounce::congested(self.node, &stanza)),
+                QueueResult::Full => return Next::Effects(bounce::congested(self.node, &stanza)),
             }
         }
         match to_component::give(self.node, &stanza, target, self.tries) {
             GiveResult::Taken => {
                 self.store_for_sender(routable, plan);
-                Routed::Done(Vec::new())
+                Next::NOTHING
             }
             GiveResult::Braked(pause) => {
                 self.store_for_sender(routable, plan);
                 self.pause(pause)
             }
-            GiveResult::Congested => Routed::Done(bounce::congested(self.node, &stanza)),
-            GiveResult::Impossible => Routed::Done(bounce::unavailable(self.node, &stanza)),
+            GiveResult::Congested => Next::Effects(bounce::congested(self.node, &stanza)),
+            GiveResult::Impossible => Next::Effects(bounce::unavailable(self.node, &stanza)),
             GiveResult::Ending(gone) => {
                 let (node, tries) = (Arc::clone(self.node), self.tries);
-                Routed::Later(Box::pin(async move {
+                Next::Wait(Box::pin(async move {
                     gone.await;
                     reroute(&node, stanza, tries).await
                 }))
@@ -238,7 +203,7 @@ impl RoutingAttempt<'_> {
     }
 
     /// Runs the modules for a receiver that is not a session: the server or an account.
-    fn for_receiver(&self, stanza: Stanza, pass: Pass) -> Routed {
+    fn for_receiver(&self, stanza: Stanza, pass: Pass) -> Next {
         let node = self.node;
         node.metrics.delivery(Delivery::Handled);
         if matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error)) {
@@ -250,14 +215,14 @@ impl RoutingAttempt<'_> {
                 }
                 None => node.requests.answered(&stanza),
             }
-            return Routed::Done(Vec::new());
+            return Next::NOTHING;
         }
         let packet = Packet::new(stanza, pass);
         let view = View { node, session: self.origin.session(), now: node.now() };
-        Routed::Done(pipeline::run(&node.modules, &packet, &view))
+        Next::Effects(pipeline::run(&node.modules, &packet, &view))
     }
 
-    fn to_account(&self, routable: RoutableStanza, account: BareJid) -> Routed {
+    fn to_account(&self, routable: RoutableStanza, account: BareJid) -> Next {
         // IQs are handled for the account, whether or not a session is available.
         if matches!(routable.stanza.kind(), Kind::Iq(_)) {
             return self.for_receiver(routable.stanza, Pass::Account(account));
@@ -267,7 +232,7 @@ impl RoutingAttempt<'_> {
         self.apply_rule(routable, sessions, there, account)
     }
 
-    fn to_resource(&self, routable: RoutableStanza, full: &FullJid) -> Routed {
+    fn to_resource(&self, routable: RoutableStanza, full: &FullJid) -> Next {
         if matches!(routable.stanza.kind(), Kind::Presence(presence) if presence.is_subscription()) {
             return self.absent(routable, full);
         }
@@ -287,21 +252,21 @@ impl RoutingAttempt<'_> {
                     let copies = self.copies(stanza, &account, |jid, _| jid == full);
                     return self.pause_until_queue_empty(full).and(copies);
                 }
-                QueueResult::Full => return Routed::Done(bounce::congested(node, stanza)),
+                QueueResult::Full => return Next::Effects(bounce::congested(node, stanza)),
             }
         }
         let Some(receiver) = receiver else { return self.absent(routable, full) };
         match self.hand(stanza, &[receiver], &account) {
             Ok(routed) => routed,
             Err(DeliveryFailure::Nobody) => self.absent(routable, full),
-            Err(DeliveryFailure::Congested) => Routed::Done(bounce::congested(node, stanza)),
+            Err(DeliveryFailure::Congested) => Next::Effects(bounce::congested(node, stanza)),
         }
     }
 
-    fn absent(&self, routable: RoutableStanza, full: &FullJid) -> Routed {
+    fn absent(&self, routable: RoutableStanza, full: &FullJid) -> Next {
         if message_entry::copied(&routable.stanza).is_some() {
             self.node.metrics.dropped(Dropped::Rule);
-            return Routed::Done(Vec::new());
+            return Next::NOTHING;
         }
         let account = full.to_bare();
         let sessions = Receiver::of_account(self.node, &account);
@@ -316,7 +281,7 @@ impl RoutingAttempt<'_> {
         sessions: Vec<Receiver>,
         there: Presence,
         account: BareJid,
-    ) -> Routed {
+    ) -> Next {
         let (node, stanza) = (self.node, &routable.stanza);
         let rule = delivery_rules::rule(stanza.kind(), there);
         debug!(stop = "router.rules", ?rule);
@@ -331,7 +296,7 @@ impl RoutingAttempt<'_> {
                     Rule::StoreForLater => self.copies(stanza, &account, |_, _| false),
                     _ => Effects::new(),
                 };
-                return Routed::from(waiting_messages::no_recipient(node, stanza, &account)).and(copies);
+                return waiting_messages::no_recipient(node, stanza, &account).and(copies);
             }
             _ => {}
         }
@@ -344,15 +309,15 @@ impl RoutingAttempt<'_> {
             Ok(routed) => routed,
             // `deliver.rs` has already handled a receiver without room. Presence without a receiver is no failure, but a message
             // must not vanish (RFC 6121 §8.5.2.2.1).
-            Err(DeliveryFailure::Congested) if presence => Routed::Done(Vec::new()),
-            Err(DeliveryFailure::Congested) => Routed::Done(bounce::congested(node, stanza)),
+            Err(DeliveryFailure::Congested) if presence => Next::NOTHING,
+            Err(DeliveryFailure::Congested) => Next::Effects(bounce::congested(node, stanza)),
             Err(DeliveryFailure::Nobody) if presence => {
                 node.metrics.dropped(Dropped::Rule);
-                Routed::Done(Vec::new())
+                Next::NOTHING
             }
             Err(DeliveryFailure::Nobody) => {
                 let copies = self.copies_but_for(stanza, &account, &receivers);
-                Routed::from(waiting_messages::no_recipient(node, stanza, &account)).and(copies)
+                waiting_messages::no_recipient(node, stanza, &account).and(copies)
             }
         }
     }
@@ -363,9 +328,9 @@ impl RoutingAttempt<'_> {
         stanza: &Stanza,
         receivers: &[Receiver],
         account: &BareJid,
-    ) -> Result<Routed, DeliveryFailure> {
+    ) -> Result<Next, DeliveryFailure> {
         let routed = match deliver::deliver(self.node, stanza, receivers, self.tries) {
-            Delivered::Some => Routed::Done(Vec::new()),
+            Delivered::Some => Next::NOTHING,
             Delivered::Slowly(slow) => self.brake(slow),
             Delivered::Ending(receiver) => self.after(receiver, stanza.clone()),
             Delivered::None => return Err(DeliveryFailure::Nobody),
@@ -426,12 +391,12 @@ fn service(node: &NodeContext, stanza: &Stanza) -> Option<Pass> {
     pubsub.or_else(|| config.rooms_host(domain).map(|_| Pass::RoomService))
 }
 
-fn remote(node: &Arc<NodeContext>, stanza: &Stanza) -> Routed {
+fn remote(node: &Arc<NodeContext>, stanza: &Stanza) -> Next {
     debug!(stop = "router.remote");
     let domain = stanza.to().map(|to| to.domain().as_str());
     let config = node.config();
     let mut components = config.components.external.iter();
-    Routed::Done(if components.any(|component| Some(component.domain.as_str()) == domain) {
+    Next::Effects(if components.any(|component| Some(component.domain.as_str()) == domain) {
         bounce::detached(node, stanza)
     } else {
         bounce::remote(node, stanza)
@@ -471,6 +436,17 @@ pub fn classify(to: Option<&Jid>, from: Option<&Jid>, domains: &[String]) -> Tar
     }
 }
 
+/// Routes a message that had to wait before it could be stored.
+fn route_after_waiting(
+    node: &Arc<NodeContext>,
+    stanza: Stanza,
+    permit: Option<StorePermit>,
+    ack_guard: Option<AckGuard>,
+) -> BoxFuture<'static, Effects> {
+    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, tries: 0 };
+    attempt.route(RoutableStanza { permit, ack_guard, ..attempt.prepare(stanza) }).into()
+}
+
 /// A stanza that is being routed.
 pub(crate) struct RoutableStanza {
     pub(crate) stanza: Stanza,
@@ -492,7 +468,7 @@ impl RoutingAttempt<'_> {
     /// Holds a stanza back until earlier messages of the same client are stored (RFC 6120 §10.1). The store orders messages
     /// itself, so only other stanzas wait: for messages to the same account, or for all messages if the stanza is for the server
     /// or the client's own account, such as a query of the archive.
-    pub(crate) fn wait_for_earlier(&self, routable: &RoutableStanza, target: &Target) -> Option<Routed> {
+    pub(crate) fn wait_for_earlier(&self, routable: &RoutableStanza, target: &Target) -> Option<Next> {
         let Origin::Client(session) = self.origin else { return None };
         let (sender, in_flight) = (routable.stanza.from()?, &self.node.waiting().in_flight);
         if routable.is_stored
@@ -518,7 +494,7 @@ impl RoutingAttempt<'_> {
         };
         waits.then(|| {
             let (node, sender, stanza) = (Arc::clone(self.node), sender.clone(), routable.stanza.clone());
-            Routed::Later(Box::pin(async move {
+            Next::Wait(Box::pin(async move {
                 node.waiting().in_flight.wait_until_clear(Some(&sender), receiver.as_ref()).await;
                 vec![Effect::Route(stanza)]
             }))
@@ -526,9 +502,9 @@ impl RoutingAttempt<'_> {
     }
 
     /// Routes a message of the session `sender` as soon as its commit can count it as handled (XEP-0198).
-    fn route_when_ready(&self, stanza: Stanza, sender: BindIndex, ack_guard: AckGuard) -> Routed {
+    fn route_when_ready(&self, stanza: Stanza, sender: BindIndex, ack_guard: AckGuard) -> Next {
         let (node, losses) = (Arc::clone(self.node), self.node.lease.losses());
-        Routed::Later(Box::pin(async move {
+        Next::Wait(Box::pin(async move {
             let has_record = ack_guard.wait_for_record().await;
             node.waiting().in_flight.wait_until_clear(stanza.from(), None).await;
             ack_guard.wait_for_earlier_stanzas().await;
@@ -542,11 +518,7 @@ impl RoutingAttempt<'_> {
                 let error = StorageError::Unavailable { why: "it has no record of the stream".to_owned() };
                 return bounce::not_kept(&node, &stanza, &error);
             }
-            let routed = {
-                let attempt = RoutingAttempt { node: &node, origin: Origin::Elsewhere, tries: 0 };
-                attempt.route(RoutableStanza { ack_guard: Some(ack_guard), ..attempt.prepare(stanza) })
-            };
-            BoxFuture::from(routed).await
+            route_after_waiting(&node, stanza, None, Some(ack_guard)).await
         }))
     }
 
@@ -557,14 +529,14 @@ impl RoutingAttempt<'_> {
         mut routable: RoutableStanza,
         account: &BareJid,
         receivers: &[Receiver],
-    ) -> Routed {
+    ) -> Next {
         let pace = self.node.waiting().slow.pace(account, Instant::now()).filter(|_| !receivers.is_empty());
         if pace == Some(Pace::Refuse) {
-            return Routed::Done(bounce::congested(self.node, &routable.stanza));
+            return Next::Effects(bounce::congested(self.node, &routable.stanza));
         }
         match self.plan(&mut routable, Some(account)) {
             Ok(plan) => {
-                plan.store(self.node, receivers, self.take_ack_guard(routable));
+                plan.store(self.node, receivers, self.take_ack_guard(routable), self.origin);
                 let here =
                     receivers.iter().filter_map(|receiver| self.node.sessions.get(receiver.route.index));
                 let mut slow: Vec<_> =
@@ -581,7 +553,7 @@ impl RoutingAttempt<'_> {
     /// Stores a message for its sender only. Its receiver is not an account of this server.
     pub(crate) fn store_for_sender(&self, routable: RoutableStanza, plan: Option<Plan>) {
         if let Some(plan) = plan {
-            plan.store(self.node, &[], self.take_ack_guard(routable));
+            plan.store(self.node, &[], self.take_ack_guard(routable), self.origin);
         }
     }
 
@@ -590,37 +562,23 @@ impl RoutingAttempt<'_> {
         &self,
         routable: &mut RoutableStanza,
         account: Option<&BareJid>,
-    ) -> Result<Plan, Routed> {
-        let permit = routable.permit.take();
-        match stored_messages::plan(self.node, &routable.stanza, account, (self.ack_guard(routable), permit))
+    ) -> Result<Plan, Next> {
+        let (node, stanza) = (self.node, &routable.stanza);
+        let policy = stored_messages::wanted(node, stanza);
+        if node.storage.engine.is_full()
+            && stored_messages::is_promised(node, stanza, account, policy.archive)
         {
-            Planned::New(plan) => Ok(plan),
-            Planned::NoRoom => Err(Routed::Done(bounce::no_room(self.node, &routable.stanza))),
-            Planned::Crowded => {
-                let sender = routable.stanza.from().cloned();
-                Err(self.later(routable, |node| {
-                    Box::pin(async move { in_flight::room(&node, sender.as_ref()).await })
-                }))
-            }
+            // A message that cannot be stored is not delivered either.
+            return Err(Next::Effects(bounce::no_room(node, stanza)));
         }
-    }
-
-    /// Routes the stanza again after `until` has ended, with the permit that `until` returns.
-    fn later(
-        &self,
-        routable: &RoutableStanza,
-        until: impl FnOnce(Arc<NodeContext>) -> BoxFuture<'static, Option<StorePermit>>,
-    ) -> Routed {
-        let (node, tries, ack_guard) = (Arc::clone(self.node), self.tries, self.ack_guard(routable).cloned());
-        let (stanza, until) = (routable.stanza.clone(), until(Arc::clone(self.node)));
-        Routed::Later(Box::pin(async move {
-            let permit = until.await;
-            let routed = {
-                let attempt = RoutingAttempt { node: &node, origin: Origin::Elsewhere, tries };
-                attempt.route(RoutableStanza { permit, ack_guard, ..attempt.prepare(stanza) })
-            };
-            BoxFuture::from(routed).await
-        }))
+        if let Some(permit) = routable.permit.take().or_else(|| node.waiting().permits.free(stanza.from())) {
+            return Ok(Plan::new(node, stanza, policy, account.cloned(), (self.ack_guard(routable), permit)));
+        }
+        let (node, stanza, ack_guard) = (Arc::clone(node), stanza.clone(), self.ack_guard(routable).cloned());
+        Err(Next::Wait(Box::pin(async move {
+            let permit = node.waiting().permits.next(stanza.from()).await;
+            route_after_waiting(&node, stanza, permit, ack_guard).await
+        })))
     }
 
     /// The guard that delays the acknowledgement until the stanza is stored. A stanza that has waited gives away its own guard
@@ -642,36 +600,36 @@ impl RoutingAttempt<'_> {
 
     /// Slows down the client that has sent the stanza: the server reads its next stanza when all these receivers keep up again,
     /// or after a timeout. Stanzas of any other origin do not wait.
-    pub(crate) fn brake(&self, slow: Vec<Slow>) -> Routed {
-        let Origin::Client(sender) = self.origin else { return Routed::Done(Vec::new()) };
+    pub(crate) fn brake(&self, slow: Vec<Slow>) -> Next {
+        let Origin::Client(sender) = self.origin else { return Next::NOTHING };
         let own = |slow: &Slow| matches!(slow, Slow::Here(session) if session.jid == *sender.jid());
         let pauses: Vec<_> = slow.into_iter().filter(|slow| !own(slow)).map(Slow::pause).collect();
         if pauses.is_empty() {
-            return Routed::Done(Vec::new());
+            return Next::NOTHING;
         }
-        Routed::Later(Box::pin(async move {
+        Next::Wait(Box::pin(async move {
             join_all(pauses).await;
             Vec::new()
         }))
     }
 
     /// Routes the stanza again when its receiver has ended. Later stanzas for this address wait until then.
-    pub(crate) fn after(&self, receiver: Arc<SessionHandle>, stanza: Stanza) -> Routed {
+    pub(crate) fn after(&self, receiver: Arc<SessionHandle>, stanza: Stanza) -> Next {
         let (node, tries) = (Arc::clone(self.node), self.tries);
-        Routed::Later(Box::pin(async move {
+        Next::Wait(Box::pin(async move {
             receiver.end(EndReason::Known).await;
             reroute(&node, stanza, tries).await
         }))
     }
 
     /// Slows down the client until no stanza is queued for this address, or until a timeout.
-    pub(crate) fn pause_until_queue_empty(&self, to: &FullJid) -> Routed {
+    pub(crate) fn pause_until_queue_empty(&self, to: &FullJid) -> Next {
         let (node, to) = (Arc::clone(self.node), to.clone());
         self.pause(Box::pin(async move { node.remote().wait_until_unqueued(&to).await }))
     }
 
     /// As `brake`, for one receiver that is on another node or is a component.
-    pub(crate) fn pause(&self, pause: BoxFuture<'static, ()>) -> Routed {
+    pub(crate) fn pause(&self, pause: BoxFuture<'static, ()>) -> Next {
         self.brake(vec![Slow::Elsewhere(pause)])
     }
 }

@@ -8,6 +8,7 @@
 //! reads the route table. A session commits its priority to the route table and then reads the store. So at least one of them
 //! notices the other. The sender cannot tell an absent user from one that does not exist, is disabled, or has blocked it.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,7 @@ use super::in_flight::{InFlight, InFlightGuard, StorePermit, StorePermits};
 use super::inbox::ClaimLocks;
 use super::inbox_acks::InboxAcks;
 use super::remote::InFlightStanza;
+use super::router::Origin;
 use super::slow::SlowReceivers;
 use super::waiting_messages::wait;
 use super::{bounce, deliver, drive, remote, rooms, spawn_effects, to_component, waiting_messages};
@@ -41,7 +43,7 @@ use crate::core::delivery_rules::policy_of;
 use crate::core::effect::Effect;
 use crate::core::faults::Fault;
 use crate::core::message_entry::{Entry, Way, id_of};
-use crate::core::{delivery_rules, faults, message_entry};
+use crate::core::{delivery_rules, faults, message_entry, workers};
 use crate::metrics::{Delivery, Dropped, Keep};
 use crate::storage;
 use crate::storage::{
@@ -133,6 +135,17 @@ pub fn recipients(node: &NodeContext, receivers: &[Receiver]) -> Vec<DeliverySes
     receivers.iter().map(taker).collect()
 }
 
+/// A random id. One system call provides 32 of them.
+fn random_id(node: &NodeContext) -> Option<StanzaId> {
+    thread_local!(static UNUSED: RefCell<Vec<[u8; StanzaId::BYTES]>> = const { RefCell::new(Vec::new()) });
+    UNUSED.with_borrow_mut(|unused| {
+        if unused.is_empty() {
+            unused.extend_from_slice(node.random::<{ 32 * StanzaId::BYTES }>()?.as_chunks().0);
+        }
+        unused.pop().map(StanzaId::from_bytes)
+    })
+}
+
 /// A message that has a permit and is ready to be stored.
 #[derive(Debug)]
 pub struct Plan {
@@ -169,8 +182,7 @@ impl Plan {
         // once.
         let known = ack_guard.zip(node.stream_secret.get());
         let id = known.and_then(|(ack_guard, secret)| ack_guard.stanza_id(secret, stanza, &xml));
-        let random = || node.random().map(StanzaId::from_bytes);
-        let id = id.or_else(random).unwrap_or_else(derived);
+        let id = id.or_else(|| random_id(node)).unwrap_or_else(derived);
         Plan { id, stamp, since: Instant::now(), xml, stanza: stanza.clone(), policy, account, permit }
     }
 
@@ -180,7 +192,13 @@ impl Plan {
 
     /// Stores the message for the sessions in `receivers`, or for the next session that connects if there are none. Then notifies
     /// the sessions of sender and receiver. The message has its place in the order of the store when this function returns.
-    pub fn store(self, node: &Arc<NodeContext>, receivers: &[Receiver], ack_guard: Option<AckGuard>) {
+    pub fn store(
+        self,
+        node: &Arc<NodeContext>,
+        receivers: &[Receiver],
+        ack_guard: Option<AckGuard>,
+        origin: Origin<'_>,
+    ) {
         let recipients = recipients(node, receivers);
         let message = self.message(node, &recipients);
         if message.owners.is_empty() {
@@ -189,6 +207,10 @@ impl Plan {
         let is_durable = self.is_promised(node);
         let mut ack_guard = ack_guard.filter(|_| is_durable);
         let handled = ack_guard.as_mut().and_then(AckGuard::assign_position);
+        // A client's message stays on the thread of its session: waking another thread costs more than the work. The timers of the
+        // first attempt must belong to the runtime that waits for it.
+        let is_local = matches!(origin, Origin::Client(_));
+        let _entered = (!is_local).then(|| node.runtime.enter());
         let first = node.storage.store_stream_message(message, handled, is_durable);
         if faults::makes(Fault::AckBeforeCommit)
             && let Some(ack_guard) = ack_guard.take()
@@ -197,7 +219,7 @@ impl Plan {
         }
         let guard = node.waiting().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
         let (own, losses) = (Arc::clone(node), node.lease.losses());
-        node.runtime.spawn(async move {
+        let task = async move {
             let kept = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
             if own.lease.losses() != losses {
                 // The sender's session ended with the lease, and the other nodes look for new messages themselves.
@@ -207,7 +229,8 @@ impl Plan {
                 return;
             }
             self.finish(&own, kept, recipients, (ack_guard, guard)).await;
-        });
+        };
+        if is_local { workers::spawn_batched(task) } else { drop(tokio::spawn(task)) }
     }
 
     /// Waits for the commit. While the store is unavailable, the message is retried in order. It is also retried if the result of
@@ -288,7 +311,8 @@ impl Plan {
         Some(from.to_bare()).filter(|sender| self.account.as_ref() != Some(sender))
     }
 
-    /// Notifies the sessions if the message is stored. Otherwise the sender gets an error.
+    /// Notifies the sessions if the message is stored. Otherwise the sender gets an error. The futures of the rare cases are
+    /// boxed, so that the task of every message is small.
     async fn finish(
         self,
         node: &Arc<NodeContext>,
@@ -312,8 +336,10 @@ impl Plan {
             }
             Ok(kept) => {
                 guard.mark_committed();
-                if self.account.as_ref().is_some_and(|account| has_older_session(node, account)) {
-                    // Sessions on nodes of an older release do not put messages into order.
+                let is_unordered =
+                    |account| kept.last() == Some(&Kept::Not) || has_older_session(node, account);
+                if self.account.as_ref().is_some_and(is_unordered) {
+                    // Sessions cannot put messages into order without a number, or on nodes of an older release.
                     guard.wait_until_first().await;
                 }
                 let notified = self.notify(node, &kept, &recipients);
@@ -324,15 +350,15 @@ impl Plan {
                 let Some((entry, notified)) = notified else { return };
                 if recipients.is_empty() {
                     drop(guard);
-                    return wait(node, &entry).await;
+                    return Box::pin(wait(node, &entry)).await;
                 }
                 match notified.recipient().await {
                     Recipient::Present => node.waiting().slow.remove(&entry.account),
-                    Recipient::Slow => slow_down_senders(node, &entry.account).await,
+                    Recipient::Slow => Box::pin(slow_down_senders(node, &entry.account)).await,
                     Recipient::None => {
                         // The next session with this address must get the messages in order.
                         guard.wait_until_first().await;
-                        wait(node, &entry).await;
+                        Box::pin(wait(node, &entry)).await;
                     }
                 }
             }
@@ -341,7 +367,7 @@ impl Plan {
                 if let Some(ack_guard) = &mut ack_guard {
                     ack_guard.void_position();
                 }
-                drive(node, bounce::not_kept(node, &self.stanza, &error)).await;
+                Box::pin(drive(node, bounce::not_kept(node, &self.stanza, &error))).await;
                 drop(ack_guard);
             }
         }
@@ -412,13 +438,13 @@ pub fn wanted(node: &NodeContext, stanza: &Stanza) -> delivery_rules::StoragePol
 /// The messages that this node is storing, and the acknowledgements that it has to store.
 #[derive(Debug, Default)]
 pub struct Waiting {
-    pub(crate) keeps: StorePermits,
+    pub(crate) permits: StorePermits,
     /// Messages that are being stored.
     pub in_flight: Arc<InFlight>,
     /// Accounts whose clients do not keep up.
     pub slow: SlowReceivers,
     /// Acknowledgements of receiving clients that are not stored yet.
-    pub settles: InboxAcks,
+    pub acks: InboxAcks,
     /// Limits the claims of pending messages.
     pub claims: ClaimLocks,
 }
@@ -447,36 +473,6 @@ pub async fn flush_sender(node: &NodeContext, sender: &FullJid, patience: Durati
 #[must_use]
 pub fn is_kept(node: &NodeContext, stanza: &Stanza) -> bool {
     node.config().offline.enabled && policy_of(stanza).waits
-}
-
-/// The result of [`plan`].
-#[derive(Debug)]
-pub enum Planned {
-    /// The message can be stored now.
-    New(Plan),
-    /// No permit is free.
-    Crowded,
-    /// The disk is nearly full. A message that cannot be stored is not delivered either.
-    NoRoom,
-}
-
-/// Prepares a message that [is to be stored](is_stored). `account` is the receiver, if it is an account of this server. `ack_guard`
-/// delays the acknowledgement, if the message came over a stream with XEP-0198. `permit` is the permit, if the message had to wait
-/// for one.
-#[must_use]
-pub fn plan(
-    node: &NodeContext,
-    stanza: &Stanza,
-    account: Option<&BareJid>,
-    (ack_guard, permit): (Option<&AckGuard>, Option<StorePermit>),
-) -> Planned {
-    let wanted = wanted(node, stanza);
-    if node.storage.engine.is_full() && is_promised(node, stanza, account, wanted.archive) {
-        return Planned::NoRoom;
-    }
-    let free = || node.waiting().keeps.free(stanza.from());
-    let Some(permit) = permit.or_else(free) else { return Planned::Crowded };
-    Planned::New(Plan::new(node, stanza, wanted, account.cloned(), (ack_guard, permit)))
 }
 
 /// Whether a session that was chosen to receive a committed message has got it.
@@ -545,7 +541,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
     });
     let mut found = if here { notify_local_sessions(node, entry).into() } else { Recipient::None };
     let is_copied =
-        entry.message.as_ref().is_some_and(|message| message_entry::is_eligible(message, entry.way));
+        || entry.message.as_ref().is_some_and(|message| message_entry::is_eligible(message, entry.way));
     let mut elsewhere = Vec::new();
     for (target, is_owed) in nodes {
         if is_older(node, target) {
@@ -554,7 +550,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
             }
             continue;
         }
-        let xml = entry.message.as_ref().filter(|_| is_owed || is_copied);
+        let xml = entry.message.as_ref().filter(|_| is_owed || is_copied());
         let task = NotifyMessage {
             account: entry.account.clone(),
             number: entry.number.unwrap_or(0),

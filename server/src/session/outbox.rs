@@ -7,11 +7,12 @@ mod queue;
 mod stream_management;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use foldhash::HashSet;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

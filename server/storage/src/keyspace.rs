@@ -59,8 +59,8 @@ impl Keyspace {
 
     /// The common prefix of all keys of `user`. If a user has only one row of this kind, it is the key of that row.
     pub(crate) fn of(&self, user: &BareJid) -> Vec<u8> {
-        // With room for two numbers, which most callers append.
-        let mut key = Vec::with_capacity(user.as_str().len() + 3 + 2 * size_of::<u64>());
+        // With room for what most callers append: numbers, or another user.
+        let mut key = Vec::with_capacity(user.as_str().len() + 48);
         key.push(self.kind);
         push_user(&mut key, user);
         key

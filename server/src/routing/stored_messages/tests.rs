@@ -13,7 +13,6 @@ use althing_proto::stream::management::Count;
 use super::*;
 use crate::config::HostMessages;
 use crate::core::acknowledgements::ReceivedStanzas;
-use crate::routing::in_flight;
 use crate::storage;
 use crate::storage::{
     Answer, ArchiveQuery, Command, GetInboxSummary, GetStream, ReadArchive, Reply, StorageBackend, StreamKey,
@@ -70,7 +69,7 @@ async fn message(node: &Arc<NodeContext>, jid: &FullJid, account: &BareJid, own:
         "<message xmlns='jabber:client' from='{jid}' to='{account}' type='chat'><body>x</body></message>"
     );
     let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
-    let permit = in_flight::room(node, None).await.unwrap();
+    let permit = node.waiting().permits.next(None).await.unwrap();
     Plan::new(node, &stanza, policy_of(&stanza), Some(account.clone()), (Some(own), permit))
 }
 
@@ -85,7 +84,7 @@ async fn keep_one(node: &Arc<NodeContext>, jid: &FullJid, account: &BareJid) -> 
     let own = inbound.begin();
     own.mark_last(true);
     let plan = message(node, jid, account, &own).await;
-    plan.store(node, &[], Some(own.clone()));
+    plan.store(node, &[], Some(own.clone()), Origin::Elsewhere);
     inbound
 }
 
@@ -146,7 +145,7 @@ async fn r1_no_number_covers_a_message_that_was_refused_before_its_sender_was_to
         node.configure(|config| config.offline.messages = most);
         let own = inbound.begin();
         own.mark_last(true);
-        message(&node, &jid, to, &own).await.store(&node, &[], Some(own.clone()));
+        message(&node, &jid, to, &own).await.store(&node, &[], Some(own.clone()), Origin::Elsewhere);
     }
     assert_eq!(handled().await, Count(0));
     assert_eq!(node.storage.ask(GetInboxSummary { user: other.clone() }).await.unwrap().messages, 1);
@@ -154,7 +153,7 @@ async fn r1_no_number_covers_a_message_that_was_refused_before_its_sender_was_to
     // The next message also records the refused one as handled, because the sender has received the error.
     let own = inbound.begin();
     own.mark_last(true);
-    message(&node, &jid, &other, &own).await.store(&node, &[], Some(own.clone()));
+    message(&node, &jid, &other, &own).await.store(&node, &[], Some(own.clone()), Origin::Elsewhere);
     assert_eq!(handled().await, Count(3));
     let counted = [Keep::Kept, Keep::Refused].map(|what| node.metrics.keeping.count(what));
     assert!(counted[0].0 >= 1 && counted[0].0 == counted[0].1, "each with its time: {counted:?}");

@@ -3,11 +3,12 @@
 //! Messages that arrive meanwhile wait behind them (`order.rs`); other stanzas do not. A message leaves the store when the client
 //! has received it: when it is acknowledged (XEP-0198), otherwise when it is written to the socket.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use foldhash::HashSet;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -328,7 +329,7 @@ impl Session {
 
     /// Whether the client has already acknowledged this message, although the store still has it. It is not sent again.
     fn has_arrived(&self, id: StanzaId) -> bool {
-        if self.node.waiting().settles.has_arrived(self.state.account(), id, self.device()) {
+        if self.node.waiting().acks.has_arrived(self.state.account(), id, self.device()) {
             return true;
         }
         let arrived = self.draining.arrived.contains(&id);
@@ -421,7 +422,7 @@ impl RemainingMessages {
     /// Waits until the store has all acknowledgements, so that the next session does not get these messages again.
     pub(crate) async fn settled(&self, node: &NodeContext, user: &BareJid) {
         if self.settles {
-            node.waiting().settles.flush(user).await;
+            node.waiting().acks.flush(user).await;
         }
     }
 

@@ -284,9 +284,9 @@ impl Session {
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
             if settles {
                 // Without this, the new actor would send messages again that the client has acknowledged.
-                node.waiting().settles.flush(&jid.to_bare()).await;
+                node.waiting().acks.flush(&jid.to_bare()).await;
             }
-            handed.carried.arrived.extend(node.waiting().settles.arrived(&jid.to_bare(), device));
+            handed.carried.arrived.extend(node.waiting().acks.arrived(&jid.to_bare(), device));
             let moved = node.routes.move_to(&jid, index, (node_id, incarnation)).await;
             let answer = match moved {
                 Ok(index) => {

@@ -162,7 +162,7 @@ impl Outbox {
 
     /// The largest length of an answer.
     fn answer_length(&self) -> usize {
-        self.framing.length(&management::answer(Count(u32::MAX)))
+        self.framing.length(management::MAX_ANSWER)
     }
 
     /// Whether the stream uses XEP-0198.

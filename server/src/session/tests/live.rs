@@ -72,7 +72,7 @@ async fn r1_r2_what_goes_to_who_is_online_is_kept_until_it_has_arrived() {
 
     // The first message is written to the socket, the second is not.
     own.written(text.find("<message to='b@localhost' from='a@localhost/x' id='n1'").unwrap());
-    node.waiting().settles.flush(&user("b")).await;
+    node.waiting().acks.flush(&user("b")).await;
     assert_eq!(waiting(&node).await, 1);
     session.end(EndReason::ClientGone).await;
     let own = outbox();
@@ -100,7 +100,7 @@ async fn in_memory_messages_take_the_same_way() {
     let text = taken(&session, &own).await;
     assert_eq!((text.matches("<message ").count(), waiting(&node).await), (1, 1), "{text}");
     own.written(usize::MAX);
-    node.waiting().settles.flush(&user("b")).await;
+    node.waiting().acks.flush(&user("b")).await;
     assert_eq!(waiting(&node).await, 0);
     assert_eq!(archived(&node, "b").await.len(), 1);
     session.end(EndReason::ClientGone).await;

@@ -333,7 +333,7 @@ async fn r18_r19_what_a_session_without_a_connection_has_no_room_for_is_bounded_
         send(number).await;
     }
     let refused = written(&sender, &at_sender).await.matches("<resource-constraint ").count();
-    node.waiting().settles.flush(&user).await;
+    node.waiting().acks.flush(&user).await;
     let waits = node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages;
     assert_eq!((waits, refused), (WAIT + ROOM + 4, 16));
     session.end(EndReason::ClientGone).await;

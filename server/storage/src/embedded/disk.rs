@@ -155,7 +155,11 @@ impl Database {
                 })
             }
             StorageEngine::Fjall => guarded(path, "open", || {
-                let db = fjall::Database::builder(path).cache_size(options.cache_bytes).open()?;
+                // With two threads, the default on two cores, one of them spins for as long as the other one compacts.
+                let db = fjall::Database::builder(path)
+                    .worker_threads(4)
+                    .cache_size(options.cache_bytes)
+                    .open()?;
                 let keyspace = |name| db.keyspace(name, KeyspaceCreateOptions::default);
                 let (rows, spill, format) =
                     (keyspace(keys::TREE)?, keyspace(keys::UNDO_TREE)?, keyspace(keys::FORMAT_TREE)?);

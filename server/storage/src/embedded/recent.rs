@@ -1,73 +1,103 @@
 //! PURE: a cache of the rows that were written or read last. Most changes read rows that a change of the same account
 //! has just written, and a lookup in a large database costs more than one in a small map.
 
-use std::collections::HashMap;
+use std::hash::BuildHasher as _;
 
-use bytes::Bytes;
+use foldhash::HashMap;
+use foldhash::quality::RandomState;
 
 use super::view::Batch;
 
 /// Half of the capacity, in bytes.
 const HALF_BYTES: usize = 4 << 20;
 
-/// Maximum size of a cached value, in bytes.
+/// Maximum size of a cached key or value, in bytes.
 const MAX_ROW_BYTES: usize = 4 << 10;
 
 /// Approximate memory of a row besides its key and value, in bytes.
-const OVERHEAD: usize = 96;
+const OVERHEAD: usize = 32;
 
-/// Rows by key, `None` for deleted ones. When `new` is full, it replaces `old`.
+/// Rows by key, also deleted ones. When `new` is full, it replaces `old`.
 #[derive(Debug, Default)]
 pub(crate) struct RecentRows {
-    new: HashMap<Vec<u8>, Option<Bytes>>,
-    new_bytes: usize,
-    old: HashMap<Vec<u8>, Option<Bytes>>,
+    new: Generation,
+    old: Generation,
+    hashes: RandomState,
+}
+
+/// Rows one after the other in one buffer, so that nothing is allocated or freed for a single row.
+#[derive(Debug, Default)]
+struct Generation {
+    bytes: Vec<u8>,
+    /// By the hash of the key. A row replaces another one with the same hash.
+    rows: HashMap<u64, Position>,
+}
+
+/// Where a key is in the buffer. The value follows it.
+#[derive(Debug, Clone, Copy)]
+struct Position {
+    start: u32,
+    key_bytes: u16,
+    /// 0 if the row does not exist.
+    value_bytes: u16,
+}
+
+impl Generation {
+    /// The key and the value with this hash.
+    fn get(&self, hash: u64) -> Option<(&[u8], &[u8])> {
+        let position = self.rows.get(&hash)?;
+        let (key, rest) = self.bytes[position.start as usize..].split_at(position.key_bytes.into());
+        Some((key, &rest[..position.value_bytes.into()]))
+    }
 }
 
 impl RecentRows {
     /// The current value of a row; `None` if the row is not cached. The inner `None` means that the row does not exist.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.new.get(key).or_else(|| self.old.get(key)).cloned()
-    }
-
-    /// Adds a row that was read.
-    pub(crate) fn add_read(&mut self, key: &[u8], value: Option<&Bytes>) {
-        if is_kept(value) {
-            self.insert(key.to_vec(), value.cloned());
-        }
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        let hash = self.hashes.hash_one(key);
+        let (found, value) = self.new.get(hash).or_else(|| self.old.get(hash))?;
+        (found == key).then_some((!value.is_empty()).then_some(value))
     }
 
     /// Adds a batch that was written.
     pub(crate) fn add_written(&mut self, batch: Batch) {
-        for (key, value) in batch {
-            if is_kept(value.as_ref()) {
-                self.insert(key, value);
-            } else {
-                self.new.remove(&key);
-                self.old.remove(&key);
-            }
-        }
+        batch.into_iter().for_each(|(key, value)| self.add(&key, value.as_deref()));
     }
 
-    fn insert(&mut self, key: Vec<u8>, value: Option<Bytes>) {
-        self.new_bytes += key.len() + value.as_ref().map_or(0, Bytes::len) + OVERHEAD;
-        self.new.insert(key, value);
-        if self.new_bytes > HALF_BYTES {
-            // The emptied map keeps its capacity, so its keys are not hashed again while it fills.
+    /// Records the current value of a row.
+    pub(crate) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let hash = self.hashes.hash_one(key);
+        // Rows with an empty value are indexes, which no change reads.
+        if key.len() > MAX_ROW_BYTES
+            || value.is_some_and(|value| value.is_empty() || value.len() > MAX_ROW_BYTES)
+        {
+            self.new.rows.remove(&hash);
+            self.old.rows.remove(&hash);
+            return;
+        }
+        let (Generation { bytes, rows }, value) = (&mut self.new, value.unwrap_or_default());
+        rows.insert(
+            hash,
+            Position {
+                start: bytes.len() as u32,
+                key_bytes: key.len() as u16,
+                value_bytes: value.len() as u16,
+            },
+        );
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        if bytes.len() + rows.len() * OVERHEAD > HALF_BYTES {
             std::mem::swap(&mut self.old, &mut self.new);
-            self.new.clear();
-            self.new_bytes = 0;
+            self.new.bytes.clear();
+            self.new.rows.clear();
         }
     }
-}
-
-/// Whether a row is worth caching. Rows with an empty value are indexes, which no change reads.
-fn is_kept(value: Option<&Bytes>) -> bool {
-    value.is_none_or(|value| !value.is_empty() && value.len() <= MAX_ROW_BYTES)
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     fn batch(rows: &[(&[u8], Option<&[u8]>)]) -> Batch {
@@ -78,8 +108,8 @@ mod tests {
     fn the_last_write_of_a_row_is_found_or_none() {
         let mut recent = RecentRows::default();
         recent.add_written(batch(&[(b"a", Some(b"1")), (b"b", None), (b"c", Some(b""))]));
-        let one = Some(Some(Bytes::from_static(b"1")));
-        assert_eq!([recent.get(b"a"), recent.get(b"b"), recent.get(b"c")], [one.clone(), Some(None), None]);
+        let one = Some(Some(&b"1"[..]));
+        assert_eq!([recent.get(b"a"), recent.get(b"b"), recent.get(b"c")], [one, Some(None), None]);
         let large = vec![b'x'; MAX_ROW_BYTES + 1];
         recent.add_written(batch(&[(b"a", Some(&large))]));
         assert_eq!(recent.get(b"a"), None, "not the one before");
@@ -87,9 +117,12 @@ mod tests {
         let mut bytes = 0_u32;
         while recent.get(b"a").is_some() {
             bytes += 1;
-            assert!(recent.new.len() + recent.old.len() < 3 * HALF_BYTES / MAX_ROW_BYTES, "bounded");
+            assert!(
+                recent.new.rows.len() + recent.old.rows.len() < 3 * HALF_BYTES / MAX_ROW_BYTES,
+                "bounded"
+            );
             recent.add_written(batch(&[(&bytes.to_be_bytes(), Some(&large[1..]))]));
-            if recent.old.contains_key(b"a".as_slice()) {
+            if recent.old.get(recent.hashes.hash_one(b"a".as_slice())).is_some() {
                 assert_eq!(recent.get(b"a"), one);
             }
         }

@@ -60,22 +60,18 @@ pub(crate) fn empty_if_unfinished(rows: &Rows) -> Result<(), Fault> {
 }
 
 fn remove_all(rows: &Rows) -> Result<(), Fault> {
-    loop {
-        let mut batch = Batch::new();
-        for key in rows.tree().iter().keys() {
-            let key = key?;
-            if key != keys::REPLACING {
-                batch.insert(key.to_vec(), None);
-            }
-            if batch.len() >= REMOVALS_PER_BATCH {
-                break;
-            }
-        }
-        if batch.is_empty() {
-            return Ok(());
-        }
-        rows.write(batch)?;
+    // One scan for all batches: a new one would step over all deleted rows again.
+    let mut keys = rows
+        .tree()
+        .iter()
+        .keys()
+        .filter(|key| !key.as_ref().is_ok_and(|key| key == keys::REPLACING))
+        .peekable();
+    while keys.peek().is_some() {
+        let batch = keys.by_ref().take(REMOVALS_PER_BATCH).map(|key| Ok((key?.to_vec(), None)));
+        rows.write(batch.collect::<Result<_, Fault>>()?)?;
     }
+    Ok(())
 }
 
 /// Refuses writes of a replacement that was followed by a later one.

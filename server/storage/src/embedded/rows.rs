@@ -290,10 +290,10 @@ impl Rows {
     pub(crate) fn get_for_write(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         let mut recent = self.recent.lock();
         if let Some(known) = recent.get(key) {
-            return Ok(known);
+            return Ok(known.map(Bytes::copy_from_slice));
         }
         let value = self.tree.get(key)?;
-        recent.add_read(key, value.as_ref());
+        recent.add(key, value.as_deref());
         Ok(value)
     }
 

@@ -26,7 +26,7 @@ pub struct Tx<'a, 'v> {
 impl<'a, 'v> Tx<'a, 'v> {
     /// Begins a change without writes.
     pub(crate) fn new(view: &'a mut View<'v>) -> Self {
-        Tx { view, replaced: Vec::new() }
+        Tx { view, replaced: Vec::with_capacity(12) }
     }
 
     /// Undoes all writes of the change.

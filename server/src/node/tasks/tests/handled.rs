@@ -10,7 +10,6 @@ use althing_proto::stream::management::Count;
 
 use super::support::{Client, Node, cluster, message};
 use crate::core::context::NodeContext;
-use crate::routing::in_flight;
 use crate::routing::in_flight::StorePermit;
 use crate::storage::{GetInboxSummary, GetStream};
 
@@ -20,7 +19,7 @@ async fn all_places(node: &NodeContext) -> Vec<StorePermit> {
     for number in 0.. {
         let sender = Jid::new(&format!("other{number}@localhost/x")).unwrap();
         let before = places.len();
-        while let Some(place) = unconstrained(in_flight::room(node, Some(&sender))).now_or_never() {
+        while let Some(place) = unconstrained(node.waiting().permits.next(Some(&sender))).now_or_never() {
             places.extend(place);
         }
         // A new sender gets no permit either.

@@ -36,6 +36,7 @@ use super::stream_records::Records;
 use crate::config::Durability;
 use crate::core::faults;
 use crate::core::faults::Fault;
+use crate::core::wait;
 use crate::storage::{CommitPosition, Handled, StreamKey, StreamRecord};
 use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActions};
 
@@ -223,16 +224,7 @@ impl ReceivedStanzas {
     }
 
     async fn wait_until(&self, condition: impl Fn(&HandledCounter) -> bool) {
-        loop {
-            let progress = self.progress.notified();
-            tokio::pin!(progress);
-            // Enabled before the check, so no notification is missed in between.
-            progress.as_mut().enable();
-            if condition(&self.counter.lock()) {
-                return;
-            }
-            progress.await;
-        }
+        wait::until(&self.progress, || condition(&self.counter.lock())).await;
     }
 }
 

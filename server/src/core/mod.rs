@@ -29,5 +29,6 @@ pub mod shared_stanza;
 pub mod statistics;
 pub mod stream_records;
 pub mod throttle;
+pub mod wait;
 pub mod web_body;
 pub mod workers;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::context::Bound;
+use crate::core::wait;
 
 /// Maximum delay of a sender for one stanza to a congested session. It is limited because a receiver that reads nothing must not
 /// block others for long. `limits.outbox_stall_s` closes such a receiver.
@@ -166,28 +167,12 @@ impl Pressure {
     /// Waits until the client reads fast enough again, or the session starts to end. If a client reads nothing,
     /// `limits.outbox_stall_s` ends its session.
     pub async fn relieved(&self) {
-        loop {
-            // Created before the check, so no notification is missed in between.
-            let notified = self.relieved.notified();
-            if !self.is_congested() || self.is_ending() {
-                return;
-            }
-            notified.await;
-        }
+        wait::until(&self.relieved, || !self.is_congested() || self.is_ending()).await;
     }
 
     /// Waits until the client reads fast enough again, but at most [`MAX_SENDER_DELAY`].
     pub async fn brake(&self) {
-        let relieved = async {
-            loop {
-                // Created before the check, so no notification is missed in between.
-                let notified = self.relieved.notified();
-                if !self.is_congested() {
-                    return;
-                }
-                notified.await;
-            }
-        };
+        let relieved = wait::until(&self.relieved, || !self.is_congested());
         // After the timeout, the sender continues anyway.
         let _ = tokio::time::timeout(MAX_SENDER_DELAY, relieved).await;
     }

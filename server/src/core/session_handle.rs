@@ -31,6 +31,7 @@ use super::pipeline::Effects;
 use super::pressure::Pressure;
 use super::published_presence::PublishedPresence;
 use super::room_events::Publication;
+use crate::core::wait;
 
 /// Why a session did not accept a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -383,20 +384,6 @@ impl SessionHandle {
     }
 }
 
-/// Calls `look` after each notification of `change`, until it returns a value.
-async fn until<T>(change: &tokio::sync::Notify, look: impl Fn() -> Option<T>) -> T {
-    loop {
-        let changed = change.notified();
-        tokio::pin!(changed);
-        // Enabled before the check, so no notification is missed in between.
-        changed.as_mut().enable();
-        if let Some(found) = look() {
-            return found;
-        }
-        changed.await;
-    }
-}
-
 /// All sessions of this node.
 #[derive(Debug, Default)]
 pub struct SessionRegistry {
@@ -416,12 +403,12 @@ impl SessionRegistry {
 
     /// Waits until the session of the bind `index` is registered. The caller sets the deadline.
     pub async fn added(&self, index: BindIndex) -> Arc<SessionHandle> {
-        until(&self.added, || self.get(index)).await
+        wait::until_some(&self.added, || self.get(index)).await
     }
 
     /// Waits until the session of the bind `index` is removed. The caller sets the deadline.
     pub async fn gone(&self, index: BindIndex) {
-        until(&self.removed, || self.get(index).is_none().then_some(())).await;
+        wait::until_some(&self.removed, || self.get(index).is_none().then_some(())).await;
     }
 
     /// Removes the session of the bind `index`.

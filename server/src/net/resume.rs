@@ -19,6 +19,7 @@ use crate::core::context::NodeContext;
 use crate::core::handover::{Claim, HANDOVER_TIMEOUT, TransferError, TransferredSession, hash, session_of};
 use crate::core::session_handle::{ClientConnection, SessionHandle, Work};
 use crate::core::stream_records;
+use crate::core::wait;
 use crate::metrics::Resumed;
 use crate::routing::{deliver, waiting_messages};
 use crate::session::actor::Session;
@@ -173,16 +174,9 @@ fn not_handed(why: TransferError) -> ResumeError {
 /// The session may have been moved to this node although its answer was lost. Then no node has the session, and its route is
 /// removed.
 async fn remove_lost_route(node: Arc<NodeContext>, jid: FullJid, old: Route) {
-    let known = async {
-        loop {
-            let applied = node.routes.applied();
-            if node.routes.locate(&jid).is_none_or(|route| route.index != old.index)
-                || !node.routes.wait_for(applied + 1).await
-            {
-                return;
-            }
-        }
-    };
+    let known = wait::until_routes(&*node.routes, || {
+        node.routes.locate(&jid).is_none_or(|route| route.index != old.index)
+    });
     // A move that has not arrived by then will not arrive.
     let _ = timeout(HANDOVER_TIMEOUT, known).await;
     let Some(route) = node.routes.locate(&jid).filter(|route| route.node == node.node_id) else { return };

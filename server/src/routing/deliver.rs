@@ -20,6 +20,7 @@ use super::remote::{Copy, InFlightStanza, Posted};
 use crate::core::context::NodeContext;
 use crate::core::effect::UserEvent;
 use crate::core::session_handle::{Copies, EndReason, OtherReceivers, Refused, SessionHandle};
+use crate::core::wait;
 use crate::metrics::{Delivery, Dropped};
 
 /// A session that may receive a stanza.
@@ -119,13 +120,7 @@ pub fn deliver(node: &Arc<NodeContext>, stanza: &Stanza, receivers: &[Receiver],
                     copies,
                     group: Group::of(group, &receiver.route, receivers, presence),
                 });
-                let in_flight = InFlightStanza {
-                    stanza: stanza.clone(),
-                    tries,
-                    copies,
-                    only: false,
-                    losses: node.lease.losses(),
-                };
+                let in_flight = InFlightStanza { tries, copies, ..InFlightStanza::new(node, stanza.clone()) };
                 match remote::post(node, jid, &receiver.route, in_flight) {
                     Posted::Taken => (Ok(()), None),
                     Posted::Braked(pause) => {
@@ -194,13 +189,7 @@ fn deliver_alone(node: &Arc<NodeContext>, stanza: &Stanza, receiver: &Receiver, 
             Err(Refused::Gone) => Delivered::None,
         };
     };
-    let in_flight = InFlightStanza {
-        stanza: stanza.clone(),
-        tries,
-        copies: None,
-        only: false,
-        losses: node.lease.losses(),
-    };
+    let in_flight = InFlightStanza { tries, ..InFlightStanza::new(node, stanza.clone()) };
     match remote::post(node, jid, &receiver.route, in_flight) {
         Posted::Taken => Delivered::Some,
         Posted::Braked(pause) => Delivered::Slowly(vec![Slow::Elsewhere(pause)]),
@@ -265,15 +254,8 @@ pub async fn wait_for_session(
     if let Some(session) = node.sessions.get(owner) {
         return Some(session);
     }
-    let is_owner = || node.routes.locate(to).is_some_and(|route| route.index == owner);
-    let is_over = async {
-        loop {
-            let applied = node.routes.applied();
-            if !is_owner() || !node.routes.wait_for(applied + 1).await {
-                return;
-            }
-        }
-    };
+    let is_over =
+        wait::until_routes(&*node.routes, || node.routes.locate(to).is_none_or(|route| route.index != owner));
     tokio::select! {
         biased;
         session = node.sessions.added(owner) => Some(session),

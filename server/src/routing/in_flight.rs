@@ -10,6 +10,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use althing_proto::jid::{BareJid, Jid};
 
+use crate::core::wait;
+
 /// The messages of this node that are being stored. [`StorePermits`] limits their number.
 #[derive(Debug, Default)]
 pub struct InFlight {
@@ -89,20 +91,7 @@ impl InFlight {
 
     /// Waits until [`contains`](Self::contains) is `false`. The caller sets the timeout, if any.
     pub async fn wait_until_clear(&self, sender: Option<&Jid>, receiver: Option<&BareJid>) {
-        self.wait_until(|| !self.contains(sender, receiver)).await;
-    }
-
-    async fn wait_until(&self, condition: impl Fn() -> bool) {
-        loop {
-            let changed = self.changed.notified();
-            tokio::pin!(changed);
-            // Enabled before the check, so that no change in between is missed.
-            changed.as_mut().enable();
-            if condition() {
-                return;
-            }
-            changed.await;
-        }
+        wait::until(&self.changed, || !self.contains(sender, receiver)).await;
     }
 }
 
@@ -118,7 +107,7 @@ impl InFlightGuard {
     pub async fn wait_until_first(&self) {
         let is_first =
             |of: &Sender| of.messages.first_key_value().is_none_or(|(first, _)| *first >= self.number);
-        self.all.wait_until(|| self.all.with_sender(self.sender.as_ref(), is_first)).await;
+        wait::until(&self.all.changed, || self.all.with_sender(self.sender.as_ref(), is_first)).await;
     }
 
     /// Waits until the message may be retried; new messages of the sender wait for it. Returns `false` if later ones are already

@@ -244,18 +244,14 @@ impl Reader {
     /// # Errors
     /// [`StorageError`].
     pub async fn texts(&self, entries: &[InboxEntry]) -> Result<Vec<(InboxPosition, Stanza)>, StorageError> {
-        let mut texts = Vec::with_capacity(entries.len());
-        for some in entries.chunks(AT_ONCE) {
-            let read = some.iter().map(|entry| {
-                self.node.storage.ask(GetInboxMessage { user: self.account.clone(), id: entry.id })
-            });
-            for (message, entry) in join_all(read).await.into_iter().zip(some) {
-                let message = message?.filter(|message| !message.retracted);
-                let stanza = message.and_then(|message| waited(&message, &self.account));
-                texts.extend(stanza.map(|stanza| (InboxPosition::from(entry), stanza)));
-            }
-        }
-        Ok(texts)
+        let ids: Vec<_> = entries.iter().map(|entry| entry.id).collect();
+        let (messages, gone) = self.again(&ids).await?;
+        Ok(entries
+            .iter()
+            .filter(|entry| !gone.contains(&entry.id))
+            .map(InboxPosition::from)
+            .zip(messages)
+            .collect())
     }
 
     /// The messages with these ids as they are sent again, in order, and the ids of messages that no longer exist.

@@ -641,10 +641,8 @@ fn send_as_stanzas(node: &Arc<NodeContext>, target: NodeId, entry: &Entry) -> bo
         }
         found = true;
         if let Some(stanza) = entry.with_stanza_id() {
-            let losses = node.lease.losses();
-            let in_flight = InFlightStanza { stanza, tries: 0, copies: None, only: false, losses };
             // If this fails the message stays in the store.
-            let _ = remote::post(node, &jid, &route, in_flight);
+            let _ = remote::post(node, &jid, &route, InFlightStanza::new(node, stanza));
         }
     }
     found

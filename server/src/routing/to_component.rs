@@ -101,13 +101,7 @@ pub(crate) fn give(
     debug!(stop = "router.component", to = %target.address());
     let (address, route) = (target.address(), &target.route);
     if route.node != node.node_id {
-        let in_flight = InFlightStanza {
-            stanza: stanza.clone(),
-            tries,
-            copies: None,
-            only: false,
-            losses: node.lease.losses(),
-        };
+        let in_flight = InFlightStanza { tries, ..InFlightStanza::new(node, stanza.clone()) };
         return remote::post(node, address, route, in_flight).into();
     }
     let Some(handle) = node.components().get(route.index) else {

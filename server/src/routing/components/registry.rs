@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::core::connections::Connections;
 use crate::core::context::NodeContext;
 use crate::core::known_presences::Lost;
+use crate::core::wait;
 
 /// How long a component may take to report its counters.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -244,16 +245,7 @@ impl ComponentRegistry {
 
     /// The component with the bind index `index`, as soon as it is registered. The caller sets the timeout.
     pub async fn added(&self, index: BindIndex) -> Arc<ComponentHandle> {
-        loop {
-            let added = self.added.notified();
-            tokio::pin!(added);
-            // Enabled before the check, so that no change in between is missed.
-            added.as_mut().enable();
-            if let Some(handle) = self.get(index) {
-                return handle;
-            }
-            added.await;
-        }
+        wait::until_some(&self.added, || self.get(index)).await
     }
 
     /// All components that are attached to this node now.

@@ -33,6 +33,7 @@ use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::pressure::MAX_SENDER_DELAY;
 use crate::core::session_handle::{Copies, EndReason, SessionHandle};
+use crate::core::wait;
 use crate::metrics::Dropped;
 use arrivals::{Arrivals, Group, Groups};
 use overflow::Overflow;
@@ -53,6 +54,14 @@ pub struct InFlightStanza {
     /// How often the node had lost its lease when the stanza was sent. After another loss, the node no longer acts for the
     /// sender.
     pub losses: u64,
+}
+
+impl InFlightStanza {
+    /// A stanza for one receiver that has not been tried yet.
+    #[must_use]
+    pub fn new(node: &NodeContext, stanza: Stanza) -> Self {
+        InFlightStanza { stanza, tries: 0, copies: None, only: false, losses: node.lease.losses() }
+    }
 }
 
 /// Why a stanza was not delivered.
@@ -198,18 +207,7 @@ impl Remote {
     }
 
     async fn wait_until(&self, patience: Duration, condition: impl Fn(&Stanzas) -> bool) {
-        let relieved = async {
-            loop {
-                let notified = self.relieved.notified();
-                tokio::pin!(notified);
-                // Enabled before the check, so that no change in between is missed.
-                notified.as_mut().enable();
-                if condition(&self.pending.lock()) {
-                    return;
-                }
-                notified.await;
-            }
-        };
+        let relieved = wait::until(&self.relieved, || condition(&self.pending.lock()));
         // After the timeout, the sender continues nevertheless.
         let _ = timeout(patience, relieved).await;
     }
@@ -291,14 +289,7 @@ pub fn queue_until(
     stanza: Stanza,
     until: impl Future<Output = ()> + Send + 'static,
 ) -> Posted {
-    let losses = node.lease.losses();
-    queue_in_flight_until(
-        node,
-        to,
-        owner,
-        InFlightStanza { stanza, tries: 0, copies: None, only: false, losses },
-        until,
-    )
+    queue_in_flight_until(node, to, owner, InFlightStanza::new(node, stanza), until)
 }
 
 fn queue_in_flight_until(
@@ -374,8 +365,7 @@ pub fn send_after(
     moved: impl Future<Output = ()> + Send + 'static,
     stanza: Stanza,
 ) {
-    let losses = node.lease.losses();
-    let in_flight = InFlightStanza { stanza: stanza.clone(), tries: 0, copies: None, only: true, losses };
+    let in_flight = InFlightStanza { only: true, ..InFlightStanza::new(node, stanza.clone()) };
     if let Posted::Congested = queue_in_flight_until(node, to, index, in_flight, moved) {
         handle_full_queue(node, stanza);
     }

@@ -18,9 +18,10 @@ use super::{Copy, Failure, InFlightStanza, outcome, task};
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
 use crate::core::session_handle::OtherReceivers;
+use crate::core::wait;
 use crate::metrics::Dropped;
 use crate::routing::components::balance::lane_named;
-use crate::routing::{Next, bounce, deliver, drive, router, to_component, waiting_messages};
+use crate::routing::{bounce, deliver, drive, router, to_component, waiting_messages};
 
 /// How long a stanza waits until this node's route table has caught up with that of the other node.
 const CATCH_UP: Duration = Duration::from_secs(10);
@@ -165,13 +166,7 @@ async fn abandon(node: &Arc<NodeContext>, to: &FullJid, stanza: Stanza) {
 async fn give_up(node: &Arc<NodeContext>, to: &FullJid, stanza: Stanza) {
     let effects = match lane_named(to) {
         Some(_) => bounce::unavailable(node, &stanza),
-        None => {
-            let account = to.to_bare();
-            match waiting_messages::no_recipient(node, &stanza, &account) {
-                Next::Effects(effects) => effects,
-                Next::Wait(future) => future.await,
-            }
-        }
+        None => waiting_messages::no_recipient(node, &stanza, &to.to_bare()).into(),
     };
     drive(node, effects).await;
 }
@@ -210,6 +205,7 @@ async fn deliver_once(node: &Arc<NodeContext>, to: &FullJid, stanza: &Stanza, co
 
 /// Waits until this node's route table may contain more about `to` than when the stanza was sent.
 async fn wait_for_newer_route(node: &NodeContext, to: &FullJid, why: Failure) {
+    let is_gone = |session: BindIndex| to_component::owner(node, to).is_none_or(|now| now.index != session);
     match why {
         Failure::Never | Failure::Congested => {}
         Failure::NoSession { applied, asked } => {
@@ -219,7 +215,8 @@ async fn wait_for_newer_route(node: &NodeContext, to: &FullJid, why: Failure) {
             // If the address were looked up earlier, the same session would be tried again in vain. Then other sessions would get
             // the stanza.
             if lane_named(to).is_none() {
-                let _ = timeout(ROUTE_CHANGE_TIMEOUT, wait_until_gone(node, to, asked)).await;
+                let _ =
+                    timeout(ROUTE_CHANGE_TIMEOUT, wait::until_routes(&*node.routes, || is_gone(asked))).await;
             }
         }
         Failure::Stale => {
@@ -227,29 +224,10 @@ async fn wait_for_newer_route(node: &NodeContext, to: &FullJid, why: Failure) {
             let _ = timeout(LEASE_TIMEOUT, node.lease.held()).await;
         }
         Failure::Unsure(route) => {
-            let known = async {
-                loop {
-                    let applied = node.routes.applied();
-                    let up = node.routes.node_state(route.node) == Some(NodeState::Up(route.incarnation));
-                    let is_there = to_component::owner(node, to).is_some_and(|now| now.index == route.index);
-                    if !up || !is_there || !node.routes.wait_for(applied + 1).await {
-                        return;
-                    }
-                }
-            };
+            let is_down = || node.routes.node_state(route.node) != Some(NodeState::Up(route.incarnation));
+            let known = wait::until_routes(&*node.routes, || is_down() || is_gone(route.index));
             // After the timeout, the stanza is tried again nevertheless.
             let _ = timeout(UNKNOWN_RESULT_TIMEOUT, known).await;
-        }
-    }
-}
-
-/// Waits until this session no longer owns the address `to`.
-async fn wait_until_gone(node: &NodeContext, to: &FullJid, session: BindIndex) {
-    loop {
-        let applied = node.routes.applied();
-        let is_there = to_component::owner(node, to).is_some_and(|now| now.index == session);
-        if !is_there || !node.routes.wait_for(applied + 1).await {
-            return;
         }
     }
 }

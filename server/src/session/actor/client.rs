@@ -14,8 +14,7 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management::{self, Count, Request};
 use althing_proto::stream::second_bind;
 use althing_proto::time::Timestamp;
-use althing_proto::xml::build::{BuilderExt, ElementExt};
-use althing_proto::xml::name;
+use althing_proto::xml::build::ElementExt;
 
 use super::background::IncomingStanza;
 use super::{Session, Shutdown};
@@ -27,6 +26,7 @@ use crate::core::session_handle::{EndReason, OtherReceivers, Work};
 use crate::core::{handover, message_entry, pipeline};
 use crate::metrics::{Direction, Dropped};
 use crate::routing;
+use crate::routing::inbox::delayed;
 use crate::session::outbox::{Entry, Full};
 
 impl Session {
@@ -329,7 +329,7 @@ pub(crate) fn split_unacknowledged(left: Vec<UnacknowledgedStanza>, jid: &FullJi
         };
         match stanza.kind() {
             Kind::Iq(_) => answers.extend(unanswered(&stanza, &jid.to_bare())),
-            _ => messages.push(delayed(&stanza, jid, at)),
+            _ => messages.push(delayed(&stanza, &jid.to_bare(), at)),
         }
     }
     (messages, answers)
@@ -351,24 +351,8 @@ pub(crate) fn add_delivery_time(left: &mut UnacknowledgedStanza, jid: &FullJid, 
     if !stanza.element().children().any(says_when) {
         let waited = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let at = Timestamp::from_millis(now.as_millis().saturating_sub(waited));
-        left.bytes = delayed(&stanza, jid, at).to_bytes();
+        left.bytes = delayed(&stanza, &jid.to_bare(), at).to_bytes();
     }
-}
-
-/// Adds the time of the failed delivery (XEP-0203 §2), unless this server has already added a time.
-fn delayed(stanza: &Stanza, jid: &FullJid, at: Timestamp) -> Stanza {
-    let domain = jid.domain().as_str();
-    let is_ours = |child: &Element| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain);
-    if stanza.element().children().any(is_ours) {
-        return stanza.clone();
-    }
-    let delay = Element::builder("delay", ns::DELAY)
-        .set(name!("from"), domain)
-        .set(name!("stamp"), at.to_xep0082())
-        .build();
-    let mut element = stanza.to_element();
-    element.append_child(delay);
-    Stanza::parse(element).unwrap_or_else(|_| stanza.clone())
 }
 
 impl Session {

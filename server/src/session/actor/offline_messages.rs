@@ -110,6 +110,7 @@ impl Session {
     /// Reads pending messages again after the loss of a node, because its notifications may be lost. Messages that have arrived
     /// are not sent twice.
     pub(crate) fn redrain_after_node_loss(&mut self, ctx: &mut Context<Self>) {
+        self.refresh_last_number(ctx);
         if !stored_messages::is_pending(&self.node) {
             return;
         }
@@ -117,7 +118,6 @@ impl Session {
         // end. Newer messages wait behind them in any case.
         self.schedule_drain();
         self.drain_and_send(ctx);
-        self.refresh_last_number(ctx);
     }
 
     /// As [`drain`](Self::drain). Then sends queued messages, unless they have to wait for pending ones.

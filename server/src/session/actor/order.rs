@@ -421,9 +421,9 @@ impl Session {
                 session.order.buffer.expect_up_to(last);
                 session.send_ready(ctx);
             }
-            // The next notification shows the gap.
             Err(error) => {
-                warn!(jid = %session.state.jid(), %error, "messages may be late: the store does not answer")
+                warn!(jid = %session.state.jid(), %error, "messages may be late: the store does not answer");
+                ctx.run_later(AGAIN, Self::refresh_last_number);
             }
         }));
     }

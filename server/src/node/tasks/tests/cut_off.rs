@@ -1,7 +1,7 @@
 //! A node is cut off while it stores messages. Each message arrives once, because the client learns which ones the store has.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use futures_util::future::join;
@@ -30,6 +30,8 @@ pub(crate) struct Delays {
     pub(crate) claims: Mutex<()>,
     /// How many claims of pending messages were submitted.
     pub(crate) claim_count: AtomicUsize,
+    /// Whether the next query for the last number of an account fails.
+    fails_last_number: AtomicBool,
 }
 
 impl Delays {
@@ -70,6 +72,11 @@ impl StorageBackend for DelayedStore {
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
+        if matches!(query, Query::GetLastNumber(_))
+            && self.delays.fails_last_number.swap(false, Ordering::SeqCst)
+        {
+            return Err(StorageError::Busy);
+        }
         self.backend.ask(query).await
     }
 }
@@ -224,4 +231,20 @@ async fn the_last_message_of_a_burst_arrives_although_its_task_is_lost() {
     scene.cut_off();
     scene.bob.until("id='n20'", 1).await;
     assert!(scene.bob.ids().into_iter().eq(1..=20), "{:?}", scene.bob.ids());
+}
+
+/// Without offline messages only its number shows the message, and the store does not tell it at once.
+#[actix_rt::test]
+async fn a_message_that_is_only_archived_arrives_although_the_senders_node_is_lost_after_the_commit() {
+    let (mut scene, delays) = Scene::new().await;
+    scene.nodes.iter().for_each(|node| node.context.configure(|config| config.offline.enabled = false));
+    scene.alice.enable(200).await;
+    scene.send(1).await;
+    scene.bob.until("id='n1'", 1).await;
+    let _lost = delays.message_replies.lock().await;
+    scene.send(2).await;
+    scene.nodes[0].delays.fails_last_number.store(true, Ordering::SeqCst);
+    scene.cut_off();
+    scene.bob.until("id='n2'", 1).await;
+    assert_eq!(scene.bob.ids(), [1, 2]);
 }

@@ -21,9 +21,10 @@ pub mod types;
 pub(crate) mod yielding;
 
 /// A log filter for openraft's own messages. openraft logs every vote at level info, and ten warnings per second for
-/// an unreachable node. Its outer part logs an error when a group stops, even after an orderly stop; `fatal` reports
-/// the other cases.
-pub const QUIET_LOG: &str = "openraft=error,openraft::raft::raft_inner=off";
+/// an unreachable node. Its outer part and its heartbeats log an error when a group stops, even after an orderly stop;
+/// `fatal` reports the other cases.
+pub const QUIET_LOG: &str =
+    "openraft=error,openraft::raft::raft_inner=off,openraft::core::heartbeat::worker=off";
 
 pub use barrier::Barrier;
 pub use group::{GroupError, GroupHandle, GroupNumbers, GroupTimes};

@@ -17,6 +17,9 @@ use anyhow::Result;
 /// Number of messages in each direction before both sides wait for each other.
 const ROUND: usize = 100;
 
+/// Number of short conversations between an upgraded node and each other node.
+const NEW_SESSIONS: usize = 8;
+
 async fn speakers(cluster: &TestCluster, first: usize, second: usize) -> Result<(Speaker, Speaker)> {
     let alice = newcomer(&cluster.endpoint(first), "alice").await?;
     let bob = newcomer(&cluster.endpoint(second), "bob").await?;
@@ -61,6 +64,11 @@ async fn a_cluster_is_upgraded_node_by_node_while_clients_talk() {
         done.unwrap();
         println!("node {node} is upgraded, {} messages each way meanwhile", alice.received());
         for other in others {
+            // The first messages to a new session may be routed before the sender's node knows it.
+            for _ in 0..NEW_SESSIONS {
+                let (mut alice, mut bob) = speakers(&cluster, node, other).await.unwrap();
+                round(&mut alice, &mut bob, ROUND).await.unwrap();
+            }
             let (mut alice, mut bob) = speakers(&cluster, node, other).await.unwrap();
             round(&mut alice, &mut bob, 10 * ROUND).await.unwrap();
             alice.finish().await.unwrap();

@@ -348,7 +348,8 @@ impl Plan {
                 }
                 drop(self.permit);
                 let Some((entry, notified)) = notified else { return };
-                if recipients.is_empty() {
+                // The route table may not have shown the receiver yet. If its node is older, later messages must wait for this one.
+                if recipients.is_empty() && !node.nodes_up().into_iter().any(|other| is_older(node, other)) {
                     drop(guard);
                     return Box::pin(wait(node, &entry)).await;
                 }

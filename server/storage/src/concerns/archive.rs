@@ -478,6 +478,10 @@ fn numbers(
     plan: &Plan,
     most: usize,
 ) -> Result<Vec<u64>, Fault> {
+    if plan.low > plan.high {
+        // The conditions exclude each other. `BTreeSet::range` would panic.
+        return Ok(Vec::new());
+    }
     let backwards = query.backwards;
     fn taken<T>(items: impl DoubleEndedIterator<Item = T>, backwards: bool, most: usize) -> Vec<T> {
         if backwards { items.rev().take(most).collect() } else { items.take(most).collect() }
@@ -491,4 +495,31 @@ fn numbers(
     };
     let keys = tree.range(key(plan.low)..=key(plan.high)).keys();
     taken(keys, backwards, most).into_iter().map(|key| number_in(&key?)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Storage;
+    use crate::conformance::messages::{JULIET, id, keep};
+    use crate::conformance::{jid, on_every_place, with_users};
+
+    on_every_place!(conditions_that_exclude_each_other_match_no_message);
+
+    async fn conditions_that_exclude_each_other_match_no_message(storage: Storage) {
+        with_users(&storage).await;
+        keep(&storage, 1..=3).await;
+        for (ids, limit) in [(vec![id(2)], 0), (vec![id(2)], 9), (vec![], 0)] {
+            let base = ArchiveQuery { ids, limit, ..ArchiveQuery::default() };
+            for query in [
+                ArchiveQuery { after: vec![id(3)], ..base.clone() },
+                ArchiveQuery { after: vec![id(3)], before: vec![id(1)], ..base.clone() },
+                ArchiveQuery { start: Some(Timestamp::from_millis(99)), ..base.clone() },
+                ArchiveQuery { end: Some(Timestamp::from_millis(0)), ..base },
+            ] {
+                let page = storage.ask(ReadArchive { user: jid(JULIET), query }).await.unwrap().unwrap();
+                assert_eq!((page.messages.len(), page.count), (0, (limit == 0).then_some(0)));
+            }
+        }
+    }
 }

@@ -71,7 +71,7 @@ impl Workers {
     }
 }
 
-/// Runs a future on the current arbiter, in one task with all other futures of this function. The caller limits their number.
+/// Runs a future on the current arbiter, in one task with all other futures of this function.
 ///
 /// One commit completes many messages. In one task, all of them reach their sessions before a session writes to its socket. With
 /// a task for each, nearly every message would cost a system call.

@@ -12,7 +12,8 @@ use althing_proto::jid::{BareJid, Jid};
 
 use crate::core::wait;
 
-/// The messages of this node that are being stored. [`StorePermits`] limits their number.
+/// The messages of this node that are being stored, or whose notifications are unanswered. [`StorePermits`] and the links limit
+/// their number.
 #[derive(Debug, Default)]
 pub struct InFlight {
     /// The number of senders, so that the common case takes no lock.

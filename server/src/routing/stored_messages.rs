@@ -346,12 +346,17 @@ impl Plan {
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.mark_committed();
                 }
-                drop(self.permit);
+                // The route table may not have shown the receiver yet. If its node is older, later messages must wait for this
+                // one, and the permit limits how many do.
+                let keeps_turn =
+                    recipients.is_empty() && node.nodes_up().into_iter().any(|other| is_older(node, other));
+                let _permit = keeps_turn.then_some(self.permit);
                 let Some((entry, notified)) = notified else { return };
-                // The route table may not have shown the receiver yet. If its node is older, later messages must wait for this one.
-                if recipients.is_empty() && !node.nodes_up().into_iter().any(|other| is_older(node, other)) {
-                    drop(guard);
-                    return Box::pin(wait(node, &entry)).await;
+                if recipients.is_empty() && !keeps_turn {
+                    // When the node stops, this runtime runs longer than the threads of the sessions.
+                    let own = Arc::clone(node);
+                    node.runtime.spawn(async move { wait(&own, &entry).await });
+                    return;
                 }
                 match notified.recipient().await {
                     Recipient::Present => node.waiting().slow.remove(&entry.account),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
+use actix::{ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use tracing::warn;
 
 use althing_proto::jid::Jid;
@@ -67,6 +67,8 @@ pub(crate) struct Order {
     is_gap_outdated: bool,
     /// Whether a task waits for the client to read.
     is_awaiting_client: bool,
+    /// The timer after which the store is asked for the last number again.
+    refresh_retry: Option<SpawnHandle>,
 }
 
 impl Order {
@@ -423,7 +425,10 @@ impl Session {
             }
             Err(error) => {
                 warn!(jid = %session.state.jid(), %error, "messages may be late: the store does not answer");
-                ctx.run_later(AGAIN, Self::refresh_last_number);
+                let retry = ctx.run_later(AGAIN, Self::refresh_last_number);
+                if let Some(earlier) = session.order.refresh_retry.replace(retry) {
+                    ctx.cancel_future(earlier);
+                }
             }
         }));
     }

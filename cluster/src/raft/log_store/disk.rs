@@ -90,7 +90,7 @@ fn check_format(dir: &Path, db: &Database) -> io::Result<()> {
              empty node.data_dir, and the others bring it up to date",
             dir.display()
         ))),
-        None if used.try_exists()? || !db.is_empty() => Err(invalid("the log has lost its format number")),
+        None if used.try_exists()? || !db.is_empty() => Err(damaged(dir, "has lost its format number")),
         None => {
             db.insert(FORMAT_KEY, encode(&FORMAT)?)?;
             db.flush()?;

@@ -167,7 +167,7 @@ pub(crate) struct InboxRow {
     pub(crate) devices: Vec<DeviceId>,
 }
 
-/// What the reading of an inbox does with a row.
+/// The effect of a [`ClaimInbox`] on a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClaimResult {
     /// The row is skipped: it waits for another device, or is pending for another session.

@@ -269,6 +269,12 @@ impl AckGuard {
         self.number
     }
 
+    /// The session that has received the stanza, if its stream can be resumed.
+    #[must_use]
+    pub fn resumable_session(&self) -> Option<BindIndex> {
+        self.inbound.record.get().map(|record| record.bind)
+    }
+
     /// Called on the session's own guard before the session performs an effect. `last`: nothing that has to be stored can follow.
     pub fn mark_last(&self, last: bool) {
         self.inbound.counter.lock().mark_last(self.number, last);

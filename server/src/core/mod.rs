@@ -7,6 +7,7 @@ pub mod clock;
 pub mod command;
 pub mod connections;
 pub mod context;
+pub mod copies;
 pub mod delivery_rules;
 pub mod effect;
 pub mod faults;

@@ -4,7 +4,6 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use actix::dev::ToEnvelope;
 use actix::prelude::SendError;
@@ -23,6 +22,7 @@ use althing_proto::stream::error::StreamError;
 use althing_proto::time::Timestamp;
 
 use super::acknowledgements::AckGuard;
+use super::copies::OtherReceivers;
 use super::effect::{Effect, UserEvent};
 use super::handover::{Claim, TransferError, TransferredSession};
 use super::known_presences::Lost;
@@ -33,7 +33,7 @@ use super::published_presence::PublishedPresence;
 use super::room_events::Publication;
 use crate::core::wait;
 
-/// Why a session did not accept a message.
+/// Why a session or a component did not accept a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
     /// The mailbox is full: `limits.mailbox_stanzas` or `limits.mailbox_bytes` is reached.
@@ -384,9 +384,14 @@ impl SessionHandle {
     }
 }
 
+/// An action for a session that has not started yet. It gets `None` if the session does not start.
+pub type StartAction = Box<dyn FnOnce(Option<&Arc<SessionHandle>>) + Send>;
+
 /// All sessions of this node.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct SessionRegistry {
+    /// The actions for sessions that are in the route table, but not registered yet.
+    starting: Mutex<HashMap<BindIndex, Vec<StartAction>>>,
     sessions: RwLock<HashMap<BindIndex, Arc<SessionHandle>>>,
     /// Notifies waiting tasks of each added session.
     added: tokio::sync::Notify,
@@ -395,10 +400,32 @@ pub struct SessionRegistry {
 }
 
 impl SessionRegistry {
-    /// Adds a session.
+    /// Adds a session. Its deferred actions run before anybody else can find it, so later stanzas overtake nothing.
     pub fn insert(&self, handle: Arc<SessionHandle>) {
+        let mut starting = self.starting.lock();
+        starting.remove(&handle.index).into_iter().flatten().for_each(|action| action(Some(&handle)));
         self.sessions.write().insert(handle.index, handle);
         self.added.notify_waiters();
+    }
+
+    /// Runs an action when a session is registered, in the order of the calls. Returns `true` for the first action that has to
+    /// wait: its caller has to [cancel](Self::cancel_deferred) the actions if the session does not start.
+    #[must_use]
+    pub fn defer(&self, index: BindIndex, action: StartAction) -> bool {
+        let mut starting = self.starting.lock();
+        if let Some(session) = self.get(index) {
+            action(Some(&session));
+            return false;
+        }
+        let actions = starting.entry(index).or_default();
+        actions.push(action);
+        actions.len() == 1
+    }
+
+    /// Runs the actions that still wait for a session, without the session.
+    pub fn cancel_deferred(&self, index: BindIndex) {
+        let actions = self.starting.lock().remove(&index);
+        actions.into_iter().flatten().for_each(|action| action(None));
     }
 
     /// Waits until the session of the bind `index` is registered. The caller sets the deadline.
@@ -571,59 +598,3 @@ pub enum EndReason {
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct End(pub EndReason);
-
-/// Counts the copies of one stanza that have not failed. The stanza is lost only if all copies fail.
-#[derive(Debug)]
-pub struct Copies(AtomicUsize);
-
-impl Copies {
-    /// Copies for `count` sessions.
-    #[must_use]
-    pub fn new(count: usize) -> Arc<Self> {
-        Arc::new(Copies(AtomicUsize::new(count)))
-    }
-
-    /// A copy has failed. Returns `true` if it was the last one, so no session gets the stanza.
-    #[must_use]
-    pub fn failed(&self) -> bool {
-        self.0.fetch_sub(1, Ordering::AcqRel) == 1
-    }
-}
-
-/// Which other sessions get a stanza, and what happens if the receiving session has ended.
-#[derive(Debug, Clone)]
-pub enum OtherReceivers {
-    /// No other session gets it. The stanza is routed again.
-    Alone,
-    /// Other sessions of the account get it too. It is routed again if all of them have ended.
-    Copy(Arc<Copies>),
-    /// Others get it too, and it can be discarded.
-    Broadcast,
-}
-
-impl OtherReceivers {
-    /// The session has ended without the stanza. Returns `true` if no other session has it or will get it.
-    #[must_use]
-    pub fn copy_failed(&self) -> bool {
-        match self {
-            OtherReceivers::Alone => true,
-            OtherReceivers::Copy(copies) => copies.failed(),
-            OtherReceivers::Broadcast => false,
-        }
-    }
-}
-
-#[cfg(test)]
-mod copies_tests {
-    use super::*;
-
-    #[test]
-    fn the_last_copy_that_fails_says_so_and_none_where_one_arrives() {
-        let copies = Copies::new(3);
-        let shares = [(); 3].map(|()| OtherReceivers::Copy(Arc::clone(&copies)));
-        assert_eq!(shares.map(|share| share.copy_failed()), [false, false, true]);
-        let copies = Copies::new(3);
-        assert_eq!([copies.failed(), copies.failed()], [false, false]);
-        assert!(OtherReceivers::Alone.copy_failed() && !OtherReceivers::Broadcast.copy_failed());
-    }
-}

@@ -29,9 +29,8 @@ use crate::core::context::State;
 use crate::metrics::NodeMetrics;
 use crate::modules::{Offered, REGISTRY};
 use crate::net::tls::{ServedCertificate, TlsContext};
+use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
-use crate::routing::remote::Remote;
-use crate::routing::stored_messages::Waiting;
 use crate::session::admission::Admission;
 use crate::session::logouts::Logouts;
 use crate::session::node_loss::NodeLossWatch;
@@ -224,8 +223,7 @@ pub(super) fn add_state(
     tls: Option<Arc<TlsContext>>,
 ) -> anyhow::Result<()> {
     // State that each message needs comes first, because the list is searched from the start.
-    state.add(Waiting::default());
-    state.add(Remote::default());
+    state.add(RoutingState::default());
     state.add(ComponentRegistry::new(component_config(config)?));
     state.add(Logouts::default());
     state.add(NodeLossWatch::default());

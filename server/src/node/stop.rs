@@ -105,7 +105,7 @@ pub(super) async fn wait_for_sockets(context: &NodeContext) {
 pub(super) async fn wait_for_background_jobs(context: &NodeContext) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
     let busy = || {
-        !context.waiting().in_flight.is_empty()
+        !context.routing().in_flight.is_empty()
             || context.modules.members().iter().any(|member| !member.queue.is_empty())
     };
     while busy() && tokio::time::Instant::now() < deadline {
@@ -117,7 +117,7 @@ pub(super) async fn wait_for_background_jobs(context: &NodeContext) {
 /// down.
 pub(super) async fn wait_for_tasks(context: &NodeContext) {
     let taken = async {
-        while !context.remote().overflow().is_empty() {
+        while !context.routing().overflow.is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         context.links.settled().await;

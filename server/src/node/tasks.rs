@@ -28,20 +28,19 @@ use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Audience, UserEvent};
 use crate::core::known_presences::Lost;
 use crate::core::message_entry::{Entry, Way};
 use crate::core::published_presence::Avatar;
-use crate::core::session_handle::{EndReason, OtherReceivers, Refused, SessionHandle};
+use crate::core::session_handle::{EndReason, Refused, SessionHandle};
 use crate::modules::{figures_of_node, rooms, upload};
 use crate::net::hand_over;
 use crate::routing::components::balance::lane_named;
-use crate::routing::remote::arrivals;
-use crate::routing::remote::arrivals::{Arrived, Group};
 use crate::routing::rooms::listeners;
 use crate::routing::{
-    account_events, bounce, deliver, inbox, presence_broadcast, presence_probes, remote, spawn_effects,
-    stored_messages, to_component, usage,
+    account_events, bounce, deliver, inbox, notifications, presence_broadcast, presence_probes,
+    spawn_effects, stored_messages, to_component, transit, usage,
 };
 use crate::session::{ending, handoff, node_loss, overview};
 
@@ -200,13 +199,15 @@ impl NodeExecutor {
                 return deliver(node, task, OtherReceivers::Alone, TaskReply::DeliverStanza).await;
             }
             ClusterTask::DeliverCopy(DeliverCopy { to, owner, xml, number, here }) => {
-                let share = OtherReceivers::Copy(node.remote().copies_of(source, Group { number, here }));
+                let share = OtherReceivers::Copy(
+                    node.routing().remote_copies.lock().find_or_add(source, number, here),
+                );
                 let task = DeliverStanza { to, owner, xml };
                 return deliver(node, task, share, TaskReply::DeliverCopy).await;
             }
-            ClusterTask::NotifyMessage(task) => TaskReply::NotifyMessage(
-                stored_messages::notify_local_sessions(node, &Arc::new(entry(task)?)),
-            ),
+            ClusterTask::NotifyMessage(task) => {
+                TaskReply::NotifyMessage(notifications::notify_local_sessions(node, &Arc::new(entry(task)?)))
+            }
             ClusterTask::AskRoom(task) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("requests to a room: {error}"));
                 let handled = rooms::submit(node, wire::decode(&task.requests).map_err(malformed)?);
@@ -387,41 +388,43 @@ async fn deliver(
     if lane_named(&task.to).is_some() {
         return Ok(Begun::Done(reply(to_component::deliver_task(node, &task, &stanza).await)));
     }
-    let (own, to, owner) = (Arc::clone(node), task.to.clone(), task.owner);
+    if let Some(session) = node.sessions.get(task.owner) {
+        return Ok(Begun::Done(reply(deliver_to_session(node, Some(&session), &task, stanza, share))));
+    }
     // If the session is about to start here, the stanza waits for it. If it were refused, later stanzas could overtake it.
-    let arrived = arrivals::when_here(node, &task.to, task.owner, move |session| {
-        let session = session.filter(|session| session.jid == to);
-        reply(deliver_to_session(&own, session, owner, stanza, share))
-    });
-    Ok(match arrived {
-        Arrived::Now(reply) => Begun::Done(reply),
-        Arrived::Soon(later) => Begun::Later(Box::pin(async move {
-            later.await.map_err(|_| TaskRefusal::Failed("nobody waits for the session".to_owned()))
-        })),
-    })
+    let (own, to, owner) = (Arc::clone(node), task.to.clone(), task.owner);
+    let (answer, answered) = tokio::sync::oneshot::channel();
+    let action = move |session: Option<&Arc<SessionHandle>>| {
+        // The task may have been cancelled.
+        let _ = answer.send(deliver_to_session(&own, session, &task, stanza, share));
+    };
+    deliver::when_started(node, to, owner, Box::new(action));
+    Ok(Begun::Later(Box::pin(async move {
+        answered.await.map(reply).map_err(|_| TaskRefusal::Failed("the node stops".to_owned()))
+    })))
 }
 
 /// Delivers a stanza to its session, if the session is on this node.
 fn deliver_to_session(
     node: &Arc<NodeContext>,
     session: Option<&Arc<SessionHandle>>,
-    owner: BindIndex,
+    task: &DeliverStanza,
     stanza: Stanza,
     share: OtherReceivers,
 ) -> SessionFound {
-    let result = match session {
+    let result = match session.filter(|session| session.jid == task.to) {
         Some(session) => deliver::deliver_to(node, session, stanza.clone(), share.clone()),
         None => Err(Refused::Gone),
     };
     if result.is_err()
         && !matches!(stanza.kind(), Kind::Presence(_))
-        && matches!(&share, OtherReceivers::Copy(copies) if copies.failed())
+        && matches!(&share, OtherReceivers::Copy(copies) if copies.record_failure())
     {
         // This was the last copy of the stanza. The sender was told that other copies were delivered, but their sessions have
         // ended without processing them. So this node has to route the stanza again or return an error.
         match result {
             Err(Refused::Full) => spawn_effects(node, bounce::congested(node, &stanza)),
-            _ => remote::left_in_mailbox(node, owner, std::future::ready(()), stanza),
+            _ => transit::take_back(node, &task.to, task.owner, stanza, OtherReceivers::Alone),
         }
         return SessionFound::Done;
     }

@@ -36,7 +36,7 @@ use crate::metrics::Dropped;
 /// How long [`notify_and_wait`] waits for the sessions of one node.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Notifies all sessions of `account` of an event. `routing/remote/overflow.rs` handles full links.
+/// Notifies all sessions of `account` of an event. `routing/overflow.rs` handles full links.
 pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
     let (mut here, mut elsewhere) = (Vec::new(), BTreeSet::<NodeId>::new());
     node.routes.visit_account(account, &mut |_, route| {
@@ -57,7 +57,7 @@ pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
         Err(problem) => return cannot_send(node, account, &problem),
     };
     for target in elsewhere {
-        node.remote().overflow().tell(node, target, task.clone());
+        node.routing().overflow.tell(node, target, task.clone());
     }
 }
 
@@ -86,7 +86,7 @@ pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: 
 async fn tell_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTask, sessions: Vec<FullJid>) {
     if node.links.ask(target, task.clone(), PATIENCE).await.is_err() {
         // The node may have handled the first task. Handling an event twice does no harm.
-        node.remote().overflow().tell(node, target, task);
+        node.routing().overflow.tell(node, target, task);
         return;
     }
     // A session answers this question after it has handled the event.
@@ -112,7 +112,7 @@ pub async fn notify_session(node: &Arc<NodeContext>, jid: &FullJid, event: &User
         return;
     }
     match to_task(&jid.to_bare(), event) {
-        Ok(task) => node.remote().overflow().tell(node, route.node, task),
+        Ok(task) => node.routing().overflow.tell(node, route.node, task),
         Err(problem) => cannot_send(node, &jid.to_bare(), &problem),
     }
 }

@@ -57,11 +57,16 @@ pub fn not_kept(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> Ef
         error => {
             tracing::warn!(%error, "a message could not be kept");
             match error {
-                StorageError::Busy | StorageError::Unavailable { .. } => StanzaCondition::ResourceConstraint,
-                StorageError::TooLarge { .. } => StanzaCondition::PolicyViolation,
-                _ => StanzaCondition::InternalServerError,
+                StorageError::Busy | StorageError::Unavailable { .. } => {
+                    StanzaCondition::ResourceConstraint.into()
+                }
+                StorageError::TooLarge { .. } => StanzaCondition::PolicyViolation.into(),
+                StorageError::Unknown => {
+                    let text = "the store does not answer: the message may still be delivered";
+                    StanzaError::new(StanzaCondition::InternalServerError, text)
+                }
+                _ => StanzaCondition::InternalServerError.into(),
             }
-            .into()
         }
     };
     answer(node, stanza, error)

@@ -4,6 +4,7 @@
 //! fit, the receiver's stream is closed with `policy-violation`: a session that misses presence would show a wrong state forever.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -14,54 +15,35 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
-use super::remote;
-use super::remote::arrivals::Group;
-use super::remote::{Copy, InFlightStanza, Posted};
+use super::address_queues::Congested;
+use super::transit;
+use super::transit::InFlightStanza;
 use crate::core::context::NodeContext;
+use crate::core::copies::{Copies, OtherReceivers};
 use crate::core::effect::UserEvent;
-use crate::core::session_handle::{Copies, EndReason, OtherReceivers, Refused, SessionHandle};
+use crate::core::session_handle::{EndReason, Refused, SessionHandle, StartAction};
 use crate::core::wait;
 use crate::metrics::{Delivery, Dropped};
 
-/// A session that may receive a stanza.
+/// A session, or a connection of a component, that may receive a stanza.
 #[derive(Debug, Clone)]
 pub struct Receiver {
     /// Its entry in the route table.
     pub route: Route,
-    /// Its full JID, if it is on another node. On this node, the bind index is enough to find it.
-    pub remote: Option<FullJid>,
+    /// Its address.
+    pub jid: FullJid,
 }
 
 impl Receiver {
-    /// The session with the address `jid` and the entry `route` in the route table.
-    #[must_use]
-    pub fn new(node: &NodeContext, jid: &FullJid, route: &Route) -> Self {
-        let remote = (route.node != node.node_id).then(|| jid.clone());
-        Receiver { route: *route, remote }
-    }
-
     /// All sessions of an account, in the order of their binds.
     #[must_use]
     pub fn of_account(node: &NodeContext, account: &BareJid) -> Vec<Receiver> {
         let mut receivers = Vec::new();
-        node.routes.visit_account(account, &mut |jid, route| receivers.push(Receiver::new(node, jid, route)));
+        node.routes.visit_account(account, &mut |jid, route| {
+            receivers.push(Receiver { jid: jid.clone(), route: *route })
+        });
         receivers
     }
-}
-
-/// The result of a delivery.
-pub enum Delivered {
-    /// At least one receiver has the stanza, or it is on its way to one.
-    Some,
-    /// As `Some`, but these of the receivers do not keep up.
-    Slowly(Vec<Slow>),
-    /// The only receiver is on this node and about to end. The stanza has to be routed again after that. Only stanzas that were
-    /// tried before get this result; others are queued in their order.
-    Ending(Arc<SessionHandle>),
-    /// There was no receiver.
-    None,
-    /// No receiver has accepted the stanza, and for at least one too many stanzas are waiting.
-    Congested,
 }
 
 /// A receiver that has accepted a stanza but does not keep up.
@@ -83,119 +65,33 @@ impl Slow {
     }
 }
 
-/// Delivers `stanza` to `receivers`. `tries` is the number of earlier attempts that failed.
-pub fn deliver(node: &Arc<NodeContext>, stanza: &Stanza, receivers: &[Receiver], tries: u8) -> Delivered {
-    if let [receiver] = receivers {
-        return deliver_alone(node, stanza, receiver, tries);
-    }
-    let any_remote = receivers.iter().any(|receiver| receiver.remote.is_some());
-    // Presence that reaches no session is not a failure. Its counter starts one higher, so it never reports that all copies
-    // failed.
-    let presence = matches!(stanza.kind(), Kind::Presence(_));
-    let counted = !receivers.is_empty() && (any_remote || !presence);
-    let copies = counted.then(|| Copies::new(receivers.len() + usize::from(presence)));
-    let group = if any_remote { node.remote().next_group() } else { 0 };
-    let mut delivered = Delivered::None;
-    // Usually stays empty, and then allocates nothing.
+/// Delivers `stanza` to `receivers`. Returns those that do not keep up.
+///
+/// # Errors
+/// [`Congested`] if no receiver gets the stanza, unless it is presence for several.
+pub fn deliver(
+    node: &Arc<NodeContext>,
+    stanza: &Stanza,
+    receivers: &[Receiver],
+) -> Result<Vec<Slow>, Congested> {
+    let share = match receivers {
+        [] | [_] => OtherReceivers::Alone,
+        _ if matches!(stanza.kind(), Kind::Presence(_)) => OtherReceivers::Broadcast,
+        [first, others @ ..] => {
+            let number = node.routing().copied_stanzas.fetch_add(1, Ordering::Relaxed);
+            let is_one_node = others.iter().all(|other| other.route.node == first.route.node);
+            OtherReceivers::Copy(Copies::new(number, receivers.len(), is_one_node))
+        }
+    };
     let mut slow = Vec::new();
-    let mut full = false;
     for receiver in receivers {
-        let (result, ending) = match &receiver.remote {
-            None => match node.sessions.get(receiver.route.index) {
-                Some(session) => {
-                    let share = match &copies {
-                        Some(copies) if !presence => OtherReceivers::Copy(Arc::clone(copies)),
-                        _ => OtherReceivers::Broadcast,
-                    };
-                    let result = deliver_to(node, &session, stanza.clone(), share);
-                    if result.is_ok() && session.pressure().is_congested() {
-                        slow.push(Slow::Here(Arc::clone(&session)));
-                    }
-                    (result, Some(session))
-                }
-                None => (Err(Refused::Gone), None),
-            },
-            Some(jid) => {
-                let copies = copies.clone().map(|copies| Copy {
-                    copies,
-                    group: Group::of(group, &receiver.route, receivers, presence),
-                });
-                let in_flight = InFlightStanza { tries, copies, ..InFlightStanza::new(node, stanza.clone()) };
-                match remote::post(node, jid, &receiver.route, in_flight) {
-                    Posted::Taken => (Ok(()), None),
-                    Posted::Braked(pause) => {
-                        slow.push(Slow::Elsewhere(pause));
-                        (Ok(()), None)
-                    }
-                    Posted::Congested => (Err(Refused::Full), None),
-                    Posted::Impossible => (Err(Refused::Gone), None),
-                }
-            }
-        };
-        let Err(refused) = result else {
-            delivered = Delivered::Some;
-            continue;
-        };
-        full |= refused == Refused::Full;
-        // Whether all copies have failed, including those sent to other nodes. Then the caller answers the sender.
-        let is_lost = copies.as_ref().is_some_and(|copies| copies.failed());
-        if is_lost || matches!(delivered, Delivered::None | Delivered::Congested) {
-            delivered = match ending.filter(|_| is_lost && !full && refused == Refused::Ending) {
-                Some(session) => after_the_end(node, session, stanza, tries),
-                None if full => Delivered::Congested,
-                None => Delivered::None,
-            };
+        match transit::send(node, receiver, InFlightStanza::new(node, stanza.clone(), share.clone())) {
+            Ok(receiver) => slow.extend(receiver),
+            Err(Congested) if share.record_failure() => return Err(Congested),
+            Err(Congested) => {}
         }
     }
-    match delivered {
-        Delivered::Some if !slow.is_empty() => Delivered::Slowly(slow),
-        delivered => delivered,
-    }
-}
-
-/// Handles a stanza whose last possible receiver is about to end: it is routed again after that.
-fn after_the_end(
-    node: &Arc<NodeContext>,
-    session: Arc<SessionHandle>,
-    stanza: &Stanza,
-    tries: u8,
-) -> Delivered {
-    if tries > 0 {
-        return Delivered::Ending(session);
-    }
-    match remote::returned(node, &session, stanza.clone()) {
-        Posted::Congested => Delivered::Congested,
-        _ => Delivered::Some,
-    }
-}
-
-fn deliver_alone(node: &Arc<NodeContext>, stanza: &Stanza, receiver: &Receiver, tries: u8) -> Delivered {
-    let Some(jid) = &receiver.remote else {
-        let Some(session) = node.sessions.get(receiver.route.index) else {
-            return match (tries == 0)
-                .then(|| remote::queue_for_starting_session(node, &receiver.route, stanza))
-                .flatten()
-            {
-                Some(Posted::Congested) => Delivered::Congested,
-                Some(_) => Delivered::Some,
-                None => Delivered::None,
-            };
-        };
-        return match deliver_to(node, &session, stanza.clone(), OtherReceivers::Alone) {
-            Ok(()) if session.pressure().is_congested() => Delivered::Slowly(vec![Slow::Here(session)]),
-            Ok(()) => Delivered::Some,
-            Err(Refused::Full) => Delivered::Congested,
-            Err(Refused::Ending) => after_the_end(node, session, stanza, tries),
-            Err(Refused::Gone) => Delivered::None,
-        };
-    };
-    let in_flight = InFlightStanza { tries, ..InFlightStanza::new(node, stanza.clone()) };
-    match remote::post(node, jid, &receiver.route, in_flight) {
-        Posted::Taken => Delivered::Some,
-        Posted::Braked(pause) => Delivered::Slowly(vec![Slow::Elsewhere(pause)]),
-        Posted::Congested => Delivered::Congested,
-        Posted::Impossible => Delivered::None,
-    }
+    Ok(slow)
 }
 
 /// Puts `stanza` into the mailbox of a session. If the mailbox is full, the policy at the top of this file applies.
@@ -261,6 +157,17 @@ pub async fn wait_for_session(
         session = node.sessions.added(owner) => Some(session),
         () = is_over => None,
         () = tokio::time::sleep(SESSION_START_TIMEOUT) => None,
+    }
+}
+
+/// As [`wait_for_session`], but passes the result to `action`. The actions for a session run in the order of the calls.
+pub fn when_started(node: &Arc<NodeContext>, to: FullJid, owner: BindIndex, action: StartAction) {
+    if node.sessions.defer(owner, action) {
+        let own = Arc::clone(node);
+        node.runtime.spawn(async move {
+            wait_for_session(&own, &to, owner).await;
+            own.sessions.cancel_deferred(owner);
+        });
     }
 }
 

@@ -229,8 +229,8 @@ mod places_tests {
     async fn a_place_that_becomes_free_is_given_to_one_of_those_who_wait() {
         let node = NodeContext::for_tests();
         let many = u32::try_from(MAX_PERMITS).unwrap();
-        let mut taken = Arc::clone(&node.waiting().permits.all).acquire_many_owned(many).await.unwrap();
-        let (first, second) = (node.waiting().permits.next(None), node.waiting().permits.next(None));
+        let mut taken = Arc::clone(&node.routing().permits.all).acquire_many_owned(many).await.unwrap();
+        let (first, second) = (node.routing().permits.next(None), node.routing().permits.next(None));
         tokio::pin!(first, second);
         assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
         drop(taken.split(1));
@@ -249,11 +249,11 @@ mod places_tests {
     async fn a_sender_leaves_places_to_others() {
         let node = NodeContext::for_tests();
         let [phone, desk] = ["a@localhost/phone", "a@localhost/desk"].map(|jid| Jid::new(jid).unwrap());
-        let places = &node.waiting().permits;
+        let places = &node.routing().permits;
         let mut taken: Vec<_> =
             std::iter::from_fn(|| places.free(Some(&phone))).take(MAX_PERMITS + 1).collect();
         assert_eq!(taken.len(), MAX_PERMITS_PER_SENDER_GROUP);
-        let next = node.waiting().permits.next(Some(&desk));
+        let next = node.routing().permits.next(Some(&desk));
         tokio::pin!(next);
         assert!(next.as_mut().now_or_never().is_none(), "it is the same sender");
         let others = (0..MAX_PERMITS).map(|number| Jid::new(&format!("b{number}@localhost/x")).unwrap());

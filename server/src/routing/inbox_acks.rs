@@ -11,261 +11,180 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use foldhash::HashSet;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
-use tokio::time::timeout;
-use tracing::{debug, warn};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 
 use crate::core::context::NodeContext;
+use crate::core::wait;
 use crate::metrics::Dropped;
-use crate::storage::{AcknowledgeEarlyMessages, DeviceId, MAX_PAGE, Settle, StorageError};
+use crate::storage::{AcknowledgeEarlyMessages, DeviceId, MAX_PAGE, Settle};
 
 /// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.
 const MAX_WAITING: usize = 65_536;
 
 /// How long acknowledgements are collected for one change, unless a caller waits for them.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The number of attempts while the store is unavailable, and the pause between them.
 const ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The pauses before an acknowledgement is repeated because the store does not know the message. Together they are as long as a
-/// node may try to store a message. After that, the message was never stored.
-const UNKNOWN_MESSAGE_RETRY_DELAYS: [Duration; 12] = {
-    let mut again = [Duration::from_secs(4); 12];
-    again[0] = Duration::from_millis(100);
-    again[1] = Duration::from_millis(500);
-    again[2] = Duration::from_secs(1);
-    again[3] = Duration::from_secs(2);
-    again
-};
+/// node may try to store a message.
+const REPEAT_DELAYS_MS: [u64; 9] = [100, 500, 1_000, 2_000, 4_000, 4_000, 8_000, 8_000, 8_000];
 
 /// How long the end of a session waits for its acknowledgements to be stored.
-const PATIENCE: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The acknowledgements of one node that are not stored yet.
 #[derive(Debug, Default)]
 pub struct InboxAcks {
     state: Mutex<State>,
     /// Wakes the writer early: a caller waits, or there are enough acknowledgements for a full change.
-    hurry: Notify,
+    write_now: Notify,
+    written: Notify,
 }
+
+/// The acknowledgements of an account, each with the number of times that the store did not know the message.
+type Unstored = foldhash::HashMap<(StanzaId, Option<DeviceId>), usize>;
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: VecDeque<PendingAck>,
+    unstored: HashMap<BareJid, Unstored>,
+    /// The number of acknowledgements in `unstored`.
+    count: usize,
+    /// Those that are to be written next.
+    waiting: VecDeque<Settle>,
     /// Whether a writer is running. It checks `waiting` again before it ends.
-    writing: bool,
-    /// The number of unfinished acknowledgements of each account. If the store does not know a message, its acknowledgement
-    /// counts as finished after the second attempt.
-    open: HashMap<BareJid, usize>,
-    /// The callers that wait until all acknowledgements of an account are finished.
-    watchers: Vec<(BareJid, oneshot::Sender<()>)>,
-    /// The number of acknowledgements that wait to be repeated.
-    resting: usize,
-    /// The acknowledged messages that may still be in the store, or may be stored later, by account.
-    arrived: HashMap<BareJid, HashSet<(StanzaId, Option<DeviceId>)>>,
-}
-
-#[derive(Debug, Clone)]
-struct PendingAck {
-    settle: Settle,
-    /// The number of earlier attempts.
-    attempts: usize,
+    is_writing: bool,
 }
 
 impl InboxAcks {
     /// Queues the acknowledgement of a message.
-    pub fn queue(node: &Arc<NodeContext>, settle: Settle) {
-        Self::add(node, PendingAck { settle, attempts: 0 });
-    }
-
-    fn add(node: &Arc<NodeContext>, ack: PendingAck) {
-        let settles = &node.waiting().acks;
-        let (begin, is_full) = {
-            let mut state = settles.state.lock();
-            if state.waiting.len() + state.resting >= MAX_WAITING {
-                node.metrics.dropped(Dropped::SettlesFull);
-                state.forget(&ack.settle);
-                if ack.attempts == 1 {
-                    state.done(&ack.settle.user);
-                }
-                return;
-            }
-            if ack.attempts == 0 {
-                let Settle { user, id, device } = &ack.settle;
-                state.arrived.entry(user.clone()).or_default().insert((*id, *device));
-                *state.open.entry(ack.settle.user.clone()).or_default() += 1;
-            }
-            state.waiting.push_back(ack);
-            (!std::mem::replace(&mut state.writing, true), state.waiting.len() == MAX_PAGE)
-        };
-        if begin {
-            node.runtime.spawn(write(Arc::clone(node)));
-        } else if is_full {
-            settles.hurry.notify_one();
+    pub fn queue(node: &Arc<NodeContext>, ack: Settle) {
+        let mut state = node.routing().acks.state.lock();
+        if state.count >= MAX_WAITING {
+            node.metrics.dropped(Dropped::SettlesFull);
+        } else if state
+            .unstored
+            .entry(ack.user.clone())
+            .or_default()
+            .insert((ack.id, ack.device), 0)
+            .is_none()
+        {
+            state.count += 1;
+            state.push(node, ack);
         }
     }
 
-    /// Waits until the queued acknowledgements of an account are stored, or until a timeout.
+    /// Waits until the acknowledgements of an account are stored, or were repeated once. After a timeout, their messages may be
+    /// delivered again.
     pub async fn flush(&self, user: &BareJid) {
-        let done = {
-            let mut state = self.state.lock();
-            if !state.open.contains_key(user) {
-                return;
-            }
-            let (watcher, done) = oneshot::channel();
-            state.watchers.push((user.clone(), watcher));
-            done
+        let is_done = || {
+            self.state.lock().unstored.get(user).is_none_or(|acks| acks.values().all(|misses| *misses > 1))
         };
-        self.hurry.notify_one();
-        // After a timeout, or without a writer, the messages are delivered again.
-        let _ = timeout(PATIENCE, done).await;
+        if !is_done() {
+            self.write_now.notify_one();
+            let _in_time = timeout(FLUSH_TIMEOUT, wait::until(&self.written, is_done)).await;
+        }
     }
 
-    /// The messages of an account that this device has acknowledged and that may still be in the store, or may be stored later.
+    /// The messages of an account that this device has acknowledged and that may still be in the store, or may be stored later. An
+    /// acknowledgement without a device counts for all devices.
     #[must_use]
     pub fn arrived(&self, user: &BareJid, device: Option<DeviceId>) -> Vec<StanzaId> {
         let state = self.state.lock();
-        let of_device = |(id, at): &(StanzaId, Option<DeviceId>)| is_at(*at, device).then_some(*id);
-        state.arrived.get(user).into_iter().flatten().filter_map(of_device).collect()
+        let acks = state.unstored.get(user).into_iter().flat_map(Unstored::keys);
+        acks.filter(|(_, by)| by.is_none() || *by == device).map(|(id, _)| *id).collect()
     }
 
     /// Whether this message is one of them.
     #[must_use]
     pub fn has_arrived(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
         let state = self.state.lock();
-        state.arrived.get(user).is_some_and(|ids| ids.contains(&(id, device)) || ids.contains(&(id, None)))
+        state
+            .unstored
+            .get(user)
+            .is_some_and(|acks| acks.contains_key(&(id, device)) || acks.contains_key(&(id, None)))
     }
-
-    /// Waits until the collected acknowledgements have to be written.
-    async fn gathered(&self) {
-        let is_due = {
-            let state = self.state.lock();
-            state.waiting.len() >= MAX_PAGE || !state.watchers.is_empty()
-        };
-        if !is_due {
-            // After the timeout, all that were collected are written.
-            let _ = timeout(GATHER, self.hurry.notified()).await;
-        }
-    }
-
-    /// Takes the acknowledgements for the next change.
-    fn take(&self) -> Option<Vec<PendingAck>> {
-        let mut state = self.state.lock();
-        let count = state.waiting.len().min(MAX_PAGE);
-        state.writing = count > 0;
-        (count > 0).then(|| state.waiting.drain(..count).collect())
-    }
-}
-
-/// Whether a message that was acknowledged by the device `at` counts as received by `device`. Without `at`, it does for all
-/// devices.
-fn is_at(at: Option<DeviceId>, device: Option<DeviceId>) -> bool {
-    at.is_none() || at == device
 }
 
 impl State {
-    /// Forgets an acknowledged message: it is no longer in the store, or its acknowledgement is not repeated any more.
-    fn forget(&mut self, Settle { user, id, device }: &Settle) {
-        if let Some(ids) = self.arrived.get_mut(user) {
-            ids.remove(&(*id, *device));
-            if ids.is_empty() {
-                self.arrived.remove(user);
-            }
+    fn push(&mut self, node: &Arc<NodeContext>, ack: Settle) {
+        self.waiting.push_back(ack);
+        if !std::mem::replace(&mut self.is_writing, true) {
+            node.runtime.spawn(write(Arc::clone(node)));
+        } else if self.waiting.len() == MAX_PAGE {
+            node.routing().acks.write_now.notify_one();
         }
     }
 
-    fn done(&mut self, user: &BareJid) {
-        let Some(count) = self.open.get_mut(user) else { return };
-        *count -= 1;
-        if *count > 0 {
-            return;
+    /// Takes the acknowledgements for the next change. If there are none, the writer has to end.
+    fn take_batch(&mut self) -> Option<Vec<Settle>> {
+        let count = self.waiting.len().min(MAX_PAGE);
+        self.is_writing = count > 0;
+        self.is_writing.then(|| self.waiting.drain(..count).collect())
+    }
+
+    /// Records that an acknowledgement was written. Returns the pause after which it has to be repeated, if so.
+    fn finish(&mut self, Settle { user, id, device }: &Settle, is_unknown: bool) -> Option<Duration> {
+        let acks = self.unstored.get_mut(user)?;
+        let misses = acks.remove(&(*id, *device))?;
+        if let Some(delay) = REPEAT_DELAYS_MS.get(misses).filter(|_| is_unknown) {
+            acks.insert((*id, *device), misses + 1);
+            return Some(Duration::from_millis(*delay));
         }
-        self.open.remove(user);
-        for (_, watcher) in self.watchers.extract_if(.., |(wanted, _)| wanted == user) {
-            // The caller may have stopped waiting.
-            let _ = watcher.send(());
+        self.count -= 1;
+        if acks.is_empty() {
+            self.unstored.remove(user);
         }
+        None
     }
 }
 
 /// Writes until no acknowledgement waits. During each write, the next ones are collected.
 async fn write(node: Arc<NodeContext>) {
+    let acks = &node.routing().acks;
     loop {
-        node.waiting().acks.gathered().await;
-        let Some(mut acks) = node.waiting().acks.take() else { return };
-        let unknown = write_acks(&node, &acks).await;
-        let mut again = Vec::new();
-        for index in unknown.into_iter().rev() {
-            if let Some(index) = usize::try_from(index).ok().filter(|index| *index < acks.len()) {
-                again.push(acks.swap_remove(index));
+        if acks.state.lock().waiting.len() < MAX_PAGE {
+            let _is_early = timeout(BATCH_DELAY, acks.write_now.notified()).await;
+        }
+        let Some(batch) = acks.state.lock().take_batch() else { return };
+        let unknown = write_batch(&node, &batch).await;
+        node.metrics.keeping.settled(batch.len().saturating_sub(unknown.len()) as u64);
+        let mut state = acks.state.lock();
+        for (index, ack) in (0..).zip(batch) {
+            if let Some(delay) = state.finish(&ack, unknown.binary_search(&index).is_ok()) {
+                let own = Arc::clone(&node);
+                node.runtime.spawn(async move {
+                    sleep(delay).await;
+                    own.routing().acks.state.lock().push(&own, ack);
+                });
             }
         }
-        node.metrics.keeping.settled(acks.len() as u64);
-        {
-            let mut state = node.waiting().acks.state.lock();
-            for ack in acks
-                .iter()
-                .chain(again.iter().filter(|ack| ack.attempts >= UNKNOWN_MESSAGE_RETRY_DELAYS.len()))
-            {
-                state.forget(&ack.settle);
-            }
-            let known = acks.iter().filter(|ack| ack.attempts < 2);
-            // After the second attempt, callers no longer wait for it, but it is still repeated.
-            for ack in known.chain(again.iter().filter(|ack| ack.attempts == 1)) {
-                state.done(&ack.settle.user);
-            }
-        }
-        retry_unknown(&node, again);
+        acks.written.notify_waiters();
     }
 }
 
-/// Writes acknowledgements to the store. Returns the positions of those whose messages the store does not know.
-async fn write_acks(node: &NodeContext, acks: &[PendingAck]) -> Vec<u32> {
-    let settles: Vec<Settle> = acks.iter().map(|ack| ack.settle.clone()).collect();
+/// Writes acknowledgements to the store. Returns the positions of those whose messages the store does not know, in order.
+async fn write_batch(node: &NodeContext, batch: &[Settle]) -> Vec<u32> {
     for attempt in 1..=ATTEMPTS {
         // Repeating this change does no harm.
-        match node.storage.run(AcknowledgeEarlyMessages { messages: settles.clone() }).await {
+        match node.storage.run(AcknowledgeEarlyMessages { messages: batch.to_vec() }).await {
             Ok(unknown) => return unknown,
-            Err(StorageError::Busy | StorageError::Unavailable { .. } | StorageError::Unknown)
-                if attempt < ATTEMPTS =>
-            {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
+            Err(error) if error.is_passing() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
             Err(error) => {
-                warn!(%error, messages = acks.len(), "messages that have arrived will be delivered once more");
+                warn!(%error, messages = batch.len(), "messages that have arrived will be delivered once more");
                 break;
             }
         }
     }
     Vec::new()
-}
-
-/// Queues acknowledgements again after a pause, because the store does not know their messages yet.
-fn retry_unknown(node: &Arc<NodeContext>, mut acks: Vec<PendingAck>) {
-    while let Some(attempts) = acks.first().map(|ack| ack.attempts) {
-        let those: Vec<_> = acks.extract_if(.., |ack| ack.attempts == attempts).collect();
-        let Some(delay) = UNKNOWN_MESSAGE_RETRY_DELAYS.get(attempts).copied() else {
-            debug!(messages = those.len(), "messages that have arrived are not in the store");
-            continue;
-        };
-        node.waiting().acks.state.lock().resting += those.len();
-        let node = Arc::clone(node);
-        let runtime = node.runtime.clone();
-        runtime.spawn(async move {
-            tokio::time::sleep(delay).await;
-            node.waiting().acks.state.lock().resting -= those.len();
-            for ack in those.into_iter().rev() {
-                InboxAcks::add(&node, PendingAck { attempts: attempts + 1, ..ack });
-            }
-        });
-    }
 }
 
 #[cfg(test)]
@@ -286,7 +205,7 @@ mod tests {
         let [early, refused] = [7, 8].map(|byte| StanzaId::from_bytes([byte; 16]));
         InboxAcks::queue(&node, Settle { user: user.clone(), id: early, device: phone });
         InboxAcks::queue(&node, Settle { user: user.clone(), id: refused, device: None });
-        let settles = &node.waiting().acks;
+        let settles = &node.routing().acks;
         assert_eq!(settles.arrived(&user, phone).len(), 2);
         assert_eq!(settles.arrived(&user, desk), [refused], "that one is for nobody");
         let known = [(early, phone), (early, desk), (refused, desk)];
@@ -304,11 +223,11 @@ mod tests {
         let id = StanzaId::from_bytes([7; 16]);
         InboxAcks::queue(&node, Settle { user: user.clone(), id, device: None });
         // A session that moves to another node takes this list along, although the store does not know the message yet.
-        assert_eq!(node.waiting().acks.arrived(&user, None), [id]);
-        let flushed = node.waiting().acks.flush(&user);
+        assert_eq!(node.routing().acks.arrived(&user, None), [id]);
+        let flushed = node.routing().acks.flush(&user);
         let kept = async {
             // Wait for the first attempt, at which the store does not know the message.
-            while !node.waiting().acks.state.lock().waiting.is_empty() {
+            while !node.routing().acks.state.lock().waiting.is_empty() {
                 tokio::task::yield_now().await;
             }
             let inbox = InboxDelivery {
@@ -332,7 +251,7 @@ mod tests {
             assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 1);
         };
         tokio::join!(flushed, kept);
-        assert!(!node.waiting().acks.has_arrived(&user, id, None), "nobody has to know it any more");
+        assert!(!node.routing().acks.has_arrived(&user, id, None), "nobody has to know it any more");
         assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 0);
     }
 }

@@ -3,16 +3,18 @@
 //! | file | content |
 //! |---|---|
 //! | `router.rs` | finds the receivers of a stanza |
-//! | `stored_messages.rs` | stores a message, then notifies the sessions of both accounts |
+//! | `stored_messages.rs` | stores a message |
+//! | `notifications.rs` | notifies the sessions of an account of a stored message |
 //! | `waiting_messages.rs` | what happens with a stored message that no session has received |
 //! | `deliver.rs` | hands other stanzas to sessions |
-//! | `remote/` | sends stanzas to sessions on other nodes, in order |
+//! | `transit.rs`, `address_queues.rs` | keeps these stanzas in order while sessions start, move or end, on any node |
 //! | `components/` | components, which have a domain of their own |
 //! | `rooms/` | takes stanzas to chat rooms, and their events to sessions |
 //!
 //! This file performs the effects that need no session.
 
 pub mod account_events;
+pub mod address_queues;
 pub mod background;
 pub mod bounce;
 pub mod components;
@@ -20,24 +22,29 @@ pub mod deliver;
 pub mod in_flight;
 pub mod inbox;
 pub mod inbox_acks;
+pub mod notifications;
+pub mod overflow;
 pub mod presence_broadcast;
 pub mod presence_probes;
-pub mod remote;
 pub mod rooms;
 pub mod router;
 pub mod slow;
 pub mod stored_messages;
 pub mod to_component;
+pub mod transit;
 pub mod usage;
 pub mod waiting_messages;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use althing_proto::stanza::Stanza;
 
 use crate::core::context::NodeContext;
+use crate::core::copies::RemoteCopies;
 use crate::core::effect::{Effect, Later};
 use crate::core::own_requests::{Answer, NoAnswer};
 use crate::core::pipeline;
@@ -50,6 +57,37 @@ pub use router::route;
 /// answers cannot cause an endless loop. The number of effects to begin with is not limited.
 const MAX_CHAIN: usize = 10_000;
 
+/// The stanzas that a node is storing or delivering.
+#[derive(Default)]
+pub struct RoutingState {
+    /// Limits the number of messages that are being stored.
+    pub permits: in_flight::StorePermits,
+    /// Messages that are being stored.
+    pub in_flight: Arc<in_flight::InFlight>,
+    /// Acknowledgements of receiving clients that are not stored yet.
+    pub acks: inbox_acks::InboxAcks,
+    /// Limits the claims of pending messages.
+    pub claims: inbox::ClaimLocks,
+    /// Receivers that do not keep up.
+    pub slow: slow::SlowReceivers,
+    /// Stanzas that are not stored, until they are delivered.
+    pub transit: transit::Transit,
+    /// Tasks for nodes whose link is full.
+    pub overflow: overflow::Overflow,
+    /// Counts the failed copies of stanzas from other nodes.
+    pub remote_copies: Mutex<RemoteCopies>,
+    /// The number of stanzas that this node has sent to several sessions.
+    copied_stanzas: AtomicU64,
+}
+
+impl NodeContext {
+    /// The stanzas that this node is storing or delivering.
+    #[must_use]
+    pub fn routing(&self) -> &RoutingState {
+        self.state()
+    }
+}
+
 /// The effects that must be performed next, before all others.
 pub enum Next {
     /// Effects that are already known; often none.
@@ -61,6 +99,14 @@ pub enum Next {
 impl Next {
     /// No effects follow.
     pub const NOTHING: Next = Next::Effects(Vec::new());
+
+    /// Waits for the effects.
+    async fn resolve(self) -> Effects {
+        match self {
+            Next::Effects(effects) => effects,
+            Next::Wait(future) => future.await,
+        }
+    }
 
     /// Appends effects to those of the result.
     fn and(self, more: Effects) -> Next {
@@ -123,10 +169,7 @@ async fn drive_one(node: &Arc<NodeContext>, effect: Effect) -> bool {
         if !node.lease.holds() && !node.lease.serving().await {
             return false;
         }
-        let effects = match perform(node, effect) {
-            Next::Effects(effects) => effects,
-            Next::Wait(future) => future.await,
-        };
+        let effects = perform(node, effect).resolve().await;
         for effect in effects.into_iter().rev() {
             queue.push_front(effect);
         }

@@ -2,7 +2,7 @@
 //! clients that want it (XEP-0163 §4.2).
 //!
 //! The presence is serialized once. Each account needs one look-up in the route table, and each node one task.
-//! `routing/remote/overflow.rs` handles full links.
+//! `routing/overflow.rs` handles full links.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +20,9 @@ use althing_proto::stanza::{Broadcast, Kind, PresenceType, Stanza};
 use super::router::Origin;
 use super::{deliver, presence_probes, route, spawn_effects};
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::Hidden;
-use crate::core::session_handle::{OtherReceivers, Refused, SessionHandle};
+use crate::core::session_handle::{Refused, SessionHandle};
 
 /// The maximum number of recipients of one task, and of bytes in their addresses. Together with the stanza, a task stays well
 /// below the limit of the lane between nodes (4 MiB), and does not occupy the lane for long.
@@ -76,7 +77,7 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
     for (target, recipients) in elsewhere {
         for recipients in split(recipients) {
             let task = FanOutPresence { recipients, xml: xml.clone() };
-            node.remote().overflow().tell(node, target, task.into());
+            node.routing().overflow.tell(node, target, task.into());
         }
     }
 }

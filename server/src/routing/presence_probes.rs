@@ -1,7 +1,7 @@
 //! Asks for the presence of many accounts, when a session becomes available.
 //!
 //! Each account needs one look-up in the route table. Each node gets one task and answers with all presences that it has to show.
-//! The sessions of these accounts are not involved, and the store is not read. `routing/remote/overflow.rs` handles full links.
+//! The sessions of these accounts are not involved, and the store is not read. `routing/overflow.rs` handles full links.
 //!
 //! There is no answer for accounts without an available session: RFC 6121 §4.3.2 leaves this to the server, and at a login it
 //! would be most of the traffic. If a client sends a probe itself, it gets an answer (`modules/presence/probe.rs`).
@@ -74,7 +74,7 @@ pub fn ask(
     for (target, sessions) in elsewhere {
         for sessions in sessions.chunks(MAX_ASKED) {
             let task = ProbeSessions { from: from.clone(), asker, sessions: sessions.to_vec() };
-            node.remote().overflow().tell(node, target, task.into());
+            node.routing().overflow.tell(node, target, task.into());
         }
     }
     let Some(session) = node.sessions.get(asker).filter(|_| !here.is_empty()) else { return Vec::new() };
@@ -106,7 +106,7 @@ pub fn ask_one(node: &Arc<NodeContext>, asker: &Arc<SessionHandle>, route: &Rout
     if route.node != node.node_id {
         let sessions = vec![route.index];
         let task = ProbeSessions { from: asker.jid.clone(), asker: asker.index, sessions };
-        node.remote().overflow().tell(node, route.node, task.into());
+        node.routing().overflow.tell(node, route.node, task.into());
         return;
     }
     let from = Jid::from(asker.jid.clone());
@@ -124,7 +124,7 @@ pub fn answer(node: &Arc<NodeContext>, to: NodeId, task: &ProbeSessions) -> u64 
         let (mut bytes, mut count) = (0, 0);
         let send = |presences: Vec<Bytes>| {
             let answer = ShowPresence { to: task.from.clone(), owner: task.asker, presences };
-            node.remote().overflow().tell(node, to, answer.into());
+            node.routing().overflow.tell(node, to, answer.into());
         };
         for xml in shown.iter().filter_map(|(_, visible)| visible.as_ref()?.answer_elsewhere(&from)) {
             count += 1;

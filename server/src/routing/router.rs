@@ -5,30 +5,30 @@
 
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use althing_cluster::routes::{BindIndex, Route};
+use althing_cluster::routes::BindIndex;
 use althing_cluster::task::AnswerIq;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::stanza::{IqType, Kind, Stanza};
 
-use super::deliver::{Delivered, Receiver, Slow};
+use super::address_queues::Congested;
+use super::deliver::{Receiver, Slow};
 use super::in_flight::StorePermit;
-use super::remote::pending::QueueResult;
 use super::slow::Pace;
 use super::stored_messages::Plan;
-use super::to_component::{ComponentTarget, GiveResult};
-use super::{Next, bounce, deliver, rooms, stored_messages, to_component, waiting_messages};
+use super::transit::InFlightStanza;
+use super::{Next, bounce, deliver, rooms, stored_messages, to_component, transit, waiting_messages};
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::delivery_rules::{Presence, Rule};
 use crate::core::effect::Effect;
 use crate::core::message_entry::Way;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::session::SessionState;
-use crate::core::session_handle::{EndReason, SessionHandle};
 use crate::core::{delivery_rules, message_entry, pipeline};
 use crate::metrics::{Delivery, Dropped};
 use crate::storage::StorageError;
@@ -56,67 +56,26 @@ impl<'a> Origin<'a> {
 
 /// Routes a stanza.
 pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
-    let attempt = RoutingAttempt { node, origin, tries: 0 };
+    let attempt = RoutingAttempt { node, origin, is_first: true };
     attempt.route(attempt.prepare(stanza))
 }
 
-/// The receiver of `stanza`, if there is only one and it is on another node: a session, or the connection of a component with the
-/// address of the sender's lane.
-#[must_use]
-pub fn only_remote(node: &NodeContext, stanza: &Stanza) -> Option<(FullJid, Route)> {
-    let receivers = match classify(stanza.to(), stanza.from(), &node.config().xmpp.domains) {
-        Target::Resource(full) => vec![Receiver::new(node, &full, &node.routes.locate(&full)?)],
-        Target::Account(account) => {
-            let sessions = Receiver::of_account(node, &account);
-            let there = Presence::Account { reachable: reachable(&sessions) };
-            select_receivers(delivery_rules::rule(stanza.kind(), there), sessions)?
-        }
-        Target::Remote => {
-            let target = to_component::find(node, stanza)?;
-            let is_remote = target.route.node != node.node_id;
-            return is_remote.then(|| (target.address().clone(), target.route));
-        }
-        Target::Server => return None,
-    };
-    match <[Receiver; 1]>::try_from(receivers) {
-        Ok([Receiver { route, remote: Some(jid) }]) => Some((jid, route)),
-        _ => None,
-    }
-}
-
-/// Routes a stanza again after `tries` failed attempts. After one attempt it is routed like a new stanza. After more, the rules
-/// for an absent resource apply, whatever the route table contains.
-pub fn reroute(node: &Arc<NodeContext>, stanza: Stanza, tries: u8) -> BoxFuture<'static, Effects> {
-    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, tries: tries.max(1) };
-    let target = classify(stanza.to(), stanza.from(), &node.config().xmpp.domains);
-    let routable = attempt.prepare(stanza);
-    let routed = match target {
-        Target::Resource(full) if tries > 1 => attempt.absent(routable, &full),
-        _ => attempt.route(routable),
-    };
-    routed.into()
-}
-
-impl From<Next> for BoxFuture<'static, Effects> {
-    fn from(routed: Next) -> Self {
-        match routed {
-            Next::Effects(effects) => Box::pin(std::future::ready(effects)),
-            Next::Wait(future) => future,
-        }
-    }
+/// Routes a stanza again, because its receiver has ended.
+pub fn reroute(node: &Arc<NodeContext>, stanza: Stanza) -> Next {
+    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: false };
+    attempt.route(attempt.prepare(stanza))
 }
 
 /// One attempt to route a stanza.
-pub(crate) struct RoutingAttempt<'a> {
-    pub(crate) node: &'a Arc<NodeContext>,
-    pub(crate) origin: Origin<'a>,
-    /// The number of failed attempts on other nodes. After the first, the stanza is not queued behind others for its address,
-    /// because these are queued behind it.
-    pub(crate) tries: u8,
+struct RoutingAttempt<'a> {
+    node: &'a Arc<NodeContext>,
+    origin: Origin<'a>,
+    /// Whether this is the first attempt. Later ones store nothing and create no carbon copies.
+    is_first: bool,
 }
 
 impl RoutingAttempt<'_> {
-    pub(crate) fn route(&self, routable: RoutableStanza) -> Next {
+    fn route(&self, routable: RoutableStanza) -> Next {
         let stanza = &routable.stanza;
         let target = classify(stanza.to(), stanza.from(), &self.node.config().xmpp.domains);
         debug!(stop = "router", to = stanza.to().map(tracing::field::display));
@@ -134,7 +93,7 @@ impl RoutingAttempt<'_> {
                 self.to_room(to.to_bare(), routable)
             }
             Target::Remote => match to_component::find(self.node, stanza) {
-                Some(target) => self.to_component(routable, &target),
+                Some(connection) => self.to_component(routable, connection),
                 None => remote(self.node, stanza),
             },
         }
@@ -154,52 +113,23 @@ impl RoutingAttempt<'_> {
         }
         self.store_for_sender(routable, plan);
         match session.and_then(|session| session.wait_for_rooms(rooms::requests::MAX_UNHANDLED_PER_SESSION)) {
-            Some(handled) => self.pause(Box::pin(handled)),
+            Some(handled) => self.brake(vec![Slow::Elsewhere(Box::pin(handled))]),
             None => Next::NOTHING,
         }
     }
 
-    fn to_component(&self, mut routable: RoutableStanza, target: &ComponentTarget) -> Next {
-        let address = target.address();
+    fn to_component(&self, mut routable: RoutableStanza, connection: Receiver) -> Next {
+        debug!(stop = "router.component", to = %connection.jid);
         // The archive of the sender stores the message.
-        let plan = match routable.is_stored.then(|| self.plan(&mut routable, None)) {
-            Some(Err(instead)) => return instead,
-            plan => plan.and_then(Result::ok),
+        let plan = match routable.is_stored.then(|| self.plan(&mut routable, None)).transpose() {
+            Ok(plan) => plan,
+            Err(instead) => return instead,
         };
-        let stanza = routable.stanza.clone();
-        if self.tries == 0 {
-            match self.node.remote().wait_behind(
-                address,
-                Some(target.route.index),
-                (&stanza, self.node.lease.losses()),
-            ) {
-                QueueResult::Nothing => {}
-                QueueResult::Queued => {
-                    self.store_for_sender(routable, plan);
-                    return self.pause_until_queue_empty(address);
-                }
-                QueueResult::Full => return Next::Effects(bounce::congested(self.node, &stanza)),
-            }
-        }
-        match to_component::give(self.node, &stanza, target, self.tries) {
-            GiveResult::Taken => {
-                self.store_for_sender(routable, plan);
-                Next::NOTHING
-            }
-            GiveResult::Braked(pause) => {
-                self.store_for_sender(routable, plan);
-                self.pause(pause)
-            }
-            GiveResult::Congested => Next::Effects(bounce::congested(self.node, &stanza)),
-            GiveResult::Impossible => Next::Effects(bounce::unavailable(self.node, &stanza)),
-            GiveResult::Ending(gone) => {
-                let (node, tries) = (Arc::clone(self.node), self.tries);
-                Next::Wait(Box::pin(async move {
-                    gone.await;
-                    reroute(&node, stanza, tries).await
-                }))
-            }
-        }
+        let Ok(slow) = deliver::deliver(self.node, &routable.stanza, &[connection]) else {
+            return Next::Effects(bounce::congested(self.node, &routable.stanza));
+        };
+        self.store_for_sender(routable, plan);
+        self.brake(slow)
     }
 
     /// Runs the modules for a receiver that is not a session: the server or an account.
@@ -237,29 +167,19 @@ impl RoutingAttempt<'_> {
             return self.absent(routable, full);
         }
         let (node, account, stanza) = (self.node, full.to_bare(), &routable.stanza);
-        let receiver = node.routes.locate(full).map(|route| Receiver::new(node, full, &route));
-        if routable.is_stored {
-            return match receiver {
-                Some(receiver) => self.store(routable, &account, &[receiver]),
-                None => self.absent(routable, full),
-            };
-        }
-        if self.tries == 0 {
-            let owner = receiver.as_ref().map(|receiver| receiver.route.index);
-            match node.remote().wait_behind(full, owner, (stanza, node.lease.losses())) {
-                QueueResult::Nothing => {}
-                QueueResult::Queued => {
-                    let copies = self.copies(stanza, &account, |jid, _| jid == full);
-                    return self.pause_until_queue_empty(full).and(copies);
-                }
-                QueueResult::Full => return Next::Effects(bounce::congested(node, stanza)),
+        let delivered = match node.routes.locate(full).map(|route| Receiver { jid: full.clone(), route }) {
+            Some(receiver) if routable.is_stored => return self.store(routable, &account, &[receiver]),
+            Some(receiver) => deliver::deliver(node, stanza, &[receiver]),
+            // A stanza that is routed again is the first of this queue.
+            None if self.is_first && !routable.is_stored && node.routing().transit.must_wait(full, None) => {
+                let item = InFlightStanza::new(node, stanza.clone(), OtherReceivers::Alone);
+                transit::queue_behind(node, full, item).map(|slow| vec![slow])
             }
-        }
-        let Some(receiver) = receiver else { return self.absent(routable, full) };
-        match self.hand(stanza, &[receiver], &account) {
-            Ok(routed) => routed,
-            Err(DeliveryFailure::Nobody) => self.absent(routable, full),
-            Err(DeliveryFailure::Congested) => Next::Effects(bounce::congested(node, stanza)),
+            None => return self.absent(routable, full),
+        };
+        match delivered {
+            Ok(slow) => self.brake(slow).and(self.copies(stanza, &account, |jid, _| jid == full)),
+            Err(Congested) => Next::Effects(bounce::congested(node, stanza)),
         }
     }
 
@@ -304,46 +224,15 @@ impl RoutingAttempt<'_> {
         if is_stored {
             return self.store(routable, &account, &receivers);
         }
-        let presence = matches!(stanza.kind(), Kind::Presence(_));
-        match self.hand(stanza, &receivers, &account) {
-            Ok(routed) => routed,
-            // `deliver.rs` has already handled a receiver without room. Presence without a receiver is no failure, but a message
-            // must not vanish (RFC 6121 §8.5.2.2.1).
-            Err(DeliveryFailure::Congested) if presence => Next::NOTHING,
-            Err(DeliveryFailure::Congested) => Next::Effects(bounce::congested(node, stanza)),
-            Err(DeliveryFailure::Nobody) if presence => {
-                node.metrics.dropped(Dropped::Rule);
-                Next::NOTHING
-            }
-            Err(DeliveryFailure::Nobody) => {
-                let copies = self.copies_but_for(stanza, &account, &receivers);
-                waiting_messages::no_recipient(node, stanza, &account).and(copies)
-            }
-        }
-    }
-
-    /// Delivers a stanza that is not stored to these sessions, and carbon copies to the account's other sessions.
-    fn hand(
-        &self,
-        stanza: &Stanza,
-        receivers: &[Receiver],
-        account: &BareJid,
-    ) -> Result<Next, DeliveryFailure> {
-        let routed = match deliver::deliver(self.node, stanza, receivers, self.tries) {
-            Delivered::Some => Next::NOTHING,
-            Delivered::Slowly(slow) => self.brake(slow),
-            Delivered::Ending(receiver) => self.after(receiver, stanza.clone()),
-            Delivered::None => return Err(DeliveryFailure::Nobody),
-            Delivered::Congested => return Err(DeliveryFailure::Congested),
+        let is_receiver = |_: &FullJid, index| receivers.iter().any(|receiver| receiver.route.index == index);
+        let next = match deliver::deliver(node, stanza, &receivers) {
+            Ok(_) if receivers.is_empty() => waiting_messages::no_recipient(node, stanza, &account),
+            Ok(slow) => self.brake(slow),
+            // `deliver.rs` closes a session that has no room for presence.
+            Err(Congested) if matches!(stanza.kind(), Kind::Presence(_)) => Next::NOTHING,
+            Err(Congested) => return Next::Effects(bounce::congested(node, stanza)),
         };
-        Ok(routed.and(self.copies_but_for(stanza, account, receivers)))
-    }
-
-    /// The carbon copies for the account's sessions that are not among the receivers.
-    fn copies_but_for(&self, stanza: &Stanza, account: &BareJid, receivers: &[Receiver]) -> Effects {
-        self.copies(stanza, account, |_, index| {
-            receivers.iter().any(|receiver| receiver.route.index == index)
-        })
+        next.and(self.copies(stanza, &account, is_receiver))
     }
 
     /// The carbon copies for the sessions that do not get the message itself (XEP-0280 §7). Only the first attempt makes them.
@@ -353,19 +242,11 @@ impl RoutingAttempt<'_> {
         account: &BareJid,
         gets_it: impl Fn(&FullJid, BindIndex) -> bool,
     ) -> Effects {
-        if self.tries > 0 || !message_entry::is_eligible(stanza, Way::Received) {
+        if !self.is_first || !message_entry::is_eligible(stanza, Way::Received) {
             return Effects::new();
         }
         message_entry::copies(&*self.node.routes, stanza, Way::Received, account, gets_it)
     }
-}
-
-/// Why no session has accepted a stanza.
-enum DeliveryFailure {
-    /// There was no session.
-    Nobody,
-    /// Too many stanzas wait for the sessions.
-    Congested,
 }
 
 /// The sessions of an account that a rule selects. `None` if the rule delivers to no session.
@@ -442,16 +323,16 @@ fn route_after_waiting(
     stanza: Stanza,
     permit: Option<StorePermit>,
     ack_guard: Option<AckGuard>,
-) -> BoxFuture<'static, Effects> {
-    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, tries: 0 };
-    attempt.route(RoutableStanza { permit, ack_guard, ..attempt.prepare(stanza) }).into()
+) -> Next {
+    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: true };
+    attempt.route(RoutableStanza { permit, ack_guard, ..attempt.prepare(stanza) })
 }
 
 /// A stanza that is being routed.
-pub(crate) struct RoutableStanza {
-    pub(crate) stanza: Stanza,
+struct RoutableStanza {
+    stanza: Stanza,
     /// Whether the stanza is stored before it is delivered.
-    pub(crate) is_stored: bool,
+    is_stored: bool,
     /// The permit to store the stanza, if it had to wait for one.
     permit: Option<StorePermit>,
     /// Delays the acknowledgement of the stanza (XEP-0198) while it waits.
@@ -460,17 +341,17 @@ pub(crate) struct RoutableStanza {
 
 impl RoutingAttempt<'_> {
     /// Wraps a stanza for routing. After a failed attempt, a stanza is not stored.
-    pub(crate) fn prepare(&self, stanza: Stanza) -> RoutableStanza {
-        let is_stored = self.tries == 0 && stored_messages::is_stored(self.node, &stanza);
+    fn prepare(&self, stanza: Stanza) -> RoutableStanza {
+        let is_stored = self.is_first && stored_messages::is_stored(self.node, &stanza);
         RoutableStanza { stanza, is_stored, permit: None, ack_guard: None }
     }
 
     /// Holds a stanza back until earlier messages of the same client are stored (RFC 6120 §10.1). The store orders messages
     /// itself, so only other stanzas wait: for messages to the same account, or for all messages if the stanza is for the server
     /// or the client's own account, such as a query of the archive.
-    pub(crate) fn wait_for_earlier(&self, routable: &RoutableStanza, target: &Target) -> Option<Next> {
+    fn wait_for_earlier(&self, routable: &RoutableStanza, target: &Target) -> Option<Next> {
         let Origin::Client(session) = self.origin else { return None };
-        let (sender, in_flight) = (routable.stanza.from()?, &self.node.waiting().in_flight);
+        let (sender, in_flight) = (routable.stanza.from()?, &self.node.routing().in_flight);
         if routable.is_stored
             && let Some(ack_guard) = session.in_hand()
         {
@@ -495,7 +376,7 @@ impl RoutingAttempt<'_> {
         waits.then(|| {
             let (node, sender, stanza) = (Arc::clone(self.node), sender.clone(), routable.stanza.clone());
             Next::Wait(Box::pin(async move {
-                node.waiting().in_flight.wait_until_clear(Some(&sender), receiver.as_ref()).await;
+                node.routing().in_flight.wait_until_clear(Some(&sender), receiver.as_ref()).await;
                 vec![Effect::Route(stanza)]
             }))
         })
@@ -506,7 +387,7 @@ impl RoutingAttempt<'_> {
         let (node, losses) = (Arc::clone(self.node), self.node.lease.losses());
         Next::Wait(Box::pin(async move {
             let has_record = ack_guard.wait_for_record().await;
-            node.waiting().in_flight.wait_until_clear(stanza.from(), None).await;
+            node.routing().in_flight.wait_until_clear(stanza.from(), None).await;
             ack_guard.wait_for_earlier_stanzas().await;
             let is_serving = node.lease.serving().await && node.lease.losses() == losses;
             if !is_serving || node.sessions.get(sender).is_none() {
@@ -518,19 +399,14 @@ impl RoutingAttempt<'_> {
                 let error = StorageError::Unavailable { why: "it has no record of the stream".to_owned() };
                 return bounce::not_kept(&node, &stanza, &error);
             }
-            route_after_waiting(&node, stanza, None, Some(ack_guard)).await
+            route_after_waiting(&node, stanza, None, Some(ack_guard)).resolve().await
         }))
     }
 
     /// Stores a message for those sessions of an account, or for the next one that connects. They receive it once it is
     /// committed. The sender is slowed down if they cannot keep up.
-    pub(crate) fn store(
-        &self,
-        mut routable: RoutableStanza,
-        account: &BareJid,
-        receivers: &[Receiver],
-    ) -> Next {
-        let pace = self.node.waiting().slow.pace(account, Instant::now()).filter(|_| !receivers.is_empty());
+    fn store(&self, mut routable: RoutableStanza, account: &BareJid, receivers: &[Receiver]) -> Next {
+        let pace = self.node.routing().slow.pace(account, Instant::now()).filter(|_| !receivers.is_empty());
         if pace == Some(Pace::Refuse) {
             return Next::Effects(bounce::congested(self.node, &routable.stanza));
         }
@@ -551,18 +427,14 @@ impl RoutingAttempt<'_> {
     }
 
     /// Stores a message for its sender only. Its receiver is not an account of this server.
-    pub(crate) fn store_for_sender(&self, routable: RoutableStanza, plan: Option<Plan>) {
+    fn store_for_sender(&self, routable: RoutableStanza, plan: Option<Plan>) {
         if let Some(plan) = plan {
             plan.store(self.node, &[], self.take_ack_guard(routable), self.origin);
         }
     }
 
     /// Prepares a message for the store. If it cannot be stored now, `Err` contains what happens instead.
-    pub(crate) fn plan(
-        &self,
-        routable: &mut RoutableStanza,
-        account: Option<&BareJid>,
-    ) -> Result<Plan, Next> {
+    fn plan(&self, routable: &mut RoutableStanza, account: Option<&BareJid>) -> Result<Plan, Next> {
         let (node, stanza) = (self.node, &routable.stanza);
         let policy = stored_messages::wanted(node, stanza);
         if node.storage.engine.is_full()
@@ -571,13 +443,13 @@ impl RoutingAttempt<'_> {
             // A message that cannot be stored is not delivered either.
             return Err(Next::Effects(bounce::no_room(node, stanza)));
         }
-        if let Some(permit) = routable.permit.take().or_else(|| node.waiting().permits.free(stanza.from())) {
+        if let Some(permit) = routable.permit.take().or_else(|| node.routing().permits.free(stanza.from())) {
             return Ok(Plan::new(node, stanza, policy, account.cloned(), (self.ack_guard(routable), permit)));
         }
         let (node, stanza, ack_guard) = (Arc::clone(node), stanza.clone(), self.ack_guard(routable).cloned());
         Err(Next::Wait(Box::pin(async move {
-            let permit = node.waiting().permits.next(stanza.from()).await;
-            route_after_waiting(&node, stanza, permit, ack_guard).await
+            let permit = node.routing().permits.next(stanza.from()).await;
+            route_after_waiting(&node, stanza, permit, ack_guard).resolve().await
         })))
     }
 
@@ -600,7 +472,7 @@ impl RoutingAttempt<'_> {
 
     /// Slows down the client that has sent the stanza: the server reads its next stanza when all these receivers keep up again,
     /// or after a timeout. Stanzas of any other origin do not wait.
-    pub(crate) fn brake(&self, slow: Vec<Slow>) -> Next {
+    fn brake(&self, slow: Vec<Slow>) -> Next {
         let Origin::Client(sender) = self.origin else { return Next::NOTHING };
         let own = |slow: &Slow| matches!(slow, Slow::Here(session) if session.jid == *sender.jid());
         let pauses: Vec<_> = slow.into_iter().filter(|slow| !own(slow)).map(Slow::pause).collect();
@@ -611,26 +483,6 @@ impl RoutingAttempt<'_> {
             join_all(pauses).await;
             Vec::new()
         }))
-    }
-
-    /// Routes the stanza again when its receiver has ended. Later stanzas for this address wait until then.
-    pub(crate) fn after(&self, receiver: Arc<SessionHandle>, stanza: Stanza) -> Next {
-        let (node, tries) = (Arc::clone(self.node), self.tries);
-        Next::Wait(Box::pin(async move {
-            receiver.end(EndReason::Known).await;
-            reroute(&node, stanza, tries).await
-        }))
-    }
-
-    /// Slows down the client until no stanza is queued for this address, or until a timeout.
-    pub(crate) fn pause_until_queue_empty(&self, to: &FullJid) -> Next {
-        let (node, to) = (Arc::clone(self.node), to.clone());
-        self.pause(Box::pin(async move { node.remote().wait_until_unqueued(&to).await }))
-    }
-
-    /// As `brake`, for one receiver that is on another node or is a component.
-    pub(crate) fn pause(&self, pause: BoxFuture<'static, ()>) -> Next {
-        self.brake(vec![Slow::Elsewhere(pause)])
     }
 }
 

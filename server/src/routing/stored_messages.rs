@@ -9,42 +9,34 @@
 //! notices the other. The sender cannot tell an absent user from one that does not exist, is disabled, or has blocked it.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
-use althing_cluster::link::LinkError;
-use althing_cluster::node_id::NodeId;
-use althing_cluster::routes::{BindIndex, Route};
-use althing_cluster::task::{NotifyMessage, SessionFound, TaskKind, TaskReply};
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::time::Timestamp;
 
 use super::deliver::Receiver;
-use super::in_flight::{InFlight, InFlightGuard, StorePermit, StorePermits};
-use super::inbox::ClaimLocks;
-use super::inbox_acks::InboxAcks;
-use super::remote::InFlightStanza;
+use super::in_flight::{InFlightGuard, StorePermit};
+use super::notifications::{Notified, Recipient, has_older_session, is_older, notify_sessions};
 use super::router::Origin;
-use super::slow::SlowReceivers;
 use super::waiting_messages::wait;
-use super::{bounce, deliver, drive, remote, rooms, spawn_effects, to_component, waiting_messages};
+use super::{bounce, drive, rooms, to_component, waiting_messages};
 use crate::config::Durability;
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
 use crate::core::delivery_rules::policy_of;
-use crate::core::effect::Effect;
 use crate::core::faults::Fault;
 use crate::core::message_entry::{Entry, Way, id_of};
+use crate::core::session_handle::EndReason;
 use crate::core::{delivery_rules, faults, message_entry, workers};
-use crate::metrics::{Delivery, Dropped, Keep};
+use crate::metrics::{Dropped, Keep};
 use crate::storage;
 use crate::storage::{
     DeliverySession, DeviceId, GetInboxSummary, InboxDelivery, Kept, MAX_MESSAGE_BYTES, MessageName,
@@ -118,21 +110,12 @@ pub fn device(node: &NodeContext, resource: &str) -> Option<DeviceId> {
 }
 
 /// Converts the chosen sessions into the form that the store needs.
-#[must_use]
-pub fn recipients(node: &NodeContext, receivers: &[Receiver]) -> Vec<DeliverySession> {
-    let per_device = node.config().offline.per_device;
-    let taker = |Receiver { route, remote }: &Receiver| {
-        let bind = route.index;
-        if !per_device {
-            return DeliverySession { bind, device: None };
-        }
-        let resource = match remote {
-            Some(jid) => Some(jid.resource().as_str().to_owned()),
-            None => node.sessions.get(bind).map(|session| session.jid.resource().as_str().to_owned()),
-        };
-        DeliverySession { bind, device: resource.and_then(|resource| device(node, &resource)) }
+fn recipients(node: &NodeContext, receivers: &[Receiver]) -> Vec<DeliverySession> {
+    let session = |Receiver { jid, route }: &Receiver| DeliverySession {
+        bind: route.index,
+        device: device(node, jid.resource().as_str()),
     };
-    receivers.iter().map(taker).collect()
+    receivers.iter().map(session).collect()
 }
 
 /// A random id. One system call provides 32 of them.
@@ -217,7 +200,7 @@ impl Plan {
         {
             ack_guard.mark_committed();
         }
-        let guard = node.waiting().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
+        let guard = node.routing().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
         let (own, losses) = (Arc::clone(node), node.lease.losses());
         let task = async move {
             let kept = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
@@ -243,11 +226,22 @@ impl Plan {
         (mut ack_guard, guard): (Option<&mut AckGuard>, &InFlightGuard),
     ) -> Result<Vec<Kept>, StorageError> {
         let (since, losses, mut pause) = (Instant::now(), node.lease.losses(), FIRST_PAUSE);
+        let mut may_be_stored = false;
         loop {
-            let kept = storing.await;
-            match &kept {
-                Err(error) if error.is_passing() && since.elapsed() < STORE_RETRY_TIMEOUT => {}
-                _ => return kept,
+            let error = match storing.await {
+                Ok(numbers) => return Ok(numbers),
+                Err(error) => error,
+            };
+            let is_final = !error.is_passing() || since.elapsed() >= STORE_RETRY_TIMEOUT;
+            // A later attempt that fails says nothing about an earlier one, unless the store has looked for the message.
+            may_be_stored = match error {
+                StorageError::Unknown => true,
+                StorageError::Full { .. } => false,
+                _ => may_be_stored,
+            };
+            let failed = Err(if may_be_stored { StorageError::Unknown } else { error });
+            if is_final {
+                return failed;
             }
             if let Some(ack_guard) = &mut ack_guard {
                 ack_guard.void_position();
@@ -255,11 +249,9 @@ impl Plan {
             sleep(pause).await;
             pause = (pause * 2).min(MAX_PAUSE);
             let keeps_order = guard.wait_for_retry().await;
-            if !keeps_order && !matches!(kept, Err(StorageError::Unknown))
-                || !node.lease.serving().await
-                || node.lease.losses() != losses
+            if !keeps_order && !may_be_stored || !node.lease.serving().await || node.lease.losses() != losses
             {
-                return kept;
+                return failed;
             }
             let handled = ack_guard.as_mut().and_then(|ack_guard| ack_guard.assign_position());
             let is_durable = self.is_promised(node);
@@ -359,7 +351,7 @@ impl Plan {
                     return;
                 }
                 match notified.recipient().await {
-                    Recipient::Present => node.waiting().slow.remove(&entry.account),
+                    Recipient::Present => node.routing().slow.remove(&entry.account),
                     Recipient::Slow => Box::pin(slow_down_senders(node, &entry.account)).await,
                     Recipient::None => {
                         // The next session with this address must get the messages in order.
@@ -368,6 +360,7 @@ impl Plan {
                     }
                 }
             }
+            Err(StorageError::Unknown) => Box::pin(self.finish_unknown(node, ack_guard)).await,
             // The error is sent before the acknowledgement.
             Err(error) => {
                 if let Some(ack_guard) = &mut ack_guard {
@@ -376,6 +369,23 @@ impl Plan {
                 Box::pin(drive(node, bounce::not_kept(node, &self.stanza, &error))).await;
                 drop(ack_guard);
             }
+        }
+    }
+
+    /// Handles a message that may or may not be stored. An error could be wrong, so a stream that can be resumed ends instead: the
+    /// answer to `<resume/>` tells its client whether the message was handled (XEP-0198 §5).
+    async fn finish_unknown(self, node: &Arc<NodeContext>, mut ack_guard: Option<AckGuard>) {
+        if let Some(account) = self.account.filter(|_| self.policy.waits) {
+            node.runtime.spawn(waiting_messages::release_when_possible(Arc::clone(node), account, self.id));
+        }
+        let Some(sender) = ack_guard.as_ref().and_then(AckGuard::resumable_session) else {
+            ack_guard.iter_mut().for_each(AckGuard::void_position);
+            return drive(node, bounce::not_kept(node, &self.stanza, &StorageError::Unknown)).await;
+        };
+        ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
+        if let Some(session) = node.sessions.get(sender) {
+            let text = "the store does not answer: resume the stream to learn which messages were stored";
+            session.end(EndReason::Error(StreamError::new(StreamCondition::InternalServerError, text))).await;
         }
     }
 
@@ -419,7 +429,7 @@ impl Plan {
 
 /// Slows down the senders to an account whose client does not keep up with its messages.
 async fn slow_down_senders(node: &NodeContext, account: &BareJid) {
-    let slow = &node.waiting().slow;
+    let slow = &node.routing().slow;
     if slow.add(account, Instant::now())
         && let Ok(waiting) = node.storage.ask(GetInboxSummary { user: account.clone() }).await
     {
@@ -441,34 +451,12 @@ pub fn wanted(node: &NodeContext, stanza: &Stanza) -> delivery_rules::StoragePol
     }
 }
 
-/// The messages that this node is storing, and the acknowledgements that it has to store.
-#[derive(Debug, Default)]
-pub struct Waiting {
-    pub(crate) permits: StorePermits,
-    /// Messages that are being stored.
-    pub in_flight: Arc<InFlight>,
-    /// Accounts whose clients do not keep up.
-    pub slow: SlowReceivers,
-    /// Acknowledgements of receiving clients that are not stored yet.
-    pub acks: InboxAcks,
-    /// Limits the claims of pending messages.
-    pub claims: ClaimLocks,
-}
-
-impl NodeContext {
-    /// The messages that this node is storing.
-    #[must_use]
-    pub fn waiting(&self) -> &Waiting {
-        self.state()
-    }
-}
-
 /// Waits until everything that a session of this node has sent is delivered or stored, `patience` at most. The stream or the
 /// address may then continue on another node, and stanzas sent from there overtake nothing.
 pub async fn flush_sender(node: &NodeContext, sender: &FullJid, patience: Duration) {
     let all = async {
-        node.waiting().in_flight.wait_until_clear(Some(&sender.clone().into()), None).await;
-        node.remote().flush_sender(sender).await;
+        node.routing().in_flight.wait_until_clear(Some(&sender.clone().into()), None).await;
+        node.routing().transit.flush_sender(sender).await;
     };
     if timeout(patience, all).await.is_err() {
         debug!(jid = %sender, "not all that a session has sent is with its receivers");
@@ -479,179 +467,6 @@ pub async fn flush_sender(node: &NodeContext, sender: &FullJid, patience: Durati
 #[must_use]
 pub fn is_kept(node: &NodeContext, stanza: &Stanza) -> bool {
     node.config().offline.enabled && policy_of(stanza).waits
-}
-
-/// Whether a session that was chosen to receive a committed message has got it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Recipient {
-    /// No such session has the message or will get it.
-    None,
-    /// At least one session has it or will get it.
-    Present,
-    /// As `Present`, but the client does not keep up.
-    Slow,
-}
-
-impl From<SessionFound> for Recipient {
-    fn from(found: SessionFound) -> Self {
-        match found {
-            SessionFound::Done => Recipient::Present,
-            SessionFound::Slowly => Recipient::Slow,
-            SessionFound::NoSession { .. } | SessionFound::Congested => Recipient::None,
-        }
-    }
-}
-
-/// The results of a notification, as far as they are known, and the answers that are still missing.
-pub struct Notified {
-    /// The result on this node.
-    here: Recipient,
-    elsewhere: Vec<oneshot::Receiver<Result<TaskReply, LinkError>>>,
-}
-
-impl Notified {
-    /// Waits for the answers of the other nodes, and combines all results.
-    pub async fn recipient(self) -> Recipient {
-        let mut found = self.here;
-        for answered in self.elsewhere {
-            // Without an answer the node is lost, and its sessions are reported as ended.
-            if let Ok(Ok(TaskReply::NotifyMessage(answer))) = answered.await {
-                found = found.max(answer.into());
-            }
-        }
-        found
-    }
-}
-
-/// Whether a node runs an older release, which does not know [`NotifyMessage`].
-fn is_older(node: &NodeContext, other: NodeId) -> bool {
-    other != node.node_id && node.links.spoken_by(other) < TaskKind::NotifyMessage.since()
-}
-
-/// Whether the account has a session on a node of an older release.
-pub fn has_older_session(node: &NodeContext, account: &BareJid) -> bool {
-    let mut found = false;
-    node.routes.visit_account(account, &mut |_, route| found |= is_older(node, route.node));
-    found
-}
-
-/// Notifies all sessions of the account. Each gets the notifications in the order of the calls.
-pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified {
-    let (mut here, mut nodes) = (false, BTreeMap::<NodeId, bool>::new());
-    node.routes.visit_account(&entry.account, &mut |_, route| {
-        if route.node == node.node_id {
-            here = true;
-        } else {
-            *nodes.entry(route.node).or_default() |= entry.is_recipient(route.index);
-        }
-    });
-    let mut found = if here { notify_local_sessions(node, entry).into() } else { Recipient::None };
-    let is_copied =
-        || entry.message.as_ref().is_some_and(|message| message_entry::is_eligible(message, entry.way));
-    let mut elsewhere = Vec::new();
-    for (target, is_owed) in nodes {
-        if is_older(node, target) {
-            if send_as_stanzas(node, target, entry) {
-                found = found.max(Recipient::Present);
-            }
-            continue;
-        }
-        let xml = entry.message.as_ref().filter(|_| is_owed || is_copied());
-        let task = NotifyMessage {
-            account: entry.account.clone(),
-            number: entry.number.unwrap_or(0),
-            id: entry.id,
-            sent: entry.way == Way::Sent,
-            waits: entry.waits,
-            owed: entry.owed.clone(),
-            xml: xml.map_or_else(Bytes::new, |message| message.to_standalone().into()),
-        };
-        let task = task.into();
-        let (answer, answered) = oneshot::channel();
-        match node.links.ask_then(target, &task, move |reply| drop(answer.send(reply))) {
-            Ok(()) => elsewhere.push(answered),
-            Err(LinkError::Full) => node.remote().overflow().tell(node, target, task),
-            // The node is down.
-            Err(_) => {}
-        }
-    }
-    Notified { here: found, elsewhere }
-}
-
-/// Notifies the account's sessions on this node. Returns whether a recipient of the message was among them.
-pub fn notify_local_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> SessionFound {
-    let mut sessions = Vec::new();
-    node.routes.visit_account(&entry.account, &mut |_, route| {
-        if route.node == node.node_id {
-            sessions.push(route.index);
-        }
-    });
-    let mut found = no_session(node);
-    for index in sessions {
-        let is_owed = entry.is_recipient(index);
-        let Some(session) = node.sessions.get(index) else {
-            notify_when_bound(node, entry, index);
-            if is_owed && found != SessionFound::Slowly {
-                found = SessionFound::Done;
-            }
-            continue;
-        };
-        if session.notify_message(entry) && is_owed {
-            node.metrics.delivery(Delivery::Delivered);
-            let is_slow = session.pressure().is_congested() || found == SessionFound::Slowly;
-            found = if is_slow { SessionFound::Slowly } else { SessionFound::Done };
-        }
-    }
-    found
-}
-
-fn no_session(node: &NodeContext) -> SessionFound {
-    SessionFound::NoSession { applied: node.routes.applied() }
-}
-
-/// The route table already names a session whose actor has not started: notify it as soon as it has.
-fn notify_when_bound(node: &Arc<NodeContext>, entry: &Arc<Entry>, index: BindIndex) {
-    let mut jid: Option<FullJid> = None;
-    node.routes.visit_account(&entry.account, &mut |of, route| {
-        if route.index == index {
-            jid = Some(of.clone());
-        }
-    });
-    let (own, entry) = (Arc::clone(node), Arc::clone(entry));
-    node.runtime.spawn(async move {
-        let session = match &jid {
-            Some(jid) => deliver::wait_for_session(&own, jid, index).await,
-            None => None,
-        };
-        let is_notified = session.is_some_and(|session| session.notify_message(&entry));
-        if !is_notified && entry.is_recipient(index) {
-            waiting_messages::wait(&own, &entry).await;
-        }
-    });
-}
-
-/// Sends one stanza per session to a node of an older release, which does not know [`NotifyMessage`]. Returns whether a recipient
-/// of the message is there.
-fn send_as_stanzas(node: &Arc<NodeContext>, target: NodeId, entry: &Entry) -> bool {
-    let mut sessions: Vec<(FullJid, Route)> = Vec::new();
-    node.routes.visit_account(&entry.account, &mut |jid, route| {
-        if route.node == target {
-            sessions.push((jid.clone(), *route));
-        }
-    });
-    let mut found = false;
-    for (jid, route) in sessions {
-        if !entry.is_recipient(route.index) {
-            spawn_effects(node, entry.carbon_for(&jid).map(Effect::Route).into_iter().collect());
-            continue;
-        }
-        found = true;
-        if let Some(stanza) = entry.with_stanza_id() {
-            // If this fails the message stays in the store.
-            let _ = remote::post(node, &jid, &route, InFlightStanza::new(node, stanza));
-        }
-    }
-    found
 }
 
 #[cfg(test)]

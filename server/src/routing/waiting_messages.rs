@@ -11,10 +11,11 @@ use tracing::{debug, warn};
 use althing_cluster::link::LinkError;
 use althing_cluster::task::{ClusterTask, DrainInbox};
 use althing_proto::jid::BareJid;
-use althing_proto::stanza::Stanza;
+use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stanza_id::StanzaId;
 
-use super::stored_messages::{Recipient, is_kept, notify_sessions};
+use super::notifications::{Recipient, notify_sessions};
+use super::stored_messages::is_kept;
 use super::{Next, account_events, bounce, deliver, drive};
 use crate::core::context::NodeContext;
 use crate::core::delivery_rules;
@@ -52,6 +53,10 @@ pub(crate) async fn wait(node: &Arc<NodeContext>, entry: &Entry) {
 /// How long another node may take to notify its sessions of pending messages.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the release of a message is retried while the store is unavailable, and the pause between two attempts.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
 /// The number of attempts to bring the route table up to date while the cluster does not answer.
 const ATTEMPTS: u32 = 8;
 
@@ -62,7 +67,7 @@ pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid)
         // A node of an older release has sent this message: it is in the store, or will be soon.
         let (node, account) = (Arc::clone(node), account.clone());
         return Next::Wait(Box::pin(async move {
-            free(&node, &account, id).await;
+            release(&node, &account, id).await;
             Vec::new()
         }));
     }
@@ -70,7 +75,7 @@ pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid)
         Rule::StoreForLater if is_kept(node, stanza) => {
             Next::Effects(bounce::too_large(node, stanza, MAX_MESSAGE_BYTES))
         }
-        Rule::Ignore => {
+        rule if rule == Rule::Ignore || matches!(stanza.kind(), Kind::Presence(_)) => {
             node.metrics.dropped(Dropped::Rule);
             Next::NOTHING
         }
@@ -79,12 +84,25 @@ pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid)
 }
 
 /// Releases a message in the store, so that any session of the account can receive it, and notifies the available sessions.
-pub(crate) async fn free(node: &Arc<NodeContext>, account: &BareJid, id: StanzaId) {
+pub(crate) async fn release(node: &Arc<NodeContext>, account: &BareJid, id: StanzaId) {
     // A message that is no longer in the store has been delivered.
     if let Err(error) = node.storage.run(ReleaseMessages { messages: vec![(account.clone(), id)] }).await {
         warn!(jid = %account, %error, "a message waits until the session that it was for has ended");
     }
     notify_available(node, account).await;
+}
+
+/// As [`release`], for a message that may have been stored without a notification. Waits for the store to return. After a timeout,
+/// a session finds the message together with the next one, or at its next login.
+pub(crate) async fn release_when_possible(node: Arc<NodeContext>, account: BareJid, id: StanzaId) {
+    let released = async {
+        while node.storage.run(ReleaseMessages { messages: vec![(account.clone(), id)] }).await.is_err() {
+            tokio::time::sleep(RELEASE_RETRY_DELAY).await;
+        }
+    };
+    if tokio::time::timeout(RELEASE_TIMEOUT, released).await.is_ok() {
+        notify_available(&node, &account).await;
+    }
 }
 
 /// The delivery rule for a stanza if no session of the account is available.
@@ -131,7 +149,7 @@ async fn notify_available_and_wait(node: &Arc<NodeContext>, account: &BareJid) {
     notify_available_here(node, account);
     let task = || ClusterTask::from(DrainInbox { account: account.clone() });
     let tell = async |target| match node.links.ask(target, task(), NOTIFICATION_TIMEOUT).await {
-        Err(LinkError::Full) => node.remote().overflow().tell(node, target, task()),
+        Err(LinkError::Full) => node.routing().overflow.tell(node, target, task()),
         Err(error) => debug!(jid = %account, %error, "whoever came is not known to be told"),
         Ok(_) => {}
     };

@@ -30,15 +30,14 @@ use super::logouts;
 use super::outbox::Outbox;
 use crate::core::acknowledgements::{AckGuard, ReceivedStanzas};
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, Later, SessionChange, effects_after_close, stanza_span};
 use crate::core::handover::UnacknowledgedStanza;
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::published_presence::PublishedPresence;
 use crate::core::session::SessionState;
-use crate::core::session_handle::{
-    ClientConnection, EndReason, OtherReceivers, Progress, SessionHandle, SessionStart, Work,
-};
+use crate::core::session_handle::{ClientConnection, EndReason, Progress, SessionHandle, SessionStart, Work};
 use crate::core::throttle::BurstThrottle;
 use crate::metrics::{Delivery, Dropped};
 use crate::routing;
@@ -469,8 +468,8 @@ impl Session {
         // The shutdown continues even if no caller waits for it.
         actix_rt::spawn(shutdown.clone());
         self.shutdown = Some(shutdown.clone());
-        self.give_up_unacknowledged(left, &shutdown);
-        self.reroute_queued(&shutdown);
+        self.give_up_unacknowledged(left);
+        self.reroute_queued();
         shutdown
     }
 

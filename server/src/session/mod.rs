@@ -8,6 +8,7 @@ pub mod logouts;
 pub mod node_loss;
 pub mod outbox;
 pub mod overview;
+pub mod reorder_buffer;
 
 #[cfg(test)]
 mod tests;

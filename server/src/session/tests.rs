@@ -26,13 +26,13 @@ use althing_proto::stream::error::StreamCondition;
 
 use super::outbox::Outbox;
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::Effect;
 use crate::core::pressure::Pressure;
-use crate::core::session_handle::{EndReason, OtherReceivers, Progress, SessionHandle, Work};
+use crate::core::session_handle::{EndReason, Progress, SessionHandle, Work};
 use crate::metrics::Waiting;
 use crate::net::login;
-use crate::routing::deliver::{Delivered, Receiver};
-use crate::routing::remote::pending::QueueResult;
+use crate::routing::deliver::Receiver;
 use crate::routing::{deliver, presence_broadcast};
 
 async fn bind(node: &Arc<NodeContext>, resource: &str, outbox: &Rc<Outbox>) -> Arc<SessionHandle> {
@@ -208,8 +208,8 @@ async fn what_several_sessions_got_is_not_repeated_when_one_ends() {
     let account = BareJid::new("b@localhost").unwrap();
     let receivers = Receiver::of_account(&node, &account);
     tokio::join!(ending.end(EndReason::Error(StreamCondition::Conflict.into())), async {
-        deliver::deliver(&node, &message, &receivers, 0);
-        deliver::deliver(&node, &alone, &receivers[..1], 0);
+        deliver::deliver(&node, &message, &receivers).unwrap();
+        deliver::deliver(&node, &alone, &receivers[..1]).unwrap();
         presence_broadcast::to_accounts(&node, presence, std::slice::from_ref(&account), None);
         node.routes.unbind(&ending.jid, ending.index).await.unwrap();
         presence_broadcast::to_accounts(&node, gone, std::slice::from_ref(&account), None);
@@ -243,19 +243,19 @@ async fn what_several_sessions_got_comes_back_when_all_of_them_end() {
             "<message xmlns='jabber:client' from='a@localhost/x' to='b@localhost' id='n{number}'>\
              <body>hello</body><no-store xmlns='urn:xmpp:hints'/></message>"
         );
-        deliver::deliver(&node, &Stanza::parse(xml.parse().unwrap()).unwrap(), &receivers, 0)
+        deliver::deliver(&node, &Stanza::parse(xml.parse().unwrap()).unwrap(), &receivers)
     };
     // No client reads, so both sessions are closed with most messages in their mailboxes. Then they are about to end.
     for number in 0..30 {
-        assert!(matches!(send(number), Delivered::Some));
+        assert!(send(number).is_ok());
     }
     let end = || EndReason::Error(StreamCondition::SystemShutdown.into());
     tokio::join!(first.end(end()), second.end(end()), async {
         for number in 30..33 {
-            assert!(matches!(send(number), Delivered::Some));
+            assert!(send(number).is_ok());
         }
     });
-    while node.remote().wait_behind(&second.jid, None, (&message_of(1), 0)) != QueueResult::Nothing {
+    while node.routing().transit.must_wait(&second.jid, None) {
         tokio::task::yield_now().await;
     }
     let written = written(&sender, &own).await;

@@ -385,7 +385,7 @@ impl Actor<'_> {
         let deadline = Instant::now() + STORE_TIMEOUT;
         for message in messages {
             let _ =
-                timeout_at(deadline, self.node.waiting().in_flight.wait_until_clear(message.from(), None))
+                timeout_at(deadline, self.node.routing().in_flight.wait_until_clear(message.from(), None))
                     .await;
         }
     }

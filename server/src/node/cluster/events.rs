@@ -51,7 +51,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                 }
                 if matches!(node.routes.node_state(ended.node), Some(NodeState::Down(_))) {
                     // Requests to this node fail now. The links connect to it again, because it may come back.
-                    node.remote().overflow().forget(ended.node);
+                    node.routing().overflow.forget(ended.node);
                     cluster.redial(ended.node);
                 }
                 if sender.send(ended).await.is_err() {

@@ -36,12 +36,13 @@ use althing_proto::roster::Subscription;
 use althing_proto::stanza::{IqType, Stanza};
 use althing_proto::xml::Element;
 
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, RosterChanged, SessionChange, UserEvent};
 use crate::core::known_presences::Lost;
 use crate::core::session_handle::EndReason;
 use crate::routing::deliver::Receiver;
-use crate::routing::remote::{InFlightStanza, Posted};
-use crate::routing::{account_events, deliver, presence_broadcast, remote, stored_messages};
+use crate::routing::transit::InFlightStanza;
+use crate::routing::{account_events, deliver, presence_broadcast, stored_messages, transit};
 use support::{cluster, message};
 
 const LONG: Duration = Duration::from_secs(120);
@@ -188,7 +189,7 @@ async fn copies_are_not_repeated_elsewhere_and_not_lost() {
             // The hint prevents that the message is stored for absent users.
             let xml = xml.replace("</body>", "</body><no-store xmlns='urn:xmpp:hints'/>");
             let stanza = Stanza::received(xml.parse().unwrap(), &a.session.jid).unwrap();
-            deliver::deliver(context, &stanza, &receivers, 0);
+            deliver::deliver(context, &stanza, &receivers).unwrap();
         }
         while nodes[1].context.sessions.len() > usize::from(!all) {
             tokio::task::yield_now().await;
@@ -199,7 +200,7 @@ async fn copies_are_not_repeated_elsewhere_and_not_lost() {
                 a.until(&format!("id='n{number}'"), 1).await;
             }
             for client in [&slow, &other] {
-                nodes[1].context.remote().wait_until_released(&client.session.jid, LONG).await;
+                nodes[1].context.routing().transit.wait_until_unblocked(&client.session.jid, LONG).await;
             }
             let behind = nodes[1].bind("c", "r").await;
             behind.send("<message to='a@localhost/r' id='end'/>").await;
@@ -210,7 +211,7 @@ async fn copies_are_not_repeated_elsewhere_and_not_lost() {
             assert_eq!(a.read.matches("<service-unavailable ").count(), ids.len(), "{}", a.read);
         } else {
             other.until(&format!("id='n{}'", COUNT - 1), 1).await;
-            nodes[1].context.remote().wait_until_released(&slow.session.jid, LONG).await;
+            nodes[1].context.routing().transit.wait_until_unblocked(&slow.session.jid, LONG).await;
             a.send(&message("b@localhost/other", "normal", COUNT)).await;
             other.until(&format!("id='n{COUNT}'"), 1).await;
             assert_eq!(other.ids(), (0..=COUNT).collect::<Vec<_>>());
@@ -380,9 +381,8 @@ async fn a_stanza_for_a_node_that_was_just_declared_down_comes_back() {
     log.append(None, NodeDown { node: route.node, incarnation: Incarnation(1) });
     let xml = message("b@localhost/r", "normal", 1).replacen(' ', " xmlns='jabber:client' ", 1);
     let stanza = Stanza::received(xml.parse().unwrap(), &a.session.jid).unwrap();
-    let parcel =
-        InFlightStanza { stanza, tries: 0, copies: None, only: false, losses: context.lease.losses() };
-    assert!(matches!(remote::post(&context, &b, &route, parcel), Posted::Taken));
+    let parcel = InFlightStanza::new(&context, stanza, OtherReceivers::Alone);
+    assert!(transit::send(&context, &Receiver { jid: b.clone(), route }, parcel).is_ok());
     a.until("<service-unavailable ", 1).await;
 }
 
@@ -394,7 +394,7 @@ async fn presence_for_a_full_link_waits_until_its_node_is_down() {
     let _b = nodes[1].bind("b", "r").await;
     nodes[1].stop();
     let (context, target) = (Arc::clone(&nodes[0].context), nodes[1].context.node_id);
-    let overflow = context.remote().overflow();
+    let overflow = &context.routing().overflow;
     let (account, from) = (BareJid::new("b@localhost").unwrap(), a.session.jid.clone());
     let mut told = 0;
     while !overflow.holds(target) {

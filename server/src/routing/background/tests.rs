@@ -14,11 +14,12 @@ use althing_proto::stream::Framing;
 
 use crate::core::background::Capacity;
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::Effect;
 use crate::core::pipeline::tests::{MadeUp, NOTHING, said, stanza, with_modules};
 use crate::core::pipeline::{At, Interest, Outcome, Packet};
 use crate::core::pressure::Pressure;
-use crate::core::session_handle::{EndReason, OtherReceivers, Progress, SessionHandle, Work};
+use crate::core::session_handle::{EndReason, Progress, SessionHandle, Work};
 use crate::metrics::Waiting;
 use crate::modules::Module;
 use crate::net::login;

@@ -1,7 +1,6 @@
 //! Adds a component to the route table and removes it.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,14 +16,15 @@ use super::balance::Domain;
 use super::registry::{ComponentStart, Origin};
 use super::{ComponentHandle, Ending, Inbox, QueuedStanza};
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::metrics::Dropped;
-use crate::routing::remote;
+use crate::routing::transit;
 
 /// The number of random bytes in the address of a connection, so that no two connections of a domain have the same address.
 const ADDRESS_BYTES: usize = 12;
 
 /// How long the unhandled stanzas of a component may take to be on their way to others. After that, its route is removed anyway.
-const LEFT: Duration = Duration::from_secs(10);
+const REROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a new component waits until the node has a lease.
 const LEASE: Duration = Duration::from_secs(5);
@@ -99,14 +99,21 @@ pub async fn detach(node: &Arc<NodeContext>, handle: &Arc<ComponentHandle>, left
             node.metrics.dropped(Dropped::SessionGone);
         } else {
             lanes.insert(letter.lane);
-            give_back(node, handle, letter);
+            transit::take_back(
+                node,
+                handle.lanes().lane(letter.lane),
+                handle.index,
+                letter.stanza,
+                OtherReceivers::Alone,
+            );
         }
     });
     if node.components().get(handle.index).is_none() {
         return;
     }
-    let released =
-        lanes.iter().map(|lane| node.remote().wait_until_released(handle.lanes().lane(*lane), LEFT));
+    let released = lanes
+        .iter()
+        .map(|lane| node.routing().transit.wait_until_unblocked(handle.lanes().lane(*lane), REROUTE_TIMEOUT));
     join_all(released).await;
     if !lost && let Err(error) = node.routes.unbind(&handle.jid, handle.index).await {
         debug!(jid = %handle.jid, %error, "the route had gone before its component");
@@ -115,11 +122,6 @@ pub async fn detach(node: &Arc<NodeContext>, handle: &Arc<ComponentHandle>, left
     node.metrics.component_detached();
     handle.set_detached();
     info!(jid = %handle.jid, "component detached");
-}
-
-/// Routes a stanza of an ending component again, behind earlier ones.
-pub fn give_back(node: &Arc<NodeContext>, handle: &ComponentHandle, letter: QueuedStanza) -> remote::Posted {
-    remote::queue_until(node, handle.lanes().lane(letter.lane), handle.index, letter.stanza, ready(()))
 }
 
 /// The stream error for components of a node that is cut off from the cluster.

@@ -33,6 +33,7 @@ use althing_proto::stream::error::StreamError;
 use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::Effects;
+use crate::core::session_handle::Refused;
 pub use inbox::{Inbox, QueuedStanza};
 pub use registry::{ComponentHandle, ComponentRegistry};
 
@@ -113,15 +114,6 @@ pub struct Statistic {
     pub name: &'static str,
     /// The value of the counter.
     pub value: u64,
-}
-
-/// Why an inbox has not accepted a stanza.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
-    /// The maximum number of stanzas or bytes is waiting.
-    Full,
-    /// The component is about to end, or has ended.
-    Ending,
 }
 
 /// The components that `host` lists for service discovery: domain and name, sorted by domain.

@@ -69,7 +69,7 @@ async fn message(node: &Arc<NodeContext>, jid: &FullJid, account: &BareJid, own:
         "<message xmlns='jabber:client' from='{jid}' to='{account}' type='chat'><body>x</body></message>"
     );
     let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
-    let permit = node.waiting().permits.next(None).await.unwrap();
+    let permit = node.routing().permits.next(None).await.unwrap();
     Plan::new(node, &stanza, policy_of(&stanza), Some(account.clone()), (Some(own), permit))
 }
 

@@ -9,14 +9,14 @@ use tokio::sync::Semaphore;
 
 use althing_proto::stanza::{Kind, Stanza};
 
-use super::{Session, Shutdown};
+use super::Session;
 use crate::core::background::{Job, JobOwner};
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::Effect;
 use crate::core::pipeline::{Effects, Pass};
-use crate::core::session_handle::OtherReceivers;
 use crate::metrics::Dropped;
 use crate::routing;
-use crate::routing::{Next, background, bounce, deliver, remote};
+use crate::routing::{Next, background, bounce, deliver, transit};
 
 /// Most background jobs of one client at the same time. If it has more, the server does not read its socket, so that one client
 /// cannot fill the queue of a module.
@@ -90,7 +90,7 @@ impl Session {
             if let Some(session) = self.node.sessions.get(self.state.index()) {
                 deliver::close_congested(&session);
             }
-        } else if share.copy_failed() {
+        } else if share.record_failure() {
             routing::spawn_effects(&self.node, bounce::congested(&self.node, stanza));
         } else {
             self.node.metrics.dropped(Dropped::MailboxFull);
@@ -106,30 +106,30 @@ impl Session {
     }
 
     /// Reroutes all queued stanzas when the session ends, like those in its mailbox.
-    pub(crate) fn reroute_queued(&mut self, shutdown: &Shutdown) {
+    pub(crate) fn reroute_queued(&mut self) {
         for parcel in self.held.take_all() {
             self.outbox.pressure().leave(parcel.stanza.to_bytes().len());
-            self.forward_or_reroute(parcel, shutdown.clone());
+            self.forward_or_reroute(parcel);
         }
         for parcel in self.take_queued_stanzas() {
-            self.forward_or_reroute(parcel, shutdown.clone());
+            self.forward_or_reroute(parcel);
         }
     }
 
     /// Handles a stanza that was left when the session ended: forwards it if the session has moved, otherwise routes it again.
-    pub(crate) fn forward_or_reroute(&self, parcel: IncomingStanza, shutdown: Shutdown) {
-        if self.send_after(&parcel, &shutdown) {
+    pub(crate) fn forward_or_reroute(&self, parcel: IncomingStanza) {
+        if self.forward_if_moved(&parcel) {
             return;
         }
         let IncomingStanza { stanza, share } = parcel;
         let over = self.node.lease.losses() != self.losses;
-        if !share.copy_failed() || over || matches!(stanza.kind(), Kind::Presence(_)) {
+        if !share.record_failure() || over || matches!(stanza.kind(), Kind::Presence(_)) {
             // Not routed again: stanzas of a node that has lost its lease, because it must not act for its old sessions; stanzas
             // that another session has received; and presence, which could arrive after the unavailable presence.
             self.node.metrics.dropped(Dropped::SessionGone);
             return;
         }
-        remote::left_in_mailbox(&self.node, self.state.index(), shutdown, stanza);
+        transit::take_back(&self.node, self.state.jid(), self.state.index(), stanza, OtherReceivers::Alone);
     }
 }
 

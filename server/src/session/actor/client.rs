@@ -18,11 +18,12 @@ use althing_proto::xml::build::ElementExt;
 
 use super::background::IncomingStanza;
 use super::{Session, Shutdown};
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, SessionChange, stanza_span};
 use crate::core::handover::{Ticket, UnacknowledgedStanza};
 use crate::core::message_entry::{Way, copied};
 use crate::core::pipeline::{Effects, Packet, Pass};
-use crate::core::session_handle::{EndReason, OtherReceivers, Work};
+use crate::core::session_handle::{EndReason, Work};
 use crate::core::{handover, message_entry, pipeline};
 use crate::metrics::{Direction, Dropped};
 use crate::routing;
@@ -303,13 +304,10 @@ impl Session {
     }
 
     /// When the session ends, unacknowledged stanzas are treated like stanzas for an absent resource (§4).
-    pub(crate) fn give_up_unacknowledged(&mut self, left: Vec<UnacknowledgedStanza>, shutdown: &Shutdown) {
+    pub(crate) fn give_up_unacknowledged(&mut self, left: Vec<UnacknowledgedStanza>) {
         let (messages, answers) = split_unacknowledged(left, self.state.jid());
         for stanza in messages {
-            self.forward_or_reroute(
-                IncomingStanza { stanza, share: OtherReceivers::Alone },
-                shutdown.clone(),
-            );
+            self.forward_or_reroute(IncomingStanza { stanza, share: OtherReceivers::Alone });
         }
         if self.node.lease.losses() == self.losses {
             routing::spawn_effects(&self.node, answers);

@@ -16,6 +16,7 @@ use althing_proto::stream::error::StreamCondition;
 use super::background::IncomingStanza;
 use super::offline_messages::AGAIN;
 use super::{Session, privacy};
+use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, SessionChange, UserEvent, effects_after_close};
 use crate::core::known_presences::Lost;
 use crate::core::pipeline::Effects;
@@ -23,7 +24,7 @@ use crate::core::published_presence;
 use crate::core::roster_pushes::missed_pushes;
 use crate::core::session::SessionState;
 use crate::core::session_handle::{
-    Advance, Deliver, End, EndReason, JobEffects, LostSessions, Notify, OtherReceivers, Progress, Show,
+    Advance, Deliver, End, EndReason, JobEffects, LostSessions, Notify, Progress, Show,
 };
 use crate::routing;
 use crate::session::logouts;
@@ -60,8 +61,8 @@ impl Handler<Deliver> for Session {
     fn handle(&mut self, Deliver { stanza, share }: Deliver, ctx: &mut Self::Context) {
         self.outbox.pressure().leave(stanza.to_bytes().len());
         let parcel = IncomingStanza { stanza, share };
-        if let Some(shutdown) = self.over() {
-            self.forward_or_reroute(parcel, shutdown);
+        if self.over().is_some() {
+            self.forward_or_reroute(parcel);
             return;
         }
         self.when_serving(ctx, |session, ctx| {
@@ -117,8 +118,8 @@ impl Handler<JobEffects> for Session {
             return false;
         }
         let effects = std::mem::take(&mut *effects.lock());
-        if let Some(shutdown) = self.over() {
-            let effects = self.forward_deliveries(effects, &shutdown);
+        if self.over().is_some() {
+            let effects = self.forward_deliveries(effects);
             if self.node.lease.losses() == self.losses {
                 routing::spawn_effects(&self.node, effects_after_close(effects, self.state.jid()));
             }
@@ -143,9 +144,9 @@ impl Handler<LostSessions> for Session {
     type Result = ();
 
     fn handle(&mut self, LostSessions(lost): LostSessions, ctx: &mut Self::Context) {
-        if let Some(shutdown) = self.over() {
+        if self.over().is_some() {
             let effects = self.on_lost(&lost);
-            self.forward_deliveries(effects, &shutdown);
+            self.forward_deliveries(effects);
         } else {
             self.when_serving(ctx, move |session, ctx| {
                 session.report_to_unconfirmed_rooms();
@@ -171,11 +172,11 @@ impl Session {
     fn receive_all(&mut self, mut parcels: VecDeque<IncomingStanza>, ctx: &mut Context<Self>) {
         while let Some(parcel) = parcels.pop_front() {
             let pressure = Arc::clone(self.outbox.pressure());
-            if let Some(shutdown) = self.over() {
+            if self.over().is_some() {
                 // If the session has moved, the remaining presence is forwarded to it.
                 parcels.push_front(parcel);
                 for parcel in &parcels {
-                    self.send_after(parcel, &shutdown);
+                    self.forward_if_moved(parcel);
                 }
                 return;
             }

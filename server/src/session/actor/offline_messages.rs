@@ -86,7 +86,7 @@ impl Session {
         self.state.presence().and_then(Stanza::priority) >= Some(0) && !self.state.fetches()
     }
 
-    /// Starts to read pending messages, if the session [receives them](Self::takes_what_waits).
+    /// Starts to read pending messages, if the session [receives them](Self::receives_pending_messages).
     pub(crate) fn drain(&mut self, ctx: &mut Context<Self>) {
         let takes = self.receives_pending_messages();
         if takes && !self.outbox.is_open() {
@@ -143,11 +143,10 @@ impl Session {
     /// Reads the next page of pending messages if all messages before it were sent. So the client gets the first messages soon, however
     /// many are pending.
     pub(crate) fn read_next_page(&mut self, ctx: &mut Context<Self>) {
-        let position = self.order.position();
-        let is_due = |next: &mut DrainPosition| position.is_none() || position >= next.after;
         if self.outbox.is_open()
             && self.over().is_none()
-            && let Some(next) = self.draining.next.take_if(is_due)
+            && let Some(next) =
+                self.draining.next.take_if(|next| self.order.has_sent(next.after.unwrap_or(0)))
         {
             self.page(next, ctx);
         }
@@ -167,7 +166,7 @@ impl Session {
         match drained {
             Ok(Drained { messages, next }) => {
                 let next = next.map(|after| DrainPosition { after: Some(after), ..at });
-                self.when_serving(ctx, move |session, ctx| session.send_page(messages.into(), next, ctx));
+                self.when_serving(ctx, move |session, ctx| session.send_page(messages, next, ctx));
             }
             Err(error) => {
                 warn!(jid = %self.state.jid(), %error, "messages that wait are late");
@@ -180,48 +179,19 @@ impl Session {
         }
     }
 
-    /// Passes the messages of a page through the modules, one after another, as fast as the client reads.
+    /// Queues the messages of a page, and sends them as fast as the client reads.
     fn send_page(
         &mut self,
-        mut messages: VecDeque<InboxMessage>,
+        messages: Vec<InboxMessage>,
         next: Option<DrainPosition>,
         ctx: &mut Context<Self>,
     ) {
-        while let Some(message) = messages.pop_front() {
-            let pressure = Arc::clone(self.outbox.pressure());
-            if self.over().is_some() || pressure.is_ending() || !self.outbox.is_open() {
-                return;
-            }
-            if pressure.is_congested() || !self.node.lease.holds() {
-                messages.push_front(message);
-                let room = async move { pressure.relieved().await };
-                // The mailbox is still processed: it contains the client's acknowledgements, without which nothing more is
-                // written. New messages for the client wait behind the page.
-                ctx.spawn(room.into_actor(self).map(move |(), session, ctx| {
-                    session.when_serving(ctx, move |session, ctx| session.send_page(messages, next, ctx));
-                }));
-                return;
-            }
-            let id = message.id;
-            if self.has_arrived(id) {
-                continue;
-            }
-            let Some(message) = self.queue_taken(message) else { continue };
-            if !self.remember_if_new(id) {
-                continue;
-            }
-            let stanza =
-                (!message.retracted).then(|| inbox::waited(&message, self.state.account())).flatten();
-            self.alone = false;
-            let effects = stanza.map(|stanza| self.pass(stanza)).unwrap_or_default();
-            self.settle_unless_delivered(id, &effects);
-            if let Some(future) = self.perform_all(effects) {
-                ctx.wait(future.into_actor(self).map(move |effects, session, ctx| {
-                    session.perform_then(effects, ctx, move |session, ctx| {
-                        session.send_page(messages, next, ctx)
-                    });
-                }));
-                return;
+        if self.over().is_some() || !self.outbox.is_open() {
+            return;
+        }
+        for message in messages {
+            if !self.has_arrived(message.id) {
+                self.queue_claimed(message);
             }
         }
         self.draining.next = next;
@@ -329,7 +299,7 @@ impl Session {
 
     /// Whether the client has already acknowledged this message, although the store still has it. It is not sent again.
     fn has_arrived(&self, id: StanzaId) -> bool {
-        if self.node.waiting().acks.has_arrived(self.state.account(), id, self.device()) {
+        if self.node.routing().acks.has_arrived(self.state.account(), id, self.device()) {
             return true;
         }
         let arrived = self.draining.arrived.contains(&id);
@@ -355,6 +325,11 @@ impl Session {
         self.draining.recent = RecentIds::new(recent, Instant::now());
         self.schedule_drain();
         self.request_drain();
+    }
+
+    /// Whether the session has received this message before.
+    pub(crate) fn is_duplicate(&self, id: StanzaId) -> bool {
+        self.outbox.is_unsettled(id) || self.draining.recent.known.contains(&id)
     }
 
     /// Returns whether the session receives a message for the first time, and remembers its id.
@@ -422,7 +397,7 @@ impl RemainingMessages {
     /// Waits until the store has all acknowledgements, so that the next session does not get these messages again.
     pub(crate) async fn settled(&self, node: &NodeContext, user: &BareJid) {
         if self.settles {
-            node.waiting().acks.flush(user).await;
+            node.routing().acks.flush(user).await;
         }
     }
 
@@ -459,7 +434,7 @@ async fn page(
     if after.is_none() && inbox::has_fetching_client(node, account, taker.bind).await {
         return Ok(Drained::default());
     }
-    let lock = node.waiting().claims.lock(account).await;
+    let lock = node.routing().claims.lock(account).await;
     let mut live = inbox::live(node, account).await?;
     live.retain(|bind| !takes_own || *bind != taker.bind);
     let (store, user) = (storage.clone(), account.clone());

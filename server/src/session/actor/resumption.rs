@@ -3,7 +3,6 @@
 //! The session continues in a new actor. The old actor first processes its mailbox up to [`HandOver`]. Then it transfers the
 //! route and its state, and forwards all stanzas that arrive later.
 
-use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,6 +26,7 @@ use super::background::IncomingStanza;
 use super::client::{add_delivery_time, split_unacknowledged};
 use super::{Session, Shutdown};
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::delivery_rules::policy_of;
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::handover::{Carried, Ticket, TransferError, TransferredSession};
@@ -35,13 +35,13 @@ use crate::core::pipeline::Effects;
 use crate::core::published_presence::Interests;
 use crate::core::session::SessionState;
 use crate::core::session_handle::{
-    CanMove, ClientConnection, Detach, EndReason, HandOver, OtherReceivers, Prepare, SessionHandle,
+    CanMove, ClientConnection, Detach, EndReason, HandOver, Prepare, SessionHandle,
 };
 use crate::core::stream_records;
 use crate::core::stream_records::Records;
 use crate::metrics::Waiting;
 use crate::routing;
-use crate::routing::{account_events, remote, router, stored_messages, waiting_messages};
+use crate::routing::{account_events, router, stored_messages, transit, waiting_messages};
 use crate::session::logouts;
 use crate::session::outbox::{HandedOver, Outbox};
 use crate::storage::{Handled, StreamChange};
@@ -284,9 +284,9 @@ impl Session {
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
             if settles {
                 // Without this, the new actor would send messages again that the client has acknowledged.
-                node.waiting().acks.flush(&jid.to_bare()).await;
+                node.routing().acks.flush(&jid.to_bare()).await;
             }
-            handed.carried.arrived.extend(node.waiting().acks.arrived(&jid.to_bare(), device));
+            handed.carried.arrived.extend(node.routing().acks.arrived(&jid.to_bare(), device));
             let moved = node.routes.move_to(&jid, index, (node_id, incarnation)).await;
             let answer = match moved {
                 Ok(index) => {
@@ -304,8 +304,7 @@ impl Session {
                     logouts::unbind(&node, &jid, index, logout).await;
                     let (messages, answers) = split_unacknowledged(unsent, &jid);
                     for message in messages {
-                        let effects = router::reroute(&node, message, 1).await;
-                        routing::drive(&node, effects).await;
+                        routing::drive(&node, router::reroute(&node, message).into()).await;
                     }
                     routing::drive(&node, answers).await;
                     routing::drive(&node, unavailable).await;
@@ -337,7 +336,7 @@ impl Session {
         self.shutdown = Some(shutdown.clone());
         self.resumption.moved = true;
         self.shown.set(None);
-        self.reroute_queued(&shutdown);
+        self.reroute_queued();
         actix_rt::spawn(async move {
             shutdown.await;
             // The actor first handles the messages that are already in its mailbox.
@@ -348,10 +347,10 @@ impl Session {
     }
 
     /// Forwards a stanza if the session has moved. Otherwise returns `false`.
-    pub(super) fn send_after(&self, parcel: &IncomingStanza, shutdown: &Shutdown) -> bool {
+    pub(super) fn forward_if_moved(&self, parcel: &IncomingStanza) -> bool {
         if self.resumption.moved {
             let (jid, index) = (self.state.jid(), self.state.index());
-            remote::send_after(&self.node, jid, index, shutdown.clone(), parcel.stanza.clone());
+            transit::take_back(&self.node, jid, index, parcel.stanza.clone(), OtherReceivers::Broadcast);
         }
         self.resumption.moved
     }
@@ -368,15 +367,15 @@ impl Session {
     }
 
     /// Forwards the stanzas for the client if the session has moved. Returns all other effects.
-    pub(super) fn forward_deliveries(&mut self, effects: Effects, shutdown: &Shutdown) -> Effects {
+    pub(super) fn forward_deliveries(&mut self, effects: Effects) -> Effects {
         if !self.resumption.moved {
             return effects;
         }
-        let (mut rest, mut queue) = (Effects::new(), VecDeque::from(effects));
-        while let Some(effect) = queue.pop_front() {
+        let mut rest = Effects::new();
+        for effect in effects {
             match effect {
                 Effect::Deliver(stanza) => {
-                    self.send_after(&IncomingStanza { stanza, share: OtherReceivers::Broadcast }, shutdown);
+                    self.forward_if_moved(&IncomingStanza { stanza, share: OtherReceivers::Broadcast });
                 }
                 other => rest.push(other),
             }

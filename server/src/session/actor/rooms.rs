@@ -17,9 +17,10 @@ use althing_proto::stanza::Stanza;
 use super::Session;
 use super::background::IncomingStanza;
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::pipeline::Effects;
 use crate::core::room_events::{self, Event, Notice, Occupancy, Publication, StoredEvents};
-use crate::core::session_handle::{OtherReceivers, RoomEvents};
+use crate::core::session_handle::RoomEvents;
 use crate::metrics::Delivery;
 use crate::routing::rooms::{is_room, requests};
 use crate::storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
@@ -37,16 +38,16 @@ impl Handler<RoomEvents> for Session {
     type Result = ();
 
     fn handle(&mut self, RoomEvents(publication): RoomEvents, ctx: &mut Self::Context) {
-        let Some(shutdown) = self.over() else {
+        if self.over().is_none() {
             return self.when_serving(ctx, |session, ctx| session.receive_room_events(publication, ctx));
-        };
+        }
         // If the session has moved, it reads the stored events itself, and asks the room whether it has entered.
         let mut answers = Publication::clone(&publication);
         answers.events.retain(|event| {
             matches!(event, Event::Direct { notice: Notice::Stanzas(_), is_stored: false, .. })
         });
         for stanza in room_events::apply(&mut None, self.state.jid(), &answers) {
-            self.send_after(&IncomingStanza { stanza, share: OtherReceivers::Broadcast }, &shutdown);
+            self.forward_if_moved(&IncomingStanza { stanza, share: OtherReceivers::Broadcast });
         }
     }
 }

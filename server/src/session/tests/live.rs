@@ -7,7 +7,7 @@ use super::offline::until_text;
 use super::*;
 use crate::config::Durability;
 use crate::core::message_entry::{Entry, Way};
-use crate::routing::stored_messages;
+use crate::routing::notifications;
 use crate::storage::{
     ArchiveDefault, ArchivePreferences, ArchiveQuery, DeliverySession, GetInboxSummary, InboxDelivery,
     InboxQuota, MessageOwner, ReadArchive, SetArchivePreferences, StoreMessage,
@@ -72,7 +72,7 @@ async fn r1_r2_what_goes_to_who_is_online_is_kept_until_it_has_arrived() {
 
     // The first message is written to the socket, the second is not.
     own.written(text.find("<message to='b@localhost' from='a@localhost/x' id='n1'").unwrap());
-    node.waiting().acks.flush(&user("b")).await;
+    node.routing().acks.flush(&user("b")).await;
     assert_eq!(waiting(&node).await, 1);
     session.end(EndReason::ClientGone).await;
     let own = outbox();
@@ -100,7 +100,7 @@ async fn in_memory_messages_take_the_same_way() {
     let text = taken(&session, &own).await;
     assert_eq!((text.matches("<message ").count(), waiting(&node).await), (1, 1), "{text}");
     own.written(usize::MAX);
-    node.waiting().acks.flush(&user("b")).await;
+    node.routing().acks.flush(&user("b")).await;
     assert_eq!(waiting(&node).await, 0);
     assert_eq!(archived(&node, "b").await.len(), 1);
     session.end(EndReason::ClientGone).await;
@@ -231,7 +231,7 @@ async fn notifications_for_the_previous_session_do_not_change_the_order() {
             owed: vec![ended],
             waits: true,
         };
-        drop(stored_messages::notify_sessions(&node, &Arc::new(entry)));
+        drop(notifications::notify_sessions(&node, &Arc::new(entry)));
     }
     let text = until_text(&own, &format!(" id='n{MESSAGES}'")).await;
     let sent = text.split(" id='n").skip(1).map(|rest| rest.split_once('\'').unwrap().0.parse().unwrap());

@@ -333,11 +333,11 @@ async fn r18_r19_what_a_session_without_a_connection_has_no_room_for_is_bounded_
         send(number).await;
     }
     let refused = written(&sender, &at_sender).await.matches("<resource-constraint ").count();
-    node.waiting().acks.flush(&user).await;
+    node.routing().acks.flush(&user).await;
     let waits = node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages;
     assert_eq!((waits, refused), (WAIT + ROOM + 4, 16));
     session.end(EndReason::ClientGone).await;
-    while node.waiting().in_flight.contains_receiver(&user) {
+    while node.routing().in_flight.contains_receiver(&user) {
         turns(1).await;
     }
     let own = outbox();
@@ -452,7 +452,7 @@ async fn r18_what_comes_for_a_session_that_is_away_before_its_presence_waits() {
     }
     assert!(!written(&sender, &at_sender).await.contains("error"));
     session.end(EndReason::ClientGone).await;
-    while node.waiting().in_flight.contains_receiver(&user) {
+    while node.routing().in_flight.contains_receiver(&user) {
         turns(1).await;
     }
     let own = outbox();

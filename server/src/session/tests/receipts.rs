@@ -95,7 +95,7 @@ async fn r1_r2_r8_a_message_stays_until_its_receipt() {
     ] {
         done(&session, work(nothing)).await;
     }
-    node.waiting().acks.flush(&user).await;
+    node.routing().acks.flush(&user).await;
     until_waiting(&node, 3).await;
     received(&session, ids[0]).await;
     until_waiting(&node, 2).await;
@@ -186,7 +186,7 @@ async fn r5_r9_each_device_gives_its_own_receipt() {
     until_waiting(&node, 1).await;
     received(&at_phone, mine[0]).await;
     let user = BareJid::new("b@localhost").unwrap();
-    node.waiting().acks.flush(&user).await;
+    node.routing().acks.flush(&user).await;
     let entries = node
         .storage
         .ask(ListInbox { user: user.clone(), device: None, after: None, limit: 9 })

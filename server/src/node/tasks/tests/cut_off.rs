@@ -32,6 +32,9 @@ pub(crate) struct Delays {
     pub(crate) claim_count: AtomicUsize,
     /// Whether the next query for the last number of an account fails.
     fails_last_number: AtomicBool,
+    /// If set, the result of the next message is unknown, and its repetition fails. The value says whether it is stored.
+    unknown_result: parking_lot::Mutex<Option<bool>>,
+    refuses_messages: AtomicBool,
 }
 
 impl Delays {
@@ -51,6 +54,19 @@ struct DelayedStore {
 #[async_trait]
 impl StorageBackend for DelayedStore {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        if matches!(command, Command::StoreMessage(_) | Command::StoreStreamMessage(_)) {
+            if self.delays.refuses_messages.load(Ordering::SeqCst) {
+                return Err(StorageError::NoRoomInGroup);
+            }
+            let unknown_result = self.delays.unknown_result.lock().take();
+            if let Some(is_stored) = unknown_result {
+                self.delays.refuses_messages.store(true, Ordering::SeqCst);
+                if is_stored {
+                    self.backend.run(command).await?;
+                }
+                return Err(StorageError::Unknown);
+            }
+        }
         let (before, after) = match command {
             Command::ChangeStreams(_) => (Some(&self.delays.records), Some(&self.delays.record_replies)),
             Command::StoreStreamMessage(_) => (None, Some(&self.delays.message_replies)),
@@ -245,6 +261,31 @@ async fn a_message_that_is_only_archived_arrives_although_the_senders_node_is_lo
     scene.send(2).await;
     scene.nodes[0].delays.fails_last_number.store(true, Ordering::SeqCst);
     scene.cut_off();
+    scene.bob.until("id='n2'", 1).await;
+    assert_eq!(scene.bob.ids(), [1, 2]);
+}
+
+#[actix_rt::test]
+async fn a_stream_ends_without_a_stanza_error_if_the_result_of_its_message_is_unknown() {
+    for is_stored in [true, false] {
+        let (mut scene, delays) = Scene::new().await;
+        let stream = scene.alice.enable(200).await;
+        *delays.unknown_result.lock() = Some(is_stored);
+        scene.send(1).await;
+        scene.alice.until("</stream:stream>", 1).await;
+        assert!(!scene.alice.read.contains("<message"), "{}", scene.alice.read);
+        assert_eq!(scene.repeat_unhandled(&stream, 1, 1).await, [1, 2]);
+    }
+}
+
+#[actix_rt::test]
+async fn a_message_with_an_unknown_result_arrives_if_it_was_stored() {
+    let (mut scene, delays) = Scene::new().await;
+    scene.send(1).await;
+    scene.bob.until("id='n1'", 1).await;
+    *delays.unknown_result.lock() = Some(true);
+    scene.send(2).await;
+    scene.alice.until("the message may still be delivered", 1).await;
     scene.bob.until("id='n2'", 1).await;
     assert_eq!(scene.bob.ids(), [1, 2]);
 }

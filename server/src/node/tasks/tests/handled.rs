@@ -19,7 +19,7 @@ async fn all_places(node: &NodeContext) -> Vec<StorePermit> {
     for number in 0.. {
         let sender = Jid::new(&format!("other{number}@localhost/x")).unwrap();
         let before = places.len();
-        while let Some(place) = unconstrained(node.waiting().permits.next(Some(&sender))).now_or_never() {
+        while let Some(place) = unconstrained(node.routing().permits.next(Some(&sender))).now_or_never() {
             places.extend(place);
         }
         // A new sender gets no permit either.

@@ -20,11 +20,13 @@ use althing_proto::stream::Framing;
 use super::log::Log;
 use super::support::{Node, cluster_with, message};
 use crate::core::context::NodeContext;
+use crate::core::copies::OtherReceivers;
 use crate::core::pressure::Pressure;
 use crate::metrics::Waiting;
 use crate::net::connection;
-use crate::routing::remote;
-use crate::routing::remote::{InFlightStanza, Posted};
+use crate::routing::deliver::Receiver;
+use crate::routing::transit;
+use crate::routing::transit::InFlightStanza;
 use crate::session::node_loss;
 use crate::session::outbox::{Entry, Outbox};
 
@@ -141,10 +143,9 @@ async fn what_was_refused_to_a_node_that_was_declared_down_goes_on_when_it_is_ba
     let to = b.session.jid.clone();
     let xml = message("b@localhost/r", "normal", 1).replacen(' ', " xmlns='jabber:client' ", 1);
     let stanza = Stanza::received(xml.parse().unwrap(), &FullJid::new("a@localhost/r").unwrap()).unwrap();
-    let parcel =
-        InFlightStanza { stanza, tries: 0, copies: None, only: false, losses: context.lease.losses() };
+    let parcel = InFlightStanza::new(&context, stanza, OtherReceivers::Alone);
     let route = context.routes.locate(&to).unwrap();
-    assert!(matches!(remote::post(&context, &to, &route, parcel), Posted::Taken));
+    assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, parcel).is_ok());
     was_asked_to_deliver(&second).await;
     assert!(!b.read.contains("id='n1'"), "{}", b.read);
 
@@ -169,15 +170,15 @@ async fn what_was_sent_before_a_loss_is_left_when_the_node_is_back() {
         let xml = message("b@localhost/r", "normal", number).replacen(' ', " xmlns='jabber:client' ", 1);
         let from = FullJid::new("a@localhost/r").unwrap();
         let stanza = Stanza::received(xml.parse().unwrap(), &from).unwrap();
-        InFlightStanza { stanza, tries: 0, copies: None, only: false, losses: context.lease.losses() }
+        InFlightStanza::new(&context, stanza, OtherReceivers::Alone)
     };
     let before = parcel(1);
     lease.lose();
     log.append(None, NodeDown { node: own, incarnation: Incarnation(1) });
-    assert!(matches!(remote::post(&context, &to, &route, before), Posted::Taken));
+    assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, before).is_ok());
     was_asked_to_deliver(&second).await;
     renew_lease(&lease, &log, &context);
-    assert!(matches!(remote::post(&context, &to, &route, parcel(2)), Posted::Taken));
+    assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, parcel(2)).is_ok());
     b.until("id='n2'", 1).await;
     assert_eq!(b.ids(), [2]);
 }

@@ -149,7 +149,7 @@ impl Overflow {
 }
 
 async fn drain(node: Arc<NodeContext>, target: NodeId) {
-    while node.remote().overflow().send_waiting(&node, target) {
+    while node.routing().overflow.send_waiting(&node, target) {
         tokio::time::sleep(RETRY).await;
     }
 }

@@ -130,15 +130,17 @@ impl Person {
                 self.stream = None;
             }
             match Box::pin(self.connect()).await {
-                Ok(client) => {
-                    if collects {
-                        self.crowd.collecting(self.own);
-                        self.talk(client, collects).await;
-                    } else if awake && self.may_doze() && self.dice.below(2) == 0 {
-                        awake = false;
+                Ok(mut client) => {
+                    let dozes = !collects && awake && self.may_doze() && self.dice.below(2) == 0;
+                    awake = !dozes;
+                    if client.send(&self.first_stanzas(dozes)).await.is_err() {
+                        sleep(AGAIN).await;
+                    } else if dozes {
                         self.doze(client).await;
                     } else {
-                        awake = true;
+                        if collects {
+                            self.crowd.collecting(self.own);
+                        }
                         self.talk(client, collects).await;
                     }
                 }
@@ -205,16 +207,25 @@ impl Person {
         let login = authenticated(endpoint, account, Security::StartTls);
         let mut stream = within_time(self.timeout(LOGIN), "login", login).await?;
         self.note(Entry::Connected(node));
-        let (jid, rest) = within_time(self.timeout(BIND), "bind", self.enter(&mut stream)).await?;
+        let jid = within_time(self.timeout(BIND), "bind", self.enter(&mut stream)).await?;
         let mut client = Client::new(stream, jid);
         // `ask` detects a missing answer instead.
         client.set_patience(Duration::from_secs(600));
-        client.send(&rest).await?;
         Ok(client)
     }
 
-    /// Resumes the stream or binds a resource. Returns the full JID and the stanzas to send first.
-    async fn enter(&mut self, stream: &mut Stream) -> Result<(String, String)> {
+    /// The unhandled stanzas, which are sent first on a connection. A client that will not read sends no messages: it could not
+    /// know which of them were handled, and would cause duplicates itself.
+    fn first_stanzas(&mut self, dozes: bool) -> String {
+        while !dozes && let Some(out) = self.again.pop_front() {
+            self.send(out);
+        }
+        let unhandled = self.stream.iter().flat_map(|managed| &managed.out);
+        unhandled.take_while(|out| !dozes || !out.is_message()).map(|out| self.text(out)).collect()
+    }
+
+    /// Resumes the stream or binds a resource. Returns the full JID.
+    async fn enter(&mut self, stream: &mut Stream) -> Result<String> {
         let jid = format!("{}/{RESOURCE}", self.crowd.accounts[self.own].bare(DOMAIN));
         if let Some(managed) = &self.stream {
             let resume = format!(
@@ -228,8 +239,7 @@ impl Person {
             let handled = answer.attr("h").map(str::parse).transpose()?;
             if answer.is("resumed", ns::STREAM_MANAGEMENT) {
                 self.handled(Word::Resumed, handled.context("resumed without a number")?);
-                let out = self.stream.as_ref().map(|managed| managed.out.clone()).unwrap_or_default();
-                return Ok((jid, out.iter().map(|out| self.text(out)).collect()));
+                return Ok(jid);
             }
             ensure!(answer.is("failed", ns::STREAM_MANAGEMENT), "a resumption was answered with {answer:?}");
             match handled {
@@ -264,8 +274,10 @@ impl Person {
                 )));
             }
         }
-        first.extend(mem::take(&mut self.again));
-        Ok((jid, first.into_iter().map(|out| self.send(out)).collect()))
+        for out in first {
+            self.send(out);
+        }
+        Ok(jid)
     }
 
     /// Ends the stream. Unhandled messages will be sent again on the next one.

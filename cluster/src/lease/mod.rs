@@ -94,7 +94,9 @@ impl Lease {
     /// [`Standing::Lost`] it does not change until [`Lease::begin_anew`].
     #[must_use]
     pub fn standing(&self) -> Standing {
-        if nanos(boot_time()) < self.shared.suspend_at.load(Ordering::SeqCst) {
+        let suspend_at = self.shared.suspend_at.load(Ordering::SeqCst);
+        // The lease of a single server never ends, so it needs no clock.
+        if suspend_at == u64::MAX || nanos(boot_time()) < suspend_at {
             return Standing::Serving;
         }
         self.tick()

@@ -101,8 +101,8 @@ impl Disk {
                 let mut writes = OwnedWriteBatch::with_capacity(db.clone(), batch.len());
                 for (key, value) in batch {
                     match value {
-                        Some(value) => writes.insert(tree, key.as_slice(), &**value),
-                        None => writes.remove(tree, key.as_slice()),
+                        Some(value) => writes.insert(tree, key.clone(), value.clone()),
+                        None => writes.remove(tree, key.clone()),
                     }
                 }
                 let _locked = lock();

@@ -42,9 +42,9 @@ fn rename_one(rows: &Rows, kind: u8, old: &str, new: &str) -> Result<(), Fault> 
             let renamed = replaced(&key, old.as_bytes(), new.as_bytes());
             // If there is a row with the new key already, it is newer.
             if !rows.tree().contains_key(&renamed)? {
-                batch.insert(renamed, Some(value));
+                batch.insert(renamed.into(), Some(value[..].into()));
             }
-            batch.insert(key.to_vec(), None);
+            batch.insert(key[..].into(), None);
         }
         if batch.is_empty() {
             return Ok(());

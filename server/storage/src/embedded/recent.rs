@@ -96,12 +96,10 @@ impl RecentRows {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     fn batch(rows: &[(&[u8], Option<&[u8]>)]) -> Batch {
-        rows.iter().map(|(key, value)| (key.to_vec(), value.map(Bytes::copy_from_slice))).collect()
+        rows.iter().map(|(key, value)| ((*key).into(), value.map(Into::into))).collect()
     }
 
     #[test]

@@ -15,7 +15,7 @@ const REMOVALS_PER_BATCH: usize = 1_000;
 /// Begins a replacement and deletes all rows. Returns the number of the replacement.
 pub(crate) fn begin(rows: &Rows) -> Result<u64, Fault> {
     let number = rows.begin_replacing();
-    rows.write(Batch::from([(keys::REPLACING.to_vec(), Some(Default::default()))]))?;
+    rows.write(Batch::from([(keys::REPLACING.into(), Some("".into()))]))?;
     // The mark must be durable before the first row is deleted. Otherwise a crash could leave some rows without the
     // mark.
     rows.flush()?;
@@ -30,8 +30,7 @@ pub(crate) fn take_in(rows: &Rows, number: u64, bytes: &[u8]) -> Result<bool, Fa
     if taken.iter().any(|(key, _)| keys::is_local(key)) {
         return Ok(false);
     }
-    let batch: Batch =
-        taken.into_iter().map(|(key, value)| (key.to_vec(), Some(Bytes::copy_from_slice(value)))).collect();
+    let batch: Batch = taken.into_iter().map(|(key, value)| (key.into(), Some(value.into()))).collect();
     rows.write(batch)?;
     Ok(true)
 }
@@ -41,8 +40,8 @@ pub(crate) fn finish(rows: &Rows, number: u64, mark: &Bytes) -> Result<(), Fault
     check(rows, number)?;
     // The rows must be durable before the mark that says that they are complete.
     rows.flush()?;
-    let mark = (keys::MARK.to_vec(), Some(mark.clone()));
-    rows.write(Batch::from([mark, (keys::REPLACING.to_vec(), None)]))?;
+    let mark = (keys::MARK.into(), Some(mark[..].into()));
+    rows.write(Batch::from([mark, (keys::REPLACING.into(), None)]))?;
     rows.flush()?;
     rows.end_replacing();
     Ok(())
@@ -53,7 +52,7 @@ pub(crate) fn empty_if_unfinished(rows: &Rows) -> Result<(), Fault> {
     if rows.tree().contains_key(keys::REPLACING)? {
         remove_all(rows)?;
         rows.flush()?;
-        rows.write(Batch::from([(keys::REPLACING.to_vec(), None)]))?;
+        rows.write(Batch::from([(keys::REPLACING.into(), None)]))?;
         rows.flush()?;
     }
     Ok(())
@@ -68,7 +67,7 @@ fn remove_all(rows: &Rows) -> Result<(), Fault> {
         .filter(|key| !key.as_ref().is_ok_and(|key| key == keys::REPLACING))
         .peekable();
     while keys.peek().is_some() {
-        let batch = keys.by_ref().take(REMOVALS_PER_BATCH).map(|key| Ok((key?.to_vec(), None)));
+        let batch = keys.by_ref().take(REMOVALS_PER_BATCH).map(|key| Ok((key?[..].into(), None)));
         rows.write(batch.collect::<Result<_, Fault>>()?)?;
     }
     Ok(())

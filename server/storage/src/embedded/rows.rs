@@ -188,7 +188,7 @@ impl Rows {
         if self.mark()?.is_none() {
             return Ok(());
         }
-        self.write(Batch::from([keys::MARK, keys::APPLIED_AFTER_MARK].map(|key| (key.to_vec(), None))))?;
+        self.write(Batch::from([keys::MARK, keys::APPLIED_AFTER_MARK].map(|key| (key.into(), None))))?;
         self.flush()
     }
 
@@ -286,15 +286,19 @@ impl Rows {
         self.tree.get(key)
     }
 
-    /// The bytes of a row, for the writer thread. No batch is incomplete while this thread reads.
-    pub(crate) fn get_for_write(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+    /// Passes the bytes of a row to `read`, for the writer thread. No batch is incomplete while this thread reads.
+    pub(crate) fn read_for_write<T>(
+        &self,
+        key: &[u8],
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, Fault> {
         let mut recent = self.recent.lock();
         if let Some(known) = recent.get(key) {
-            return Ok(known.map(Bytes::copy_from_slice));
+            return Ok(known.map(read));
         }
         let value = self.tree.get(key)?;
         recent.add(key, value.as_deref());
-        Ok(value)
+        Ok(value.as_deref().map(read))
     }
 
     /// The value of a row.

@@ -178,7 +178,7 @@ pub(crate) fn write(rows: &RwLock<BTreeMap<Bytes, Bytes>>, batch: &Batch) {
     let mut rows = rows.write();
     for (key, value) in batch {
         match value {
-            Some(value) => drop(rows.insert(Bytes::copy_from_slice(key), value.clone())),
+            Some(value) => drop(rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))),
             None => drop(rows.remove(key.as_slice())),
         }
     }

@@ -6,6 +6,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use althing_cluster::wire;
 use althing_proto::jid::BareJid;
 use bytes::Bytes;
+use fjall::Slice;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -20,7 +21,7 @@ use crate::concerns::accounts::ACCOUNTS;
 pub struct Tx<'a, 'v> {
     view: &'a mut View<'v>,
     /// The previous writes of the group for each key that the change has written, in order.
-    replaced: Vec<(Vec<u8>, Option<Option<Bytes>>)>,
+    replaced: Vec<(Slice, Option<Option<Slice>>)>,
 }
 
 impl<'a, 'v> Tx<'a, 'v> {
@@ -52,8 +53,8 @@ impl<'a, 'v> Tx<'a, 'v> {
     }
 
     /// Writes a row of bytes.
-    pub(crate) fn put_bytes(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
-        self.write(key, Some(value.into()));
+    pub(crate) fn put_bytes(&mut self, key: Vec<u8>, value: impl AsRef<[u8]>) {
+        self.write(key, Some(Slice::new(value.as_ref())));
     }
 
     /// Deletes a row.
@@ -61,11 +62,12 @@ impl<'a, 'v> Tx<'a, 'v> {
         self.write(key, None);
     }
 
-    fn write(&mut self, key: Vec<u8>, value: Option<Bytes>) {
+    fn write(&mut self, key: Vec<u8>, value: Option<Slice>) {
         if key.len() > MAX_KEY_BYTES {
             // `Change::check` refuses such a change before it is submitted.
             return;
         }
+        let key = Slice::from(key);
         let before = self.view.written.insert(key.clone(), value);
         self.replaced.push((key, before));
     }
@@ -97,7 +99,7 @@ impl<'a, 'v> Tx<'a, 'v> {
         let mut after = after.to_vec();
         loop {
             let from = (Excluded(after.as_slice()), Unbounded);
-            let written = self.view.written.range::<[u8], _>(from).next().map(|(key, _)| key.clone());
+            let written = self.view.written.range::<[u8], _>(from).next().map(|(key, _)| key.to_vec());
             let stored = self.view.tree().rest_of_prefix(prefix, from.0).keys().next().transpose()?;
             let next = written.into_iter().chain(stored.map(|key| key.to_vec())).min();
             let Some(key) = next.filter(|key| key.starts_with(prefix)) else { return Ok(None) };
@@ -113,7 +115,7 @@ impl<'a, 'v> Tx<'a, 'v> {
         let written = self.view.written.range::<[u8], _>((Included(prefix), Unbounded));
         let written = written.take_while(|(key, _)| key.starts_with(prefix));
         let there = written.filter(|(_, value)| value.is_some());
-        let mut keys: Vec<Vec<u8>> = there.take(limit).map(|(key, _)| key.clone()).collect();
+        let mut keys: Vec<Vec<u8>> = there.take(limit).map(|(key, _)| key.to_vec()).collect();
         for key in self.view.tree().scan_prefix(prefix).keys() {
             if keys.len() >= limit {
                 break;
@@ -136,7 +138,11 @@ impl<'a, 'v> Tx<'a, 'v> {
 
 impl ReadRows for Tx<'_, '_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        self.view.get(key)
+        self.view.with_row(key, Bytes::copy_from_slice)
+    }
+
+    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
+        self.view.with_row(key, |value| decode(key, value))?.transpose()
     }
 
     fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {

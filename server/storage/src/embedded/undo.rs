@@ -101,7 +101,7 @@ impl Undo {
         }
         for key in batch.keys() {
             let passed = self.cursor.as_ref().is_some_and(|cursor| key.as_slice() <= cursor.as_ref());
-            if passed || self.held.contains_key(key) {
+            if passed || self.held.contains_key(&**key) {
                 continue;
             }
             if self.spilled && self.spill.contains_key(self.spill_key(key))? {
@@ -111,7 +111,7 @@ impl Undo {
             let size = key.len() + old.as_ref().map_or(0, |old| old.len()) + ENTRY;
             if self.held_bytes + size <= self.max_held {
                 self.held_bytes += size;
-                self.held.insert(key.clone(), old);
+                self.held.insert(key.to_vec(), old);
             } else {
                 let value = old.map_or_else(Vec::new, |old| [&[1], old.as_ref()].concat());
                 self.spill.insert(self.spill_key(key), value)?;
@@ -233,7 +233,10 @@ mod tests {
 
     fn batch_of(writes: Vec<(u8, Option<usize>)>) -> Batch {
         let value = |size: usize| Bytes::from(vec![9; size * 20_000]);
-        writes.into_iter().map(|(key, size)| (vec![key], size.map(value))).collect()
+        writes
+            .into_iter()
+            .map(|(key, size)| ([key].into(), size.map(|size| value(size)[..].into())))
+            .collect()
     }
 
     fn writes() -> impl Strategy<Value = Vec<(u8, Option<usize>)>> {
@@ -255,7 +258,7 @@ mod tests {
                 open.iter_mut().try_for_each(|(undo, ..)| undo.save_replaced(&tree, &batch)).unwrap();
                 for (key, value) in batch {
                     match value {
-                        Some(value) => tree.insert(key, value).unwrap(),
+                        Some(value) => tree.insert(key.to_vec(), value.to_vec()).unwrap(),
                         None => tree.remove(key).unwrap(),
                     };
                 }
@@ -293,7 +296,7 @@ mod tests {
         tree.insert("a", "1").unwrap();
         let (undo, _token) = Undo::begin((7, Purpose::Replica), 7, spill.clone());
         let mut undo = Undo { max_held: ENTRY + 2, ..undo };
-        let both = Batch::from([(b"a".to_vec(), None), (b"b".to_vec(), Some("2".into()))]);
+        let both = Batch::from([("a".into(), None), ("b".into(), Some("2".into()))]);
         undo.save_replaced(&tree, &both).unwrap();
         assert_eq!((undo.held.len(), spill.iter().count()), (1, 1));
         undo.next(&tree).unwrap().unwrap();
@@ -305,7 +308,7 @@ mod tests {
         let (tree, spill) = (Tree::in_memory(), Tree::in_memory());
         tree.insert("a", "1").unwrap();
         let (left, _token) = Undo::begin((7, Purpose::Replica), 7, spill.clone());
-        let batch = Batch::from([(b"a".to_vec(), Some("2".into()))]);
+        let batch = Batch::from([("a".into(), Some("2".into()))]);
         Undo { max_held: 0, ..left }.save_replaced(&tree, &batch).unwrap();
         tree.insert("a", "2").unwrap();
         let (mut undo, _token) = Undo::begin((8, Purpose::Replica), 8, spill.clone());

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use althing_proto::jid::BareJid;
 use bytes::Bytes;
+use fjall::Slice;
 
 use super::backup::RestoreRefusal;
 use super::fault::Fault;
@@ -19,8 +20,8 @@ use crate::concern::Refusal;
 use crate::concerns::Command;
 use crate::reply::Reply;
 
-/// Rows that are written together; `None` for deleted ones.
-pub(crate) type Batch = BTreeMap<Vec<u8>, Option<Bytes>>;
+/// Rows that are written together; `None` for deleted ones. fjall takes over these slices without copying them.
+pub(crate) type Batch = BTreeMap<Slice, Option<Slice>>;
 
 /// Number of rows at which a batch is written, and the group continues with another one.
 const ROWS_PER_BATCH: usize = 2_048;
@@ -59,7 +60,7 @@ impl<'a> View<'a> {
 
     /// Adds a row that is not written by a change.
     pub(crate) fn put(&mut self, key: &[u8], value: Option<Bytes>) {
-        self.written.insert(key.to_vec(), value);
+        self.written.insert(key.into(), value.as_deref().map(Slice::new));
     }
 
     /// All writes, and the user whose unfinished deletion has to be continued after them.
@@ -95,15 +96,16 @@ impl<'a> View<'a> {
         if let Some(known) = self.restoring {
             return Ok(known);
         }
-        let found = self.get(keys::RESTORING)?.is_some();
+        let found = self.with_row(keys::RESTORING, |_| ())?.is_some();
         self.restoring = Some(found);
         Ok(found)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+    /// Passes the bytes of a row to `read`, if it exists.
+    pub(super) fn with_row<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Fault> {
         match self.written.get(key) {
-            Some(written) => Ok(written.clone()),
-            None => self.rows.get_for_write(key),
+            Some(written) => Ok(written.as_deref().map(read)),
+            None => self.rows.read_for_write(key, read),
         }
     }
 }

@@ -72,7 +72,7 @@ fn copy(dir: &Path, old: &Path, options: EmbeddedOptions) -> Result<(), StorageE
         let (mut batch, mut count, mut shown) = (Batch::new(), 0_u64, Instant::now());
         for row in rows.iter() {
             let (key, value) = row?;
-            batch.insert(key.to_vec(), Some(value));
+            batch.insert(key[..].into(), Some(value[..].into()));
             count += 1;
             if batch.len() == ROWS_PER_BATCH {
                 to.apply(&copied, &std::mem::take(&mut batch), || ())?;

@@ -105,13 +105,10 @@ impl ReceivedStanzas {
         Records::began(node, self, StreamRecord { key, bind, handled, seconds });
     }
 
-    /// The store has the record of the stream. `late` is set if messages may have been committed before the record: the record
-    /// then contains this number, and the positions of these messages are void.
-    pub(crate) fn record_stored(self: &Arc<Self>, late: Option<Count>) {
-        self.change(|counter| match late {
-            Some(handled) => counter.record_stored_late(handled),
-            None => counter.stored().record_stored(),
-        });
+    /// The store has created the record with this number. Messages that do not wait for the record, such as those of background
+    /// jobs, may have been committed before it, so their positions are void.
+    pub(crate) fn record_stored(self: &Arc<Self>, handled: Count) {
+        self.change(|counter| counter.record_stored_late(handled));
     }
 
     /// The store will not have a record of the stream.

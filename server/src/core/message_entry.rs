@@ -78,18 +78,6 @@ pub fn stanza_id(account: &BareJid, id: StanzaId) -> Element {
         .build()
 }
 
-/// The message without the `<stanza-id/>` of `account`.
-#[must_use]
-pub fn without_stanza_id(stanza: &Stanza, account: &BareJid) -> Stanza {
-    let mut element = stanza.element().clone();
-    for node in element.take_nodes() {
-        if !node.as_element().is_some_and(|child| is_id_of(child, account)) {
-            element.append_node(node);
-        }
-    }
-    Stanza::from_parts(stanza.kind(), stanza.from().cloned(), stanza.to().cloned(), element)
-}
-
 /// Whether `child` is the `<stanza-id/>` of `account`.
 #[must_use]
 pub fn is_id_of(child: &Element, account: &BareJid) -> bool {

@@ -80,31 +80,21 @@ struct State {
 impl Records {
     /// Creates the record of a stream that begins or continues on this node. The messages of the stream wait for it.
     pub fn began(node: &Arc<NodeContext>, inbound: &Arc<ReceivedStanzas>, record: StreamRecord) {
-        let (node, inbound) = (Arc::downgrade(node), Arc::downgrade(inbound));
-        let Some(own) = node.upgrade() else { return };
-        let mut writing = create(&own, record.clone());
-        // The first poll normally submits the record to the store, before any other change of the stream.
-        let first = {
-            // The write and its timers use the node's runtime, because they must continue if this thread ends.
-            let _entered = own.runtime.enter();
-            (&mut writing).now_or_never()
-        };
-        match first {
-            Some(Ok(())) => report_stored(&inbound, None),
-            Some(Err(error)) => {
-                let again =
-                    create_with_retries(node, inbound, record, Box::pin(std::future::ready(Err(error))));
-                own.runtime.spawn(again);
-            }
-            None => drop(own.runtime.spawn(create_with_retries(node, inbound, record, writing))),
-        }
+        submit(node, create_with_retries(Arc::downgrade(node), Arc::downgrade(inbound), record));
     }
 
     /// Records that a stream was closed in order, or how many stanzas were handled when its session ended. The returned future is
     /// complete when this is written, or after a short timeout. The caller does not have to wait for it.
     pub fn ended(node: &Arc<NodeContext>, change: StreamChange) -> BoxFuture<'static, ()> {
         if !*node.stopping.borrow() {
-            let written = write_change(node, change);
+            let (storage, jid) = (node.storage.clone(), change.key().jid.clone());
+            let (done, written) = oneshot::channel::<()>();
+            submit(node, async move {
+                if let Err(error) = storage.run(ChangeStreams { changes: vec![change] }).await {
+                    warn!(%jid, %error, "the record of a stream could not be changed");
+                }
+                drop(done);
+            });
             return Box::pin(async move {
                 // After the timeout, the write continues without the caller.
                 let _ = timeout(END_WRITE_TIMEOUT, written).await;
@@ -186,18 +176,14 @@ impl Records {
     }
 }
 
-type Change = BoxFuture<'static, Result<(), StorageError>>;
-
-fn create(node: &NodeContext, record: StreamRecord) -> Change {
-    let (storage, lease) = (node.storage.clone(), node.lease.clone());
-    Box::pin(unconstrained(async move {
-        tokio::select! {
-            biased;
-            // Withdraws the change. When the node returns, it would replace the record of the client's next stream.
-            () = lease.lost() => Err(StorageError::Unknown),
-            result = storage.run(ChangeStreams { changes: vec![StreamChange::Began(record)] }) => result,
-        }
-    }))
+/// Runs a write in the background. Its first poll, here, submits it to the store before any later change of the stream.
+fn submit(node: &NodeContext, write: impl Future<Output = ()> + Send + 'static) {
+    // The write and its timers use the node's runtime, because they must continue if this thread ends.
+    let _entered = node.runtime.enter();
+    let mut write = Box::pin(unconstrained(write));
+    if (&mut write).now_or_never().is_none() {
+        node.runtime.spawn(write);
+    }
 }
 
 /// Creates a record and repeats this until it succeeds, as long as the stream exists. Without the record, the number of handled
@@ -207,59 +193,31 @@ async fn create_with_retries(
     node: Weak<NodeContext>,
     inbound: Weak<ReceivedStanzas>,
     mut record: StreamRecord,
-    mut writing: Change,
 ) {
-    // Messages that do not wait for the record, such as those of background jobs, may have been committed before it.
-    let mut late = Some(record.handled);
-    while let Err(error) = writing.await {
+    let Some((storage, lease)) = node.upgrade().map(|node| (node.storage.clone(), node.lease.clone())) else {
+        return;
+    };
+    loop {
+        let result = tokio::select! {
+            biased;
+            // Withdraws the change. When the node returns, it would replace the record of the client's next stream.
+            () = lease.lost() => Err(StorageError::Unknown),
+            result = storage.run(ChangeStreams { changes: vec![StreamChange::Began(record.clone())] }) => result,
+        };
+        let Some(inbound) = inbound.upgrade() else { return };
+        let Err(error) = result else { return inbound.record_stored(record.handled) };
         warn!(jid = %record.key.jid, %error, "the record of a stream could not be made");
-        let unknown = || inbound.upgrade().into_iter().for_each(|inbound| inbound.record_missing());
         if !error.is_passing() {
-            return unknown();
+            return inbound.record_missing();
         }
         tokio::time::sleep(CREATE_RETRY_DELAY).await;
-        let (Some(node), Some(inbound)) = (node.upgrade(), inbound.upgrade()) else { return };
-        let is_here = node.routes.locate(&record.key.jid).is_some_and(|route| route.index == record.bind);
-        if !is_here || !node.lease.serving().await {
+        let route = node.upgrade().and_then(|node| node.routes.locate(&record.key.jid));
+        if route.is_none_or(|route| route.index != record.bind) || !lease.serving().await {
             // The session has ended, or the node has lost its lease.
             return;
         }
         record.handled = inbound.handled();
-        late = Some(record.handled);
-        writing = create(&node, record.clone());
     }
-    report_stored(&inbound, late);
-}
-
-fn report_stored(inbound: &Weak<ReceivedStanzas>, late: Option<Count>) {
-    if let Some(inbound) = inbound.upgrade() {
-        inbound.record_stored(late);
-    }
-}
-
-/// Changes a record. The change is submitted to the store when this function returns.
-fn write_change(node: &Arc<NodeContext>, change: StreamChange) -> oneshot::Receiver<()> {
-    let (storage, jid) = (node.storage.clone(), change.key().jid.clone());
-    let (written, done) = oneshot::channel();
-    let mut writing =
-        Box::pin(unconstrained(async move { storage.run(ChangeStreams { changes: vec![change] }).await }));
-    let report = move |result: Result<(), StorageError>| {
-        if let Err(error) = result {
-            warn!(%jid, %error, "the record of a stream could not be changed");
-        }
-        // The receiver may be gone, because nobody has to wait.
-        let _ = written.send(());
-    };
-    let first = {
-        // As in [`Records::began`].
-        let _entered = node.runtime.enter();
-        (&mut writing).now_or_never()
-    };
-    match first {
-        Some(result) => report(result),
-        None => drop(node.runtime.spawn(async move { report(writing.await) })),
-    }
-    done
 }
 
 impl State {

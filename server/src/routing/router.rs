@@ -56,13 +56,13 @@ impl<'a> Origin<'a> {
 
 /// Routes a stanza.
 pub fn route(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
-    let attempt = RoutingAttempt { node, origin, is_first: true };
+    let attempt = RoutingAttempt { node, origin, is_first: true, excluded: None };
     attempt.route(attempt.prepare(stanza))
 }
 
-/// Routes a stanza again, because its receiver has ended.
-pub fn reroute(node: &Arc<NodeContext>, stanza: Stanza) -> Next {
-    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: false };
+/// Routes a stanza again, because its receiver has ended. The session `excluded` counts as absent.
+pub fn reroute(node: &Arc<NodeContext>, stanza: Stanza, excluded: Option<BindIndex>) -> Next {
+    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: false, excluded };
     attempt.route(attempt.prepare(stanza))
 }
 
@@ -72,6 +72,8 @@ struct RoutingAttempt<'a> {
     origin: Origin<'a>,
     /// Whether this is the first attempt. Later ones store nothing and create no carbon copies.
     is_first: bool,
+    /// A session that is in the route table, but does not exist.
+    excluded: Option<BindIndex>,
 }
 
 impl RoutingAttempt<'_> {
@@ -152,12 +154,18 @@ impl RoutingAttempt<'_> {
         Next::Effects(pipeline::run(&node.modules, &packet, &view))
     }
 
+    fn sessions_of(&self, account: &BareJid) -> Vec<Receiver> {
+        let mut sessions = Receiver::of_account(self.node, account);
+        sessions.retain(|session| Some(session.route.index) != self.excluded);
+        sessions
+    }
+
     fn to_account(&self, routable: RoutableStanza, account: BareJid) -> Next {
         // IQs are handled for the account, whether or not a session is available.
         if matches!(routable.stanza.kind(), Kind::Iq(_)) {
             return self.for_receiver(routable.stanza, Pass::Account(account));
         }
-        let sessions = Receiver::of_account(self.node, &account);
+        let sessions = self.sessions_of(&account);
         let there = Presence::Account { reachable: reachable(&sessions) };
         self.apply_rule(routable, sessions, there, account)
     }
@@ -167,13 +175,14 @@ impl RoutingAttempt<'_> {
             return self.absent(routable, full);
         }
         let (node, account, stanza) = (self.node, full.to_bare(), &routable.stanza);
-        let delivered = match node.routes.locate(full).map(|route| Receiver { jid: full.clone(), route }) {
+        let route = node.routes.locate(full).filter(|route| Some(route.index) != self.excluded);
+        let delivered = match route.map(|route| Receiver { jid: full.clone(), route }) {
             Some(receiver) if routable.is_stored => return self.store(routable, &account, &[receiver]),
             Some(receiver) => deliver::deliver(node, stanza, &[receiver]),
             // A stanza that is routed again is the first of this queue.
             None if self.is_first && !routable.is_stored && node.routing().transit.must_wait(full, None) => {
                 let item = InFlightStanza::new(node, stanza.clone(), OtherReceivers::Alone);
-                transit::queue_behind(node, full, item).map(|slow| vec![slow])
+                transit::queue_behind(node, full, item).map(Vec::from_iter)
             }
             None => return self.absent(routable, full),
         };
@@ -189,7 +198,7 @@ impl RoutingAttempt<'_> {
             return Next::NOTHING;
         }
         let account = full.to_bare();
-        let sessions = Receiver::of_account(self.node, &account);
+        let sessions = self.sessions_of(&account);
         let there = Presence::ResourceAbsent { reachable: reachable(&sessions) };
         self.apply_rule(routable, sessions, there, account)
     }
@@ -324,7 +333,7 @@ fn route_after_waiting(
     permit: Option<StorePermit>,
     ack_guard: Option<AckGuard>,
 ) -> Next {
-    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: true };
+    let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: true, excluded: None };
     attempt.route(RoutableStanza { permit, ack_guard, ..attempt.prepare(stanza) })
 }
 

@@ -38,9 +38,9 @@ use crate::metrics::Dropped;
 /// If this many stanzas for an address are unanswered, its senders wait until half of them are answered.
 const MAX_UNANSWERED: usize = 256;
 
-/// The maximum number of retries for a stanza, and of failed retries with the same owner.
-const MAX_RETRIES: usize = 10;
-const MAX_RETRIES_PER_OWNER: usize = 2;
+/// The maximum number of attempts for a stanza, and of failed attempts with the same owner.
+const MAX_ATTEMPTS: usize = 10;
+const MAX_ATTEMPTS_PER_OWNER: usize = 2;
 
 /// How long a stanza waits for the end or the move of a session. A change of the route table can take this long while nodes fail.
 const ROUTE_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -192,7 +192,7 @@ pub fn send(
         return send_to_node(node, to, *route, item);
     }
     if node.routing().transit.must_wait(to, Some(route.index)) {
-        return queue_behind(node, to, item).map(Some);
+        return queue_behind(node, to, item);
     }
     match deliver_here(node, to, route.index, &item) {
         Ok(slow) => Ok(slow),
@@ -232,7 +232,7 @@ fn send_to_node(
     let (number, unanswered) =
         match update(node, to, |queues| (queues.push_sent(to, route.index, item), queues.count(to))) {
             (Ok(number), unanswered) => (number, unanswered),
-            (Err(item), _) => return queue_behind(node, to, item).map(Some),
+            (Err(item), _) => return queue_behind(node, to, item),
         };
     let record = move |node: &Arc<NodeContext>, to: &FullJid, result| {
         update(node, to, |queues| queues.record_answer(to, number, result));
@@ -312,12 +312,18 @@ fn queue(
     update(node, to, |queues| queues.push_unsent(to, item, bytes, failure))
 }
 
-/// Queues a stanza behind earlier ones for its address. Returns how its sender is slowed down.
+/// Queues a stanza behind earlier ones for its address. Returns how its sender is slowed down, unless other sessions get it too.
 ///
 /// # Errors
 /// [`Congested`]: the stanza is not delivered.
-pub fn queue_behind(node: &Arc<NodeContext>, to: &FullJid, item: InFlightStanza) -> Result<Slow, Congested> {
-    queue(node, to, item, None).map(|()| delay_sender(node, to, |queues, to| !queues.is_blocked(to)))
+pub fn queue_behind(
+    node: &Arc<NodeContext>,
+    to: &FullJid,
+    item: InFlightStanza,
+) -> Result<Option<Slow>, Congested> {
+    let is_alone = matches!(item.share, OtherReceivers::Alone);
+    queue(node, to, item, None)?;
+    Ok(is_alone.then(|| delay_sender(node, to, |queues, to| !queues.is_blocked(to))))
 }
 
 /// Takes back a stanza that `owner` has not processed before it ended or moved. The next owner of the address gets it before all
@@ -362,7 +368,10 @@ async fn retry(
 ) -> Effects {
     let losses = item.losses;
     let has_lost_lease = || node.lease.losses() != losses;
-    let mut tried = Vec::new();
+    let mut tried = Vec::from_iter(match failure {
+        Some(Failure::NoOwner { owner, .. }) => Some(owner),
+        _ => None,
+    });
     let has_owner = loop {
         if let Some(reason) = failure.filter(|_| !has_lost_lease()) {
             debug!(stop = "delivery.remote", %to, tries = tried.len(), ?reason, "not delivered");
@@ -385,7 +394,8 @@ async fn retry(
             break false;
         };
         let is_final = matches!(failure, Some(Failure::Congested | Failure::Permanent));
-        if is_final || tried.len() >= MAX_RETRIES || tried.ends_with(&[route.index; MAX_RETRIES_PER_OWNER]) {
+        if is_final || tried.len() >= MAX_ATTEMPTS || tried.ends_with(&[route.index; MAX_ATTEMPTS_PER_OWNER])
+        {
             break true;
         }
         tried.push(route.index);
@@ -397,15 +407,14 @@ async fn retry(
     let InFlightStanza { stanza, share, .. } = item;
     if !share.record_failure() {
         node.metrics.dropped(Dropped::SessionGone);
-        Effects::new()
-    } else if !has_owner {
-        router::reroute(node, stanza).into()
-    } else if failure == Some(Failure::Congested) {
-        bounce::congested(node, &stanza)
-    } else if lane_named(to).is_some() {
-        bounce::unavailable(node, &stanza)
-    } else {
-        waiting_messages::no_recipient(node, &stanza, &to.to_bare()).into()
+        return Effects::new();
+    }
+    match failure {
+        _ if !has_owner => router::reroute(node, stanza, None).into(),
+        Some(Failure::Congested) => bounce::congested(node, &stanza),
+        _ if lane_named(to).is_some() => bounce::unavailable(node, &stanza),
+        Some(Failure::NoOwner { owner, .. }) => router::reroute(node, stanza, Some(owner)).into(),
+        _ => waiting_messages::no_recipient(node, &stanza, &to.to_bare()).into(),
     }
 }
 
@@ -420,14 +429,17 @@ async fn attempt(
         let reply = node.links.ask(route.node, item.task(to, owner, true), ANSWER_TIMEOUT).await;
         return read_reply(node, to, route, reply);
     }
-    match lane_named(to) {
-        Some(_) => drop(to_component::wait_for_connection(node, to, owner).await),
-        None => drop(deliver::wait_for_session(node, to, owner).await),
-    }
-    match deliver_here(node, to, owner, item) {
-        Ok(_) => Ok(()),
-        Err(Refused::Full) => Err(Failure::Congested),
-        Err(Refused::Ending | Refused::Gone) => Err(Failure::NoOwner { applied: 0, owner }),
+    let is_ready = match lane_named(to) {
+        Some(_) => to_component::wait_for_connection(node, to, owner).await.is_some(),
+        // A session that is still moving would accept a forwarded stanza, and forward it again behind later ones.
+        None => deliver::wait_for_session(node, to, owner)
+            .await
+            .is_some_and(|session| !session.pressure().is_ending()),
+    };
+    match is_ready.then(|| deliver_here(node, to, owner, item)) {
+        Some(Ok(_)) => Ok(()),
+        Some(Err(Refused::Full)) => Err(Failure::Congested),
+        Some(Err(Refused::Ending | Refused::Gone)) | None => Err(Failure::NoOwner { applied: 0, owner }),
     }
 }
 

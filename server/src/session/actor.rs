@@ -145,7 +145,12 @@ impl Session {
         let start = SessionStart { jid, index, losses: self.losses, since, connection };
         let (pressure, shown) = (Arc::clone(self.outbox.pressure()), Arc::clone(&self.shown));
         shown.set_last_active(since);
-        Arc::new(SessionHandle::new(start, self.start(), pressure, shown))
+        let actor = Session::create(|ctx| {
+            // Stanzas that have waited for the session arrive before the actor runs for the first time.
+            ctx.set_mailbox_capacity(self.node.config().limits.mailbox_stanzas);
+            self
+        });
+        Arc::new(SessionHandle::new(start, actor, pressure, shown))
     }
 
     /// Processes work of the client until it is done or has to wait.
@@ -468,6 +473,10 @@ impl Session {
         // The shutdown continues even if no caller waits for it.
         actix_rt::spawn(shutdown.clone());
         self.shutdown = Some(shutdown.clone());
+        if let Some(own) = self.node.sessions.get(index).filter(|_| self.resumption.is_detached()) {
+            // There is no connection that would stop the actor.
+            actix_rt::spawn(async move { own.end(EndReason::Known).await });
+        }
         self.give_up_unacknowledged(left);
         self.reroute_queued();
         shutdown

@@ -52,6 +52,8 @@ pub(crate) struct OfflineDelivery {
     under_way: bool,
     /// The next page. It is read when all messages before it were sent.
     next: Option<DrainPosition>,
+    /// The end of the previous pass, if the current one follows it directly. Its messages need not wait for the first page.
+    previous_end: Option<u64>,
     /// Whether the session is about to read pending messages. Other nodes may already know that it is available.
     due: bool,
     /// Whether messages became pending meanwhile that may be missing in the current page.
@@ -135,7 +137,7 @@ impl Session {
     /// have to wait.
     pub(crate) fn drained_to(&self) -> Option<u64> {
         match self.is_draining() {
-            true => self.draining.next?.after,
+            true => self.draining.next.map_or(self.draining.previous_end, |next| next.after),
             false => Some(u64::MAX),
         }
     }
@@ -189,6 +191,8 @@ impl Session {
         if self.over().is_some() || !self.outbox.is_open() {
             return;
         }
+        let end = messages.last().map(|message| message.seq).min(self.order.position());
+        self.draining.previous_end = end.filter(|_| next.is_none() && self.draining.again);
         for message in messages {
             if !self.has_arrived(message.id) {
                 self.queue_claimed(message);

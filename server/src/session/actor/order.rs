@@ -62,6 +62,8 @@ pub(crate) struct Order {
     /// Messages before the buffer's position: they are older than the session, or were meant for another one. They go next, in the
     /// order of their numbers.
     late: BTreeMap<u64, Arc<Entry>>,
+    /// The highest number of a late message that was not read from the store. Its sender may have sent more after it.
+    last_late_notification: u64,
     /// Whether a timer runs that lets further late messages arrive before the first is sent.
     is_collecting_late: bool,
     /// Whether a gap is being read from the store.
@@ -139,6 +141,7 @@ impl Session {
                 let late = self.order.buffer.insert(number, entry).filter(|late| self.is_recipient(late));
                 if let Some(late) = late {
                     self.order.late.insert(number, late);
+                    self.order.last_late_notification = self.order.last_late_notification.max(number);
                     if !std::mem::replace(&mut self.order.is_collecting_late, true) {
                         ctx.run_later(REORDER_TIME, |session, ctx| {
                             session.order.is_collecting_late = false;
@@ -178,7 +181,8 @@ impl Session {
             // Requests stay in order with messages (RFC 6120 §10.1). But before the client has sent presence, its messages can
             // wait for seconds, and it needs answers at once.
             Kind::Iq(_) => {
-                (self.order.buffer.has_pending() || self.order.is_collecting_late) && !self.is_early()
+                (self.order.buffer.has_pending() || !self.order.has_sent(self.order.last_late_notification))
+                    && !self.is_early()
             }
             // Presence overtakes the messages of others, but not those of its sender, such as an occupant of a room.
             Kind::Presence(_) => {

@@ -97,6 +97,11 @@ impl Drop for Detached {
 }
 
 impl Resumption {
+    /// Whether the session has no connection.
+    pub(super) fn is_detached(&self) -> bool {
+        self.waiting.is_some()
+    }
+
     /// The number of the last message that the previous actor has sent to the client.
     pub(super) fn position(&self) -> Option<u64> {
         self.carried.as_ref().and_then(|carried| carried.more.last)
@@ -304,7 +309,7 @@ impl Session {
                     logouts::unbind(&node, &jid, index, logout).await;
                     let (messages, answers) = split_unacknowledged(unsent, &jid);
                     for message in messages {
-                        routing::drive(&node, router::reroute(&node, message).into()).await;
+                        routing::drive(&node, router::reroute(&node, message, Some(index)).into()).await;
                     }
                     routing::drive(&node, answers).await;
                     routing::drive(&node, unavailable).await;

@@ -90,3 +90,22 @@ async fn a_session_that_is_on_its_way_holds_up_nobody_else() {
     carol.until("id='n3'", 1).await;
     assert_eq!(carol.ids(), [1, 3]);
 }
+
+#[actix_rt::test]
+async fn many_stanzas_wait_for_a_session_that_is_about_to_start() {
+    const COUNT: usize = 100;
+    let (_log, nodes) = cluster(2).await;
+    let (a, mut c) = (nodes[0].bind("a", "r").await, nodes[1].bind("c", "r").await);
+    let jid = FullJid::new("b@localhost/r").unwrap();
+    nodes[1].context.has_account(&jid.to_bare()).await;
+    let index = nodes[1].context.routes.bind(&jid).await.unwrap().index;
+    for number in 0..COUNT {
+        a.send(&message("b@localhost/r", "headline", number)).await;
+    }
+    // The tasks of a node start in order, so all others wait when this one is done.
+    a.send(&message("c@localhost/r", "headline", 0)).await;
+    c.until("id='n0'", 1).await;
+    let mut b = nodes[1].begin(&jid, index);
+    b.until("</message>", COUNT).await;
+    assert!(b.ids().into_iter().eq(0..COUNT), "{:?}", b.ids());
+}

@@ -386,7 +386,7 @@ cluster_tasks! {
         /// Whether the account has sent the message to another account.
         sent: bool,
         /// Whether the message stays pending in the store until a session has received it.
-        waits: bool,
+        is_pending: bool,
         /// The sessions that receive the message itself. Others may get a carbon copy.
         owed: Vec<BindIndex>,
         /// The message with all its namespaces; empty if no session there needs it.

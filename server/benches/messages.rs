@@ -14,7 +14,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_server::storage::{
     Account, AcknowledgeMessages, ArchiveDefault, ArchiveQuery, CreateAccount, DeliverySession,
-    EmbeddedOptions, InboxDelivery, InboxQuota, MessageOwner, ReadArchive, Settle, Storage, StorageEngine,
+    EmbeddedOptions, InboxAck, InboxDelivery, InboxQuota, MessageOwner, ReadArchive, Storage, StorageEngine,
     StoreMessage,
 };
 
@@ -41,9 +41,9 @@ fn message(number: u64, archive: bool) -> StoreMessage {
     );
     let archive = archive.then_some(ArchiveDefault::Always);
     let quota = InboxQuota { messages: u32::MAX, bytes: u64::MAX };
-    let takers = vec![DeliverySession { bind: BindIndex(7), device: None }];
+    let sessions = vec![DeliverySession { bind: BindIndex(7), device: None }];
     let expires = Timestamp::from_millis(u64::MAX);
-    let inbox = InboxDelivery { takers, expires, quota, each_device: false };
+    let inbox = InboxDelivery { sessions, expires, quota, each_device: false };
     let peer: Jid = to.clone().into();
     let sender = MessageOwner { owner: from.clone(), peer, outgoing: true, archive, inbox: None };
     let receiver =
@@ -68,10 +68,10 @@ async fn chat(storage: &Storage, tasks: u64, first: u64, count: u64, archive: bo
                 let mut arrived = Vec::new();
                 for number in (first + task..first + count).step_by(usize::try_from(tasks).unwrap()) {
                     let message = message(number, archive);
-                    let settle =
-                        Settle { user: message.owners[1].owner.clone(), id: message.id, device: None };
+                    let acknowledge =
+                        InboxAck { user: message.owners[1].owner.clone(), id: message.id, device: None };
                     storage.store_message(message).await.unwrap();
-                    arrived.push(settle);
+                    arrived.push(acknowledge);
                     if arrived.len() == 100 {
                         storage
                             .run(AcknowledgeMessages { messages: std::mem::take(&mut arrived) })

@@ -67,7 +67,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
                 number: 5,
                 id: StanzaId::from_bytes([9; 16]),
                 sent: false,
-                waits: true,
+                is_pending: true,
                 owed: vec![owner],
                 xml: xml(),
             }

@@ -233,7 +233,7 @@ impl ReceivedStanzas {
 /// make the stanza handled. A guard may be dropped on any thread.
 #[derive(Debug)]
 pub struct AckGuard {
-    inbound: Arc<ReceivedStanzas>,
+    received: Arc<ReceivedStanzas>,
     number: Count,
     /// Whether this is the session's own guard, not a clone.
     own: bool,
@@ -245,8 +245,8 @@ pub struct AckGuard {
 }
 
 impl AckGuard {
-    pub(super) fn new(inbound: Arc<ReceivedStanzas>, number: Count, own: bool) -> Self {
-        AckGuard { inbound, number, own, position: None, is_committed: false, never_handled: false }
+    pub(super) fn new(received: Arc<ReceivedStanzas>, number: Count, own: bool) -> Self {
+        AckGuard { received, number, own, position: None, is_committed: false, never_handled: false }
     }
 
     /// Ends the guard: its message is committed.
@@ -269,33 +269,33 @@ impl AckGuard {
     /// The session that has received the stanza, if its stream can be resumed.
     #[must_use]
     pub fn resumable_session(&self) -> Option<BindIndex> {
-        self.inbound.record.get().map(|record| record.bind)
+        self.received.record.get().map(|record| record.bind)
     }
 
     /// Called on the session's own guard before the session performs an effect. `last`: nothing that has to be stored can follow.
     pub fn mark_last(&self, last: bool) {
-        self.inbound.counter.lock().mark_last(self.number, last);
+        self.received.counter.lock().mark_last(self.number, last);
     }
 
     /// Whether a message of this stanza can be submitted to the store without waiting for the record or for earlier stanzas.
     #[must_use]
     pub fn is_ready_to_commit(&self) -> bool {
-        let counter = self.inbound.counter.lock();
+        let counter = self.received.counter.lock();
         !counter.needs_record() && !counter.needs_earlier_stanzas(self.number)
     }
 
     /// Waits until the store has the record of the stream, if it needs one. Returns `false` after a timeout.
     pub async fn wait_for_record(&self) -> bool {
-        let Some(record) = self.inbound.record.get() else { return true };
-        let stored = self.inbound.wait_until(|counter| !counter.needs_record());
+        let Some(record) = self.received.record.get() else { return true };
+        let stored = self.received.wait_until(|counter| !counter.needs_record());
         timeout_at(record.requested + RECORD_TIMEOUT, stored).await.is_ok()
     }
 
     /// Waits until a commit can count all earlier stanzas as handled. A slow stanza causes one timeout, not one per message.
     pub async fn wait_for_earlier_stanzas(&self) {
-        let handled = self.inbound.wait_until(|counter| !counter.needs_earlier_stanzas(self.number));
+        let handled = self.received.wait_until(|counter| !counter.needs_earlier_stanzas(self.number));
         if timeout(EARLIER_STANZA_TIMEOUT, handled).await.is_err() {
-            self.inbound.counter.lock().mark_first_slow();
+            self.received.counter.lock().mark_first_slow();
         }
     }
 
@@ -306,11 +306,12 @@ impl AckGuard {
     /// stream.
     #[must_use]
     pub fn assign_position(&mut self) -> Option<Handled> {
-        let record = self.inbound.record.get()?;
+        let record = self.received.record.get()?;
         if self.own || self.position.is_some() || faults::makes(Fault::HandledNotCommitted) {
             return None;
         }
-        let AssignedPosition { handled, position } = self.inbound.counter.lock().assign_position(self.number);
+        let AssignedPosition { handled, position } =
+            self.received.counter.lock().assign_position(self.number);
         self.position = Some(position);
         let EpochPosition { epoch, number } = position;
         let position = Some(CommitPosition { bind: record.bind, epoch, number });
@@ -321,7 +322,7 @@ impl AckGuard {
     /// void: their commits no longer say how many stanzas are handled.
     pub fn void_position(&mut self) {
         if let Some(EpochPosition { epoch, .. }) = self.position.take() {
-            self.inbound.change(|counter| counter.void_positions(epoch));
+            self.received.change(|counter| counter.void_positions(epoch));
         }
     }
 
@@ -330,7 +331,7 @@ impl AckGuard {
     /// another id. `xml` is the message as a standalone document. Returns `None` if the store has no record of the stream.
     #[must_use]
     pub fn stanza_id(&self, secret: &[u8; 32], message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
-        let record = self.inbound.record.get()?;
+        let record = self.received.record.get()?;
         let xml =
             without_delay(message).map_or(Cow::Borrowed(xml), |first| Cow::Owned(first.to_standalone()));
         let parts = [&record.key.hash[..], &self.number.0.to_be_bytes(), &xml];
@@ -357,8 +358,8 @@ pub(crate) fn without_delay(message: &Stanza) -> Option<Stanza> {
 
 impl Clone for AckGuard {
     fn clone(&self) -> Self {
-        self.inbound.counter.lock().add_part(self.number);
-        AckGuard::new(Arc::clone(&self.inbound), self.number, false)
+        self.received.counter.lock().add_part(self.number);
+        AckGuard::new(Arc::clone(&self.received), self.number, false)
     }
 }
 
@@ -371,13 +372,13 @@ impl Drop for AckGuard {
             return self.void_position();
         }
         let (advanced, actions) = {
-            let mut counter = self.inbound.counter.lock();
+            let mut counter = self.received.counter.lock();
             (counter.finish_part(self.number, self.own, self.position), counter.next_actions())
         };
         if advanced || self.position.is_some() {
-            self.inbound.progress.notify_waiters();
+            self.received.progress.notify_waiters();
         }
-        self.inbound.run_actions(actions);
+        self.received.run_actions(actions);
     }
 }
 
@@ -390,33 +391,33 @@ mod tests {
     #[tokio::test]
     async fn the_writer_is_woken_when_a_requested_acknowledgement_is_due() {
         let writer = Arc::new(Notify::new());
-        let inbound = ReceivedStanzas::new(Count(4), Arc::clone(&writer));
-        let first = inbound.begin();
+        let received = ReceivedStanzas::new(Count(4), Arc::clone(&writer));
+        let first = received.begin();
         assert_eq!(first.number(), Count(5));
         let committing = first.clone();
         drop(first);
-        assert_eq!(inbound.answer_request(), Count(4));
+        assert_eq!(received.answer_request(), Count(4));
         assert!(writer.notified().now_or_never().is_none());
-        let waiting = inbound.all_handled();
+        let waiting = received.all_handled();
         tokio::pin!(waiting);
         assert!(waiting.as_mut().now_or_never().is_none());
         std::thread::spawn(move || drop(committing)).join().unwrap();
         writer.notified().await;
         waiting.await;
-        assert_eq!((inbound.take_due(), inbound.take_due()), (Some(Count(5)), None));
+        assert_eq!((received.take_due(), received.take_due()), (Some(Count(5)), None));
     }
 
     #[tokio::test]
     async fn the_number_of_unhandled_stanzas_is_bounded() {
-        let inbound = ReceivedStanzas::new(Count(0), Arc::default());
-        let mut guards: Vec<AckGuard> = (0..MAX_UNHANDLED_STANZAS).map(|_| inbound.begin()).collect();
-        assert!(!inbound.has_room());
-        let room = inbound.room();
+        let received = ReceivedStanzas::new(Count(0), Arc::default());
+        let mut guards: Vec<AckGuard> = (0..MAX_UNHANDLED_STANZAS).map(|_| received.begin()).collect();
+        assert!(!received.has_room());
+        let room = received.room();
         tokio::pin!(room);
         assert!(room.as_mut().now_or_never().is_none());
         guards.swap_remove(0);
         room.await;
-        assert!(inbound.has_room());
+        assert!(received.has_room());
     }
 }
 
@@ -436,14 +437,14 @@ mod ack_guard_tests {
         let node = Arc::new(NodeContext::for_tests());
         let jid = FullJid::new("a@localhost/x").unwrap();
         let store = |end: fn(AckGuard)| {
-            let inbound = ReceivedStanzas::new(Count(0), Arc::default());
-            inbound.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
-            let mut guard = inbound.begin().clone();
+            let received = ReceivedStanzas::new(Count(0), Arc::default());
+            received.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
+            let mut guard = received.begin().clone();
             assert_eq!(guard.assign_position().unwrap().number, Count(1));
             end(guard);
-            let second = inbound.begin();
+            let second = received.begin();
             second.mark_last(true);
-            (inbound.handled(), second.clone().assign_position().unwrap().number)
+            (received.handled(), second.clone().assign_position().unwrap().number)
         };
         assert_eq!(store(AckGuard::mark_committed), (Count(1), Count(2)));
         assert_eq!(store(drop), (Count(0), Count(0)), "nor are later stanzas");
@@ -467,13 +468,13 @@ mod ack_guard_tests {
         let node = Arc::new(NodeContext::for_tests());
         let jid = FullJid::new("a@localhost/x").unwrap();
         let id = |inside: &str, to: &str| {
-            let inbound = ReceivedStanzas::new(Count(0), Arc::default());
-            inbound.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
+            let received = ReceivedStanzas::new(Count(0), Arc::default());
+            received.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
             let xml = format!(
                 "<message xmlns='jabber:client' from='{jid}' to='b@localhost{to}' id='1'>{inside}</message>"
             );
             let message = Stanza::parse(xml.parse().unwrap()).unwrap();
-            inbound.begin().stanza_id(&[1; 32], &message, &message.to_standalone()).unwrap()
+            received.begin().stanza_id(&[1; 32], &message, &message.to_standalone()).unwrap()
         };
         let (first, body) = (id("<body>x</body>", ""), "<body>x</body>");
         let delay = "<delay xmlns='urn:xmpp:delay' from='a@localhost/x' stamp='2026-11-26T22:00:00Z'/>";

@@ -142,7 +142,7 @@ pub struct JobOwner {
     /// In the receiver's pass: the hash of the stanza's sender. Later stanzas of this sender to the session wait for the job.
     pub sender: Option<u64>,
     /// In the sender's pass, on a stream with XEP-0198: the stanza is not acknowledged until the effects of the job are complete.
-    pub hold: Option<AckGuard>,
+    pub ack_guard: Option<AckGuard>,
 }
 
 /// A job in its queue.

@@ -151,13 +151,13 @@ pub fn least_priority(rule: Rule, priorities: impl Iterator<Item = i8>) -> Optio
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StoragePolicy {
     /// Whether the message stays pending for an absent receiver.
-    pub waits: bool,
+    pub is_pending: bool,
     /// Whether the message may be archived.
     pub archive: bool,
 }
 
 impl StoragePolicy {
-    const NOWHERE: StoragePolicy = StoragePolicy { waits: false, archive: false };
+    const NOWHERE: StoragePolicy = StoragePolicy { is_pending: false, archive: false };
 }
 
 /// Applies the table above to a stanza.
@@ -172,7 +172,7 @@ pub fn policy_of(stanza: &Stanza) -> StoragePolicy {
     };
     let hint = |name| stanza.element().children().any(|child| child.is(name, ns::HINTS));
     if hint("store") {
-        policy = StoragePolicy { waits: true, archive: true };
+        policy = StoragePolicy { is_pending: true, archive: true };
     }
     if hint("no-permanent-store") {
         policy.archive = false;
@@ -189,7 +189,7 @@ pub fn policy_of(stanza: &Stanza) -> StoragePolicy {
 #[must_use]
 pub fn is_archived_in_room(message: &Element) -> bool {
     let hint = |name| message.has_child(name, ns::HINTS);
-    (by_content(message).waits || hint("store")) && !hint("no-store") && !hint("no-permanent-store")
+    (by_content(message).is_pending || hint("store")) && !hint("no-store") && !hint("no-permanent-store")
 }
 
 fn by_content(message: &Element) -> StoragePolicy {
@@ -197,8 +197,8 @@ fn by_content(message: &Element) -> StoragePolicy {
     for child in message.children() {
         match weight(child) {
             ContentKind::None => {}
-            ContentKind::Passing => policy.waits = true,
-            ContentKind::Lasting => return StoragePolicy { waits: true, archive: true },
+            ContentKind::Passing => policy.is_pending = true,
+            ContentKind::Lasting => return StoragePolicy { is_pending: true, archive: true },
         }
     }
     policy
@@ -288,8 +288,8 @@ mod storage_policy_tests {
                 let xml = format!("<message xmlns='jabber:client' type='{kind}'>{content}{hints}</message>");
                 let found = policy_of(&Stanza::parse(xml.parse().unwrap()).unwrap());
                 let expected = match words.next().unwrap() {
-                    "A" => StoragePolicy { waits: true, archive: true },
-                    "w" => StoragePolicy { waits: true, archive: false },
+                    "A" => StoragePolicy { is_pending: true, archive: true },
+                    "w" => StoragePolicy { is_pending: true, archive: false },
                     "-" => StoragePolicy::NOWHERE,
                     other => panic!("{other}"),
                 };
@@ -315,6 +315,6 @@ mod storage_policy_tests {
         let hidden =
             "<message xmlns='jabber:client'><x xmlns='u:x'><no-store xmlns='urn:xmpp:hints'/></x></message>";
         let stanza = Stanza::parse(hidden.parse().unwrap()).unwrap();
-        assert!(policy_of(&stanza).waits, "a hint is a child of the message");
+        assert!(policy_of(&stanza).is_pending, "a hint is a child of the message");
     }
 }

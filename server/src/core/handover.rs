@@ -54,7 +54,7 @@ pub struct UnacknowledgedStanza {
     pub known: Option<StanzaId>,
     /// The id of the message in the store, if it is still pending there. Another session then reads it from the store, so this
     /// one does not deliver it elsewhere.
-    pub waited: Option<StanzaId>,
+    pub pending_id: Option<StanzaId>,
     /// Since when the stanza has been waiting for the client. `None` if an earlier session has already written the time into the
     /// bytes.
     pub since: Option<Instant>,
@@ -141,7 +141,7 @@ struct Unsent {
     bytes: Bytes,
     elsewhere: Option<Timestamp>,
     known: Option<StanzaId>,
-    waited: Option<StanzaId>,
+    pending_id: Option<StanzaId>,
 }
 
 /// Fields that were added after the first release. They are encoded last, and only for nodes that know them. This type never
@@ -203,11 +203,8 @@ impl TransferredSession {
         carried: Carried,
     ) -> Self {
         let unsent =
-            unsent.into_iter().map(|UnacknowledgedStanza { bytes, elsewhere, known, waited, .. }| Unsent {
-                bytes,
-                elsewhere,
-                known,
-                waited,
+            unsent.into_iter().map(|UnacknowledgedStanza { bytes, elsewhere, known, pending_id, .. }| {
+                Unsent { bytes, elsewhere, known, pending_id }
             });
         TransferredSession {
             index: BindIndex(0),
@@ -235,11 +232,11 @@ impl TransferredSession {
     pub fn take_unsent(&mut self) -> Vec<UnacknowledgedStanza> {
         let unsent = std::mem::take(&mut self.unsent).into_iter();
         unsent
-            .map(|Unsent { bytes, elsewhere, known, waited }| UnacknowledgedStanza {
+            .map(|Unsent { bytes, elsewhere, known, pending_id }| UnacknowledgedStanza {
                 bytes,
                 elsewhere,
                 known,
-                waited,
+                pending_id,
                 since: None,
             })
             .collect()
@@ -318,7 +315,7 @@ mod tests {
         };
         let elsewhere = Some(Timestamp::from_millis(6));
         let bytes = Bytes::from_static(b"<m/>");
-        let unsent = UnacknowledgedStanza { bytes, elsewhere, known: None, waited: None, since: None };
+        let unsent = UnacknowledgedStanza { bytes, elsewhere, known: None, pending_id: None, since: None };
         let ticket = Ticket { hash: [1; 32], seconds: 300 };
         let mut handed = TransferredSession::new(
             (NodeId::new(5), Timestamp::from_millis(4)),

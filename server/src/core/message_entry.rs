@@ -28,7 +28,7 @@ pub struct Entry {
     /// The sessions chosen to receive the message itself. Other sessions may get a carbon copy.
     pub owed: Vec<BindIndex>,
     /// Whether the message stays pending in the store until a session has received it.
-    pub waits: bool,
+    pub is_pending: bool,
 }
 
 impl Entry {

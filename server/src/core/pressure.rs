@@ -44,7 +44,7 @@ pub struct Pressure {
     /// The highest number of a message that did not fit into the mailbox. The session reads it from the store.
     unread_number: AtomicU64,
     /// Whether a message for this session arrived while the session was ending.
-    owed: AtomicBool,
+    missed_message: AtomicBool,
 }
 
 impl Pressure {
@@ -62,7 +62,7 @@ impl Pressure {
             ending: AtomicBool::new(false),
             displaced: AtomicBool::new(false),
             unread_number: AtomicU64::new(0),
-            owed: AtomicBool::new(false),
+            missed_message: AtomicBool::new(false),
         }
     }
 
@@ -103,13 +103,13 @@ impl Pressure {
 
     /// Records that a message for the session arrived while it was ending. Other sessions are notified when it has ended.
     pub fn set_missed_message(&self) {
-        self.owed.store(true, Ordering::Release);
+        self.missed_message.store(true, Ordering::Release);
     }
 
     /// Whether such a message arrived.
     #[must_use]
-    pub fn has_left_owed(&self) -> bool {
-        self.owed.load(Ordering::Acquire)
+    pub fn has_missed_message(&self) -> bool {
+        self.missed_message.load(Ordering::Acquire)
     }
 
     /// Sets the number of bytes that wait to be written to the client.

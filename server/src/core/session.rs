@@ -77,7 +77,7 @@ pub struct SessionState {
     /// The privacy lists of the user.
     privacy: Privacy,
     /// The guard of the client's stanza whose effects are being performed, on a stream with XEP-0198.
-    in_hand: Option<AckGuard>,
+    ack_guard: Option<AckGuard>,
     /// Set while the session is invisible (XEP-0186). The value says whether it asks for the presence of others.
     invisible: Option<bool>,
     /// Whether the client wants carbon copies (XEP-0280), and which messages were copied.
@@ -122,7 +122,7 @@ impl SessionState {
             seen: KnownPresences::default(),
             took_over: false,
             privacy: Privacy::default(),
-            in_hand: None,
+            ack_guard: None,
             invisible: None,
             carbons: Carbons::default(),
             archive: None,
@@ -176,13 +176,13 @@ impl SessionState {
     /// The guard of the client's stanza whose effects are being performed, on a stream with XEP-0198. If something has to be
     /// committed for the stanza, the guard is cloned. The server does not acknowledge the stanza until the clone is dropped.
     #[must_use]
-    pub fn in_hand(&self) -> Option<&AckGuard> {
-        self.in_hand.as_ref()
+    pub fn ack_guard(&self) -> Option<&AckGuard> {
+        self.ack_guard.as_ref()
     }
 
     /// Sets the guard of the current stanza, and returns the previous one.
-    pub fn set_in_hand(&mut self, hold: Option<AckGuard>) -> Option<AckGuard> {
-        std::mem::replace(&mut self.in_hand, hold)
+    pub fn replace_ack_guard(&mut self, ack_guard: Option<AckGuard>) -> Option<AckGuard> {
+        std::mem::replace(&mut self.ack_guard, ack_guard)
     }
 
     /// The user's subscription with a contact.

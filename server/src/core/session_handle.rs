@@ -233,7 +233,7 @@ impl SessionHandle {
     pub fn notify_message(&self, entry: &Arc<Entry>) -> bool {
         let _open = self.gate.read();
         if self.pressure.is_ending() {
-            if entry.waits && entry.is_recipient(self.index) {
+            if entry.is_pending && entry.is_recipient(self.index) {
                 self.pressure.set_missed_message();
             }
             return false;
@@ -276,12 +276,12 @@ impl SessionHandle {
     pub async fn return_effects(
         &self,
         effects: Effects,
-        (sender, hold): (Option<u64>, Option<AckGuard>),
+        (sender, ack_guard): (Option<u64>, Option<AckGuard>),
         order_guard: impl Send,
     ) -> Effects {
         let (effects, mut order_guard) = (Arc::new(Mutex::new(effects)), Some(order_guard));
         loop {
-            let back = JobEffects { effects: Arc::clone(&effects), sender, hold: hold.clone() };
+            let back = JobEffects { effects: Arc::clone(&effects), sender, ack_guard: ack_guard.clone() };
             match self.actor.return_effects(back).await {
                 Ok(true) => return Effects::new(),
                 Ok(false) => {
@@ -535,7 +535,7 @@ pub struct JobEffects {
     /// In the receiver's pass: the hash of the stanza's sender, whose later stanzas wait for these effects.
     pub sender: Option<u64>,
     /// In the sender's pass: the guard that delays the acknowledgement of the stanza until the effects are performed.
-    pub hold: Option<AckGuard>,
+    pub ack_guard: Option<AckGuard>,
 }
 
 /// Check whether receipts are overdue. The answer says whether another check is necessary.

@@ -63,7 +63,7 @@ pub struct Records {
 struct Batch {
     changes: Vec<StreamChange>,
     /// The streams of all changes after the first `others`, each with the number that is written.
-    notes: Vec<(Weak<ReceivedStanzas>, Count)>,
+    counts: Vec<(Weak<ReceivedStanzas>, Count)>,
     others: usize,
 }
 
@@ -79,8 +79,8 @@ struct State {
 
 impl Records {
     /// Creates the record of a stream that begins or continues on this node. The messages of the stream wait for it.
-    pub fn began(node: &Arc<NodeContext>, inbound: &Arc<ReceivedStanzas>, record: StreamRecord) {
-        submit(node, create_with_retries(Arc::downgrade(node), Arc::downgrade(inbound), record));
+    pub fn began(node: &Arc<NodeContext>, received: &Arc<ReceivedStanzas>, record: StreamRecord) {
+        submit(node, create_with_retries(Arc::downgrade(node), Arc::downgrade(received), record));
     }
 
     /// Records that a stream was closed in order, or how many stanzas were handled when its session ended. The returned future is
@@ -110,9 +110,9 @@ impl Records {
     }
 
     /// Queues a stream with more handled stanzas than recorded. It is called once until the number is written.
-    pub(crate) fn queue_count(node: &Arc<NodeContext>, inbound: &Arc<ReceivedStanzas>) {
+    pub(crate) fn queue_count(node: &Arc<NodeContext>, received: &Arc<ReceivedStanzas>) {
         let mut state = node.records.state.lock();
-        state.unrecorded.push_back(Arc::downgrade(inbound));
+        state.unrecorded.push_back(Arc::downgrade(received));
         state.start_writing(node);
     }
 
@@ -125,16 +125,16 @@ impl Records {
         let mut state = self.state.lock();
         let others = state.changes.len().min(MAX_CHANGES);
         let mut changes: Vec<_> = state.changes.drain(..others).collect();
-        let mut notes = Vec::new();
+        let mut counts = Vec::new();
         while changes.len() < MAX_CHANGES
             && let Some(weak) = state.unrecorded.pop_front()
         {
-            if let Some(handled) = weak.upgrade().and_then(|inbound| inbound.begin_write()) {
-                notes.push((weak, handled.number));
+            if let Some(handled) = weak.upgrade().and_then(|received| received.begin_write()) {
+                counts.push((weak, handled.number));
                 changes.push(StreamChange::Handled(handled));
             }
         }
-        Batch { changes, notes, others }
+        Batch { changes, counts, others }
     }
 
     /// Writes all changes.
@@ -143,7 +143,7 @@ impl Records {
     /// The error of the store. The changes are then written the next time. Writing them twice has no further effect.
     pub async fn flush(&self, node: &NodeContext) -> Result<(), StorageError> {
         loop {
-            let Batch { changes, notes, others } = self.take();
+            let Batch { changes, counts, others } = self.take();
             if changes.is_empty() {
                 return Ok(());
             }
@@ -154,9 +154,9 @@ impl Records {
                 let room = MAX_WAITING.saturating_sub(state.changes.len());
                 state.changes.splice(..0, others.into_iter().take(room));
             }
-            for (inbound, number) in notes {
-                if let Some(inbound) = inbound.upgrade() {
-                    inbound.end_write(number, result.is_ok());
+            for (received, number) in counts {
+                if let Some(received) = received.upgrade() {
+                    received.end_write(number, result.is_ok());
                 }
             }
             result?;
@@ -191,7 +191,7 @@ fn submit(node: &NodeContext, write: impl Future<Output = ()> + Send + 'static) 
 /// error is permanent.
 async fn create_with_retries(
     node: Weak<NodeContext>,
-    inbound: Weak<ReceivedStanzas>,
+    received: Weak<ReceivedStanzas>,
     mut record: StreamRecord,
 ) {
     let Some((storage, lease)) = node.upgrade().map(|node| (node.storage.clone(), node.lease.clone())) else {
@@ -204,11 +204,11 @@ async fn create_with_retries(
             () = lease.lost() => Err(StorageError::Unknown),
             result = storage.run(ChangeStreams { changes: vec![StreamChange::Began(record.clone())] }) => result,
         };
-        let Some(inbound) = inbound.upgrade() else { return };
-        let Err(error) = result else { return inbound.record_stored(record.handled) };
+        let Some(received) = received.upgrade() else { return };
+        let Err(error) = result else { return received.record_stored(record.handled) };
         warn!(jid = %record.key.jid, %error, "the record of a stream could not be made");
         if !error.is_passing() {
-            return inbound.record_missing();
+            return received.record_missing();
         }
         tokio::time::sleep(CREATE_RETRY_DELAY).await;
         let route = node.upgrade().and_then(|node| node.routes.locate(&record.key.jid));
@@ -216,7 +216,7 @@ async fn create_with_retries(
             // The session has ended, or the node has lost its lease.
             return;
         }
-        record.handled = inbound.handled();
+        record.handled = received.handled();
     }
 }
 

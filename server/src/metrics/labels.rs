@@ -62,12 +62,12 @@ labels! {
         PerIpLimit = "per_ip_limit",
     }
     /// The result of storing a message.
-    pub Keep {
+    pub StoreResult {
         /// The message was stored as the accounts of its sender and its receiver have configured it.
-        Kept = "kept",
-        /// The store did not accept the message, because it has no room or is not available. The sender gets an error, except with
-        /// `messages.durability = "memory"` if the receiver has the message.
-        Refused = "refused",
+        Stored = "kept",
+        /// The store did not accept the message, because it has no room or is not available. The sender gets an error, or its
+/// stream ends.
+Refused = "refused",
         /// The stream of the sender had already ended, so its client sends the message again.
         Closed = "closed",
     }
@@ -196,7 +196,7 @@ labels! {
         /// The server has handled the stanza, for itself or for an account.
         Handled = "handled",
         /// The message was stored, because its receiver was absent.
-        Kept = "kept",
+        Pending = "kept",
         /// The stanza could not be delivered, and its sender got an error.
         Bounced = "bounced",
     }
@@ -217,7 +217,7 @@ labels! {
         /// The session already had the message, because it arrived in two ways.
         Twice = "twice",
         /// The acknowledgement of a stored message was discarded, because too many were waiting. The message is delivered again.
-        SettlesFull = "settles_full",
+        AcksFull = "settles_full",
         /// A presence was discarded, because the queue of the component was full.
         InboxFull = "inbox_full",
         /// A presence or roster change was discarded, because the connection to another node was full for a long time.

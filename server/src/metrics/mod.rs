@@ -5,11 +5,11 @@
 
 mod cluster;
 mod files;
-mod keeping;
 mod labels;
 mod module;
 mod rooms;
 mod storage;
+mod stored_messages;
 mod streams;
 mod table;
 mod turns;
@@ -27,15 +27,15 @@ use althing_proto::time::Timestamp;
 
 pub use cluster::{ClusterCollector, ClusterMetrics};
 pub use files::FileMetrics;
-pub use keeping::StoredMessageMetrics;
 pub use labels::{
-    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, Keep, Listener, Login,
-    OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, WebAnswer,
+    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, Listener, Login,
+    OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult, WebAnswer,
 };
 use labels::{Counters, Counters2, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use rooms::RoomMetrics;
+pub use stored_messages::StoredMessageMetrics;
 pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
 pub use turns::ThrottleMetrics;
@@ -81,7 +81,7 @@ pub struct NodeMetrics {
     /// Metrics of chat rooms.
     pub rooms: RoomMetrics,
     /// Metrics of stored messages.
-    pub keeping: StoredMessageMetrics,
+    pub stored_messages: StoredMessageMetrics,
     components: IntGauge,
     component_handshakes: Counters<Attachment>,
     component_stanzas: Counters2<Direction, Name>,
@@ -156,7 +156,7 @@ impl NodeMetrics {
             turns: ThrottleMetrics::new(&make)?,
             files: FileMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
-            keeping: StoredMessageMetrics::new(&make)?,
+            stored_messages: StoredMessageMetrics::new(&make)?,
             components: make.gauge("althing_components")?,
             component_handshakes: make.by_label("althing_component_handshakes_total")?,
             component_stanzas: Counters2::new(&make.counters("althing_component_stanzas_total")?),

@@ -1,8 +1,8 @@
 //! A table of all metrics of a node. They are registered from it, and the reference page is generated from it.
 
 use super::labels::{
-    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, Keep, Listener, Login,
-    Name, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, WebAnswer,
+    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, Listener, Login, Name,
+    OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult, WebAnswer,
 };
 
 /// The type of a metric.
@@ -396,7 +396,7 @@ const VALUES: &[(&str, &str, Values)] = &[
     ("althing_connections_accepted_total", "listener", Listener::VALUES),
     ("althing_connections_rejected_total", "reason", Rejection::VALUES),
     ("althing_binds_refused_total", "reason", BindRefused::VALUES),
-    ("althing_keeps_total", "result", Keep::VALUES),
+    ("althing_keeps_total", "result", StoreResult::VALUES),
     ("althing_web_requests_total", "answer", WebAnswer::VALUES),
     ("althing_file_requests_total", "answer", FileRequest::VALUES),
     ("althing_streams_resumed_total", "result", Resumed::VALUES),

@@ -77,7 +77,7 @@ fn given(receipt: Receipt) -> Effect {
 
 /// Whether clients can enable receipts. Messages must stay in the store until a client has received them.
 fn is_on(node: &NodeContext) -> bool {
-    node.config().receipts.enabled && stored_messages::is_pending(node)
+    node.config().receipts.enabled && stored_messages::has_inbox(node)
 }
 
 fn enable(packet: &Packet, node: &NodeContext) -> Outcome {

@@ -408,14 +408,14 @@ impl<W: AsyncWrite + Send + Unpin + 'static> External<W> {
 impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
     async fn receive(
         &mut self,
-        letters: &mut VecDeque<QueuedStanza>,
+        items: &mut VecDeque<QueuedStanza>,
         node: &Arc<NodeContext>,
     ) -> Result<Effects, Ending> {
         self.buffer.clear();
         self.ends.clear();
         self.written = 0;
-        for letter in &*letters {
-            self.buffer.extend_from_slice(&letter.stanza.to_bytes());
+        for item in &*items {
+            self.buffer.extend_from_slice(&item.stanza.to_bytes());
             self.ends.push_back(self.buffer.len());
         }
         while self.written < self.buffer.len() {
@@ -425,7 +425,7 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
             self.write_some(self.stall).await.map_err(|error| self.broken(&error))?;
             while self.ends.front().is_some_and(|end| *end <= self.written) {
                 self.ends.pop_front();
-                if let Some(QueuedStanza { stanza, .. }) = letters.pop_front() {
+                if let Some(QueuedStanza { stanza, .. }) = items.pop_front() {
                     debug!(stop = "stream.component", direction = "out", id = stanza.id(), jid = %self.handle.jid);
                     node.metrics.component_stanza(stanza.kind(), Direction::Out);
                 }

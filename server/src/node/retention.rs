@@ -131,7 +131,7 @@ mod tests {
     async fn keep(node: &NodeContext, number: u64) {
         let config = node.config();
         let inbox = InboxDelivery {
-            takers: Vec::new(),
+            sessions: Vec::new(),
             expires: config.offline.expires(day(number)),
             quota: config.offline.quota(),
             each_device: false,

@@ -367,10 +367,10 @@ fn stanza(xml: &[u8]) -> Result<Stanza, TaskRefusal> {
 
 /// The message of which another node notifies this one.
 fn entry(task: NotifyMessage) -> Result<Entry, TaskRefusal> {
-    let NotifyMessage { account, number, id, sent, waits, owed, xml } = task;
+    let NotifyMessage { account, number, id, sent, is_pending, owed, xml } = task;
     let message = if xml.is_empty() { None } else { Some(stanza(&xml)?) };
     let way = if sent { Way::Sent } else { Way::Received };
-    Ok(Entry { account, number: (number > 0).then_some(number), id, way, message, owed, waits })
+    Ok(Entry { account, number: (number > 0).then_some(number), id, way, message, owed, is_pending })
 }
 
 /// The session of this node with this address and this bind index.

@@ -34,7 +34,7 @@ use crate::core::published_presence::Avatar;
 use crate::metrics::Dropped;
 
 /// How long [`notify_and_wait`] waits for the sessions of one node.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Notifies all sessions of `account` of an event. `routing/overflow.rs` handles full links.
 pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
@@ -80,11 +80,11 @@ pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: 
         Ok(task) => tell_and_wait(node, target, task, sessions).await,
         Err(problem) => cannot_send(node, account, &problem),
     });
-    let _in_time = join(timeout(PATIENCE, here), join_all(elsewhere)).await;
+    let _in_time = join(timeout(ANSWER_TIMEOUT, here), join_all(elsewhere)).await;
 }
 
 async fn tell_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTask, sessions: Vec<FullJid>) {
-    if node.links.ask(target, task.clone(), PATIENCE).await.is_err() {
+    if node.links.ask(target, task.clone(), ANSWER_TIMEOUT).await.is_err() {
         // The node may have handled the first task. Handling an event twice does no harm.
         node.routing().overflow.tell(node, target, task);
         return;
@@ -92,7 +92,7 @@ async fn tell_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTas
     // A session answers this question after it has handled the event.
     let described = sessions.into_iter().map(|jid| {
         let task = DescribeSession { jid };
-        node.links.ask(target, task.into(), PATIENCE)
+        node.links.ask(target, task.into(), ANSWER_TIMEOUT)
     });
     join_all(described).await;
 }

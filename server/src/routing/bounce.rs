@@ -14,7 +14,7 @@ use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;
 use crate::metrics::{Delivery, Dropped};
-use crate::storage::{Settle, StorageError};
+use crate::storage::{InboxAck, StorageError};
 
 /// No session is available (RFC 6121 §8.5).
 pub fn unavailable(node: &NodeContext, stanza: &Stanza) -> Effects {
@@ -27,7 +27,7 @@ pub fn congested(node: &Arc<NodeContext>, stanza: &Stanza) -> Effects {
         && let Some(id) = message_entry::id_of(stanza, &account)
     {
         // The message was stored at the first attempt. It must not stay pending, because its sender gets an error now.
-        InboxAcks::queue(node, Settle { user: account, id, device: None });
+        InboxAcks::queue(node, InboxAck { user: account, id, device: None });
     }
     let text = "the recipient receives faster than it can handle";
     answer(node, stanza, StanzaError::new(StanzaCondition::ResourceConstraint, text))
@@ -46,7 +46,7 @@ pub fn no_room(node: &NodeContext, stanza: &Stanza) -> Effects {
 }
 
 /// The message could not be stored.
-pub fn not_kept(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> Effects {
+pub fn not_stored(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> Effects {
     let error = match error {
         // XEP-0160 §2 step 3 proposes `service-unavailable`, but a sender could not tell this from a permanent error.
         StorageError::Full { .. } => {

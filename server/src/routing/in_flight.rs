@@ -145,7 +145,7 @@ const MAX_PERMITS: usize = 1_024;
 const MAX_PERMITS_PER_SENDER_GROUP: usize = MAX_PERMITS / 4;
 
 /// The number of groups that senders are distributed to by a hash. Each group has [`MAX_PERMITS_PER_SENDER_GROUP`] permits.
-const SHARES: usize = 64;
+const SENDER_GROUPS: usize = 64;
 
 /// The permit to store a message. It consists of one permit of the node and one of the sender's group.
 #[derive(Debug)]
@@ -158,7 +158,7 @@ pub struct StorePermit {
 #[derive(Debug)]
 pub struct StorePermits {
     all: Arc<Semaphore>,
-    shares: [Arc<Semaphore>; SHARES],
+    shares: [Arc<Semaphore>; SENDER_GROUPS],
     hashes: RandomState,
 }
 
@@ -173,7 +173,7 @@ impl StorePermits {
     /// The permits of a sender's group. All sessions of an account belong to the same group.
     fn of(&self, sender: Option<&Jid>) -> Arc<Semaphore> {
         let hash = self.hashes.hash_one(sender.map(|jid| (jid.node(), jid.domain())));
-        let place = usize::try_from(hash % SHARES as u64).unwrap_or(0);
+        let place = usize::try_from(hash % SENDER_GROUPS as u64).unwrap_or(0);
         self.shares.get(place).map_or_else(|| Arc::clone(&self.all), Arc::clone)
     }
 
@@ -249,15 +249,15 @@ mod places_tests {
     async fn a_sender_leaves_places_to_others() {
         let node = NodeContext::for_tests();
         let [phone, desk] = ["a@localhost/phone", "a@localhost/desk"].map(|jid| Jid::new(jid).unwrap());
-        let places = &node.routing().permits;
+        let permits = &node.routing().permits;
         let mut taken: Vec<_> =
-            std::iter::from_fn(|| places.free(Some(&phone))).take(MAX_PERMITS + 1).collect();
+            std::iter::from_fn(|| permits.free(Some(&phone))).take(MAX_PERMITS + 1).collect();
         assert_eq!(taken.len(), MAX_PERMITS_PER_SENDER_GROUP);
         let next = node.routing().permits.next(Some(&desk));
         tokio::pin!(next);
         assert!(next.as_mut().now_or_never().is_none(), "it is the same sender");
         let others = (0..MAX_PERMITS).map(|number| Jid::new(&format!("b{number}@localhost/x")).unwrap());
-        let found = others.filter(|other| places.free(Some(other)).is_some()).count();
+        let found = others.filter(|other| permits.free(Some(other)).is_some()).count();
         assert!(found > MAX_PERMITS * 9 / 10, "{found}");
         taken.pop();
         assert!(next.await.is_some());

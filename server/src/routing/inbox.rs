@@ -31,18 +31,18 @@ use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::session::{SenderFilter, SessionState};
 use crate::storage::{
-    AcknowledgeMessages, DeviceId, GetInboxMessage, GetInboxSummary, InboxEntry, InboxMessage, ListInbox,
-    MAX_PAGE, Settle, StorageError,
+    AcknowledgeMessages, DeviceId, GetInboxMessage, GetInboxSummary, InboxAck, InboxEntry, InboxMessage,
+    ListInbox, MAX_PAGE, StorageError,
 };
 
 /// The maximum number of messages that are examined to find out whether one is pending.
-const MOST_LOOKED_AT: usize = 10 * MAX_PAGE;
+const MAX_EXAMINED: usize = 10 * MAX_PAGE;
 
 /// The number of messages that are read from the store at the same time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_READS: usize = 8;
 
 /// How long another node may take to answer whether a client there fetches its messages itself.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of locks that accounts are distributed to by a hash.
 const CLAIM_LOCKS: usize = 1_024;
@@ -174,7 +174,7 @@ impl Reader {
         Ok(Page { entries, next })
     }
 
-    /// Whether a message is pending that is not on its way to a session. Examines the first [`MOST_LOOKED_AT`] messages.
+    /// Whether a message is pending that is not on its way to a session. Examines the first [`MAX_EXAMINED`] messages.
     ///
     /// # Errors
     /// [`StorageError`].
@@ -183,7 +183,7 @@ impl Reader {
             return Ok(false);
         }
         let (live, mut after) = (self.live().await?, None);
-        for _ in 0..MOST_LOOKED_AT / MAX_PAGE {
+        for _ in 0..MAX_EXAMINED / MAX_PAGE {
             let page = self.page(&live, after, MAX_PAGE).await?;
             if !page.entries.is_empty() {
                 return Ok(true);
@@ -260,13 +260,13 @@ impl Reader {
     /// [`StorageError`].
     pub async fn again(&self, ids: &[StanzaId]) -> Result<(Vec<Stanza>, Vec<StanzaId>), StorageError> {
         let (mut messages, mut gone) = (Vec::new(), Vec::new());
-        for some in ids.chunks(AT_ONCE) {
+        for some in ids.chunks(MAX_CONCURRENT_READS) {
             let read = some
                 .iter()
                 .map(|id| self.node.storage.ask(GetInboxMessage { user: self.account.clone(), id: *id }));
             for (message, id) in join_all(read).await.into_iter().zip(some) {
                 let message = message?.filter(|message| !message.retracted);
-                match message.and_then(|message| waited(&message, &self.account)) {
+                match message.and_then(|message| with_id_and_delay(&message, &self.account)) {
                     Some(stanza) => messages.push(stanza),
                     None => gone.push(*id),
                 }
@@ -280,8 +280,11 @@ impl Reader {
     /// # Errors
     /// [`StorageError`].
     pub async fn mark_received(&self, ids: impl IntoIterator<Item = StanzaId>) -> Result<u32, StorageError> {
-        let settle = |id| Settle { user: self.account.clone(), id, device: self.device };
-        self.node.storage.run(AcknowledgeMessages { messages: ids.into_iter().map(settle).collect() }).await
+        let acknowledge = |id| InboxAck { user: self.account.clone(), id, device: self.device };
+        self.node
+            .storage
+            .run(AcknowledgeMessages { messages: ids.into_iter().map(acknowledge).collect() })
+            .await
     }
 
     /// Removes all pending messages, at least for this device. Messages on their way to a session stay.
@@ -356,7 +359,7 @@ pub async fn has_fetching_client(node: &NodeContext, account: &BareJid, own: Bin
         return true;
     }
     for (target, sessions) in elsewhere {
-        let reply = node.links.ask(target, CountFetching { sessions }.into(), PATIENCE).await;
+        let reply = node.links.ask(target, CountFetching { sessions }.into(), ANSWER_TIMEOUT).await;
         if matches!(reply, Ok(TaskReply::CountFetching(count)) if count > 0) {
             return true;
         }
@@ -373,7 +376,7 @@ pub fn count_fetching(node: &NodeContext, sessions: &[BindIndex]) -> u64 {
 
 /// The message as its receiver gets it: with its stanza-id (XEP-0359) and the time of its arrival.
 #[must_use]
-pub fn waited(message: &InboxMessage, account: &BareJid) -> Option<Stanza> {
+pub fn with_id_and_delay(message: &InboxMessage, account: &BareJid) -> Option<Stanza> {
     let stanza = delayed(&Stanza::from_standalone(&message.xml)?, account, message.stamp);
     Some(stanza.with_child(message_entry::stanza_id(account, message.id)))
 }

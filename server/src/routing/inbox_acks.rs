@@ -22,7 +22,7 @@ use althing_proto::stanza_id::StanzaId;
 use crate::core::context::NodeContext;
 use crate::core::wait;
 use crate::metrics::Dropped;
-use crate::storage::{AcknowledgeEarlyMessages, DeviceId, MAX_PAGE, Settle};
+use crate::storage::{AcknowledgeEarlyMessages, DeviceId, InboxAck, MAX_PAGE};
 
 /// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.
 const MAX_WAITING: usize = 65_536;
@@ -59,17 +59,17 @@ struct State {
     /// The number of acknowledgements in `unstored`.
     count: usize,
     /// Those that are to be written next.
-    waiting: VecDeque<Settle>,
+    waiting: VecDeque<InboxAck>,
     /// Whether a writer is running. It checks `waiting` again before it ends.
     is_writing: bool,
 }
 
 impl InboxAcks {
     /// Queues the acknowledgement of a message.
-    pub fn queue(node: &Arc<NodeContext>, ack: Settle) {
+    pub fn queue(node: &Arc<NodeContext>, ack: InboxAck) {
         let mut state = node.routing().acks.state.lock();
         if state.count >= MAX_WAITING {
-            node.metrics.dropped(Dropped::SettlesFull);
+            node.metrics.dropped(Dropped::AcksFull);
         } else if state
             .unstored
             .entry(ack.user.clone())
@@ -105,7 +105,7 @@ impl InboxAcks {
 
     /// Whether this message is one of them.
     #[must_use]
-    pub fn has_arrived(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
+    pub fn is_acknowledged(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
         let state = self.state.lock();
         state
             .unstored
@@ -115,7 +115,7 @@ impl InboxAcks {
 }
 
 impl State {
-    fn push(&mut self, node: &Arc<NodeContext>, ack: Settle) {
+    fn push(&mut self, node: &Arc<NodeContext>, ack: InboxAck) {
         self.waiting.push_back(ack);
         if !std::mem::replace(&mut self.is_writing, true) {
             node.runtime.spawn(write(Arc::clone(node)));
@@ -125,14 +125,14 @@ impl State {
     }
 
     /// Takes the acknowledgements for the next change. If there are none, the writer has to end.
-    fn take_batch(&mut self) -> Option<Vec<Settle>> {
+    fn take_batch(&mut self) -> Option<Vec<InboxAck>> {
         let count = self.waiting.len().min(MAX_PAGE);
         self.is_writing = count > 0;
         self.is_writing.then(|| self.waiting.drain(..count).collect())
     }
 
     /// Records that an acknowledgement was written. Returns the pause after which it has to be repeated, if so.
-    fn finish(&mut self, Settle { user, id, device }: &Settle, is_unknown: bool) -> Option<Duration> {
+    fn finish(&mut self, InboxAck { user, id, device }: &InboxAck, is_unknown: bool) -> Option<Duration> {
         let acks = self.unstored.get_mut(user)?;
         let misses = acks.remove(&(*id, *device))?;
         if let Some(delay) = REPEAT_DELAYS_MS.get(misses).filter(|_| is_unknown) {
@@ -156,7 +156,7 @@ async fn write(node: Arc<NodeContext>) {
         }
         let Some(batch) = acks.state.lock().take_batch() else { return };
         let unknown = write_batch(&node, &batch).await;
-        node.metrics.keeping.settled(batch.len().saturating_sub(unknown.len()) as u64);
+        node.metrics.stored_messages.add_received(batch.len().saturating_sub(unknown.len()) as u64);
         let mut state = acks.state.lock();
         for (index, ack) in (0..).zip(batch) {
             if let Some(delay) = state.finish(&ack, unknown.binary_search(&index).is_ok()) {
@@ -172,7 +172,7 @@ async fn write(node: Arc<NodeContext>) {
 }
 
 /// Writes acknowledgements to the store. Returns the positions of those whose messages the store does not know, in order.
-async fn write_batch(node: &NodeContext, batch: &[Settle]) -> Vec<u32> {
+async fn write_batch(node: &NodeContext, batch: &[InboxAck]) -> Vec<u32> {
     for attempt in 1..=ATTEMPTS {
         // Repeating this change does no harm.
         match node.storage.run(AcknowledgeEarlyMessages { messages: batch.to_vec() }).await {
@@ -203,15 +203,15 @@ mod tests {
         node.has_account(&user).await;
         let [phone, desk] = [1, 2].map(|device| Some(DeviceId(device)));
         let [early, refused] = [7, 8].map(|byte| StanzaId::from_bytes([byte; 16]));
-        InboxAcks::queue(&node, Settle { user: user.clone(), id: early, device: phone });
-        InboxAcks::queue(&node, Settle { user: user.clone(), id: refused, device: None });
-        let settles = &node.routing().acks;
-        assert_eq!(settles.arrived(&user, phone).len(), 2);
-        assert_eq!(settles.arrived(&user, desk), [refused], "that one is for nobody");
+        InboxAcks::queue(&node, InboxAck { user: user.clone(), id: early, device: phone });
+        InboxAcks::queue(&node, InboxAck { user: user.clone(), id: refused, device: None });
+        let acks = &node.routing().acks;
+        assert_eq!(acks.arrived(&user, phone).len(), 2);
+        assert_eq!(acks.arrived(&user, desk), [refused], "that one is for nobody");
         let known = [(early, phone), (early, desk), (refused, desk)];
-        assert_eq!(known.map(|(id, at)| settles.has_arrived(&user, id, at)), [true, false, true]);
-        InboxAcks::queue(&node, Settle { user: user.clone(), id: early, device: desk });
-        assert_eq!(settles.arrived(&user, desk).len(), 2);
+        assert_eq!(known.map(|(id, at)| acks.is_acknowledged(&user, id, at)), [true, false, true]);
+        InboxAcks::queue(&node, InboxAck { user: user.clone(), id: early, device: desk });
+        assert_eq!(acks.arrived(&user, desk).len(), 2);
     }
 
     /// A message may be acknowledged before it is stored, because nodes of older releases deliver before the commit.
@@ -221,17 +221,17 @@ mod tests {
         let user = BareJid::new("b@localhost").unwrap();
         node.has_account(&user).await;
         let id = StanzaId::from_bytes([7; 16]);
-        InboxAcks::queue(&node, Settle { user: user.clone(), id, device: None });
+        InboxAcks::queue(&node, InboxAck { user: user.clone(), id, device: None });
         // A session that moves to another node takes this list along, although the store does not know the message yet.
         assert_eq!(node.routing().acks.arrived(&user, None), [id]);
         let flushed = node.routing().acks.flush(&user);
-        let kept = async {
+        let stored = async {
             // Wait for the first attempt, at which the store does not know the message.
             while !node.routing().acks.state.lock().waiting.is_empty() {
                 tokio::task::yield_now().await;
             }
             let inbox = InboxDelivery {
-                takers: vec![DeliverySession { bind: althing_cluster::routes::BindIndex(1), device: None }],
+                sessions: vec![DeliverySession { bind: althing_cluster::routes::BindIndex(1), device: None }],
                 expires: node.now().after(RETRY_DELAY),
                 quota: InboxQuota { messages: 9, bytes: 99 },
                 each_device: false,
@@ -250,8 +250,8 @@ mod tests {
                 .unwrap();
             assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 1);
         };
-        tokio::join!(flushed, kept);
-        assert!(!node.routing().acks.has_arrived(&user, id, None), "nobody has to know it any more");
+        tokio::join!(flushed, stored);
+        assert!(!node.routing().acks.is_acknowledged(&user, id, None), "nobody has to know it any more");
         assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 0);
     }
 }

@@ -87,14 +87,14 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
     let is_copied =
         || entry.message.as_ref().is_some_and(|message| message_entry::is_eligible(message, entry.way));
     let mut elsewhere = Vec::new();
-    for (target, is_owed) in nodes {
-        let xml = entry.message.as_ref().filter(|_| is_owed || is_copied());
+    for (target, has_recipient) in nodes {
+        let xml = entry.message.as_ref().filter(|_| has_recipient || is_copied());
         let task = NotifyMessage {
             account: entry.account.clone(),
             number: entry.number.unwrap_or(0),
             id: entry.id,
             sent: entry.way == Way::Sent,
-            waits: entry.waits,
+            is_pending: entry.is_pending,
             owed: entry.owed.clone(),
             xml: xml.map_or_else(Bytes::new, |message| message.to_standalone().into()),
         };
@@ -133,7 +133,9 @@ fn notify_session(
         let (own, entry) = (Arc::clone(node), Arc::clone(entry));
         let notify = move |session: Option<&Arc<SessionHandle>>| {
             if !session.is_some_and(|session| session.notify_message(&entry)) && is_recipient {
-                own.runtime.clone().spawn(async move { waiting_messages::wait(&own, &entry).await });
+                own.runtime
+                    .clone()
+                    .spawn(async move { waiting_messages::find_next_recipient(&own, &entry).await });
             }
         };
         deliver::when_started(node, jid, route.index, Box::new(notify));

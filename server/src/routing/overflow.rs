@@ -30,7 +30,7 @@ pub const MAX_TASKS: usize = 4_096;
 pub const MAX_BYTES: usize = 32 << 20;
 
 /// The interval between two attempts to send over a full link. A link does not report when it has room.
-const RETRY: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The queues, one for each node whose link is full.
 #[derive(Debug, Default)]
@@ -150,7 +150,7 @@ impl Overflow {
 
 async fn drain(node: Arc<NodeContext>, target: NodeId) {
     while node.routing().overflow.send_waiting(&node, target) {
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -37,7 +37,7 @@ const MAX_ASKED: usize = 16_384;
 const ANSWER_BYTES: usize = 256 * 1024;
 
 /// How long another node may take to answer whether its sessions show their presence.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of sessions of this node that are asked at once.
 const STEP: usize = 1_024;
@@ -167,7 +167,8 @@ pub async fn any_shown(node: &Arc<NodeContext>, account: &BareJid, to: &Jid) -> 
     }
     for (target, sessions) in elsewhere {
         let task = CountShown { to: to.clone(), sessions };
-        if !matches!(node.links.ask(target, task.into(), PATIENCE).await, Ok(TaskReply::CountShown(0))) {
+        if !matches!(node.links.ask(target, task.into(), ANSWER_TIMEOUT).await, Ok(TaskReply::CountShown(0)))
+        {
             return true;
         }
     }

@@ -18,7 +18,7 @@ use super::address_queues::Congested;
 use super::deliver::{Receiver, Slow};
 use super::in_flight::StorePermit;
 use super::slow::Pace;
-use super::stored_messages::Plan;
+use super::stored_messages::PreparedMessage;
 use super::transit::InFlightStanza;
 use super::{Next, bounce, deliver, rooms, stored_messages, to_component, transit, waiting_messages};
 use crate::core::acknowledgements::AckGuard;
@@ -217,7 +217,7 @@ impl RoutingAttempt<'_> {
         let is_stored = routable.is_stored;
         match rule {
             Rule::ToAccount => return self.for_receiver(routable.stanza, Pass::Account(account)),
-            Rule::StoreForLater if is_stored && stored_messages::is_kept(node, stanza) => {
+            Rule::StoreForLater if is_stored && stored_messages::is_stored_offline(node, stanza) => {
                 return self.store(routable, &account, &[]);
             }
             Rule::StoreForLater | Rule::Bounce | Rule::Ignore => {
@@ -362,10 +362,10 @@ impl RoutingAttempt<'_> {
         let Origin::Client(session) = self.origin else { return None };
         let (sender, in_flight) = (routable.stanza.from()?, &self.node.routing().in_flight);
         if routable.is_stored
-            && let Some(ack_guard) = session.in_hand()
+            && let Some(ack_guard) = session.ack_guard()
         {
-            let waits = !ack_guard.is_ready_to_commit() || in_flight.is_retrying(Some(sender));
-            return waits
+            let must_wait = !ack_guard.is_ready_to_commit() || in_flight.is_retrying(Some(sender));
+            return must_wait
                 .then(|| self.route_when_ready(routable.stanza.clone(), session.index(), ack_guard.clone()));
         }
         if !in_flight.contains(Some(sender), None) {
@@ -378,11 +378,11 @@ impl RoutingAttempt<'_> {
                 routable.stanza.to().map(Jid::to_bare)
             }
         };
-        let waits = match routable.is_stored {
+        let must_wait = match routable.is_stored {
             true => in_flight.is_retrying(Some(sender)),
             false => in_flight.contains(Some(sender), receiver.as_ref()),
         };
-        waits.then(|| {
+        must_wait.then(|| {
             let (node, sender, stanza) = (Arc::clone(self.node), sender.clone(), routable.stanza.clone());
             Next::Wait(Box::pin(async move {
                 node.routing().in_flight.wait_until_clear(Some(&sender), receiver.as_ref()).await;
@@ -406,7 +406,7 @@ impl RoutingAttempt<'_> {
             }
             if !has_record {
                 let error = StorageError::Unavailable { why: "it has no record of the stream".to_owned() };
-                return bounce::not_kept(&node, &stanza, &error);
+                return bounce::not_stored(&node, &stanza, &error);
             }
             route_after_waiting(&node, stanza, None, Some(ack_guard)).resolve().await
         }))
@@ -436,24 +436,34 @@ impl RoutingAttempt<'_> {
     }
 
     /// Stores a message for its sender only. Its receiver is not an account of this server.
-    fn store_for_sender(&self, routable: RoutableStanza, plan: Option<Plan>) {
+    fn store_for_sender(&self, routable: RoutableStanza, plan: Option<PreparedMessage>) {
         if let Some(plan) = plan {
             plan.store(self.node, &[], self.take_ack_guard(routable), self.origin);
         }
     }
 
     /// Prepares a message for the store. If it cannot be stored now, `Err` contains what happens instead.
-    fn plan(&self, routable: &mut RoutableStanza, account: Option<&BareJid>) -> Result<Plan, Next> {
+    fn plan(
+        &self,
+        routable: &mut RoutableStanza,
+        account: Option<&BareJid>,
+    ) -> Result<PreparedMessage, Next> {
         let (node, stanza) = (self.node, &routable.stanza);
-        let policy = stored_messages::wanted(node, stanza);
+        let policy = stored_messages::storage_policy(node, stanza);
         if node.storage.engine.is_full()
-            && stored_messages::is_promised(node, stanza, account, policy.archive)
+            && stored_messages::needs_durable_commit(node, stanza, account, policy.archive)
         {
             // A message that cannot be stored is not delivered either.
             return Err(Next::Effects(bounce::no_room(node, stanza)));
         }
         if let Some(permit) = routable.permit.take().or_else(|| node.routing().permits.free(stanza.from())) {
-            return Ok(Plan::new(node, stanza, policy, account.cloned(), (self.ack_guard(routable), permit)));
+            return Ok(PreparedMessage::new(
+                node,
+                stanza,
+                policy,
+                account.cloned(),
+                (self.ack_guard(routable), permit),
+            ));
         }
         let (node, stanza, ack_guard) = (Arc::clone(node), stanza.clone(), self.ack_guard(routable).cloned());
         Err(Next::Wait(Box::pin(async move {
@@ -466,7 +476,7 @@ impl RoutingAttempt<'_> {
     /// and not a clone: the commit records a stanza as handled only if no other guard of it exists.
     fn take_ack_guard(&self, routable: RoutableStanza) -> Option<AckGuard> {
         match self.origin {
-            Origin::Client(session) | Origin::Session(session) => session.in_hand().cloned(),
+            Origin::Client(session) | Origin::Session(session) => session.ack_guard().cloned(),
             Origin::Elsewhere => routable.ack_guard,
         }
     }
@@ -474,7 +484,7 @@ impl RoutingAttempt<'_> {
     /// The same guard, borrowed.
     fn ack_guard<'b>(&'b self, routable: &'b RoutableStanza) -> Option<&'b AckGuard> {
         match self.origin {
-            Origin::Client(session) | Origin::Session(session) => session.in_hand(),
+            Origin::Client(session) | Origin::Session(session) => session.ack_guard(),
             Origin::Elsewhere => routable.ack_guard.as_ref(),
         }
     }

@@ -26,7 +26,7 @@ use super::deliver::Receiver;
 use super::in_flight::{InFlightGuard, StorePermit};
 use super::notifications::{Notified, Recipient, has_older_session, is_older, notify_sessions};
 use super::router::Origin;
-use super::waiting_messages::wait;
+use super::waiting_messages::find_next_recipient;
 use super::{bounce, drive, rooms, to_component, waiting_messages};
 use crate::config::Durability;
 use crate::core::acknowledgements::AckGuard;
@@ -36,11 +36,11 @@ use crate::core::faults::Fault;
 use crate::core::message_entry::{Entry, Way, id_of};
 use crate::core::session_handle::EndReason;
 use crate::core::{delivery_rules, faults, message_entry, workers};
-use crate::metrics::{Dropped, Keep};
+use crate::metrics::{Dropped, StoreResult};
 use crate::storage;
 use crate::storage::{
-    DeliverySession, DeviceId, GetInboxSummary, InboxDelivery, Kept, MAX_MESSAGE_BYTES, MessageName,
-    MessageOwner, StorageError, StoreMessage,
+    DeliverySession, DeviceId, GetInboxSummary, InboxDelivery, MAX_MESSAGE_BYTES, MessageName, MessageOwner,
+    OwnerOutcome, StorageError, StoreMessage,
 };
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.
@@ -55,15 +55,15 @@ const STANDALONE_OVERHEAD_BYTES: usize = 64;
 
 /// Whether messages stay pending in the store until a session has received them.
 #[must_use]
-pub fn is_pending(node: &NodeContext) -> bool {
+pub fn has_inbox(node: &NodeContext) -> bool {
     node.config().offline.enabled
 }
 
 /// Whether a stanza is stored before it is delivered. A message that already has a stanza-id of its receiver's account is not.
 #[must_use]
 pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
-    let wanted = wanted(node, stanza);
-    if !wanted.waits && !wanted.archive {
+    let policy = storage_policy(node, stanza);
+    if !policy.is_pending && !policy.archive {
         return false;
     }
     // RFC 6120 §10.3.1: a stanza without a recipient is for the sender's own account.
@@ -72,7 +72,7 @@ pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
     let is_for_service = || {
         stanza.to().is_some_and(|to| rooms::is_room(node, to)) || to_component::find(node, stanza).is_some()
     };
-    let has_owner = is_sent_here || wanted.archive && is_sender_here() && is_for_service();
+    let has_owner = is_sent_here || policy.archive && is_sender_here() && is_for_service();
     let is_small = || {
         stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= MAX_MESSAGE_BYTES
             || stanza.to_standalone().len() <= MAX_MESSAGE_BYTES
@@ -83,7 +83,12 @@ pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
 /// Whether the acknowledgement to the sender waits for the commit. It does if the receiver's domain has the durability `commit`,
 /// or if the sender's has it and the message goes into the sender's archive.
 #[must_use]
-pub fn is_promised(node: &NodeContext, stanza: &Stanza, account: Option<&BareJid>, archived: bool) -> bool {
+pub fn needs_durable_commit(
+    node: &NodeContext,
+    stanza: &Stanza,
+    account: Option<&BareJid>,
+    archived: bool,
+) -> bool {
     let config = node.config();
     let commits = |owner: &BareJid| config.messages.durability_for(owner) == Durability::Commit;
     if account.is_some_and(commits) {
@@ -131,7 +136,7 @@ fn random_id(node: &NodeContext) -> Option<StanzaId> {
 
 /// A message that has a permit and is ready to be stored.
 #[derive(Debug)]
-pub struct Plan {
+pub struct PreparedMessage {
     id: StanzaId,
     stamp: Timestamp,
     since: Instant,
@@ -144,7 +149,7 @@ pub struct Plan {
     permit: StorePermit,
 }
 
-impl Plan {
+impl PreparedMessage {
     /// Prepares a stanza that [is to be stored](is_stored).
     #[must_use]
     pub fn new(
@@ -153,7 +158,7 @@ impl Plan {
         policy: delivery_rules::StoragePolicy,
         account: Option<BareJid>,
         (ack_guard, permit): (Option<&AckGuard>, StorePermit),
-    ) -> Plan {
+    ) -> PreparedMessage {
         let xml = Bytes::from(stanza.to_standalone());
         let stamp = node.now();
         // If the system provides no randomness, a hash that is unique in practice is good enough for an id.
@@ -166,11 +171,20 @@ impl Plan {
         let known = ack_guard.zip(node.stream_secret.get());
         let id = known.and_then(|(ack_guard, secret)| ack_guard.stanza_id(secret, stanza, &xml));
         let id = id.or_else(|| random_id(node)).unwrap_or_else(derived);
-        Plan { id, stamp, since: Instant::now(), xml, stanza: stanza.clone(), policy, account, permit }
+        PreparedMessage {
+            id,
+            stamp,
+            since: Instant::now(),
+            xml,
+            stanza: stanza.clone(),
+            policy,
+            account,
+            permit,
+        }
     }
 
-    fn is_promised(&self, node: &NodeContext) -> bool {
-        is_promised(node, &self.stanza, self.account.as_ref(), self.policy.archive)
+    fn needs_durable_commit(&self, node: &NodeContext) -> bool {
+        needs_durable_commit(node, &self.stanza, self.account.as_ref(), self.policy.archive)
     }
 
     /// Stores the message for the sessions in `receivers`, or for the next session that connects if there are none. Then notifies
@@ -187,7 +201,7 @@ impl Plan {
         if message.owners.is_empty() {
             return;
         }
-        let is_durable = self.is_promised(node);
+        let is_durable = self.needs_durable_commit(node);
         let mut ack_guard = ack_guard.filter(|_| is_durable);
         let handled = ack_guard.as_mut().and_then(AckGuard::assign_position);
         // A client's message stays on the thread of its session: waking another thread costs more than the work. The timers of the
@@ -203,15 +217,15 @@ impl Plan {
         let guard = node.routing().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
         let (own, losses) = (Arc::clone(node), node.lease.losses());
         let task = async move {
-            let kept = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
+            let outcome = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
             if own.lease.losses() != losses {
                 // The sender's session ended with the lease, and the other nodes look for new messages themselves.
-                if let (Err(_), Some(ack_guard)) = (kept, ack_guard) {
+                if let (Err(_), Some(ack_guard)) = (outcome, ack_guard) {
                     ack_guard.never_acknowledge();
                 }
                 return;
             }
-            self.finish(&own, kept, recipients, (ack_guard, guard)).await;
+            self.finish(&own, outcome, recipients, (ack_guard, guard)).await;
         };
         if is_local { workers::spawn_batched(task) } else { drop(tokio::spawn(task)) }
     }
@@ -224,7 +238,7 @@ impl Plan {
         recipients: &[DeliverySession],
         mut storing: storage::StoreMessageFuture,
         (mut ack_guard, guard): (Option<&mut AckGuard>, &InFlightGuard),
-    ) -> Result<Vec<Kept>, StorageError> {
+    ) -> Result<Vec<OwnerOutcome>, StorageError> {
         let (since, losses, mut pause) = (Instant::now(), node.lease.losses(), FIRST_PAUSE);
         let mut may_be_stored = false;
         loop {
@@ -254,7 +268,7 @@ impl Plan {
                 return failed;
             }
             let handled = ack_guard.as_mut().and_then(|ack_guard| ack_guard.assign_position());
-            let is_durable = self.is_promised(node);
+            let is_durable = self.needs_durable_commit(node);
             storing = node.storage.store_stream_message(self.message(node, recipients), handled, is_durable);
         }
     }
@@ -275,8 +289,8 @@ impl Plan {
             });
         }
         if let Some(account) = &self.account {
-            let inbox = self.policy.waits.then(|| InboxDelivery {
-                takers: recipients.to_vec(),
+            let inbox = self.policy.is_pending.then(|| InboxDelivery {
+                sessions: recipients.to_vec(),
                 expires: config.offline.expires(self.stamp),
                 quota: config.offline.quota(),
                 each_device: config.offline.per_device,
@@ -308,46 +322,47 @@ impl Plan {
     async fn finish(
         self,
         node: &Arc<NodeContext>,
-        kept: Result<Vec<Kept>, StorageError>,
+        outcome: Result<Vec<OwnerOutcome>, StorageError>,
         recipients: Vec<DeliverySession>,
         (mut ack_guard, guard): (Option<AckGuard>, InFlightGuard),
     ) {
-        let what = match &kept {
-            Ok(kept) if kept.contains(&Kept::Closed) => Keep::Closed,
-            Ok(_) => Keep::Kept,
-            Err(_) => Keep::Refused,
+        let result = match &outcome {
+            Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => StoreResult::Closed,
+            Ok(_) => StoreResult::Stored,
+            Err(_) => StoreResult::Refused,
         };
-        node.metrics.keeping.kept(what, self.since.elapsed());
-        match kept {
+        node.metrics.stored_messages.record_result(result, self.since.elapsed());
+        match outcome {
             // The client continued on another stream, was told there that this message was not handled, and sends it again.
-            Ok(kept) if kept.contains(&Kept::Closed) => {
+            Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => {
                 debug!(stop = "delivery.keep", "the stream of a message is closed");
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.never_acknowledge();
                 }
             }
-            Ok(kept) => {
+            Ok(outcome) => {
                 guard.mark_committed();
-                let is_unordered =
-                    |account| kept.last() == Some(&Kept::Not) || has_older_session(node, account);
+                let is_unordered = |account| {
+                    outcome.last() == Some(&OwnerOutcome::Skipped) || has_older_session(node, account)
+                };
                 if self.account.as_ref().is_some_and(is_unordered) {
                     // Sessions cannot put messages into order without a number, or on nodes of an older release.
                     guard.wait_until_first().await;
                 }
-                let notified = self.notify(node, &kept, &recipients);
+                let notified = self.notify(node, &outcome, &recipients);
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.mark_committed();
                 }
                 // The route table may not have shown the receiver yet. If its node is older, later messages must wait for this
                 // one, and the permit limits how many do.
-                let keeps_turn =
+                let delays_later =
                     recipients.is_empty() && node.nodes_up().into_iter().any(|other| is_older(node, other));
-                let _permit = keeps_turn.then_some(self.permit);
+                let _permit = delays_later.then_some(self.permit);
                 let Some((entry, notified)) = notified else { return };
-                if recipients.is_empty() && !keeps_turn {
+                if recipients.is_empty() && !delays_later {
                     // When the node stops, this runtime runs longer than the threads of the sessions.
                     let own = Arc::clone(node);
-                    node.runtime.spawn(async move { wait(&own, &entry).await });
+                    node.runtime.spawn(async move { find_next_recipient(&own, &entry).await });
                     return;
                 }
                 match notified.recipient().await {
@@ -356,7 +371,7 @@ impl Plan {
                     Recipient::None => {
                         // The next session with this address must get the messages in order.
                         guard.wait_until_first().await;
-                        Box::pin(wait(node, &entry)).await;
+                        Box::pin(find_next_recipient(node, &entry)).await;
                     }
                 }
             }
@@ -366,7 +381,7 @@ impl Plan {
                 if let Some(ack_guard) = &mut ack_guard {
                     ack_guard.void_position();
                 }
-                Box::pin(drive(node, bounce::not_kept(node, &self.stanza, &error))).await;
+                Box::pin(drive(node, bounce::not_stored(node, &self.stanza, &error))).await;
                 drop(ack_guard);
             }
         }
@@ -375,12 +390,12 @@ impl Plan {
     /// Handles a message that may or may not be stored. An error could be wrong, so a stream that can be resumed ends instead: the
     /// answer to `<resume/>` tells its client whether the message was handled (XEP-0198 §5).
     async fn finish_unknown(self, node: &Arc<NodeContext>, mut ack_guard: Option<AckGuard>) {
-        if let Some(account) = self.account.filter(|_| self.policy.waits) {
+        if let Some(account) = self.account.filter(|_| self.policy.is_pending) {
             node.runtime.spawn(waiting_messages::release_when_possible(Arc::clone(node), account, self.id));
         }
         let Some(sender) = ack_guard.as_ref().and_then(AckGuard::resumable_session) else {
             ack_guard.iter_mut().for_each(AckGuard::void_position);
-            return drive(node, bounce::not_kept(node, &self.stanza, &StorageError::Unknown)).await;
+            return drive(node, bounce::not_stored(node, &self.stanza, &StorageError::Unknown)).await;
         };
         ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
         if let Some(session) = node.sessions.get(sender) {
@@ -393,37 +408,37 @@ impl Plan {
     fn notify(
         &self,
         node: &Arc<NodeContext>,
-        kept: &[Kept],
+        outcome: &[OwnerOutcome],
         recipients: &[DeliverySession],
     ) -> Option<(Arc<Entry>, Notified)> {
-        let number = |kept: Option<&Kept>| match kept {
-            Some(Kept::At(number)) => Some(*number),
+        let number = |outcome: Option<&OwnerOutcome>| match outcome {
+            Some(OwnerOutcome::At(number)) => Some(*number),
             _ => None,
         };
-        // `kept` has one value per account that stores the message: the sender's first.
-        let is_for_both = kept.len() > usize::from(self.account.is_some());
-        let entry = |account, kept, way, owed: Vec<_>| {
-            let number = number(kept);
-            let waits = number.is_some() && way == Way::Received && self.policy.waits;
+        // `outcome` has one value per account that stores the message: the sender's first.
+        let is_for_both = outcome.len() > usize::from(self.account.is_some());
+        let entry = |account, outcome, way, owed: Vec<_>| {
+            let number = number(outcome);
+            let is_pending = number.is_some() && way == Way::Received && self.policy.is_pending;
             let message = Some(self.stanza.clone());
-            Arc::new(Entry { account, number, id: self.id, way, message, owed, waits })
+            Arc::new(Entry { account, number, id: self.id, way, message, owed, is_pending })
         };
         if let Some(sender) = self.sender(node) {
-            let entry = entry(sender, kept.first().filter(|_| is_for_both), Way::Sent, Vec::new());
+            let entry = entry(sender, outcome.first().filter(|_| is_for_both), Way::Sent, Vec::new());
             if entry.number.is_some() || message_entry::is_eligible(&self.stanza, Way::Sent) {
                 drop(notify_sessions(node, &entry));
             }
         }
-        let kept = kept.last();
-        let owed: Vec<_> = recipients.iter().map(|taker| taker.bind).collect();
-        if kept == Some(&Kept::UnknownUser) || number(kept).is_none() && owed.is_empty() {
+        let outcome = outcome.last();
+        let owed: Vec<_> = recipients.iter().map(|recipient| recipient.bind).collect();
+        if outcome == Some(&OwnerOutcome::UnknownUser) || number(outcome).is_none() && owed.is_empty() {
             node.metrics.dropped(Dropped::Rule);
             return None;
         }
-        let entry = entry(self.account.clone()?, kept, Way::Received, owed);
+        let entry = entry(self.account.clone()?, outcome, Way::Received, owed);
         let notified = notify_sessions(node, &entry);
         // `Refused` includes messages from blocked senders: each session applies its own privacy list.
-        (kept != Some(&Kept::Refused)).then_some((entry, notified))
+        (outcome != Some(&OwnerOutcome::Refused)).then_some((entry, notified))
     }
 }
 
@@ -439,14 +454,14 @@ async fn slow_down_senders(node: &NodeContext, account: &BareJid) {
 
 /// Where a message is stored, according to its content and the configuration. Other stanzas are not stored.
 #[must_use]
-pub fn wanted(node: &NodeContext, stanza: &Stanza) -> delivery_rules::StoragePolicy {
+pub fn storage_policy(node: &NodeContext, stanza: &Stanza) -> delivery_rules::StoragePolicy {
     if !matches!(stanza.kind(), Kind::Message(_)) {
         return delivery_rules::StoragePolicy::default();
     }
     let config = node.config();
     let policy = policy_of(stanza);
     delivery_rules::StoragePolicy {
-        waits: policy.waits && config.offline.enabled,
+        is_pending: policy.is_pending && config.offline.enabled,
         archive: policy.archive && config.archive.enabled,
     }
 }
@@ -465,8 +480,8 @@ pub async fn flush_sender(node: &NodeContext, sender: &FullJid, patience: Durati
 
 /// Whether a message is stored if no session is available.
 #[must_use]
-pub fn is_kept(node: &NodeContext, stanza: &Stanza) -> bool {
-    node.config().offline.enabled && policy_of(stanza).waits
+pub fn is_stored_offline(node: &NodeContext, stanza: &Stanza) -> bool {
+    node.config().offline.enabled && policy_of(stanza).is_pending
 }
 
 #[cfg(test)]

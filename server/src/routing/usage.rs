@@ -18,7 +18,7 @@ use crate::core::context::NodeContext;
 const AT_ONCE: usize = 10_000;
 
 /// How long a node may take to answer one question.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The users of a domain who have sessions.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -65,7 +65,7 @@ async fn ask(
     let mut used = HashSet::new();
     for some in sessions.chunks(AT_ONCE) {
         let sessions = some.iter().map(|(index, _)| *index).collect();
-        match node.links.ask(owner, FindUsed { sessions }.into(), PATIENCE).await {
+        match node.links.ask(owner, FindUsed { sessions }.into(), ANSWER_TIMEOUT).await {
             Ok(TaskReply::FindUsed(some)) => used.extend(some),
             Ok(_) => return None,
             Err(error) => {

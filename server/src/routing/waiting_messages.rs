@@ -15,7 +15,7 @@ use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stanza_id::StanzaId;
 
 use super::notifications::{Recipient, notify_sessions};
-use super::stored_messages::is_kept;
+use super::stored_messages::is_stored_offline;
 use super::{Next, account_events, bounce, deliver, drive};
 use crate::core::context::NodeContext;
 use crate::core::delivery_rules;
@@ -29,7 +29,7 @@ use crate::storage::{MAX_MESSAGE_BYTES, ReleaseMessages};
 
 /// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it
 /// stays in the store for the next one, or returns to its sender.
-pub(crate) async fn wait(node: &Arc<NodeContext>, entry: &Entry) {
+pub(crate) async fn find_next_recipient(node: &Arc<NodeContext>, entry: &Entry) {
     let (account, stanza) = (&entry.account, entry.message.as_ref());
     if let Some(to) = stanza.and_then(|stanza| stanza.to()?.try_as_full().ok())
         && node.routes.barrier().await.is_ok()
@@ -40,12 +40,12 @@ pub(crate) async fn wait(node: &Arc<NodeContext>, entry: &Entry) {
             return;
         }
     }
-    if !entry.waits {
+    if !entry.is_pending {
         let answer = stanza.map(|stanza| bounce::unavailable(node, stanza));
         return drive(node, answer.unwrap_or_default()).await;
     }
     debug!(stop = "delivery.keep", jid = %account, "kept until somebody is there");
-    node.metrics.delivery(Delivery::Kept);
+    node.metrics.delivery(Delivery::Pending);
     WaitingMessage { account, resource: None, message: stanza }.announce(node);
     notify_available(node, account).await;
 }
@@ -72,7 +72,7 @@ pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid)
         }));
     }
     match rule_without_sessions(stanza) {
-        Rule::StoreForLater if is_kept(node, stanza) => {
+        Rule::StoreForLater if is_stored_offline(node, stanza) => {
             Next::Effects(bounce::too_large(node, stanza, MAX_MESSAGE_BYTES))
         }
         rule if rule == Rule::Ignore || matches!(stanza.kind(), Kind::Presence(_)) => {

@@ -62,11 +62,11 @@ pub struct Session {
     /// One permit for each running background job of the session's client. Created for the first job.
     background_jobs: Option<Arc<Semaphore>>,
     /// Stanzas that wait because a background job is processing an earlier stanza of the same sender.
-    held: SenderQueues,
+    sender_queues: SenderQueues,
     /// On a stream with XEP-0198: counts the stanzas of the client.
-    inbound: Option<Arc<ReceivedStanzas>>,
+    received: Option<Arc<ReceivedStanzas>>,
     /// While the effects of a finished background job are performed: delays the acknowledgement of the client's stanza.
-    yielded: Option<AckGuard>,
+    job_ack_guard: Option<AckGuard>,
     /// Whether no other session has received the stanza that is being delivered.
     alone: bool,
     /// Stanzas that the client has not received and that are delivered elsewhere when the session ends.
@@ -77,7 +77,7 @@ pub struct Session {
     /// Messages for the client, in the order of their numbers in the store.
     order: order::Order,
     /// Messages for which the client owes a receipt, if it sends receipts.
-    owed: PendingReceipts,
+    receipts: PendingReceipts,
     /// Until this time at most, stanzas of the client wait for its earlier stanzas to chat rooms.
     room_deadline: Option<tokio::time::Instant>,
     /// Set when the session ends. Completes when the contacts are notified and the route is removed.
@@ -99,7 +99,7 @@ impl Session {
     fn new(node: Arc<NodeContext>, state: SessionState, outbox: Rc<Outbox>) -> Self {
         node.metrics.session_started();
         let losses = node.lease.losses();
-        let (shown, held) = (Arc::default(), SenderQueues::default());
+        let (shown, sender_queues) = (Arc::default(), SenderQueues::default());
         Session {
             node,
             state,
@@ -107,15 +107,15 @@ impl Session {
             shown,
             losses,
             background_jobs: None,
-            held,
-            inbound: None,
-            yielded: None,
+            sender_queues,
+            received: None,
+            job_ack_guard: None,
             alone: false,
             unsent: Vec::new(),
             resumption: Resumption::default(),
             draining: offline_messages::OfflineDelivery::default(),
             order: order::Order::default(),
-            owed: PendingReceipts::default(),
+            receipts: PendingReceipts::default(),
             room_deadline: None,
             shutdown: None,
         }
@@ -181,7 +181,7 @@ impl Session {
             } else if self.resumption.handing {
                 // The stream continues elsewhere. The current stanza is complete and counts as handled; the client sends the
                 // later ones again.
-                self.state.set_in_hand(None);
+                self.state.replace_ack_guard(None);
                 return Progress::Ended;
             } else if let Some(room) = self.next_stanza(&work) {
                 return Progress::Waiting(room, work);
@@ -345,9 +345,9 @@ impl Session {
     }
 
     /// Passes a stanza for this session through the modules, unless it has to wait for earlier stanzas of its sender.
-    fn receive(&mut self, parcel: IncomingStanza) -> Effects {
-        self.alone = matches!(parcel.share, OtherReceivers::Alone);
-        self.queue_behind_background_jobs(parcel).map_or_else(Vec::new, |stanza| self.pass_once(stanza))
+    fn receive(&mut self, incoming: IncomingStanza) -> Effects {
+        self.alone = matches!(incoming.share, OtherReceivers::Alone);
+        self.queue_behind_background_jobs(incoming).map_or_else(Vec::new, |stanza| self.pass_once(stanza))
     }
 
     fn pass(&self, stanza: Stanza) -> Effects {
@@ -361,9 +361,9 @@ impl Session {
     /// Performs effects until one has to wait. Returns a future with the remaining effects.
     fn perform_all(&mut self, effects: Effects) -> Option<BoxFuture<'static, Effects>> {
         // These effects do not belong to the client's current stanza, which may be waiting for something.
-        let in_hand = self.state.set_in_hand(self.yielded.clone());
+        let ack_guard = self.state.replace_ack_guard(self.job_ack_guard.clone());
         let rest = self.perform_some(effects);
-        self.state.set_in_hand(in_hand);
+        self.state.replace_ack_guard(ack_guard);
         rest
     }
 
@@ -436,7 +436,7 @@ impl Session {
         let recorded = self.end_record(reason);
         let mut left = std::mem::take(&mut self.unsent);
         left.extend(self.outbox.take_undelivered());
-        let waited = self.release_waiting();
+        let remaining = self.release_waiting();
         self.outbox.close(self.outbox.last_words(error));
         let mut effects = self.state.shutdown();
         // An invisible session (XEP-0186) was recorded as logged out when it became invisible.
@@ -457,7 +457,7 @@ impl Session {
                 // A room removes an occupant without a route, and would then refuse its last messages.
                 let _ = tokio::time::timeout(rooms::ORDER_TIMEOUT, rooms).await;
             }
-            waited.settled(&node, &jid.to_bare()).await;
+            remaining.flush_acks(&node, &jid.to_bare()).await;
             // Wait before the address is free. Otherwise the presence of a successor could arrive before the end of this session.
             turn.await;
             logouts::unbind(&node, &jid, index, logout).await;
@@ -467,7 +467,7 @@ impl Session {
             }
             routing::drive(&node, effects).await;
             node.sessions.remove(index);
-            waited.tell_others(&node, &jid, &pressure);
+            remaining.notify_others(&node, &jid, &pressure);
         });
         let shutdown = shutdown.shared();
         // The shutdown continues even if no caller waits for it.

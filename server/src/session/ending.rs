@@ -14,7 +14,7 @@ use crate::core::context::NodeContext;
 use crate::core::session_handle::{EndReason, SessionHandle};
 
 /// How long a node has to end one of its sessions.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The stream error that the client gets.
 #[must_use]
@@ -89,14 +89,14 @@ async fn end(
     let owner = route.index;
     let plain = || EndSession { jid: jid.clone(), owner, ending }.into();
     let mut reply = match reason {
-        None => node.links.ask(route.node, plain(), PATIENCE).await,
+        None => node.links.ask(route.node, plain(), ANSWER_TIMEOUT).await,
         Some(reason) => {
             let task = EndSessionWithReason { jid: jid.clone(), owner, reason: reason.to_owned() };
-            node.links.ask(route.node, task.into(), PATIENCE).await
+            node.links.ask(route.node, task.into(), ANSWER_TIMEOUT).await
         }
     };
     if let Err(LinkError::TooOld { .. }) = reply {
-        reply = node.links.ask(route.node, plain(), PATIENCE).await;
+        reply = node.links.ask(route.node, plain(), ANSWER_TIMEOUT).await;
     }
     match reply {
         Ok(TaskReply::EndSession(found) | TaskReply::EndSessionWithReason(found)) => Some(found),

@@ -35,10 +35,10 @@ use crate::core::session_handle::{EndReason, SessionHandle, Work};
 const AT_ONCE: usize = 128;
 
 /// How long another node has to accept a session.
-const TAKE: Duration = Duration::from_secs(5);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long all sessions together wait until the stanzas of their clients are handled and stored.
-const STORED: Duration = Duration::from_secs(2);
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node that can accept sessions, and its current incarnation.
 pub type Target = (NodeId, Incarnation);
@@ -65,7 +65,7 @@ impl Handoff {
         };
         let targets = node.links.peers().into_iter().filter_map(up).collect();
         let (turns, now) = (Arc::new(Semaphore::new(AT_ONCE)), Instant::now());
-        let (until, stored) = (now + patience, now + STORED);
+        let (until, stored) = (now + patience, now + STORE_TIMEOUT);
         Handoff { node: Arc::clone(node), targets, turns, next: AtomicUsize::new(0), until, stored }
     }
 
@@ -91,7 +91,7 @@ impl Handoff {
             drop(turn);
             given
         });
-        matches!(timeout_at(self.until + TAKE, given).await, Ok(Ok(true)))
+        matches!(timeout_at(self.until + ACCEPT_TIMEOUT, given).await, Ok(Ok(true)))
     }
 }
 
@@ -151,7 +151,7 @@ async fn send(node: &NodeContext, jid: &FullJid, to: Target, handed: &Transferre
     };
     let sent = u32::try_from(handed.sent).unwrap_or(u32::MAX);
     let task = GiveStream { jid: jid.clone(), owner: handed.index, sent, session: bytes };
-    match node.links.ask(to.0, task.into(), TAKE).await {
+    match node.links.ask(to.0, task.into(), ACCEPT_TIMEOUT).await {
         Ok(TaskReply::GiveStream(true)) => Answer::Taken,
         Err(error @ (LinkError::Deadline | LinkError::Disconnected)) => {
             info!(%jid, member = node.links.name(to.0), %error, "a session is not known to have been taken");

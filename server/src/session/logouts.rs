@@ -24,13 +24,13 @@ use crate::storage::{Logout, MAX_LOGOUT_BYTES, NoteLogouts};
 const MAX_WAITING: usize = if cfg!(test) { 5_000 } else { 65_536 };
 
 /// How many sessions of a lost node are recorded at a time.
-const LOST: usize = 4_096;
+const LOST_SESSIONS_PER_BATCH: usize = 4_096;
 
 /// Longest presence that is stored. A longer one is replaced by a presence without content.
 const MAX_PRESENCE_BYTES: usize = 2_048;
 
 /// How long the end of a session waits until its logout is stored. Contacts that are notified then can already ask for its time.
-const PATIENCE: Duration = Duration::from_millis(250);
+const RECORD_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl NodeContext {
     /// The logouts that are not stored yet.
@@ -75,7 +75,7 @@ impl Logouts {
     /// Records `logout`. Of several for one account, only the latest is stored. The future is complete when the logout is stored
     /// or discarded. The caller need not wait for it.
     pub fn note(node: &Arc<NodeContext>, logout: Logout) -> impl Future<Output = ()> + Send + use<> {
-        let (done, noted) = oneshot::channel();
+        let (done, recorded) = oneshot::channel();
         let begin = {
             let mut state = node.logouts().state.lock();
             let full = state.waiting.len() >= MAX_WAITING && !state.waiting.contains_key(&logout.user);
@@ -98,7 +98,7 @@ impl Logouts {
         }
         async move {
             // An error means that the logout was discarded.
-            let _ = noted.await;
+            let _ = recorded.await;
         }
     }
 
@@ -138,10 +138,10 @@ async fn write(node: Arc<NodeContext>) {
     }
 }
 
-/// Stores the logout of a client before its contacts are notified, because they may ask for its time. Waits for `PATIENCE` at
+/// Stores the logout of a client before its contacts are notified, because they may ask for its time. Waits for `RECORD_TIMEOUT` at
 /// most.
 pub async fn note_first(node: &Arc<NodeContext>, logout: Logout) {
-    let _ = timeout(PATIENCE, Logouts::note(node, logout)).await;
+    let _ = timeout(RECORD_TIMEOUT, Logouts::note(node, logout)).await;
 }
 
 /// Stores the logout of a session that ends, if its account has no other session, and then removes the route. A successor that
@@ -152,8 +152,8 @@ pub async fn unbind(node: &Arc<NodeContext>, jid: &FullJid, index: BindIndex, lo
         node.routes.visit_account(&logout.user, &mut |_, route| alone &= route.index == index);
         alone
     };
-    let mut unnoted = logout;
-    if let Some(logout) = unnoted.take_if(|logout| alone(logout)) {
+    let mut unrecorded = logout;
+    if let Some(logout) = unrecorded.take_if(|logout| alone(logout)) {
         note_first(node, logout).await;
     }
     if let Err(error) = node.routes.unbind(jid, index).await {
@@ -161,7 +161,7 @@ pub async fn unbind(node: &Arc<NodeContext>, jid: &FullJid, index: BindIndex, lo
     }
     // The other sessions may have ended meanwhile. If two end at the same time, the last one to be removed from the table sees no
     // other.
-    if let Some(logout) = unnoted.take_if(|logout| alone(logout)) {
+    if let Some(logout) = unrecorded.take_if(|logout| alone(logout)) {
         drop(Logouts::note(node, logout));
     }
     let user = jid.to_bare();
@@ -175,11 +175,11 @@ pub fn note_lost(node: &Arc<NodeContext>, lost: Vec<FullJid>) {
     }
     let (node, now) = (Arc::clone(node), node.now());
     tokio::spawn(async move {
-        for lost in lost.chunks(LOST) {
+        for lost in lost.chunks(LOST_SESSIONS_PER_BATCH) {
             let left = lost.iter().filter(|jid| node.routes.locate_account(&jid.to_bare()).is_empty());
             let last = |jid: &FullJid| crate::core::known_presences::unavailable(jid, jid.to_bare());
-            let noted = left.map(|jid| Logouts::note(&node, logout(jid, now, &last(jid))));
-            futures_util::future::join_all(noted.collect::<Vec<_>>()).await;
+            let recorded = left.map(|jid| Logouts::note(&node, logout(jid, now, &last(jid))));
+            futures_util::future::join_all(recorded.collect::<Vec<_>>()).await;
         }
     });
 }
@@ -216,8 +216,8 @@ mod tests {
             text.lines().find_map(|line| line.strip_prefix(count)).unwrap().parse::<usize>().unwrap()
         };
         let before = writes(&registry);
-        let noted: Vec<_> = (0..CLIENTS).map(|number| Logouts::note(&node, left(number, 7))).collect();
-        futures_util::future::join_all(noted).await;
+        let recorded: Vec<_> = (0..CLIENTS).map(|number| Logouts::note(&node, left(number, 7))).collect();
+        futures_util::future::join_all(recorded).await;
         let made = writes(&registry) - before;
         assert!(made <= 20, "{made} changes");
         for number in [0, CLIENTS / 2, CLIENTS - 1] {
@@ -230,8 +230,8 @@ mod tests {
     async fn of_several_of_an_account_the_latest_counts() {
         let node = Arc::new(NodeContext::for_tests());
         node.has_account(&jid(1).to_bare()).await;
-        let noted = [Logouts::note(&node, left(1, 9)), Logouts::note(&node, left(1, 8))];
-        futures_util::future::join_all(noted).await;
+        let recorded = [Logouts::note(&node, left(1, 9)), Logouts::note(&node, left(1, 8))];
+        futures_util::future::join_all(recorded).await;
         let last = node.storage.ask(GetLogout { user: jid(1).to_bare() }).await.unwrap().unwrap();
         assert_eq!(last.at, Timestamp::from_millis(9));
     }
@@ -239,10 +239,10 @@ mod tests {
     #[actix_rt::test]
     async fn what_waits_is_bounded() {
         let node = Arc::new(NodeContext::for_tests());
-        let noted: Vec<_> =
+        let recorded: Vec<_> =
             (0..MAX_WAITING + 9).map(|number| Logouts::note(&node, left(number, 7))).collect();
         assert_eq!(node.logouts().state.lock().waiting.len(), MAX_WAITING);
-        futures_util::future::join_all(noted).await;
+        futures_util::future::join_all(recorded).await;
         assert!(node.logouts().state.lock().waiting.is_empty());
     }
 

@@ -27,7 +27,7 @@ use crate::core::handover::UnacknowledgedStanza;
 use crate::core::pressure::Pressure;
 use crate::metrics::Waiting;
 use crate::routing::inbox_acks::InboxAcks;
-use crate::storage::{DeviceId, Settle};
+use crate::storage::{DeviceId, InboxAck};
 pub use queue::Entry;
 use queue::Queue;
 pub use stream_management::HandedOver;
@@ -149,7 +149,7 @@ impl Outbox {
         let since = Some(Instant::now());
         self.append(
             entry,
-            Piece::Stanza(UnacknowledgedStanza { bytes, elsewhere, known, waited: None, since }),
+            Piece::Stanza(UnacknowledgedStanza { bytes, elsewhere, known, pending_id: None, since }),
             length,
         )
     }
@@ -309,9 +309,9 @@ impl Outbox {
             self.change(|queue| {
                 queue.take(|piece| {
                     match piece {
-                        Piece::Stanza(UnacknowledgedStanza { bytes, waited, .. }) => {
+                        Piece::Stanza(UnacknowledgedStanza { bytes, pending_id, .. }) => {
                             self.framing.write(&bytes, out);
-                            self.stored.add_to_buffer(waited, out.len());
+                            self.stored.add_to_buffer(pending_id, out.len());
                         }
                         Piece::Element(bytes) | Piece::Enabled(bytes) => self.framing.write(&bytes, out),
                         Piece::Ready(bytes) => out.extend_from_slice(&bytes),
@@ -388,7 +388,7 @@ pub struct Acknowledger {
 impl Acknowledger {
     /// Records that the client has received a message.
     pub fn mark_received(&self, id: StanzaId) {
-        InboxAcks::queue(&self.node, Settle { user: self.user.clone(), id, device: self.device });
+        InboxAcks::queue(&self.node, InboxAck { user: self.user.clone(), id, device: self.device });
     }
 }
 
@@ -468,7 +468,8 @@ impl Outbox {
         self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
         let length = self.framing.length(&bytes);
         let since = Some(Instant::now());
-        let stanza = UnacknowledgedStanza { bytes, elsewhere: None, known: None, waited: Some(id), since };
+        let stanza =
+            UnacknowledgedStanza { bytes, elsewhere: None, known: None, pending_id: Some(id), since };
         let pushed = self.append(entry, Piece::Stanza(stanza), length)?;
         self.stored.unreceived.borrow_mut().insert(id);
         Ok(pushed)
@@ -476,7 +477,7 @@ impl Outbox {
 
     /// Takes over the stanzas of an interrupted stream. Some of them may be pending in the store.
     pub(super) fn add_stored(&self, stanzas: &[UnacknowledgedStanza]) {
-        self.stored.unreceived.borrow_mut().extend(stanzas.iter().filter_map(|stanza| stanza.waited));
+        self.stored.unreceived.borrow_mut().extend(stanzas.iter().filter_map(|stanza| stanza.pending_id));
     }
 
     /// Sets the [`Acknowledger`] for the stored messages of a resumed stream.
@@ -492,24 +493,25 @@ impl Outbox {
 
     /// Whether there are stored messages that the client has not received yet.
     #[must_use]
-    pub fn has_unsettled(&self) -> bool {
+    pub fn has_unreceived(&self) -> bool {
         !self.stored.unreceived.borrow().is_empty()
     }
 
     /// Whether `id` is one of them.
     #[must_use]
-    pub fn is_unsettled(&self, id: StanzaId) -> bool {
+    pub fn is_unreceived(&self, id: StanzaId) -> bool {
         self.stored.unreceived.borrow().contains(&id)
     }
 
     /// Removes stored messages that are not being written yet, when the session ends. Other sessions get them.
     pub fn release_waiting(&self) {
-        if !self.has_unsettled() {
+        if !self.has_unreceived() {
             return;
         }
         let released = self.change(|queue| {
-            queue
-                .extract(|piece| matches!(piece, Piece::Stanza(UnacknowledgedStanza { waited: Some(_), .. })))
+            queue.extract(|piece| {
+                matches!(piece, Piece::Stanza(UnacknowledgedStanza { pending_id: Some(_), .. }))
+            })
         });
         for piece in released {
             if let Piece::Stanza(stanza) = piece {

@@ -17,7 +17,7 @@ use althing_proto::jid::{BareJid, FullJid};
 use crate::core::context::NodeContext;
 
 /// How long a node has to describe its sessions.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Which sessions to list.
 #[derive(Debug, Clone, Default)]
@@ -73,7 +73,7 @@ pub async fn page(
     }
     let asked = owned.into_iter().map(async |(owner, sessions)| {
         let task = DescribeSessions { sessions };
-        (owner, node.links.ask(owner, task.into(), PATIENCE).await)
+        (owner, node.links.ask(owner, task.into(), ANSWER_TIMEOUT).await)
     });
     let (mut details, mut silent) = (HashMap::new(), Vec::new());
     for (member, reply) in join_all(asked).await {

@@ -9,7 +9,7 @@ use super::StorageError;
 use super::concerns::rosters::Changed;
 use super::embedded::backup::RestoreRefusal;
 use super::tagged::tagged;
-use crate::{DrainedRows, Kept, Purged, Swept};
+use crate::{DrainedRows, OwnerOutcome, Purged, Swept};
 
 /// The values of `what` in [`StorageError::TooLarge`]. A reply from another node is mapped to one of them.
 const SIZED: [&str; 9] =
@@ -63,7 +63,7 @@ tagged! {
         /// The outcome of a change of privacy lists, or the reason why it is not allowed.
         30 Privacy(Result<Box<PrivacyChanged>, PrivacyError>), since 1;
         /// For each owner, whether the message was stored.
-        50 Kept(Vec<Kept>), since 1;
+        50 OwnerOutcome(Vec<OwnerOutcome>), since 1;
         /// The numbers of the messages that are now pending for the session.
         51 Drained(DrainedRows), since 1;
         /// A number of rows or messages.
@@ -75,7 +75,7 @@ tagged! {
         /// The secret that is in use.
         80 Secret([u8; 32]), since 1;
         /// Indexes of elements in the list that the command contained.
-        90 Places(Vec<u32>), since 1;
+        90 Indexes(Vec<u32>), since 1;
         /// Nothing was done, because of a backup that is being restored.
         130 NotRestored(RestoreRefusal), since 1;
     }
@@ -112,13 +112,13 @@ macro_rules! outcomes {
 
 outcomes! {
     Done(bool),
-    Kept(Vec<Kept>),
+    OwnerOutcome(Vec<OwnerOutcome>),
     Drained(DrainedRows),
     Count(u32),
     Purged(Purged),
     Swept(Swept),
     Secret([u8; 32]),
-    Places(Vec<u32>),
+    Indexes(Vec<u32>),
 }
 
 /// The outcomes that are boxed because they are large. Each may also be the reason why the change is not allowed.

@@ -17,8 +17,8 @@ use crate::concerns::{Answer, Command, Query};
 use crate::metered::{Meter, Work, measure};
 use crate::reply::{Outcome as _, Reply};
 use crate::{
-    EmbeddedOptions, Engine, Handled, Kept, MessageOwner, StorageError, StoreMessage, StoreStreamMessage,
-    embedded, replicated,
+    EmbeddedOptions, Engine, Handled, MessageOwner, OwnerOutcome, StorageError, StoreMessage,
+    StoreStreamMessage, embedded, replicated,
 };
 
 /// A backend that makes changes and answers queries: memory, a disk, or the replicas of a cluster.
@@ -46,7 +46,7 @@ pub trait StorageBackend: Send + Sync {
 }
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
-pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<Kept>, StorageError>> + Send>>;
+pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<OwnerOutcome>, StorageError>> + Send>>;
 
 /// The store of a node, independent of the backend.
 #[derive(Clone)]
@@ -160,7 +160,7 @@ impl Storage {
                 None => message.into(),
             };
             let answered = if is_durable { backend.run(command) } else { backend.run_unflushed(command) };
-            Vec::<Kept>::of_reply(measure(meter.as_deref(), Work::Write, answered).await?)
+            Vec::<OwnerOutcome>::of_reply(measure(meter.as_deref(), Work::Write, answered).await?)
         }));
         match storing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(kept) => Box::pin(std::future::ready(kept)),
@@ -227,7 +227,8 @@ mod tests {
             xml: Bytes::new(),
             owners: Vec::new(),
         };
-        let keepings: Vec<StoreMessageFuture> = (0..MANY).map(|_| storage.store_message(message())).collect();
-        assert_eq!((queue.0.load(Ordering::Relaxed), keepings.len()), (MANY, MANY));
+        let submissions: Vec<StoreMessageFuture> =
+            (0..MANY).map(|_| storage.store_message(message())).collect();
+        assert_eq!((queue.0.load(Ordering::Relaxed), submissions.len()), (MANY, MANY));
     }
 }

@@ -90,7 +90,7 @@ fn blocked(packet: &Packet, node: &NodeContext) -> Effects {
     let refused = match waiting_messages::rule_without_sessions(&packet.stanza) {
         Rule::Bounce => true,
         // A message that would be stored for an absent user is discarded. The sender sees no difference.
-        Rule::StoreForLater => !stored_messages::is_kept(node, &packet.stanza),
+        Rule::StoreForLater => !stored_messages::is_stored_offline(node, &packet.stanza),
         // Requests to the account are refused, even if the server itself would answer them.
         Rule::ToAccount => matches!(packet.stanza.kind(), Kind::Iq(IqType::Get | IqType::Set)),
         _ => false,

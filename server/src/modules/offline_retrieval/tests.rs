@@ -22,9 +22,10 @@ async fn node(messages: u8, bytes: usize, pending: Option<BindIndex>) -> Arc<Nod
     let alice = BareJid::new(ALICE).unwrap();
     node.has_account(&alice).await;
     for number in 1..=messages {
-        let taker = pending.filter(|_| number == messages).map(|bind| DeliverySession { bind, device: None });
+        let recipient =
+            pending.filter(|_| number == messages).map(|bind| DeliverySession { bind, device: None });
         let inbox = InboxDelivery {
-            takers: taker.into_iter().collect(),
+            sessions: recipient.into_iter().collect(),
             expires: node.now().after(std::time::Duration::from_secs(9)),
             quota: InboxQuota { messages: u32::MAX, bytes: u64::MAX },
             each_device: false,

@@ -381,8 +381,8 @@ async fn a_stanza_for_a_node_that_was_just_declared_down_comes_back() {
     log.append(None, NodeDown { node: route.node, incarnation: Incarnation(1) });
     let xml = message("b@localhost/r", "normal", 1).replacen(' ', " xmlns='jabber:client' ", 1);
     let stanza = Stanza::received(xml.parse().unwrap(), &a.session.jid).unwrap();
-    let parcel = InFlightStanza::new(&context, stanza, OtherReceivers::Alone);
-    assert!(transit::send(&context, &Receiver { jid: b.clone(), route }, parcel).is_ok());
+    let incoming = InFlightStanza::new(&context, stanza, OtherReceivers::Alone);
+    assert!(transit::send(&context, &Receiver { jid: b.clone(), route }, incoming).is_ok());
     a.until("<service-unavailable ", 1).await;
 }
 

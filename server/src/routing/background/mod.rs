@@ -129,7 +129,7 @@ async fn hand_over(
 ) {
     let Some(home) = home else { return routing::drive(node, effects).await };
     let returned = match node.sessions.get(home.index) {
-        Some(session) => session.return_effects(effects, (home.sender, home.hold), order_guard).await,
+        Some(session) => session.return_effects(effects, (home.sender, home.ack_guard), order_guard).await,
         None => effects,
     };
     if !returned.is_empty() {

@@ -93,17 +93,17 @@ pub async fn attach(
 pub async fn detach(node: &Arc<NodeContext>, handle: &Arc<ComponentHandle>, left: VecDeque<QueuedStanza>) {
     let lost = node.lease.losses() != handle.losses;
     let mut lanes = BTreeSet::new();
-    handle.inbox.close(left, |letter| {
+    handle.inbox.close(left, |item| {
         if lost {
             // After a node has lost its lease, it must not deliver these stanzas, now or later.
             node.metrics.dropped(Dropped::SessionGone);
         } else {
-            lanes.insert(letter.lane);
+            lanes.insert(item.lane);
             transit::take_back(
                 node,
-                handle.lanes().lane(letter.lane),
+                handle.lanes().lane(item.lane),
                 handle.index,
-                letter.stanza,
+                item.stanza,
                 OtherReceivers::Alone,
             );
         }

@@ -53,7 +53,7 @@ pub async fn run(node: Arc<NodeContext>, handle: Arc<ComponentHandle>, mut compo
         node: &node,
         handle: &handle,
         seen: KnownSenders::default(),
-        letters: VecDeque::new(),
+        items: VecDeque::new(),
         is_stuck: false,
     };
     let reason = loop {
@@ -61,10 +61,10 @@ pub async fn run(node: Arc<NodeContext>, handle: Arc<ComponentHandle>, mut compo
             break reason;
         }
     };
-    let letters = std::mem::take(&mut host.letters);
+    let items = std::mem::take(&mut host.items);
     let mut detaching = tokio::spawn({
         let (node, handle) = (Arc::clone(&node), Arc::clone(&handle));
-        async move { attach::detach(&node, &handle, letters).await }
+        async move { attach::detach(&node, &handle, items).await }
     });
     if matches!(reason, Ending::Gone(_)) {
         // A component that ends in order sees from the answer that no more stanzas follow. It does not wait for this without
@@ -80,7 +80,7 @@ struct Host<'a> {
     handle: &'a Arc<ComponentHandle>,
     seen: KnownSenders,
     /// Stanzas that were taken out of the inbox and are not handled yet.
-    letters: VecDeque<QueuedStanza>,
+    items: VecDeque<QueuedStanza>,
     /// Whether the component has accepted none of them. It is then not called again before another event.
     is_stuck: bool,
 }
@@ -89,7 +89,7 @@ impl Host<'_> {
     /// Handles one event: stanzas, a notification from the server, or the timeout for a tick.
     async fn step(&mut self, component: &mut impl Component) -> Result<(), Ending> {
         let patience = component.patience().unwrap_or(NEVER);
-        let handed = if self.letters.is_empty() || self.is_stuck {
+        let handed = if self.items.is_empty() || self.is_stuck {
             tokio::select! {
                 biased;
                 reason = self.handle.asked_to_end() => return Err(reason),
@@ -99,14 +99,14 @@ impl Host<'_> {
         } else {
             self.handle.inbox.take_now()
         };
-        let is_tick = handed.is_none() && (self.letters.is_empty() || self.is_stuck);
+        let is_tick = handed.is_none() && (self.items.is_empty() || self.is_stuck);
         // Recorded before the next wait, so that nothing is lost if the component ends there.
         match handed {
-            Some(InboxItem::Letters(letters)) => {
-                for letter in &letters {
-                    self.see(letter);
+            Some(InboxItem::StanzaBatch(items)) => {
+                for item in &items {
+                    self.see(item);
                 }
-                self.letters.extend(letters);
+                self.items.extend(items);
             }
             Some(InboxItem::Lost(lost)) => self.note_lost(&lost),
             Some(InboxItem::Configured(config)) => {
@@ -133,7 +133,7 @@ impl Host<'_> {
             let answers = self.discover(component, about);
             drive(self.node, answers).await;
         }
-        if self.letters.is_empty() { Ok(()) } else { self.hand_over(component).await }
+        if self.items.is_empty() { Ok(()) } else { self.hand_over(component).await }
     }
 
     /// Adds the unavailable presence of sessions that were lost with their node (RFC 6121 §4.5.2).
@@ -143,21 +143,21 @@ impl Host<'_> {
         for (from, seen_at) in self.seen.lost(lost, is_back) {
             let lane = lane_of(Some(&from));
             for to in seen_at {
-                let letter = QueuedStanza { lane, stanza: known_presences::unavailable(&from, to) };
-                self.handle.inbox.count_in(&letter);
-                self.letters.push_back(letter);
+                let item = QueuedStanza { lane, stanza: known_presences::unavailable(&from, to) };
+                self.handle.inbox.count_in(&item);
+                self.items.push_back(item);
             }
         }
     }
 
     async fn hand_over(&mut self, component: &mut impl Component) -> Result<(), Ending> {
-        let before: Vec<usize> = self.letters.iter().map(QueuedStanza::bytes).collect();
+        let before: Vec<usize> = self.items.iter().map(QueuedStanza::bytes).collect();
         let result = tokio::select! {
             biased;
-            result = component.receive(&mut self.letters, self.node) => result,
+            result = component.receive(&mut self.items, self.node) => result,
             reason = self.handle.asked_to_end() => Err(reason),
         };
-        let handled = before.len().saturating_sub(self.letters.len());
+        let handled = before.len().saturating_sub(self.items.len());
         self.handle.inbox.done(handled, before.iter().take(handled).sum());
         self.is_stuck = handled == 0;
         drive(self.node, result?).await;
@@ -167,9 +167,9 @@ impl Host<'_> {
     /// Answers service discovery requests to the component itself (XEP-0030 §3, §4), and removes them from the queue.
     fn discover(&mut self, component: &impl Component, about: &Info) -> Effects {
         let (handle, mut answers) = (self.handle, Effects::new());
-        self.letters.retain(|letter| {
-            let Some(answer) = answer(component, about, handle.domain(), &letter.stanza) else { return true };
-            handle.inbox.done(1, letter.bytes());
+        self.items.retain(|item| {
+            let Some(answer) = answer(component, about, handle.domain(), &item.stanza) else { return true };
+            handle.inbox.done(1, item.bytes());
             answers.push(Effect::Route(answer));
             false
         });

@@ -45,7 +45,7 @@ impl QueuedStanza {
 #[derive(Debug)]
 pub enum InboxItem {
     /// Stanzas. More may follow.
-    Letters(VecDeque<QueuedStanza>),
+    StanzaBatch(VecDeque<QueuedStanza>),
     /// Sessions that were lost with their node.
     Lost(Arc<Lost>),
     /// A configuration that applies from now on.
@@ -64,9 +64,9 @@ enum Entry {
 struct State {
     entries: VecDeque<Entry>,
     /// The stanzas that are queued or being handled, and their bytes.
-    letters: usize,
+    items: usize,
     bytes: usize,
-    most_letters: usize,
+    max_stanzas: usize,
     most_bytes: usize,
     closed: bool,
 }
@@ -83,16 +83,16 @@ pub struct Inbox {
 impl Inbox {
     /// An empty inbox with these limits.
     #[must_use]
-    pub fn new(most_letters: usize, most_bytes: usize) -> Self {
+    pub fn new(max_stanzas: usize, most_bytes: usize) -> Self {
         let state =
-            State { entries: VecDeque::new(), letters: 0, bytes: 0, most_letters, most_bytes, closed: false };
+            State { entries: VecDeque::new(), items: 0, bytes: 0, max_stanzas, most_bytes, closed: false };
         Inbox { state: Mutex::new(state), filled: Notify::new(), pressure: Pressure::new(0) }
     }
 
     /// Changes the limits. Stanzas that are waiting stay.
-    pub fn set_bounds(&self, most_letters: usize, most_bytes: usize) {
+    pub fn set_bounds(&self, max_stanzas: usize, most_bytes: usize) {
         let mut state = self.state.lock();
-        (state.most_letters, state.most_bytes) = (most_letters, most_bytes);
+        (state.max_stanzas, state.most_bytes) = (max_stanzas, most_bytes);
         self.show(&state);
     }
 
@@ -100,20 +100,19 @@ impl Inbox {
     ///
     /// # Errors
     /// [`Refused`].
-    pub fn put(&self, letter: QueuedStanza) -> Result<(), Refused> {
-        let bytes = letter.bytes();
+    pub fn put(&self, item: QueuedStanza) -> Result<(), Refused> {
+        let bytes = item.bytes();
         let mut state = self.state.lock();
         if state.closed {
             return Err(Refused::Ending);
         }
-        let fits =
-            state.letters < state.most_letters && state.bytes.saturating_add(bytes) <= state.most_bytes;
-        if !fits && state.letters > 0 {
+        let fits = state.items < state.max_stanzas && state.bytes.saturating_add(bytes) <= state.most_bytes;
+        if !fits && state.items > 0 {
             return Err(Refused::Full);
         }
-        state.letters += 1;
+        state.items += 1;
         state.bytes += bytes;
-        state.entries.push_back(Entry::QueuedStanza(letter));
+        state.entries.push_back(Entry::QueuedStanza(item));
         self.show(&state);
         drop(state);
         self.filled.notify_one();
@@ -146,37 +145,37 @@ impl Inbox {
     #[must_use]
     pub fn take_now(&self) -> Option<InboxItem> {
         let mut state = self.state.lock();
-        let (mut letters, mut bytes) = (VecDeque::new(), 0);
+        let (mut items, mut bytes) = (VecDeque::new(), 0);
         loop {
             match state.entries.pop_front() {
-                Some(Entry::QueuedStanza(letter)) => {
-                    bytes += letter.bytes();
-                    letters.push_back(letter);
-                    if letters.len() >= BATCH || bytes >= BATCH_BYTES {
-                        return Some(InboxItem::Letters(letters));
+                Some(Entry::QueuedStanza(item)) => {
+                    bytes += item.bytes();
+                    items.push_back(item);
+                    if items.len() >= BATCH || bytes >= BATCH_BYTES {
+                        return Some(InboxItem::StanzaBatch(items));
                     }
                 }
-                Some(Entry::Other(what)) if letters.is_empty() => return Some(what),
+                Some(Entry::Other(what)) if items.is_empty() => return Some(what),
                 Some(other) => {
                     state.entries.push_front(other);
-                    return Some(InboxItem::Letters(letters));
+                    return Some(InboxItem::StanzaBatch(items));
                 }
-                None => return (!letters.is_empty()).then_some(InboxItem::Letters(letters)),
+                None => return (!items.is_empty()).then_some(InboxItem::StanzaBatch(items)),
             }
         }
     }
 
     /// Counts a stanza that the host has created itself, as if it had been taken from the inbox.
-    pub fn count_in(&self, letter: &QueuedStanza) {
+    pub fn count_in(&self, item: &QueuedStanza) {
         let mut state = self.state.lock();
-        state.letters += 1;
-        state.bytes += letter.bytes();
+        state.items += 1;
+        state.bytes += item.bytes();
     }
 
     /// Records that this many stanzas and bytes of those taken are handled.
-    pub fn done(&self, letters: usize, bytes: usize) {
+    pub fn done(&self, items: usize, bytes: usize) {
         let mut state = self.state.lock();
-        state.letters = state.letters.saturating_sub(letters);
+        state.items = state.items.saturating_sub(items);
         state.bytes = state.bytes.saturating_sub(bytes);
         self.show(&state);
     }
@@ -186,11 +185,11 @@ impl Inbox {
     pub fn close(&self, taken: VecDeque<QueuedStanza>, mut back: impl FnMut(QueuedStanza)) {
         let mut state = self.state.lock();
         state.closed = true;
-        (state.letters, state.bytes) = (0, 0);
+        (state.items, state.bytes) = (0, 0);
         taken.into_iter().for_each(&mut back);
         for entry in state.entries.drain(..) {
-            if let Entry::QueuedStanza(letter) = entry {
-                back(letter);
+            if let Entry::QueuedStanza(item) = entry {
+                back(item);
             }
         }
         self.show(&state);
@@ -206,7 +205,7 @@ impl Inbox {
     #[must_use]
     pub fn waiting(&self) -> (usize, usize) {
         let state = self.state.lock();
-        (state.letters, state.bytes)
+        (state.items, state.bytes)
     }
 
     /// Whether the component does not keep up: from when the inbox is more than half full until at most a quarter is in use.
@@ -222,7 +221,7 @@ impl Inbox {
 
     fn show(&self, state: &State) {
         let above =
-            |part: usize| state.letters > state.most_letters / part || state.bytes > state.most_bytes / part;
+            |part: usize| state.items > state.max_stanzas / part || state.bytes > state.most_bytes / part;
         if above(2) {
             self.pressure.set_congested(true);
         } else if !above(4) {
@@ -235,48 +234,48 @@ impl Inbox {
 mod tests {
     use super::*;
 
-    fn letter(id: u32) -> QueuedStanza {
+    fn item(id: u32) -> QueuedStanza {
         let xml = format!("<message xmlns='jabber:client' id='{id}'/>");
         QueuedStanza { lane: 0, stanza: Stanza::parse(xml.parse().unwrap()).unwrap() }
     }
 
-    fn ids(letters: &VecDeque<QueuedStanza>) -> Vec<&str> {
-        letters.iter().filter_map(|letter| letter.stanza.id()).collect()
+    fn ids(items: &VecDeque<QueuedStanza>) -> Vec<&str> {
+        items.iter().filter_map(|item| item.stanza.id()).collect()
     }
 
     #[actix_rt::test]
     async fn t13_an_inbox_is_bounded_in_stanzas_and_in_bytes_until_they_are_handled() {
-        let bytes = letter(1).bytes();
-        for (most_letters, most_bytes) in [(2, 1 << 20), (100, 2 * bytes + 1)] {
-            let inbox = Inbox::new(most_letters, most_bytes);
-            assert_eq!((inbox.put(letter(1)), inbox.put(letter(2))), (Ok(()), Ok(())));
-            assert_eq!(inbox.put(letter(3)), Err(Refused::Full));
-            let InboxItem::Letters(letters) = inbox.take().await else { panic!("no letters") };
-            assert_eq!(ids(&letters), ["1", "2"]);
-            assert_eq!(inbox.put(letter(3)), Err(Refused::Full), "taken, but not handled");
+        let bytes = item(1).bytes();
+        for (max_stanzas, most_bytes) in [(2, 1 << 20), (100, 2 * bytes + 1)] {
+            let inbox = Inbox::new(max_stanzas, most_bytes);
+            assert_eq!((inbox.put(item(1)), inbox.put(item(2))), (Ok(()), Ok(())));
+            assert_eq!(inbox.put(item(3)), Err(Refused::Full));
+            let InboxItem::StanzaBatch(items) = inbox.take().await else { panic!("no letters") };
+            assert_eq!(ids(&items), ["1", "2"]);
+            assert_eq!(inbox.put(item(3)), Err(Refused::Full), "taken, but not handled");
             inbox.done(1, bytes);
-            assert_eq!(inbox.put(letter(3)), Ok(()));
+            assert_eq!(inbox.put(item(3)), Ok(()));
             assert_eq!(inbox.waiting(), (2, 2 * bytes));
         }
-        assert_eq!(Inbox::new(16, 1).put(letter(1)), Ok(()), "a single one of any size");
+        assert_eq!(Inbox::new(16, 1).put(item(1)), Ok(()), "a single one of any size");
     }
 
     /// T15: limits can change while the component runs.
     #[test]
     fn t15_bounds_change_at_run_time() {
         let inbox = Inbox::new(1, 1 << 20);
-        inbox.put(letter(1)).unwrap();
-        assert_eq!(inbox.put(letter(2)), Err(Refused::Full));
+        inbox.put(item(1)).unwrap();
+        assert_eq!(inbox.put(item(2)), Err(Refused::Full));
         inbox.set_bounds(8, 1 << 20);
-        assert_eq!(inbox.put(letter(2)), Ok(()));
+        assert_eq!(inbox.put(item(2)), Ok(()));
     }
 
     #[actix_rt::test]
     async fn senders_see_a_component_that_does_not_keep_up() {
         let inbox = Inbox::new(8, 1 << 20);
-        (0..4).for_each(|id| inbox.put(letter(id)).unwrap());
+        (0..4).for_each(|id| inbox.put(item(id)).unwrap());
         assert!(!inbox.is_congested());
-        inbox.put(letter(4)).unwrap();
+        inbox.put(item(4)).unwrap();
         assert!(inbox.is_congested());
         inbox.done(2, 0);
         assert!(inbox.is_congested());
@@ -288,26 +287,26 @@ mod tests {
     #[actix_rt::test]
     async fn what_the_server_tells_keeps_its_place_and_has_room() {
         let inbox = Inbox::new(1, 1);
-        inbox.put(letter(1)).unwrap();
+        inbox.put(item(1)).unwrap();
         assert!(inbox.tell(InboxItem::Configured(Arc::default())));
-        assert!(matches!(inbox.take().await, InboxItem::Letters(_)));
-        inbox.done(1, letter(1).bytes());
-        inbox.put(letter(2)).unwrap();
+        assert!(matches!(inbox.take().await, InboxItem::StanzaBatch(_)));
+        inbox.done(1, item(1).bytes());
+        inbox.put(item(2)).unwrap();
         assert!(matches!(inbox.take().await, InboxItem::Configured(_)));
-        assert!(matches!(inbox.take().await, InboxItem::Letters(_)));
+        assert!(matches!(inbox.take().await, InboxItem::StanzaBatch(_)));
     }
 
     #[actix_rt::test]
     async fn a_closed_inbox_gives_back_all_in_order() {
         let inbox = Inbox::new(8, 1 << 20);
-        (0..3).for_each(|id| inbox.put(letter(id)).unwrap());
-        let InboxItem::Letters(mut taken) = inbox.take().await else { panic!("no letters") };
+        (0..3).for_each(|id| inbox.put(item(id)).unwrap());
+        let InboxItem::StanzaBatch(mut taken) = inbox.take().await else { panic!("no letters") };
         taken.pop_front();
-        inbox.put(letter(3)).unwrap();
+        inbox.put(item(3)).unwrap();
         let mut back = VecDeque::new();
-        inbox.close(taken, |letter| back.push_back(letter));
+        inbox.close(taken, |item| back.push_back(item));
         assert_eq!(ids(&back), ["1", "2", "3"]);
-        assert_eq!(inbox.put(letter(4)), Err(Refused::Ending));
+        assert_eq!(inbox.put(item(4)), Err(Refused::Ending));
         assert!(!inbox.tell(InboxItem::Configured(Arc::default())));
     }
 }

@@ -55,14 +55,14 @@ pub trait Component: Send + 'static {
         Vec::new()
     }
 
-    /// Handles stanzas from the front of `letters`, as many as it likes. The others are passed again, together with those that
+    /// Handles stanzas from the front of `items`, as many as it likes. The others are passed again, together with those that
     /// have arrived in the meantime. If the component has to end, the future may be dropped while it waits.
     ///
     /// # Errors
     /// The reason why the component ends. The stanzas that are left return to the router.
     async fn receive(
         &mut self,
-        letters: &mut VecDeque<QueuedStanza>,
+        items: &mut VecDeque<QueuedStanza>,
         node: &Arc<NodeContext>,
     ) -> Result<Effects, Ending>;
 

@@ -161,7 +161,7 @@ impl ComponentHandle {
 
     /// The counters of the component. If it is too busy to answer soon, only those that this handle keeps.
     pub async fn statistics(&self) -> Vec<Statistic> {
-        let (letters, bytes) = self.inbox.waiting();
+        let (items, bytes) = self.inbox.waiting();
         let count = |name, counter: &AtomicU64| Statistic { name, value: counter.load(Ordering::Relaxed) };
         let number = |name, value| Statistic { name, value };
         let mut numbers = vec![
@@ -169,7 +169,7 @@ impl ComponentHandle {
             count("stanzas_taken", &self.taken),
             count("stanzas_refused", &self.refused),
             count("stanzas_sent", &self.sent),
-            number("stanzas_waiting", letters as u64),
+            number("stanzas_waiting", items as u64),
             number("bytes_waiting", bytes as u64),
         ];
         let (answer, own) = oneshot::channel();

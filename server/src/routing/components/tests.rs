@@ -47,12 +47,12 @@ impl Component for Echo {
 
     async fn receive(
         &mut self,
-        letters: &mut VecDeque<QueuedStanza>,
+        items: &mut VecDeque<QueuedStanza>,
         _: &Arc<NodeContext>,
     ) -> Result<Effects, Ending> {
         let mut effects = Effects::new();
         self.permits.acquire().await.unwrap().forget();
-        if let Some(QueuedStanza { stanza, .. }) = letters.pop_front()
+        if let Some(QueuedStanza { stanza, .. }) = items.pop_front()
             && let (Some(from), Some(to)) = (stanza.from(), stanza.to())
             && matches!(stanza.kind(), Kind::Message(_))
         {
@@ -81,10 +81,10 @@ struct Ear(mpsc::UnboundedSender<QueuedStanza>);
 impl Component for Ear {
     async fn receive(
         &mut self,
-        letters: &mut VecDeque<QueuedStanza>,
+        items: &mut VecDeque<QueuedStanza>,
         _: &Arc<NodeContext>,
     ) -> Result<Effects, Ending> {
-        letters.drain(..).for_each(|letter| self.0.send(letter).unwrap());
+        items.drain(..).for_each(|item| self.0.send(item).unwrap());
         Ok(Effects::new())
     }
 }
@@ -215,9 +215,9 @@ async fn t8_a_letter_bears_its_lane_beside_the_stanzas_own_addresses() {
     let node = Arc::new(NodeContext::for_tests());
     let mut heard = ear(&node, "ear.localhost").await;
     send(&node, message("a@ear.localhost/x", "room@ear.localhost/nick", 1)).await;
-    let letter = timeout(PATIENCE, heard.recv()).await.unwrap().unwrap();
-    assert_eq!(letter.lane, crate::routing::components::balance::lane_of(letter.stanza.from()));
-    assert_eq!(letter.stanza.to().map(Jid::as_str), Some("room@ear.localhost/nick"));
+    let item = timeout(PATIENCE, heard.recv()).await.unwrap().unwrap();
+    assert_eq!(item.lane, crate::routing::components::balance::lane_of(item.stanza.from()));
+    assert_eq!(item.stanza.to().map(Jid::as_str), Some("room@ear.localhost/nick"));
 }
 
 /// T13: a full inbox refuses messages with an error and drops presence, and both are counted.

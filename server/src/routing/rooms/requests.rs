@@ -182,7 +182,7 @@ fn fingerprint(node: &NodeContext, session: &SessionState, message: &Stanza, xml
         return None;
     }
     if !message.element().has_child("origin-id", ns::STANZA_ID) {
-        return session.in_hand()?.stanza_id(node.stream_secret.get()?, message, xml);
+        return session.ack_guard()?.stanza_id(node.stream_secret.get()?, message, xml);
     }
     // The new session can have another resource.
     let first = without_delay(message).as_ref().unwrap_or(message).with_from(session.account().clone());

@@ -64,13 +64,18 @@ impl StorageBackend for Failing {
 }
 
 /// A message from `jid` to `account`, which was received as the stanza that `own` guards.
-async fn message(node: &Arc<NodeContext>, jid: &FullJid, account: &BareJid, own: &AckGuard) -> Plan {
+async fn message(
+    node: &Arc<NodeContext>,
+    jid: &FullJid,
+    account: &BareJid,
+    own: &AckGuard,
+) -> PreparedMessage {
     let xml = format!(
         "<message xmlns='jabber:client' from='{jid}' to='{account}' type='chat'><body>x</body></message>"
     );
     let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
     let permit = node.routing().permits.next(None).await.unwrap();
-    Plan::new(node, &stanza, policy_of(&stanza), Some(account.clone()), (Some(own), permit))
+    PreparedMessage::new(node, &stanza, policy_of(&stanza), Some(account.clone()), (Some(own), permit))
 }
 
 /// Begins to store a message from `jid` to `account`, sent over a stream that has a record in the store.
@@ -78,14 +83,14 @@ async fn keep_one(node: &Arc<NodeContext>, jid: &FullJid, account: &BareJid) -> 
     for user in [&jid.to_bare(), account] {
         node.has_account(user).await;
     }
-    let inbound = ReceivedStanzas::new(Count(0), Arc::default());
+    let received = ReceivedStanzas::new(Count(0), Arc::default());
     let key = StreamKey { jid: jid.clone(), hash: [7; 32] };
-    inbound.record(node, key, BindIndex(1), 60);
-    let own = inbound.begin();
+    received.record(node, key, BindIndex(1), 60);
+    let own = received.begin();
     own.mark_last(true);
     let plan = message(node, jid, account, &own).await;
     plan.store(node, &[], Some(own.clone()), Origin::Elsewhere);
-    inbound
+    received
 }
 
 /// R1, R7: if the store is unavailable for a moment, the message does not return to its sender. It is acknowledged after the
@@ -95,9 +100,9 @@ async fn r1_r7_what_cannot_be_kept_now_is_tried_again() {
     let node = Failing::node(2);
     let jid = FullJid::new("a@localhost/x").unwrap();
     let account = BareJid::new("b@localhost").unwrap();
-    let inbound = keep_one(&node, &jid, &account).await;
-    assert_eq!(inbound.handled(), Count(0));
-    timeout(Duration::from_secs(120), inbound.all_handled()).await.unwrap();
+    let received = keep_one(&node, &jid, &account).await;
+    assert_eq!(received.handled(), Count(0));
+    timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
     assert_eq!(node.storage.ask(GetInboxSummary { user: account.clone() }).await.unwrap().messages, 1);
     let record = node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap();
     assert_eq!(record.handled, Count(1));
@@ -116,16 +121,16 @@ async fn r1_a_node_without_a_lease_sends_nothing_back() {
     node.lease = lease.clone();
     let node = Arc::new(node);
     let jid = FullJid::new("a@localhost/x").unwrap();
-    let inbound = keep_one(&node, &jid, &BareJid::new("b@localhost").unwrap()).await;
+    let received = keep_one(&node, &jid, &BareJid::new("b@localhost").unwrap()).await;
     lease.lose();
     // The task that stores the message holds a reference until it ends.
     let done = async {
-        while Arc::strong_count(&inbound) > 1 {
+        while Arc::strong_count(&received) > 1 {
             tokio::task::yield_now().await;
         }
     };
     timeout(Duration::from_secs(120), done).await.unwrap();
-    assert_eq!(inbound.handled(), Count(0));
+    assert_eq!(received.handled(), Count(0));
 }
 
 /// R1: the store refuses the first of two messages. Until the sender has received the error, neither counts as handled: if the
@@ -138,24 +143,25 @@ async fn r1_no_number_covers_a_message_that_was_refused_before_its_sender_was_to
     for user in [&jid.to_bare(), &full, &other] {
         node.has_account(user).await;
     }
-    let inbound = ReceivedStanzas::new(Count(0), Arc::default());
-    inbound.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
+    let received = ReceivedStanzas::new(Count(0), Arc::default());
+    received.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
     let handled = async || node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap().handled;
     for (to, most) in [(&full, 0), (&other, 9)] {
         node.configure(|config| config.offline.messages = most);
-        let own = inbound.begin();
+        let own = received.begin();
         own.mark_last(true);
         message(&node, &jid, to, &own).await.store(&node, &[], Some(own.clone()), Origin::Elsewhere);
     }
     assert_eq!(handled().await, Count(0));
     assert_eq!(node.storage.ask(GetInboxSummary { user: other.clone() }).await.unwrap().messages, 1);
-    timeout(Duration::from_secs(120), inbound.all_handled()).await.unwrap();
+    timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
     // The next message also records the refused one as handled, because the sender has received the error.
-    let own = inbound.begin();
+    let own = received.begin();
     own.mark_last(true);
     message(&node, &jid, &other, &own).await.store(&node, &[], Some(own.clone()), Origin::Elsewhere);
     assert_eq!(handled().await, Count(3));
-    let counted = [Keep::Kept, Keep::Refused].map(|what| node.metrics.keeping.count(what));
+    let counted =
+        [StoreResult::Stored, StoreResult::Refused].map(|what| node.metrics.stored_messages.count(what));
     assert!(counted[0].0 >= 1 && counted[0].0 == counted[0].1, "each with its time: {counted:?}");
     assert_eq!(counted[1].0, 1);
 }
@@ -166,9 +172,9 @@ async fn r2_what_could_not_be_noted_is_noted_later() {
     let (node, failing) = Failing::forgetful_node(0);
     let jid = FullJid::new("a@localhost/x").unwrap();
     node.has_account(&jid.to_bare()).await;
-    let inbound = ReceivedStanzas::new(Count(0), Arc::default());
-    inbound.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
-    drop(inbound.begin());
+    let received = ReceivedStanzas::new(Count(0), Arc::default());
+    received.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
+    drop(received.begin());
     failing.forgetful.store(1, Ordering::Relaxed);
     assert!(node.records.flush(&node).await.is_err());
     assert_eq!(node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap().handled, Count(0));
@@ -197,7 +203,7 @@ async fn r1_an_acknowledgement_waits_where_one_of_the_owners_is_of_a_host_that_c
         });
         let jid = FullJid::new(from).unwrap();
         let account = BareJid::new(to).unwrap();
-        let inbound = keep_one(&node, &jid, &account).await;
+        let received = keep_one(&node, &jid, &account).await;
         let stored = async || {
             let query = ArchiveQuery { limit: 9, ..ArchiveQuery::default() };
             node.storage
@@ -210,7 +216,7 @@ async fn r1_an_acknowledgement_waits_where_one_of_the_owners_is_of_a_host_that_c
         };
         if !waits {
             // The store still fails at this moment.
-            timeout(Duration::from_secs(120), inbound.all_handled()).await.unwrap();
+            timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
             failing.failures.store(0, Ordering::Relaxed);
             let kept = async {
                 while archives && stored().await == 0 {
@@ -220,9 +226,9 @@ async fn r1_an_acknowledgement_waits_where_one_of_the_owners_is_of_a_host_that_c
             timeout(Duration::from_secs(120), kept).await.unwrap();
             continue;
         }
-        assert_eq!(inbound.handled(), Count(0), "{from} to {to}");
+        assert_eq!(received.handled(), Count(0), "{from} to {to}");
         failing.failures.store(2, Ordering::Relaxed);
-        timeout(Duration::from_secs(120), inbound.all_handled()).await.unwrap();
+        timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
         assert_eq!(stored().await, 1, "{from} to {to}");
     }
 }

@@ -44,12 +44,12 @@ impl Session {
     pub(crate) fn submit(&mut self, job: Job) -> Effects {
         let packet = job.packet();
         let sender = (packet.pass == Pass::Inbound).then(|| self.sender_of(&packet.stanza));
-        let hold = self.state.in_hand().cloned();
-        let home = JobOwner { jid: self.state.jid().clone(), index: self.state.index(), sender, hold };
+        let ack_guard = self.state.ack_guard().cloned();
+        let home = JobOwner { jid: self.state.jid().clone(), index: self.state.index(), sender, ack_guard };
         match background::submit(&self.node, job, Some(home)) {
             Ok(()) => {
                 if let Some(sender) = sender {
-                    self.held.begin(sender);
+                    self.sender_queues.begin(sender);
                 }
                 Effects::new()
             }
@@ -62,22 +62,22 @@ impl Session {
     }
 
     /// Returns the stanza if its sender has no background job here. Otherwise queues it, and counts its bytes as in the mailbox.
-    pub(crate) fn queue_behind_background_jobs(&mut self, parcel: IncomingStanza) -> Option<Stanza> {
-        if self.held.is_empty() {
-            return Some(parcel.stanza);
+    pub(crate) fn queue_behind_background_jobs(&mut self, incoming: IncomingStanza) -> Option<Stanza> {
+        if self.sender_queues.is_empty() {
+            return Some(incoming.stanza);
         }
-        let sender = self.sender_of(&parcel.stanza);
-        if !self.held.holds(sender) {
-            return Some(parcel.stanza);
+        let sender = self.sender_of(&incoming.stanza);
+        if !self.sender_queues.contains(sender) {
+            return Some(incoming.stanza);
         }
-        let bytes = parcel.stanza.to_bytes().len();
+        let bytes = incoming.stanza.to_bytes().len();
         let fits = self.outbox.pressure().enter(bytes);
-        let refused = if fits { self.held.hold(sender, parcel) } else { Some(parcel) };
-        if let Some(parcel) = refused {
+        let refused = if fits { self.sender_queues.push(sender, incoming) } else { Some(incoming) };
+        if let Some(incoming) = refused {
             if fits {
                 self.outbox.pressure().leave(bytes);
             }
-            self.congested(&parcel);
+            self.congested(&incoming);
         }
         None
     }
@@ -99,29 +99,29 @@ impl Session {
 
     /// Processes the queued stanzas of `sender` after a background job.
     pub(crate) fn process_next_queued(&mut self, sender: u64, ctx: &mut Context<Self>) {
-        let Some(parcel) = self.held.next(sender) else { return };
-        self.outbox.pressure().leave(parcel.stanza.to_bytes().len());
-        let effects = self.pass_once(parcel.stanza);
+        let Some(incoming) = self.sender_queues.next(sender) else { return };
+        self.outbox.pressure().leave(incoming.stanza.to_bytes().len());
+        let effects = self.pass_once(incoming.stanza);
         self.perform_then(effects, ctx, move |session, ctx| session.process_next_queued(sender, ctx));
     }
 
     /// Reroutes all queued stanzas when the session ends, like those in its mailbox.
     pub(crate) fn reroute_queued(&mut self) {
-        for parcel in self.held.take_all() {
-            self.outbox.pressure().leave(parcel.stanza.to_bytes().len());
-            self.forward_or_reroute(parcel);
+        for incoming in self.sender_queues.take_all() {
+            self.outbox.pressure().leave(incoming.stanza.to_bytes().len());
+            self.forward_or_reroute(incoming);
         }
-        for parcel in self.take_queued_stanzas() {
-            self.forward_or_reroute(parcel);
+        for incoming in self.take_queued_stanzas() {
+            self.forward_or_reroute(incoming);
         }
     }
 
     /// Handles a stanza that was left when the session ended: forwards it if the session has moved, otherwise routes it again.
-    pub(crate) fn forward_or_reroute(&self, parcel: IncomingStanza) {
-        if self.forward_if_moved(&parcel) {
+    pub(crate) fn forward_or_reroute(&self, incoming: IncomingStanza) {
+        if self.forward_if_moved(&incoming) {
             return;
         }
-        let IncomingStanza { stanza, share } = parcel;
+        let IncomingStanza { stanza, share } = incoming;
         let over = self.node.lease.losses() != self.losses;
         if !share.record_failure() || over || matches!(stanza.kind(), Kind::Presence(_)) {
             // Not routed again: stanzas of a node that has lost its lease, because it must not act for its old sessions; stanzas
@@ -134,7 +134,7 @@ impl Session {
 }
 
 /// Maximum number of stanzas that one session queues behind background jobs. Their bytes count as in the mailbox.
-pub const MAX_HELD: usize = 256;
+pub const MAX_QUEUED_BEHIND_JOBS: usize = 256;
 
 /// A stanza for a session.
 #[derive(Debug)]
@@ -150,7 +150,7 @@ pub struct IncomingStanza {
 struct Sender {
     id: u64,
     under_way: usize,
-    parcels: VecDeque<IncomingStanza>,
+    stanzas: VecDeque<IncomingStanza>,
 }
 
 /// The stanzas of one session that wait for background jobs. Needs no memory while there are no jobs.
@@ -172,22 +172,22 @@ impl SenderQueues {
     pub fn begin(&mut self, sender: u64) {
         match self.of(sender) {
             Some(at) => at.under_way += 1,
-            None => self.senders.push(Sender { id: sender, under_way: 1, parcels: VecDeque::new() }),
+            None => self.senders.push(Sender { id: sender, under_way: 1, stanzas: VecDeque::new() }),
         }
     }
 
     /// Whether a stanza of `sender` has to wait.
-    pub fn holds(&mut self, sender: u64) -> bool {
+    pub fn contains(&mut self, sender: u64) -> bool {
         self.of(sender).is_some()
     }
 
     /// Queues a stanza behind earlier ones of its sender. Returns it if there are none, or if the queue is full.
-    pub fn hold(&mut self, sender: u64, parcel: IncomingStanza) -> Option<IncomingStanza> {
-        if self.waiting >= MAX_HELD {
-            return Some(parcel);
+    pub fn push(&mut self, sender: u64, incoming: IncomingStanza) -> Option<IncomingStanza> {
+        if self.waiting >= MAX_QUEUED_BEHIND_JOBS {
+            return Some(incoming);
         }
-        let Some(at) = self.of(sender) else { return Some(parcel) };
-        at.parcels.push_back(parcel);
+        let Some(at) = self.of(sender) else { return Some(incoming) };
+        at.stanzas.push_back(incoming);
         self.waiting += 1;
         None
     }
@@ -205,7 +205,7 @@ impl SenderQueues {
         if at.under_way > 0 {
             return None;
         }
-        let next = at.parcels.pop_front();
+        let next = at.stanzas.pop_front();
         match next {
             Some(_) => self.waiting -= 1,
             None => self.senders.retain(|other| other.id != sender),
@@ -216,7 +216,7 @@ impl SenderQueues {
     /// Removes all queued stanzas, in order for each sender.
     pub fn take_all(&mut self) -> Vec<IncomingStanza> {
         self.waiting = 0;
-        std::mem::take(&mut self.senders).into_iter().flat_map(|sender| sender.parcels).collect()
+        std::mem::take(&mut self.senders).into_iter().flat_map(|sender| sender.stanzas).collect()
     }
 
     fn of(&mut self, sender: u64) -> Option<&mut Sender> {
@@ -225,49 +225,49 @@ impl SenderQueues {
 }
 
 #[cfg(test)]
-mod held_tests {
+mod tests {
     use super::*;
 
-    fn parcel(id: &str) -> IncomingStanza {
+    fn incoming(id: &str) -> IncomingStanza {
         let xml = format!("<message xmlns='jabber:client' id='{id}'/>");
         IncomingStanza { stanza: Stanza::parse(xml.parse().unwrap()).unwrap(), share: OtherReceivers::Alone }
     }
 
-    fn id(parcel: Option<IncomingStanza>) -> Option<String> {
-        parcel.and_then(|parcel| parcel.stanza.id().map(str::to_owned))
+    fn id(incoming: Option<IncomingStanza>) -> Option<String> {
+        incoming.and_then(|incoming| incoming.stanza.id().map(str::to_owned))
     }
 
     #[test]
     fn a_sender_waits_until_all_of_it_is_back_and_others_do_not() {
-        let mut held = SenderQueues::default();
-        held.begin(1);
-        held.begin(1);
-        assert!(held.holds(1) && !held.holds(2));
+        let mut sender_queues = SenderQueues::default();
+        sender_queues.begin(1);
+        sender_queues.begin(1);
+        assert!(sender_queues.contains(1) && !sender_queues.contains(2));
         for name in ["a", "b"] {
-            assert!(held.hold(1, parcel(name)).is_none());
+            assert!(sender_queues.push(1, incoming(name)).is_none());
         }
-        assert!(held.hold(2, parcel("c")).is_some());
-        held.finish_job(1);
-        assert_eq!(id(held.next(1)), None);
-        held.finish_job(1);
-        assert_eq!(id(held.next(1)), Some("a".to_owned()));
-        held.begin(1);
-        assert_eq!(id(held.next(1)), None, "the first one is with a module now");
-        held.finish_job(1);
-        assert_eq!(id(held.next(1)), Some("b".to_owned()));
-        assert_eq!(id(held.next(1)), None);
-        assert!(held.is_empty());
+        assert!(sender_queues.push(2, incoming("c")).is_some());
+        sender_queues.finish_job(1);
+        assert_eq!(id(sender_queues.next(1)), None);
+        sender_queues.finish_job(1);
+        assert_eq!(id(sender_queues.next(1)), Some("a".to_owned()));
+        sender_queues.begin(1);
+        assert_eq!(id(sender_queues.next(1)), None, "the first one is with a module now");
+        sender_queues.finish_job(1);
+        assert_eq!(id(sender_queues.next(1)), Some("b".to_owned()));
+        assert_eq!(id(sender_queues.next(1)), None);
+        assert!(sender_queues.is_empty());
     }
 
     #[test]
     fn what_waits_is_bounded() {
-        let mut held = SenderQueues::default();
-        held.begin(1);
-        for _ in 0..MAX_HELD {
-            assert!(held.hold(1, parcel("a")).is_none());
+        let mut sender_queues = SenderQueues::default();
+        sender_queues.begin(1);
+        for _ in 0..MAX_QUEUED_BEHIND_JOBS {
+            assert!(sender_queues.push(1, incoming("a")).is_none());
         }
-        assert!(held.hold(1, parcel("a")).is_some());
-        assert_eq!(held.take_all().len(), MAX_HELD);
-        assert!(held.hold(1, parcel("a")).is_some() && held.is_empty());
+        assert!(sender_queues.push(1, incoming("a")).is_some());
+        assert_eq!(sender_queues.take_all().len(), MAX_QUEUED_BEHIND_JOBS);
+        assert!(sender_queues.push(1, incoming("a")).is_some() && sender_queues.is_empty());
     }
 }

@@ -48,7 +48,7 @@ impl Session {
             false => entry(stanza),
         };
         let pushed = match self.inbox_id(stanza) {
-            Some(id) if self.state.gives_receipts() => self.push_owed(entry, stanza, bytes, id),
+            Some(id) if self.state.gives_receipts() => self.push_for_receipt(entry, stanza, bytes, id),
             Some(id) => self.outbox.push_stored(entry, bytes, id, || self.acknowledger()),
             None => {
                 let known = promised.and_then(|_| message_entry::id_of(stanza, self.state.account()));
@@ -138,7 +138,7 @@ impl Session {
         };
         // Carbon copies and archive results come from the account itself. Other resources have no use for them.
         let own = stanza.from().is_some_and(|from| from.as_str() == self.state.account().as_str());
-        (matters && !own && self.alone && self.inbound.is_some()).then(|| self.node.now())
+        (matters && !own && self.alone && self.received.is_some()).then(|| self.node.now())
     }
 }
 
@@ -207,14 +207,14 @@ fn is_state(message: &Element) -> bool {
 impl Session {
     /// Finishes the current stanza. Returns a future if the next one has to wait, because too many are not handled yet.
     pub(crate) fn next_stanza(&mut self, work: &Work) -> Option<BoxFuture<'static, Effects>> {
-        let inbound = self.inbound.as_ref()?;
-        self.state.set_in_hand(None);
-        if work.elements.is_empty() || inbound.has_room() {
+        let received = self.received.as_ref()?;
+        self.state.replace_ack_guard(None);
+        if work.elements.is_empty() || received.has_room() {
             return None;
         }
-        let inbound = inbound.clone();
+        let received = received.clone();
         Some(Box::pin(async move {
-            inbound.room().await;
+            received.room().await;
             Effects::new()
         }))
     }
@@ -222,8 +222,8 @@ impl Session {
     /// Called before an effect of the current stanza is performed. `alone` says that no later effect stores anything. If the
     /// effect routes a stanza, the commit of this stanza can then record the client's stanza as handled.
     pub(crate) fn mark_last(&self, effect: &Effect, alone: bool) {
-        if let Some(hold) = self.state.in_hand() {
-            hold.mark_last(alone && matches!(effect, Effect::Route(_)));
+        if let Some(ack_guard) = self.state.ack_guard() {
+            ack_guard.mark_last(alone && matches!(effect, Effect::Route(_)));
         }
     }
 
@@ -236,15 +236,15 @@ impl Session {
         }
         let element = self.client_state(element)?;
         let is_stanza = element.is_ns(ns::CLIENT) && matches!(element.name(), "message" | "presence" | "iq");
-        if let Some(inbound) = self.inbound.as_ref().filter(|_| is_stanza) {
-            let hold = inbound.begin();
-            self.state.set_in_hand(Some(hold));
+        if let Some(received) = self.received.as_ref().filter(|_| is_stanza) {
+            let ack_guard = received.begin();
+            self.state.replace_ack_guard(Some(ack_guard));
         }
         Some(element)
     }
 
     fn manage(&mut self, element: &Element) {
-        let said = match (Request::read(element), &self.inbound) {
+        let said = match (Request::read(element), &self.received) {
             (Some(Ok(Request::Enable { resume, max })), None) => self.enable(resume, max),
             // §3 allows one attempt to enable stream management. §6: the stream survives this error.
             (Some(Ok(Request::Enable { .. } | Request::Resume { .. })), _) => {
@@ -283,8 +283,8 @@ impl Session {
         self.resumption.ticket = id.map(|id| Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
         let bounds = &self.node.bounds;
         let most = (bounds.unacked_stanzas.clone(), bounds.unacked_bytes.clone());
-        let kept = self.node.metrics.streams.unacknowledged();
-        self.inbound = Some(self.outbox.manage(Bytes::from(enabled), most, kept)?);
+        let metric = self.node.metrics.streams.unacknowledged();
+        self.received = Some(self.outbox.manage(Bytes::from(enabled), most, metric)?);
         self.record();
         Ok(())
     }

@@ -14,7 +14,7 @@ use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::StreamCondition;
 
 use super::background::IncomingStanza;
-use super::offline_messages::AGAIN;
+use super::offline_messages::STORE_RETRY_DELAY;
 use super::{Session, privacy};
 use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, SessionChange, UserEvent, effects_after_close};
@@ -59,14 +59,14 @@ impl Handler<Deliver> for Session {
 
     fn handle(&mut self, Deliver { stanza, share }: Deliver, ctx: &mut Self::Context) {
         self.outbox.pressure().leave(stanza.to_bytes().len());
-        let parcel = IncomingStanza { stanza, share };
+        let incoming = IncomingStanza { stanza, share };
         if self.over().is_some() {
-            self.forward_or_reroute(parcel);
+            self.forward_or_reroute(incoming);
             return;
         }
         self.when_serving(ctx, |session, ctx| {
-            let Some(parcel) = session.queue_behind_messages(parcel, ctx) else { return };
-            let effects = session.receive(parcel);
+            let Some(incoming) = session.queue_behind_messages(incoming, ctx) else { return };
+            let effects = session.receive(incoming);
             session.perform_then(effects, ctx, |_, _| ());
         });
     }
@@ -76,9 +76,9 @@ impl Handler<Show> for Session {
     type Result = ();
 
     fn handle(&mut self, Show(presences): Show, ctx: &mut Self::Context) {
-        let parcels =
+        let stanzas =
             presences.into_iter().map(|stanza| IncomingStanza { stanza, share: OtherReceivers::Broadcast });
-        self.receive_all(parcels.collect(), ctx);
+        self.receive_all(stanzas.collect(), ctx);
     }
 }
 
@@ -110,7 +110,11 @@ impl Handler<Notify> for Session {
 impl Handler<JobEffects> for Session {
     type Result = bool;
 
-    fn handle(&mut self, JobEffects { effects, sender, hold }: JobEffects, ctx: &mut Self::Context) -> bool {
+    fn handle(
+        &mut self,
+        JobEffects { effects, sender, ack_guard }: JobEffects,
+        ctx: &mut Self::Context,
+    ) -> bool {
         let pressure = self.outbox.pressure();
         let must_wait = sender.is_none() && pressure.is_congested() && !pressure.is_ending();
         if must_wait && effects.lock().iter().all(Effect::is_answer) {
@@ -125,12 +129,12 @@ impl Handler<JobEffects> for Session {
             return true;
         }
         self.when_serving(ctx, move |session, ctx| {
-            session.yielded = hold;
+            session.job_ack_guard = ack_guard;
             session.alone = true;
             session.perform_then(effects, ctx, move |session, ctx| {
-                session.yielded = None;
+                session.job_ack_guard = None;
                 if let Some(sender) = sender {
-                    session.held.finish_job(sender);
+                    session.sender_queues.finish_job(sender);
                     session.process_next_queued(sender, ctx);
                 }
             });
@@ -168,14 +172,14 @@ impl Handler<End> for Session {
 impl Session {
     /// Processes presence that the session has asked for, one after another, as fast as the client reads: it can be more than the
     /// outbox accepts. The writer runs on the same arbiter and continues in the meantime.
-    fn receive_all(&mut self, mut parcels: VecDeque<IncomingStanza>, ctx: &mut Context<Self>) {
-        while let Some(parcel) = parcels.pop_front() {
+    fn receive_all(&mut self, mut stanzas: VecDeque<IncomingStanza>, ctx: &mut Context<Self>) {
+        while let Some(incoming) = stanzas.pop_front() {
             let pressure = Arc::clone(self.outbox.pressure());
             if self.over().is_some() {
                 // If the session has moved, the remaining presence is forwarded to it.
-                parcels.push_front(parcel);
-                for parcel in &parcels {
-                    self.forward_if_moved(parcel);
+                stanzas.push_front(incoming);
+                for incoming in &stanzas {
+                    self.forward_if_moved(incoming);
                 }
                 return;
             }
@@ -183,18 +187,18 @@ impl Session {
                 return;
             }
             if pressure.is_congested() || !self.node.lease.holds() {
-                parcels.push_front(parcel);
+                stanzas.push_front(incoming);
                 let room = async move { pressure.relieved().await };
                 ctx.wait(room.into_actor(self).map(|(), session, ctx| {
-                    session.when_serving(ctx, |session, ctx| session.receive_all(parcels, ctx));
+                    session.when_serving(ctx, |session, ctx| session.receive_all(stanzas, ctx));
                 }));
                 return;
             }
-            pressure.leave_presence(parcel.stanza.to_bytes().len());
-            let effects = self.receive(parcel);
+            pressure.leave_presence(incoming.stanza.to_bytes().len());
+            let effects = self.receive(incoming);
             if let Some(future) = self.perform_all(effects) {
                 ctx.wait(future.into_actor(self).map(|effects, session, ctx| {
-                    session.perform_then(effects, ctx, |session, ctx| session.receive_all(parcels, ctx));
+                    session.perform_then(effects, ctx, |session, ctx| session.receive_all(stanzas, ctx));
                 }));
                 return;
             }
@@ -257,7 +261,7 @@ impl Session {
             Ok(preferences) => session.state.set_archive(preferences),
             Err(error) => {
                 warn!(jid = %session.state.jid(), %error, "archive preferences are late");
-                ctx.run_later(AGAIN, |session, ctx| {
+                ctx.run_later(STORE_RETRY_DELAY, |session, ctx| {
                     if session.over().is_none() {
                         session.read_archive(ctx);
                     }

@@ -30,18 +30,18 @@ use crate::metrics::Dropped;
 use crate::routing::{deliver, inbox, stored_messages, waiting_messages};
 use crate::session::outbox::Acknowledger;
 use crate::storage::{
-    AcknowledgeMessages, DeliverySession, DeviceId, Drained, GetInboxSummary, InboxMessage, InboxQuota,
-    InboxRead, RecordDevice, Settle, StorageError,
+    AcknowledgeMessages, DeliverySession, DeviceId, Drained, GetInboxSummary, InboxAck, InboxMessage,
+    InboxQuota, InboxRead, RecordDevice, StorageError,
 };
 
 /// Maximum number of messages of one page.
-const PAGE: u32 = 50;
+const PAGE_MESSAGES: u32 = 50;
 
 /// How long messages for a session without presence wait, if older messages of the account are pending.
 const EARLY_MESSAGE_DELAY: Duration = Duration::from_secs(5);
 
 /// Delay before a failed request to the store is repeated.
-pub(crate) const AGAIN: Duration = Duration::from_secs(2);
+pub(crate) const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The state of a session with regard to pending messages.
 #[derive(Debug, Default)]
@@ -113,7 +113,7 @@ impl Session {
     /// are not sent twice.
     pub(crate) fn redrain_after_node_loss(&mut self, ctx: &mut Context<Self>) {
         self.refresh_last_number(ctx);
-        if !stored_messages::is_pending(&self.node) {
+        if !stored_messages::has_inbox(&self.node) {
             return;
         }
         // If the client has no connection, the messages are read when the session is resumed, or by another session after its
@@ -157,8 +157,8 @@ impl Session {
     fn page(&mut self, at: DrainPosition, ctx: &mut Context<Self>) {
         self.draining.under_way = true;
         let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
-        let taker = DeliverySession { bind: self.state.index(), device: self.device() };
-        let page = async move { page(&node, &account, taker, at).await };
+        let recipient = DeliverySession { bind: self.state.index(), device: self.device() };
+        let page = async move { page(&node, &account, recipient, at).await };
         // The mailbox is still processed, so that another node can take over the session even if the store does not answer.
         ctx.spawn(page.into_actor(self).map(move |drained, session, ctx| session.paged(drained, at, ctx)));
     }
@@ -172,7 +172,7 @@ impl Session {
             }
             Err(error) => {
                 warn!(jid = %self.state.jid(), %error, "messages that wait are late");
-                ctx.run_later(AGAIN, move |session, ctx| {
+                ctx.run_later(STORE_RETRY_DELAY, move |session, ctx| {
                     if session.over().is_none() {
                         session.page(at, ctx);
                     }
@@ -194,7 +194,7 @@ impl Session {
         let end = messages.last().map(|message| message.seq).min(self.order.position());
         self.draining.previous_end = end.filter(|_| next.is_none() && self.draining.again);
         for message in messages {
-            if !self.has_arrived(message.id) {
+            if !self.is_acknowledged(message.id) {
                 self.queue_claimed(message);
             }
         }
@@ -211,7 +211,7 @@ impl Session {
     }
 
     /// Acknowledges a message that the modules do not deliver, because it was retracted or its sender is blocked.
-    pub(crate) fn settle_unless_delivered(&self, id: StanzaId, effects: &Effects) {
+    pub(crate) fn acknowledge_unless_delivered(&self, id: StanzaId, effects: &Effects) {
         let goes_on = |effect: &Effect| {
             matches!(
                 effect,
@@ -240,8 +240,8 @@ impl Session {
 
     /// Leaves a message in the store, because the client has no connection. If more messages are pending than an absent user may
     /// have, the sender gets an error.
-    pub(crate) fn leave_in_store(&mut self, parcel: IncomingStanza, ctx: &mut Context<Self>) {
-        let bytes = parcel.stanza.to_bytes().len() as u64;
+    pub(crate) fn leave_in_store(&mut self, incoming: IncomingStanza, ctx: &mut Context<Self>) {
+        let bytes = incoming.stanza.to_bytes().len() as u64;
         let room = &mut self.draining.room;
         if room.messages > 0 && room.bytes >= bytes {
             (room.messages, room.bytes) = (room.messages - 1, room.bytes - bytes);
@@ -249,15 +249,15 @@ impl Session {
         }
         let (node, account) = (Arc::clone(&self.node), self.state.account().clone());
         let count = async move {
-            let waits = node.storage.ask(GetInboxSummary { user: account }).await;
-            waits.map(|waits| (waits, node.config().offline.quota()))
+            let pending = node.storage.ask(GetInboxSummary { user: account }).await;
+            pending.map(|pending| (pending, node.config().offline.quota()))
         };
         ctx.spawn(count.into_actor(self).map(move |counted, session, _| match counted {
-            Ok((waits, quota)) if waits.is_beyond(quota) => session.congested(&parcel),
-            Ok((waits, quota)) => {
+            Ok((pending, quota)) if pending.is_beyond(quota) => session.congested(&incoming),
+            Ok((pending, quota)) => {
                 session.draining.room = InboxQuota {
-                    messages: quota.messages - waits.messages,
-                    bytes: quota.bytes - waits.bytes,
+                    messages: quota.messages - pending.messages,
+                    bytes: quota.bytes - pending.bytes,
                 };
             }
             Err(error) => debug!(jid = %session.state.jid(), %error, "pending messages are not counted"),
@@ -266,7 +266,7 @@ impl Session {
 
     /// Whether messages for the full JID of the session have to wait until it sends presence, because older ones may be pending.
     pub(crate) fn is_early(&self) -> bool {
-        !self.draining.alone && self.state.presence().is_none() && stored_messages::is_pending(&self.node)
+        !self.draining.alone && self.state.presence().is_none() && stored_messages::has_inbox(&self.node)
     }
 
     /// Called if messages have arrived for a session without presence. If older ones are pending, the new ones wait for [`EARLY_MESSAGE_DELAY`]
@@ -276,12 +276,12 @@ impl Session {
             return;
         }
         let reader = inbox::Reader::new(&self.node, &self.state);
-        let waits = async move { reader.has_some().await };
-        ctx.spawn(waits.into_actor(self).map(|waits, session, ctx| match waits {
+        let has_some = async move { reader.has_some().await };
+        ctx.spawn(has_some.into_actor(self).map(|has_some, session, ctx| match has_some {
             Ok(true) => drop(ctx.run_later(EARLY_MESSAGE_DELAY, Self::wait_no_longer)),
             Ok(false) => session.wait_no_longer(ctx),
             Err(error) => {
-                warn!(jid = %session.state.jid(), %error, "what waits may come late");
+                warn!(jid = %session.state.jid(), %error, "what pending may come late");
                 session.wait_no_longer(ctx);
             }
         }));
@@ -302,8 +302,8 @@ impl Session {
     }
 
     /// Whether the client has already acknowledged this message, although the store still has it. It is not sent again.
-    fn has_arrived(&self, id: StanzaId) -> bool {
-        if self.node.routing().acks.has_arrived(self.state.account(), id, self.device()) {
+    fn is_acknowledged(&self, id: StanzaId) -> bool {
+        if self.node.routing().acks.is_acknowledged(self.state.account(), id, self.device()) {
             return true;
         }
         let arrived = self.draining.arrived.contains(&id);
@@ -318,7 +318,8 @@ impl Session {
     pub(crate) fn carried_messages(&self) -> (Vec<StanzaId>, Vec<StanzaId>) {
         let arrived = self.draining.arrived.iter().copied().collect();
         // Stanzas that wait for background jobs are forwarded to the new actor, which must not take them for duplicates.
-        let recent = if self.held.is_empty() { self.draining.recent.ids().collect() } else { Vec::new() };
+        let recent =
+            if self.sender_queues.is_empty() { self.draining.recent.ids().collect() } else { Vec::new() };
         (arrived, recent)
     }
 
@@ -333,12 +334,12 @@ impl Session {
 
     /// Whether the session has received this message before.
     pub(crate) fn is_duplicate(&self, id: StanzaId) -> bool {
-        self.outbox.is_unsettled(id) || self.draining.recent.known.contains(&id)
+        self.outbox.is_unreceived(id) || self.draining.recent.known.contains(&id)
     }
 
     /// Returns whether the session receives a message for the first time, and remembers its id.
     pub(crate) fn remember_if_new(&mut self, id: StanzaId) -> bool {
-        !self.outbox.is_unsettled(id) && self.draining.recent.insert(id, Instant::now())
+        !self.outbox.is_unreceived(id) && self.draining.recent.insert(id, Instant::now())
     }
 
     /// Passes a stanza through the modules, unless it is a message that the session has already received.
@@ -349,15 +350,15 @@ impl Session {
             return Effects::new();
         }
         let effects = self.pass(stanza);
-        if stored_messages::is_pending(&self.node) {
-            self.settle_unless_delivered(id, &effects);
+        if stored_messages::has_inbox(&self.node) {
+            self.acknowledge_unless_delivered(id, &effects);
         }
         effects
     }
 
     /// The id of a message that is pending in the store until the client has received it.
     pub(crate) fn inbox_id(&self, stanza: &Stanza) -> Option<StanzaId> {
-        message_entry::id_of(stanza, self.state.account()).filter(|_| stored_messages::is_pending(&self.node))
+        message_entry::id_of(stanza, self.state.account()).filter(|_| stored_messages::has_inbox(&self.node))
     }
 
     /// Acknowledges messages in the store for this session.
@@ -381,33 +382,33 @@ impl Session {
     /// them.
     pub(crate) fn release_waiting(&self) -> RemainingMessages {
         // While a client fetches messages itself, other sessions do not get them (XEP-0013 §2.2). Now they can.
-        let owed = !self.owed.is_empty() || self.state.fetches();
+        let owed = !self.receipts.is_empty() || self.state.fetches();
         let OfflineDelivery { under_way, due, .. } = self.draining;
         // This includes messages that were pending for the previous actor, or whose notification may be lost.
         let untaken = under_way || due || self.has_state_to_restore();
-        let left = untaken || owed || self.outbox.has_unsettled() || self.order.has_pending();
+        let left = untaken || owed || self.outbox.has_unreceived() || self.order.has_pending();
         self.outbox.release_waiting();
-        RemainingMessages { settles: self.outbox.had_stored_messages() || self.owed.has_given(), left }
+        RemainingMessages { has_acks: self.outbox.had_stored_messages() || self.receipts.has_given(), left }
     }
 }
 
 /// The stored messages that a session leaves behind when it ends.
 pub(crate) struct RemainingMessages {
-    settles: bool,
+    has_acks: bool,
     left: bool,
 }
 
 impl RemainingMessages {
     /// Waits until the store has all acknowledgements, so that the next session does not get these messages again.
-    pub(crate) async fn settled(&self, node: &NodeContext, user: &BareJid) {
-        if self.settles {
+    pub(crate) async fn flush_acks(&self, node: &NodeContext, user: &BareJid) {
+        if self.has_acks {
             node.routing().acks.flush(user).await;
         }
     }
 
     /// If messages are left, asks other sessions of the account to read them.
-    pub(crate) fn tell_others(&self, node: &Arc<NodeContext>, jid: &FullJid, pressure: &Pressure) {
-        if self.left || pressure.has_left_owed() {
+    pub(crate) fn notify_others(&self, node: &Arc<NodeContext>, jid: &FullJid, pressure: &Pressure) {
+        if self.left || pressure.has_missed_message() {
             waiting_messages::notify_available_now(node, &jid.to_bare());
         }
     }
@@ -416,11 +417,11 @@ impl RemainingMessages {
 async fn page(
     node: &NodeContext,
     account: &BareJid,
-    taker: DeliverySession,
+    recipient: DeliverySession,
     DrainPosition { pass, after, takes_own }: DrainPosition,
 ) -> Result<Drained, StorageError> {
     let storage = &node.storage;
-    if let (Some(device), None) = (taker.device, after) {
+    if let (Some(device), None) = (recipient.device, after) {
         let now = node.now();
         storage
             .run(RecordDevice {
@@ -435,34 +436,37 @@ async fn page(
     if after.is_none() && storage.ask(GetInboxSummary { user: account.clone() }).await?.messages == 0 {
         return Ok(Drained::default());
     }
-    if after.is_none() && inbox::has_fetching_client(node, account, taker.bind).await {
+    if after.is_none() && inbox::has_fetching_client(node, account, recipient.bind).await {
         return Ok(Drained::default());
     }
     let lock = node.routing().claims.lock(account).await;
     let mut live = inbox::live(node, account).await?;
-    live.retain(|bind| !takes_own || *bind != taker.bind);
+    live.retain(|bind| !takes_own || *bind != recipient.bind);
     let (store, user) = (storage.clone(), account.clone());
     // A task of its own keeps the lock if the session ends.
     let claim = tokio::spawn(async move {
         let _lock = lock;
-        store.drain_inbox(&user, InboxRead { taker, pass, live, after, limit: PAGE }).await
+        store.drain_inbox(&user, InboxRead { recipient, pass, live, after, limit: PAGE_MESSAGES }).await
     });
     let drained = claim.await.map_err(|_| StorageError::Closed)??;
     if faults::makes(Fault::DrainDeletes) {
-        let arrived =
-            |message: &InboxMessage| Settle { user: account.clone(), id: message.id, device: taker.device };
+        let arrived = |message: &InboxMessage| InboxAck {
+            user: account.clone(),
+            id: message.id,
+            device: recipient.device,
+        };
         storage.run(AcknowledgeMessages { messages: drained.messages.iter().map(arrived).collect() }).await?;
     }
     Ok(drained)
 }
 
 /// The number of ids that are remembered regardless of their age.
-const RECENT: usize = 256;
+const MIN_RECENT_IDS: usize = 256;
 
 /// The largest number of ids that are remembered.
-const MOST: usize = 4_096;
+const MAX_RECENT_IDS: usize = 4_096;
 
-/// How long more than [`RECENT`] ids are remembered: a stanza can wait for so long if a lost node has not answered for it.
+/// How long more than [`MIN_RECENT_IDS`] ids are remembered: a stanza can wait for so long if a lost node has not answered for it.
 const RECENT_TIME: Duration = Duration::from_secs(90);
 
 /// The ids of the last messages that a session has received.
@@ -477,11 +481,11 @@ impl RecentIds {
     /// Starts with the ids of messages that another session has received, at `now` at the latest.
     #[must_use]
     pub fn new(ids: Vec<StanzaId>, now: Instant) -> Self {
-        let mut remembered = RecentIds::default();
+        let mut recent = RecentIds::default();
         for id in ids {
-            remembered.insert(id, now);
+            recent.insert(id, now);
         }
-        remembered
+        recent
     }
 
     /// Adds an id. Returns `false` if it is already known.
@@ -490,9 +494,9 @@ impl RecentIds {
             return false;
         }
         self.order.push_back((id, now));
-        while self.order.len() > RECENT
+        while self.order.len() > MIN_RECENT_IDS
             && let Some((first, at)) = self.order.front().copied()
-            && (self.order.len() > MOST || now >= at + RECENT_TIME)
+            && (self.order.len() > MAX_RECENT_IDS || now >= at + RECENT_TIME)
         {
             self.order.pop_front();
             self.known.remove(&first);
@@ -507,7 +511,7 @@ impl RecentIds {
 }
 
 #[cfg(test)]
-mod remembered_tests {
+mod tests {
     use super::*;
 
     fn id(number: usize) -> StanzaId {
@@ -519,19 +523,19 @@ mod remembered_tests {
     #[test]
     fn r18_what_has_come_lately_is_known_and_what_is_remembered_is_bounded() {
         let now = Instant::now();
-        let mut remembered = RecentIds::new(vec![id(0), id(1)], now);
-        assert!(!remembered.insert(id(0), now));
-        assert!((2..MOST).all(|number| remembered.insert(id(number), now)));
-        assert!(!remembered.insert(id(0), now), "none of them is old");
-        assert!(remembered.insert(id(MOST), now));
-        assert!(!remembered.insert(id(1), now));
-        assert!(remembered.insert(id(0), now), "too many: the oldest is forgotten");
-        assert!(remembered.insert(id(MOST + 1), now + RECENT_TIME));
+        let mut recent = RecentIds::new(vec![id(0), id(1)], now);
+        assert!(!recent.insert(id(0), now));
+        assert!((2..MAX_RECENT_IDS).all(|number| recent.insert(id(number), now)));
+        assert!(!recent.insert(id(0), now), "none of them is old");
+        assert!(recent.insert(id(MAX_RECENT_IDS), now));
+        assert!(!recent.insert(id(1), now));
+        assert!(recent.insert(id(0), now), "too many: the oldest is forgotten");
+        assert!(recent.insert(id(MAX_RECENT_IDS + 1), now + RECENT_TIME));
         assert_eq!(
-            remembered.ids().count(),
-            RECENT,
+            recent.ids().count(),
+            MIN_RECENT_IDS,
             "and so are those that came long ago, but for the last ones"
         );
-        assert!(!remembered.insert(id(MOST), now + RECENT_TIME));
+        assert!(!recent.insert(id(MAX_RECENT_IDS), now + RECENT_TIME));
     }
 }

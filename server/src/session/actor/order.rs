@@ -15,7 +15,7 @@ use althing_proto::time::Timestamp;
 
 use super::Session;
 use super::background::IncomingStanza;
-use super::offline_messages::AGAIN;
+use super::offline_messages::STORE_RETRY_DELAY;
 use crate::core::copies::OtherReceivers;
 use crate::core::delivery_rules::Presence;
 use crate::core::message_entry::{Entry, Way};
@@ -50,7 +50,7 @@ impl Unnumbered {
     fn from(&self) -> Option<&Jid> {
         match self {
             Unnumbered::Entry(entry) => entry.message.as_ref()?.from(),
-            Unnumbered::IncomingStanza(parcel) => parcel.stanza.from(),
+            Unnumbered::IncomingStanza(incoming) => incoming.stanza.from(),
         }
     }
 }
@@ -116,7 +116,7 @@ impl Handler<NewMessage> for Session {
                 shutdown.await;
                 drop(notifications::notify_sessions(&node, &entry));
             });
-        } else if entry.waits && entry.is_recipient(self.state.index()) {
+        } else if entry.is_pending && entry.is_recipient(self.state.index()) {
             self.outbox.pressure().set_missed_message();
         }
     }
@@ -131,7 +131,7 @@ impl Session {
 
     fn enqueue_message(&mut self, entry: Arc<Entry>, ctx: &mut Context<Self>) {
         let index = self.state.index();
-        let stays_in_store = entry.waits && entry.is_recipient(index) && self.leaves_messages_in_store();
+        let stays_in_store = entry.is_pending && entry.is_recipient(index) && self.leaves_messages_in_store();
         if stays_in_store && let Some(stanza) = entry.with_stanza_id() {
             self.push_if_allowed(&stanza);
             self.leave_in_store(IncomingStanza { stanza, share: OtherReceivers::Alone }, ctx);
@@ -170,13 +170,13 @@ impl Session {
     /// Queues a stanza if messages before it were not sent yet. Returns it if it can be sent now.
     pub(crate) fn queue_behind_messages(
         &mut self,
-        parcel: IncomingStanza,
+        incoming: IncomingStanza,
         ctx: &mut Context<Self>,
     ) -> Option<IncomingStanza> {
-        let is_kept = || message_entry::id_of(&parcel.stanza, self.state.account()).is_some();
-        let queues = match parcel.stanza.kind() {
+        let is_stored = || message_entry::id_of(&incoming.stanza, self.state.account()).is_some();
+        let queues = match incoming.stanza.kind() {
             Kind::Message(_) => {
-                self.is_draining() || self.order.has_pending() || self.is_early() && is_kept()
+                self.is_draining() || self.order.has_pending() || self.is_early() && is_stored()
             }
             // Requests stay in order with messages (RFC 6120 §10.1). But before the client has sent presence, its messages can
             // wait for seconds, and it needs answers at once.
@@ -186,19 +186,19 @@ impl Session {
             }
             // Presence overtakes the messages of others, but not those of its sender, such as an occupant of a room.
             Kind::Presence(_) => {
-                self.order.buffer.unnumbered().any(|item| item.from() == parcel.stanza.from())
+                self.order.buffer.unnumbered().any(|item| item.from() == incoming.stanza.from())
             }
         };
         if !queues {
-            return Some(parcel);
+            return Some(incoming);
         }
-        let bytes = parcel.stanza.to_bytes().len();
+        let bytes = incoming.stanza.to_bytes().len();
         let is_full = self.order.buffer.unnumbered_len() >= MAX_QUEUED_STANZAS;
         if is_full || !self.outbox.pressure().enter(bytes) {
-            self.congested(&parcel);
+            self.congested(&incoming);
             return None;
         }
-        self.order.buffer.insert_unnumbered(Unnumbered::IncomingStanza(parcel));
+        self.order.buffer.insert_unnumbered(Unnumbered::IncomingStanza(incoming));
         self.send_ready(ctx);
         None
     }
@@ -212,7 +212,8 @@ impl Session {
             false => self.with_delay(stanza, stamp),
         });
         let owed = vec![self.state.index()];
-        let entry = Entry { account, number: Some(seq), id, way: Way::Received, waits: true, owed, message };
+        let entry =
+            Entry { account, number: Some(seq), id, way: Way::Received, is_pending: true, owed, message };
         self.order.is_gap_outdated = true;
         if let Some(late) = self.order.buffer.replace(seq, Arc::new(entry)).filter(|_| !self.is_duplicate(id))
         {
@@ -236,13 +237,13 @@ impl Session {
     /// Removes the queued stanzas that are not stored, when the session ends.
     pub(crate) fn take_queued_stanzas(&mut self) -> Vec<IncomingStanza> {
         let queued = self.order.buffer.drain_unnumbered().filter_map(|item| match item {
-            Unnumbered::IncomingStanza(parcel) => Some(parcel),
+            Unnumbered::IncomingStanza(incoming) => Some(incoming),
             // The sender's node handles it.
             Unnumbered::Entry(_) => None,
         });
         let queued: Vec<_> = queued.collect();
         let pressure = self.outbox.pressure();
-        queued.iter().for_each(|parcel| pressure.leave(parcel.stanza.to_bytes().len()));
+        queued.iter().for_each(|incoming| pressure.leave(incoming.stanza.to_bytes().len()));
         queued
     }
 
@@ -256,9 +257,9 @@ impl Session {
                 Some(Item::Message(entry) | Item::Unnumbered(Unnumbered::Entry(entry))) => {
                     self.receive_message(&entry, ctx)
                 }
-                Some(Item::Unnumbered(Unnumbered::IncomingStanza(parcel))) => {
-                    self.outbox.pressure().leave(parcel.stanza.to_bytes().len());
-                    self.receive(parcel)
+                Some(Item::Unnumbered(Unnumbered::IncomingStanza(incoming))) => {
+                    self.outbox.pressure().leave(incoming.stanza.to_bytes().len());
+                    self.receive(incoming)
                 }
                 None => {
                     // Notifications of messages that were pending are not awaited.
@@ -317,12 +318,12 @@ impl Session {
             }
             self.alone = false;
             let effects = self.pass(stanza);
-            if entry.waits {
-                self.settle_unless_delivered(entry.id, &effects);
+            if entry.is_pending {
+                self.acknowledge_unless_delivered(entry.id, &effects);
             }
             return effects;
         }
-        if entry.waits && !self.has_other_recipient(entry) && self.receives_pending_messages() {
+        if entry.is_pending && !self.has_other_recipient(entry) && self.receives_pending_messages() {
             // All recipients have ended, or there was none: a session that is available takes the message from the store.
             if !self.outbox.is_open() {
                 // It does so when its client is back. Later messages wait until then, so that the order stays.
@@ -342,7 +343,7 @@ impl Session {
             let to = entry.message.as_ref().and_then(Stanza::to);
             to.is_some_and(|to| to.as_str() == self.state.jid().as_str()) && !self.has_other_recipient(entry)
         };
-        entry.is_recipient(self.state.index()) || entry.waits && has_address()
+        entry.is_recipient(self.state.index()) || entry.is_pending && has_address()
     }
 
     /// Whether the router would choose the session now, but did not: the session became available while the message was being
@@ -383,7 +384,7 @@ impl Session {
                 Ok(page) => session.when_serving(ctx, |session, ctx| session.fill_gap(page, ctx)),
                 Err(error) => {
                     warn!(jid = %session.state.jid(), %error, "cannot read messages from the store: retrying");
-                    session.schedule_gap_read(AGAIN, ctx);
+                    session.schedule_gap_read(STORE_RETRY_DELAY, ctx);
                 }
             }
         }));
@@ -399,7 +400,7 @@ impl Session {
                 number: Some(number),
                 id,
                 way: if sent { Way::Sent } else { Way::Received },
-                waits: owed.is_some(),
+                is_pending: owed.is_some(),
                 owed: match owed {
                     Some(owed) => owed,
                     // Another device has acknowledged the message, so the store no longer knows which sessions were chosen.
@@ -446,7 +447,7 @@ impl Session {
             }
             Err(error) => {
                 warn!(jid = %session.state.jid(), %error, "messages may be late: the store does not answer");
-                let retry = ctx.run_later(AGAIN, Self::refresh_last_number);
+                let retry = ctx.run_later(STORE_RETRY_DELAY, Self::refresh_last_number);
                 if let Some(earlier) = session.order.refresh_retry.replace(retry) {
                     ctx.cancel_future(earlier);
                 }
@@ -475,7 +476,7 @@ mod tests {
                     way: Way::Received,
                     message: None,
                     owed: Vec::new(),
-                    waits: true,
+                    is_pending: true,
                 };
                 order.late.insert(number, Arc::new(entry));
             }

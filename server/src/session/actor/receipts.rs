@@ -21,11 +21,11 @@ use crate::routing::inbox::Reader;
 use crate::session::outbox::{Entry, Full};
 
 /// How often a session checks for late receipts.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Session {
     /// Writes a message that stays in the store until the client sends a receipt for it.
-    pub(crate) fn push_owed(
+    pub(crate) fn push_for_receipt(
         &mut self,
         entry: Entry<'_>,
         stanza: &Stanza,
@@ -33,7 +33,7 @@ impl Session {
         id: StanzaId,
     ) -> Result<bool, Full> {
         let name = stanza.id().map(|name| self.node.seen_keys.hash_one(name));
-        if self.owed.sent(id, name, self.node.now()) == Err(TooMany) {
+        if self.receipts.sent(id, name, self.node.now()) == Err(TooMany) {
             self.give_up("more receipts are owed than may be");
             return Ok(false);
         }
@@ -45,7 +45,7 @@ impl Session {
         let Some(own) = self.node.sessions.get(self.state.index()) else { return };
         actix_rt::spawn(async move {
             while own.check_receipts().await {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         });
     }
@@ -55,11 +55,11 @@ impl Session {
         let id = match receipt {
             Receipt::Id(id) => Some(*id),
             Receipt::Name(name) => {
-                name.parse().ok().or_else(|| self.owed.named(self.node.seen_keys.hash_one(name.as_str())))
+                name.parse().ok().or_else(|| self.receipts.named(self.node.seen_keys.hash_one(name.as_str())))
             }
         };
         if let Some(id) = id {
-            self.owed.received(id);
+            self.receipts.received(id);
             self.acknowledger().mark_received(id);
         }
     }
@@ -92,16 +92,16 @@ impl Handler<CheckReceipts> for Session {
         if self.over().is_some() {
             return false;
         }
-        if !self.node.lease.holds() || self.owed.is_empty() {
+        if !self.node.lease.holds() || self.receipts.is_empty() {
             return true;
         }
         if !self.outbox.is_open() {
-            self.owed.restart_time_limits(self.node.now());
+            self.receipts.restart_time_limits(self.node.now());
             return true;
         }
         let config = self.node.config();
         let (repeat, validity) = (config.receipts.repeat(), config.receipts.validity());
-        match self.owed.due(self.node.now(), repeat, validity) {
+        match self.receipts.due(self.node.now(), repeat, validity) {
             Due::TooOld => {
                 self.give_up("a receipt is owed for too long");
                 return false;

@@ -121,7 +121,7 @@ impl Session {
         let state = SessionState::new(jid.clone(), handed.index, 0, Vec::new());
         let mut session = Session::new(Arc::clone(node), state, Rc::clone(outbox));
         let bounds = &node.bounds;
-        session.inbound = Some(outbox.resume(
+        session.received = Some(outbox.resume(
             (handed.handled, handed.acknowledged),
             (handed.take_unsent(), handed.sent),
             (bounds.unacked_stanzas.clone(), bounds.unacked_bytes.clone()),
@@ -156,20 +156,20 @@ impl Session {
 
     /// Creates a record in the store for a stream that can be resumed.
     pub(super) fn record(&self) {
-        if let (Some(ticket), Some(inbound)) = (self.resumption.ticket, &self.inbound) {
+        if let (Some(ticket), Some(received)) = (self.resumption.ticket, &self.received) {
             let key = stream_records::key(self.state.jid(), ticket.hash);
-            inbound.record(&self.node, key, self.state.index(), ticket.seconds);
+            received.record(&self.node, key, self.state.index(), ticket.seconds);
         }
     }
 
     /// Updates the record of the stream when the session ends. A client that may try to resume it gets the number of handled
     /// stanzas. If the client has closed the stream itself, the record is deleted.
     pub(super) fn end_record(&self, reason: &EndReason) -> Option<BoxFuture<'static, ()>> {
-        let (Some(ticket), Some(inbound)) = (self.resumption.ticket, &self.inbound) else { return None };
+        let (Some(ticket), Some(received)) = (self.resumption.ticket, &self.received) else { return None };
         let key = stream_records::key(self.state.jid(), ticket.hash);
         let change = match reason {
             EndReason::ClientGone if self.resumption.waiting.is_none() => StreamChange::Ended(key),
-            _ => StreamChange::Handled(Handled { key, number: inbound.handled(), position: None }),
+            _ => StreamChange::Handled(Handled { key, number: received.handled(), position: None }),
         };
         Some(Records::ended(&self.node, change))
     }
@@ -220,7 +220,7 @@ impl Session {
         debug!(jid = %self.state.jid(), "session waits to be resumed");
         self.outbox.detach(Bytes::new());
         self.shown.set_detached();
-        if self.resumption.waiting.is_none() && self.outbox.has_unsettled() {
+        if self.resumption.waiting.is_none() && self.outbox.has_unreceived() {
             // The client may not have received these messages, so it gets a push notification (XEP-0357).
             self.announce_waiting(None);
         }
@@ -250,14 +250,14 @@ impl Session {
             stanza.kind() == Kind::Message(MessageType::Groupchat)
                 && stanza.element().has_child("body", ns::CLIENT)
         };
-        if self.resumption.waiting.is_some() && (policy_of(stanza).waits || is_room_text()) {
+        if self.resumption.waiting.is_some() && (policy_of(stanza).is_pending || is_room_text()) {
             self.announce_waiting(Some(stanza));
         }
     }
 
     /// Transfers the route and the state. The shutdown is complete when this has succeeded or failed.
     fn transfer(&mut self, ticket: Ticket, HandOver { to: (node_id, incarnation), answer, given }: HandOver) {
-        let (handled, safe) = self.inbound.as_ref().map(|inbound| inbound.freeze()).unwrap_or_default();
+        let (handled, safe) = self.received.as_ref().map(|received| received.freeze()).unwrap_or_default();
         let HandedOver { acknowledged, stanzas: mut unsent, sent } = self.outbox.hand_over();
         unsent.iter_mut().for_each(|stanza| add_delivery_time(stanza, self.state.jid(), self.node.now()));
         let since = self.resumption.since.unwrap_or_else(|| {
@@ -285,9 +285,9 @@ impl Session {
         let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
         let own = node.sessions.get(index);
         let device = self.device();
-        let settles = self.outbox.had_stored_messages() || self.owed.has_given();
+        let has_acks = self.outbox.had_stored_messages() || self.receipts.has_given();
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
-            if settles {
+            if has_acks {
                 // Without this, the new actor would send messages again that the client has acknowledged.
                 node.routing().acks.flush(&jid.to_bare()).await;
             }
@@ -352,10 +352,10 @@ impl Session {
     }
 
     /// Forwards a stanza if the session has moved. Otherwise returns `false`.
-    pub(super) fn forward_if_moved(&self, parcel: &IncomingStanza) -> bool {
+    pub(super) fn forward_if_moved(&self, incoming: &IncomingStanza) -> bool {
         if self.resumption.moved {
             let (jid, index) = (self.state.jid(), self.state.index());
-            transit::take_back(&self.node, jid, index, parcel.stanza.clone(), OtherReceivers::Broadcast);
+            transit::take_back(&self.node, jid, index, incoming.stanza.clone(), OtherReceivers::Broadcast);
         }
         self.resumption.moved
     }
@@ -431,7 +431,7 @@ impl Handler<Prepare> for Session {
         let refuse = |why| Box::pin(std::future::ready(Err(why)).into_actor(self)) as Self::Result;
         let known = self.resumption.ticket;
         let known = known.filter(|ticket| claim.is_none_or(|claim| claim.hash == ticket.hash));
-        let (Some(ticket), Some(inbound)) = (known, self.inbound.clone()) else {
+        let (Some(ticket), Some(received)) = (known, self.received.clone()) else {
             return refuse(TransferError::Unknown);
         };
         match (self.resumption.handing, is_over && !self.resumption.moved) {
@@ -439,7 +439,7 @@ impl Handler<Prepare> for Session {
             (true, false) => return refuse(TransferError::Moving),
             (false, false) => {}
         }
-        let (mut patience, mut brought) = (HANDLED_TIMEOUT, DELIVERED_TIMEOUT);
+        let (mut patience, mut delivery_timeout) = (HANDLED_TIMEOUT, DELIVERED_TIMEOUT);
         if let Prepare::Stopping(stored) = prepare {
             patience = stored.saturating_duration_since(Instant::now()).max(SAFE_AT_STOP);
         }
@@ -456,15 +456,15 @@ impl Handler<Prepare> for Session {
             }
             // Ends the session if the client does not complete the resumption.
             self.wait_for_resumption(ticket.seconds.max(HANDLED_TIMEOUT.as_secs() * 2), ctx);
-            brought = self.node.config().cluster.close() + DELIVERED_TIMEOUT;
+            delivery_timeout = self.node.config().cluster.close() + DELIVERED_TIMEOUT;
         }
         self.resumption.handing = true;
         let (node, jid) = (Arc::clone(&self.node), self.state.jid().clone());
         let safe = async move {
-            if timeout(patience, inbound.all_recorded()).await.is_err() {
+            if timeout(patience, received.all_recorded()).await.is_err() {
                 debug!("not all of a stream that is resumed is safe, or known to the store");
             }
-            stored_messages::flush_sender(&node, &jid, brought).await;
+            stored_messages::flush_sender(&node, &jid, delivery_timeout).await;
             Ok(())
         };
         Box::pin(safe.into_actor(self))

@@ -38,7 +38,7 @@ pub struct HandedOver {
 /// The state of a stream with XEP-0198.
 #[derive(Debug)]
 pub(super) struct Managed {
-    inbound: Arc<ReceivedStanzas>,
+    received: Arc<ReceivedStanzas>,
     sent: SentStanzas<UnacknowledgedStanza>,
     /// Whether `<enabled/>` was written. Stanzas are counted from then on.
     counting: bool,
@@ -82,11 +82,12 @@ impl Outbox {
     ) -> Result<Arc<ReceivedStanzas>, Full> {
         let length = self.framing.length(&enabled);
         self.append(Entry::Stanza(None), Piece::Enabled(enabled), length)?;
-        let inbound = ReceivedStanzas::new(Count::default(), Arc::clone(&self.filled));
+        let received = ReceivedStanzas::new(Count::default(), Arc::clone(&self.filled));
         let sent = SentStanzas::after(Count::default());
-        let managed = Managed { inbound: Arc::clone(&inbound), sent, counting: false, most, unacknowledged };
+        let managed =
+            Managed { received: Arc::clone(&received), sent, counting: false, most, unacknowledged };
         *self.managed.borrow_mut() = Some(managed);
-        Ok(inbound)
+        Ok(received)
     }
 
     /// Continues a stream that was interrupted. `handled` is the number of the client's stanzas that were handled, and
@@ -100,10 +101,10 @@ impl Outbox {
         most: (Bound, Bound),
         unacknowledged: Waiting,
     ) -> Arc<ReceivedStanzas> {
-        let inbound = ReceivedStanzas::new(handled, Arc::clone(&self.filled));
+        let received = ReceivedStanzas::new(handled, Arc::clone(&self.filled));
         let sent = SentStanzas::after(acknowledged);
         let most_bytes = most.1.get();
-        let managed = Managed { inbound: Arc::clone(&inbound), sent, counting: true, most, unacknowledged };
+        let managed = Managed { received: Arc::clone(&received), sent, counting: true, most, unacknowledged };
         *self.managed.borrow_mut() = Some(managed);
         self.add_stored(&waiting);
         let now = Instant::now();
@@ -126,7 +127,7 @@ impl Outbox {
             self.pressure.set_congested(true);
         }
         self.filled.notify_one();
-        inbound
+        received
     }
 
     /// Removes all stanzas that the client has not acknowledged or was not sent, for the session that continues the stream.
@@ -183,7 +184,7 @@ impl Outbox {
         managed.change(|sent| {
             sent.acknowledged(handled, |stanza: UnacknowledgedStanza| {
                 stanzas += 1;
-                self.stored.arrived(stanza.waited);
+                self.stored.arrived(stanza.pending_id);
             })
         })?;
         if was_full || managed.sent.count() > 0 {
@@ -275,7 +276,7 @@ impl Outbox {
                         }
                         Piece::Ready(bytes) => out.extend_from_slice(&bytes),
                         Piece::Answer => {
-                            let answer = management::answer(managed.inbound.answer_request());
+                            let answer = management::answer(managed.received.answer_request());
                             let spare = self.answer_length().saturating_sub(self.framing.length(&answer));
                             self.count(self.bytes.get().saturating_sub(spare));
                             self.framing.write(&answer, out);
@@ -290,7 +291,7 @@ impl Outbox {
             self.framing.write(element, out);
         };
         if is_open && managed.counting {
-            if let Some(handled) = managed.inbound.take_due() {
+            if let Some(handled) = managed.received.take_due() {
                 write(&management::answer(handled));
             }
             if managed.sent.request_if_due(now) {
@@ -444,8 +445,8 @@ mod tests {
     fn managed(most: usize) -> (Outbox, Arc<ReceivedStanzas>) {
         let outbox = outbox();
         let enabled = Bytes::from_static(b"<enabled/>");
-        let inbound = outbox.manage(enabled, (most.into(), 100_000.into()), Waiting::for_tests()).unwrap();
-        (outbox, inbound)
+        let received = outbox.manage(enabled, (most.into(), 100_000.into()), Waiting::for_tests()).unwrap();
+        (outbox, received)
     }
 
     fn push(outbox: &Outbox, text: &'static str, elsewhere: Option<Timestamp>) {
@@ -520,8 +521,8 @@ mod tests {
 
     #[tokio::test]
     async fn r2_the_writer_acknowledges_newly_handled_stanzas() {
-        let (outbox, inbound) = managed(9);
-        let guard = inbound.begin();
+        let (outbox, received) = managed(9);
+        let guard = received.begin();
         outbox.push_answer().unwrap();
         assert_eq!(taken(&outbox), "<enabled/><a xmlns='urn:xmpp:sm:3' h='0'/>");
         assert_eq!((taken(&outbox), outbox.bytes.get()), (String::new(), 0));
@@ -534,8 +535,8 @@ mod tests {
     /// An answer that waits, because the client acknowledges nothing, has no lower number than answers that were sent meanwhile.
     #[tokio::test]
     async fn r2_no_answer_has_a_lower_number_than_an_earlier_one() {
-        let (outbox, inbound) = managed(1);
-        let [first, second] = [(); 2].map(|()| inbound.begin());
+        let (outbox, received) = managed(1);
+        let [first, second] = [(); 2].map(|()| received.begin());
         outbox.push_answer().unwrap();
         push(&outbox, "1", None);
         assert_eq!(taken(&outbox), "<enabled/><a xmlns='urn:xmpp:sm:3' h='0'/>1");
@@ -554,7 +555,7 @@ mod tests {
             bytes: Bytes::from_static(text.as_bytes()),
             elsewhere: None,
             known: None,
-            waited: None,
+            pending_id: None,
             since: None,
         };
         let waiting = vec![stanza("12345678"), stanza("12345678")];

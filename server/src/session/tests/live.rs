@@ -207,7 +207,7 @@ async fn notifications_for_the_previous_session_do_not_change_the_order() {
         let id = StanzaId::derived(b"test", &[&number.to_be_bytes()]);
         let quota = InboxQuota { messages: u32::MAX, bytes: u64::MAX };
         let delivery = InboxDelivery {
-            takers: vec![DeliverySession { bind: ended, device: None }],
+            sessions: vec![DeliverySession { bind: ended, device: None }],
             expires: Timestamp::from_millis(u64::MAX / 2),
             quota,
             each_device: false,
@@ -229,7 +229,7 @@ async fn notifications_for_the_previous_session_do_not_change_the_order() {
             way: Way::Received,
             message: Stanza::from_standalone(&xml),
             owed: vec![ended],
-            waits: true,
+            is_pending: true,
         };
         drop(notifications::notify_sessions(&node, &Arc::new(entry)));
     }

@@ -259,7 +259,7 @@ async fn s14_what_begins_to_wait_while_others_are_handed_out_comes_behind_them()
     let message = |number: usize, size: usize| {
         let text = "x".repeat(size);
         let inbox = InboxDelivery {
-            takers: Vec::new(),
+            sessions: Vec::new(),
             expires: node.now().after(Duration::from_secs(3_600)),
             quota: node.config().offline.quota(),
             each_device: false,

@@ -54,7 +54,7 @@ struct Stream {
     node: Arc<NodeContext>,
     jid: FullJid,
     bind: BindIndex,
-    inbound: Arc<ReceivedStanzas>,
+    received: Arc<ReceivedStanzas>,
     /// How many changes of streams the store will refuse.
     refuses: Arc<AtomicUsize>,
     /// While this is locked, the store executes no changes of streams.
@@ -76,15 +76,15 @@ impl Stream {
         node.has_account(&jid.to_bare()).await;
         let bind = node.routes.bind(&jid).await.unwrap().index;
         let writer = Arc::default();
-        let inbound = ReceivedStanzas::new(Count(0), Arc::clone(&writer));
-        inbound.record(&node, stream_records::key(&jid, HASH), bind, 60);
-        Stream { node, jid, bind, inbound, refuses, held, writer }
+        let received = ReceivedStanzas::new(Count(0), Arc::clone(&writer));
+        received.record(&node, stream_records::key(&jid, HASH), bind, 60);
+        Stream { node, jid, bind, received, refuses, held, writer }
     }
 
     /// A stream with a record in the store.
     async fn known() -> Self {
         let stream = Stream::recorded(0).await;
-        timeout(PATIENCE, stream.inbound.all_recorded()).await.expect("the record is made");
+        timeout(PATIENCE, stream.received.all_recorded()).await.expect("the record is made");
         stream
     }
 
@@ -98,16 +98,19 @@ impl Stream {
 #[tokio::test]
 async fn r1_r2_a_client_is_told_no_more_than_the_store_has() {
     let stream = Stream::known().await;
-    let inbound = &stream.inbound;
+    let received = &stream.received;
     let holds = stream.held.lock().await;
-    drop(inbound.begin());
-    drop(inbound.begin());
-    assert_eq!((inbound.handled(), inbound.answer_request(), inbound.take_due()), (Count(2), Count(0), None));
-    drop(inbound.begin());
-    assert_eq!(inbound.take_due(), None);
+    drop(received.begin());
+    drop(received.begin());
+    assert_eq!(
+        (received.handled(), received.answer_request(), received.take_due()),
+        (Count(2), Count(0), None)
+    );
+    drop(received.begin());
+    assert_eq!(received.take_due(), None);
     drop(holds);
     timeout(PATIENCE, stream.writer.notified()).await.expect("it is told");
-    let told = inbound.take_due().unwrap();
+    let told = received.take_due().unwrap();
     assert!([Count(2), Count(3)].contains(&told), "{told:?}");
     let record = stream.stored().await.unwrap();
     assert!(record.handled.since(told).is_some(), "{told:?} was told, {:?} is stored", record.handled);
@@ -117,12 +120,12 @@ async fn r1_r2_a_client_is_told_no_more_than_the_store_has() {
 #[tokio::test]
 async fn r2_what_the_store_refuses_is_told_later() {
     let stream = Stream::known().await;
-    let inbound = &stream.inbound;
+    let received = &stream.received;
     stream.refuses.store(1, Ordering::SeqCst);
-    drop(inbound.begin());
-    assert_eq!(inbound.answer_request(), Count(0));
+    drop(received.begin());
+    assert_eq!(received.answer_request(), Count(0));
     timeout(PATIENCE, stream.writer.notified()).await.expect("it is told");
-    assert_eq!(inbound.take_due(), Some(Count(1)));
+    assert_eq!(received.take_due(), Some(Count(1)));
     assert_eq!(stream.refuses.load(Ordering::SeqCst), 0);
     assert_eq!(stream.stored().await.unwrap().handled, Count(1));
 }
@@ -131,13 +134,16 @@ async fn r2_what_the_store_refuses_is_told_later() {
 #[tokio::test]
 async fn r1_nothing_is_told_of_a_stream_that_the_store_does_not_know() {
     let stream = Stream::recorded(2).await;
-    let inbound = &stream.inbound;
+    let received = &stream.received;
     for _ in 0..3 {
-        drop(inbound.begin());
+        drop(received.begin());
     }
-    assert_eq!((inbound.handled(), inbound.answer_request(), inbound.take_due()), (Count(3), Count(0), None));
+    assert_eq!(
+        (received.handled(), received.answer_request(), received.take_due()),
+        (Count(3), Count(0), None)
+    );
     timeout(PATIENCE, stream.writer.notified()).await.expect("nothing is told");
-    assert_eq!(inbound.take_due(), Some(Count(3)));
+    assert_eq!(received.take_due(), Some(Count(3)));
     let record = stream.stored().await.unwrap();
     assert_eq!((record.bind, record.handled), (stream.bind, Count(3)));
 }

@@ -36,7 +36,7 @@ pub struct DeliverySession {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxRead {
     /// The session.
-    pub taker: DeliverySession,
+    pub recipient: DeliverySession,
     /// A number that the session has not used for an earlier reading of the inbox. All pages of one reading have the
     /// same number. A page whose answer was lost is requested again with the same number, and returns the same
     /// messages.
@@ -91,7 +91,7 @@ pub struct InboxEntry {
     /// Size of its XML in bytes.
     pub size: u32,
     /// The sessions for which it is pending, including ended ones.
-    pub takers: Vec<DeliverySession>,
+    pub sessions: Vec<DeliverySession>,
     /// The devices that have not received it. If empty, it waits for the first session that reads the inbox.
     pub devices: Vec<DeviceId>,
 }
@@ -101,21 +101,21 @@ impl InboxEntry {
     /// devices do not count if it waits for each device.
     #[must_use]
     pub fn is_pending(&self, device: Option<DeviceId>, live: &[BindIndex]) -> bool {
-        is_pending(self.takers.iter(), &self.devices, device, live)
+        is_pending(self.sessions.iter(), &self.devices, device, live)
     }
 }
 
 /// Whether a message is being delivered to one of the `live` sessions. If it waits for certain `devices`, only sessions
 /// of `device` or of an unknown device count.
 pub(crate) fn is_pending<'a>(
-    mut takers: impl Iterator<Item = &'a DeliverySession>,
+    mut sessions: impl Iterator<Item = &'a DeliverySession>,
     devices: &[DeviceId],
     device: Option<DeviceId>,
     live: &[BindIndex],
 ) -> bool {
-    takers.any(|taker| {
-        let same = devices.is_empty() || device.is_none() || taker.device.is_none();
-        (same || taker.device == device) && live.contains(&taker.bind)
+    sessions.any(|recipient| {
+        let same = devices.is_empty() || device.is_none() || recipient.device.is_none();
+        (same || recipient.device == device) && live.contains(&recipient.bind)
     })
 }
 
@@ -138,7 +138,7 @@ impl InboxSummary {
 
 /// A message was received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settle {
+pub struct InboxAck {
     /// Its owner.
     pub user: BareJid,
     /// Its id.
@@ -162,7 +162,7 @@ pub(crate) struct InboxRow {
     pub(crate) size: u32,
     /// The sessions for which it is pending, each with the [`pass`](InboxRead::pass) in which it has read the message; 0 if
     /// the message was delivered when it arrived.
-    pub(crate) takers: Vec<(DeliverySession, u32)>,
+    pub(crate) sessions: Vec<(DeliverySession, u32)>,
     /// The devices that have not received it. If empty, it waits for the first session that reads the inbox.
     pub(crate) devices: Vec<DeviceId>,
 }
@@ -209,7 +209,7 @@ impl InboxRow {
             stamp,
             expires: inbox.expires,
             size,
-            takers: inbox.takers.iter().map(|taker| (*taker, 0)).collect(),
+            sessions: inbox.sessions.iter().map(|recipient| (*recipient, 0)).collect(),
             devices: devices.collect(),
         }
     }
@@ -221,23 +221,23 @@ impl InboxRow {
 
     /// See [`InboxEntry::is_pending`].
     pub(crate) fn is_pending(&self, device: Option<DeviceId>, live: &[BindIndex]) -> bool {
-        is_pending(self.takers.iter().map(|(taker, _)| taker), &self.devices, device, live)
+        is_pending(self.sessions.iter().map(|(recipient, _)| recipient), &self.devices, device, live)
     }
 
     /// Makes the message pending for the session that reads the inbox, unless another session or device prevents this.
     pub(crate) fn take(&mut self, drain: &InboxRead) -> ClaimResult {
-        let device = drain.taker.device;
+        let device = drain.recipient.device;
         if !self.is_for(device) {
             return ClaimResult::Left;
         }
-        if self.takers.contains(&(drain.taker, drain.pass)) {
+        if self.sessions.contains(&(drain.recipient, drain.pass)) {
             return ClaimResult::Again;
         }
         if self.is_pending(device, &drain.live) {
             return ClaimResult::Left;
         }
-        self.takers.retain(|(taker, _)| drain.live.contains(&taker.bind));
-        self.takers.push((drain.taker, drain.pass));
+        self.sessions.retain(|(recipient, _)| drain.live.contains(&recipient.bind));
+        self.sessions.push((drain.recipient, drain.pass));
         ClaimResult::Taken
     }
 
@@ -250,7 +250,7 @@ impl InboxRow {
         if device.is_none() || self.devices.is_empty() {
             return Arrived::Gone;
         }
-        self.takers.retain(|(taker, _)| taker.device != device);
+        self.sessions.retain(|(recipient, _)| recipient.device != device);
         Arrived::Stays
     }
 
@@ -263,7 +263,7 @@ impl InboxRow {
             stamp: self.stamp,
             expires: self.expires,
             size: self.size,
-            takers: self.takers.iter().map(|(taker, _)| *taker).collect(),
+            sessions: self.sessions.iter().map(|(recipient, _)| *recipient).collect(),
             devices: self.devices.clone(),
         }
     }
@@ -296,7 +296,7 @@ impl Scope<'_, '_, '_> {
     }
 
     /// Records that a message was received. Returns whether it was waiting for the device; `None` if it is unknown.
-    fn acknowledge(&mut self, Settle { user, id, device }: &Settle) -> Result<Option<bool>, Fault> {
+    fn acknowledge(&mut self, InboxAck { user, id, device }: &InboxAck) -> Result<Option<bool>, Fault> {
         let Some(seq) = number_of(&**self, user, *id)? else { return Ok(None) };
         let row = self.read::<InboxRow>(&INBOXES.numbered(user, seq))?.filter(|row| row.id == *id);
         row.map_or(Ok(false), |row| self.mark_received(user, seq, row, *device)).map(Some)
@@ -400,9 +400,9 @@ impl Change for ReleaseMessages {
         Scope::of(rows, |rows| {
             for (user, id) in &self.messages {
                 if let Some((seq, mut row)) = find_waiting(&**rows, user, *id)?
-                    && !row.takers.is_empty()
+                    && !row.sessions.is_empty()
                 {
-                    row.takers.clear();
+                    row.sessions.clear();
                     rows.put(INBOXES.numbered(user, seq), &row)?;
                 }
             }
@@ -415,7 +415,7 @@ impl Change for ReleaseMessages {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcknowledgeMessages {
     /// The messages.
-    pub messages: Vec<Settle>,
+    pub messages: Vec<InboxAck>,
 }
 
 impl Change for AcknowledgeMessages {
@@ -445,7 +445,7 @@ impl Change for AcknowledgeMessages {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcknowledgeEarlyMessages {
     /// The messages.
-    pub messages: Vec<Settle>,
+    pub messages: Vec<InboxAck>,
 }
 
 impl Change for AcknowledgeEarlyMessages {
@@ -487,7 +487,7 @@ impl Change for MoveToInbox {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
-        check_ids(self.inbox.takers.len())
+        check_ids(self.inbox.sessions.len())
     }
 
     fn room(&self) -> Room {
@@ -498,7 +498,7 @@ impl Change for MoveToInbox {
         Scope::of(rows, |rows| {
             let MoveToInbox { user, id, inbox } = &self;
             if let Some((seq, mut row)) = find_waiting(&**rows, user, *id)? {
-                row.takers.clear();
+                row.sessions.clear();
                 rows.put(INBOXES.numbered(user, seq), &row)?;
                 return Ok(true);
             }
@@ -706,7 +706,7 @@ impl Storage {
         Ok(Drained { messages, next })
     }
 
-    /// Removes all messages from an inbox, as if `device` had received them ([`Settle`](crate::Settle)).
+    /// Removes all messages from an inbox, as if `device` had received them ([`InboxAck`](crate::InboxAck)).
     /// Messages that are pending for one of the `live` sessions stay. Returns the number of removed messages. This
     /// takes several changes.
     ///
@@ -746,15 +746,15 @@ mod tests {
             stamp: Timestamp::from_millis(5),
             expires: Timestamp::from_millis(9),
             size: 7,
-            takers: Vec::new(),
+            sessions: Vec::new(),
             devices: devices.to_vec(),
         }
     }
 
     fn drain(bind: u64, device: Option<DeviceId>, pass: u32, live: &[u64]) -> InboxRead {
-        let taker = DeliverySession { bind: BindIndex(bind), device };
+        let recipient = DeliverySession { bind: BindIndex(bind), device };
         let live = live.iter().map(|bind| BindIndex(*bind)).collect();
-        InboxRead { taker, pass, live, after: None, limit: 9 }
+        InboxRead { recipient, pass, live, after: None, limit: 9 }
     }
 
     #[test]
@@ -765,7 +765,7 @@ mod tests {
         assert_eq!(row.take(&drain(1, None, 2, &[1, 2])), ClaimResult::Left, "it is on its way");
         assert_eq!(row.take(&drain(2, None, 1, &[1, 2])), ClaimResult::Left);
         assert_eq!(row.take(&drain(2, None, 1, &[2])), ClaimResult::Taken, "the first one is dead");
-        assert_eq!(row.takers.len(), 1);
+        assert_eq!(row.sessions.len(), 1);
         assert_eq!(row.arrive(None), Arrived::Gone);
     }
 

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::DISABLED;
 use super::archive::{ArchiveDefault, ArchivePreferences, ArchiveRow, find_archived};
-use super::inbox::{AcknowledgeMessages, DeliverySession, InboxRow, InboxSummary, Settle, find_waiting};
+use super::inbox::{AcknowledgeMessages, DeliverySession, InboxAck, InboxRow, InboxSummary, find_waiting};
 use super::privacy::denies_messages;
 use super::retention::SweepRules;
 use super::rosters::item_key;
@@ -52,7 +52,7 @@ pub(crate) const ROWS: &[Keyspace] =
 /// Removes the sessions for which a message is pending, because none of them exists after a restore.
 fn restored_waiting(key: &[u8], value: &[u8], _: u64) -> Result<Option<Vec<u8>>, Fault> {
     let mut row: InboxRow = decode(key, value)?;
-    row.takers.clear();
+    row.sessions.clear();
     wire::encode(&row).map(Some).map_err(|error| Fault::row(key, &error))
 }
 
@@ -110,7 +110,7 @@ pub struct InboxQuota {
 pub struct InboxDelivery {
     /// The sessions to which the message is being delivered at the same time: it is *pending* for them. Without any,
     /// the message is *offline*.
-    pub takers: Vec<DeliverySession>,
+    pub sessions: Vec<DeliverySession>,
     /// When the message expires and the sweep deletes it.
     pub expires: Timestamp,
     /// The capacity of the inbox. In a full inbox a message is stored only if it is being delivered to a session, and
@@ -185,11 +185,11 @@ pub struct StoreMessage {
 
 /// The result of storing a message for one owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kept {
+pub enum OwnerOutcome {
     /// The message has this number, from now on or from an earlier command with the same id.
     At(u64),
     /// The message goes neither into the archive nor into the inbox.
-    Not,
+    Skipped,
     /// There is no such account.
     UnknownUser,
     /// The owner refuses the message: the sender is blocked, or the account is disabled and has no session to take it.
@@ -200,28 +200,30 @@ pub enum Kept {
 }
 
 impl Change for StoreMessage {
-    type Outcome = Vec<Kept>;
+    type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {
         within("message", self.xml.len(), MAX_MESSAGE_BYTES)?;
         within("list of owners", self.owners.len(), MAX_OWNERS)?;
-        let takers = self.owners.iter().filter_map(|owner| owner.inbox.as_ref());
-        takers.map(|inbox| inbox.takers.len()).try_for_each(|count| within("list of takers", count, MAX_PAGE))
+        let sessions = self.owners.iter().filter_map(|owner| owner.inbox.as_ref());
+        sessions
+            .map(|inbox| inbox.sessions.len())
+            .try_for_each(|count| within("list of takers", count, MAX_PAGE))
     }
 
     /// A message that no owner stores only waits for earlier messages, and takes no space.
     fn room(&self) -> Room {
-        let is_kept = self.owners.iter().any(|owner| owner.archive.is_some() || owner.inbox.is_some());
-        if is_kept { Room::Enough } else { Room::Routes }
+        let is_stored = self.owners.iter().any(|owner| owner.archive.is_some() || owner.inbox.is_some());
+        if is_stored { Room::Enough } else { Room::Routes }
     }
 
-    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<Kept>, Refusal> {
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {
         Scope::of(rows, |scope| scope.store_message(&self))
     }
 }
 
 impl Scope<'_, '_, '_> {
-    pub(crate) fn store_message(&mut self, message: &StoreMessage) -> Result<Vec<Kept>, Refusal> {
+    pub(crate) fn store_message(&mut self, message: &StoreMessage) -> Result<Vec<OwnerOutcome>, Refusal> {
         let StoreMessage { id, stamp, xml, owners, name } = message;
         let size = u32::try_from(xml.len()).unwrap_or(u32::MAX);
         let key = id_key(&MESSAGES, *id);
@@ -231,19 +233,19 @@ impl Scope<'_, '_, '_> {
             None => (BodyHead::default(), xml.as_ref()),
         };
         let known = body.owners.len();
-        let mut kept = Vec::with_capacity(owners.len());
+        let mut outcomes = Vec::with_capacity(owners.len());
         for owner in owners {
             let user = &owner.owner;
             if let Some(seq) = body.seq(user) {
-                kept.push(Kept::At(seq));
+                outcomes.push(OwnerOutcome::At(seq));
                 continue;
             }
             if self.head(user)?.is_none() {
-                kept.push(Kept::UnknownUser);
+                outcomes.push(OwnerOutcome::UnknownUser);
                 continue;
             }
             if !owner.outgoing && self.refuses(owner)? {
-                kept.push(Kept::Refused);
+                outcomes.push(OwnerOutcome::Refused);
                 continue;
             }
             let Some(head) = self.head(user)? else { continue };
@@ -251,7 +253,7 @@ impl Scope<'_, '_, '_> {
             let wish = head.wish;
             let archives = self.archives(owner, wish)?;
             if (!archives && owner.inbox.is_none()) || body.owners.len() >= MAX_TEXT_OWNERS {
-                kept.push(Kept::Not);
+                outcomes.push(OwnerOutcome::Skipped);
                 continue;
             }
             let Some(head) = self.head(user)? else { continue };
@@ -276,19 +278,19 @@ impl Scope<'_, '_, '_> {
                 self.put(INBOXES.numbered(user, seq), &row)?;
             }
             body.owners.push((user.clone(), seq));
-            kept.push(Kept::At(seq));
+            outcomes.push(OwnerOutcome::At(seq));
         }
         if body.owners.len() > known {
             let row = body.join(&key, text)?;
             self.put_bytes(key, row);
         }
-        Ok(kept)
+        Ok(outcomes)
     }
 
     /// Whether the owner refuses the message: the account is disabled and no session takes the message, or the owner
     /// has blocked the sender.
     fn refuses(&self, owner: &MessageOwner) -> Result<bool, Fault> {
-        let absent = owner.inbox.as_ref().is_none_or(|inbox| inbox.takers.is_empty());
+        let absent = owner.inbox.as_ref().is_none_or(|inbox| inbox.sessions.is_empty());
         if absent && self.get(&DISABLED.of(&owner.owner))?.is_some() {
             return Ok(true);
         }
@@ -357,7 +359,7 @@ impl Change for RetractMessage {
         body.retracted = true;
         rows.put_bytes(key.clone(), body.join(&key, &self.tombstone)?);
         // The retraction itself waits in the inbox, so the retracted message need not be delivered any more.
-        let messages = body.owners.into_iter().map(|(user, _)| Settle { user, id: self.id, device: None });
+        let messages = body.owners.into_iter().map(|(user, _)| InboxAck { user, id: self.id, device: None });
         AcknowledgeMessages { messages: messages.collect() }.apply(rows).map(|_count| true)
     }
 }
@@ -424,7 +426,7 @@ impl MailboxTotals {
     /// session is always accepted: other limits apply to the messages in delivery.
     pub(crate) fn takes(&self, inbox: &InboxDelivery, size: usize) -> Result<(), StorageError> {
         self.admits(inbox.quota, size)
-            .or_else(|full| if inbox.takers.is_empty() { Err(full) } else { Ok(()) })
+            .or_else(|full| if inbox.sessions.is_empty() { Err(full) } else { Ok(()) })
     }
 
     /// Assigns the next number.

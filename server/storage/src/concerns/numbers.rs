@@ -89,7 +89,8 @@ impl Question for ReadNumbers {
                     page.through = number - 1;
                     break;
                 }
-                let owed = found.1.map(|row| row.takers.iter().map(|(taker, _)| taker.bind).collect());
+                let owed =
+                    found.1.map(|row| row.sessions.iter().map(|(recipient, _)| recipient.bind).collect());
                 page.messages.push(NumberedMessage { number, id, stamp, xml, sent, owed });
             }
             Ok(page)
@@ -153,8 +154,8 @@ mod tests {
     use crate::conformance::{on_every_place, with_users};
     use crate::tagged::assert_golden;
     use crate::{
-        AcknowledgeMessages, Answer, ArchiveDefault, DeliverySession, InboxDelivery, InboxQuota,
-        MessageOwner, Query, Settle, Storage, StoreMessage,
+        AcknowledgeMessages, Answer, ArchiveDefault, DeliverySession, InboxAck, InboxDelivery, InboxQuota,
+        MessageOwner, Query, Storage, StoreMessage,
     };
 
     fn juliet() -> BareJid {
@@ -169,7 +170,7 @@ mod tests {
     async fn keep(storage: &Storage, number: u8, archive: bool, owed: Option<BindIndex>, bytes: usize) {
         let quota = InboxQuota { messages: 1_000, bytes: 1 << 30 };
         let inbox = owed.map(|bind| InboxDelivery {
-            takers: vec![DeliverySession { bind, device: None }],
+            sessions: vec![DeliverySession { bind, device: None }],
             expires: Timestamp::from_millis(u64::MAX / 2),
             quota,
             each_device: false,
@@ -212,7 +213,7 @@ mod tests {
             .collect();
         let owed = |bind| Some(vec![BindIndex(bind)]);
         assert_eq!(found, [(1, id(1), false, owed(7)), (2, id(2), true, None), (3, id(3), false, owed(8))]);
-        let arrived = Settle { user: juliet(), id: id(3), device: None };
+        let arrived = InboxAck { user: juliet(), id: id(3), device: None };
         storage.run(AcknowledgeMessages { messages: vec![arrived] }).await.unwrap();
         assert_eq!(read(&storage, 2, 3).await, (vec![2], 3));
         assert_eq!(read(&storage, 3, 2).await, (vec![], 2));

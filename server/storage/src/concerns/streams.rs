@@ -10,7 +10,7 @@ use althing_proto::stream::management::Count;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::messages::{Kept, MAX_PAGE, StoreMessage, number_of};
+use super::messages::{MAX_PAGE, OwnerOutcome, StoreMessage, number_of};
 use crate::StorageError;
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::embedded::keys;
@@ -232,7 +232,7 @@ impl StreamRow {
 
     /// Whether the message with this position is already stored. This happens when a session repeats a command whose
     /// result was lost.
-    pub(crate) fn has_kept(&self, handled: &Handled) -> bool {
+    pub(crate) fn has_stored(&self, handled: &Handled) -> bool {
         let position = handled.position.filter(|position| position.bind == self.record.bind);
         handled.key.hash == self.record.key.hash && position.is_some_and(|position| self.chain.has(position))
     }
@@ -249,9 +249,9 @@ fn later(one: Count, other: Count) -> Count {
 
 /// Stores a message, and in the same change updates the number of handled stanzas of the sender's stream.
 ///
-/// If the stream is closed, nothing is stored and the result is [`Kept::Closed`] for each owner. If a message with this
+/// If the stream is closed, nothing is stored and the result is [`OwnerOutcome::Closed`] for each owner. If a message with this
 /// position was already stored, it is not stored again. If it was delivered and deleted since then, the result is
-/// [`Kept::Not`].
+/// [`OwnerOutcome::Skipped`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreStreamMessage {
     /// The message.
@@ -284,24 +284,26 @@ pub struct ListStreams {
 }
 
 impl Change for StoreStreamMessage {
-    type Outcome = Vec<Kept>;
+    type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {
         self.message.check()
     }
 
-    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<Kept>, Refusal> {
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {
         let StoreStreamMessage { message, handled } = self;
         let StreamKey { jid, hash } = &handled.key;
         let key = stream_key(jid);
         let row: Option<StreamRow> = rows.read(&key)?;
         if let Some(row) = &row {
-            if row.has_kept(&handled) {
+            if row.has_stored(&handled) {
                 let numbers = message.owners.iter().map(|owner| number_of(rows, &owner.owner, message.id));
-                return numbers.map(|number| Ok(number?.map_or(Kept::Not, Kept::At))).collect();
+                return numbers
+                    .map(|number| Ok(number?.map_or(OwnerOutcome::Skipped, OwnerOutcome::At)))
+                    .collect();
             }
             if row.is_closed(hash) {
-                return Ok(vec![Kept::Closed; message.owners.len()]);
+                return Ok(vec![OwnerOutcome::Closed; message.owners.len()]);
             }
         }
         let kept = message.apply(rows)?;

@@ -9,9 +9,9 @@ use super::messages::{JULIET, ROMEO, id, keep, message};
 use super::{account, change, jid, named, with_users};
 use crate::{
     ArchiveDefault, ArchiveEnds, ArchivePage, ArchivePreferences, ArchiveQuery, CreateAccount, DeleteAccount,
-    DeliverySession, GetArchiveEnds, GetArchivePreferences, GetInboxSummary, InboxRead, Kept,
-    MAX_MESSAGE_BYTES, MAX_PAGE_BYTES, MAX_PREFERENCES, MessageName, MessageOwner, ReadArchive,
-    RetractMessage, SetArchivePreferences, StoreMessage, SweepMessages, SweepRules, UnknownStanzaId,
+    DeliverySession, GetArchiveEnds, GetArchivePreferences, GetInboxSummary, InboxRead, MAX_MESSAGE_BYTES,
+    MAX_PAGE_BYTES, MAX_PREFERENCES, MessageName, MessageOwner, OwnerOutcome, ReadArchive, RetractMessage,
+    SetArchivePreferences, StoreMessage, SweepMessages, SweepRules, UnknownStanzaId,
 };
 
 fn at(millis: u64) -> Timestamp {
@@ -27,7 +27,7 @@ fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<StanzaId> {
 }
 
 /// Stores a message between juliet and this address, only for juliet.
-async fn keep_with(storage: &Storage, number: u64, stamp: u64, with: &str) -> Kept {
+async fn keep_with(storage: &Storage, number: u64, stamp: u64, with: &str) -> OwnerOutcome {
     let peer = Jid::new(with).unwrap();
     let archive = Some(ArchiveDefault::Always);
     let owners = vec![MessageOwner {
@@ -94,7 +94,7 @@ pub(crate) async fn an_archive_is_asked_by_peer_time_and_id(storage: Storage) {
     for number in 1..=30 {
         let with = ["r@a/1", "r@a/2", "r@ab", "s@a"][usize::try_from(number % 4).unwrap()];
         let stamp = if number == 15 { 3 } else { number * 10 };
-        assert_eq!(keep_with(&storage, number, stamp, with).await, Kept::At(number));
+        assert_eq!(keep_with(&storage, number, stamp, with).await, OwnerOutcome::At(number));
     }
     let with = |with: &str| ArchiveQuery { with: Some(Jid::new(with).unwrap()), ..query() };
     let numbers = |wanted: &'static [u64]| (1..=30).filter(|number| wanted.contains(&(number % 4)));
@@ -162,7 +162,7 @@ pub(crate) async fn an_archive_finds_what_its_owner_has_named(storage: Storage) 
     // archive.
     for number in 1..=40 {
         let with = if number < 30 { "r@a/1" } else { "s@a" };
-        assert_eq!(keep_with(&storage, number, number, with).await, Kept::At(number));
+        assert_eq!(keep_with(&storage, number, number, with).await, OwnerOutcome::At(number));
     }
     let called = |name: u64| ArchiveQuery { name: Some(MessageName(name)), ..query() };
     assert_eq!(found(&storage, called(3)).await, (ids([10, 24, 38]), true), "every seventh, if it is hers");
@@ -193,7 +193,7 @@ pub(crate) async fn what_is_not_archived_is_not_found_there(storage: Storage) {
     let mut second = message(2, 0);
     second.owners.iter_mut().for_each(|owner| owner.archive = None);
     keep(&storage, [1]).await;
-    assert_eq!(storage.store_message(second).await, Ok(vec![Kept::Not, Kept::At(2)]));
+    assert_eq!(storage.store_message(second).await, Ok(vec![OwnerOutcome::Skipped, OwnerOutcome::At(2)]));
     keep(&storage, [3]).await;
     assert_eq!(found(&storage, query()).await, (ids([1, 3]), true));
     assert_eq!(page(&storage, query()).await.count, Some(2));
@@ -229,17 +229,19 @@ pub(crate) async fn archives_keep_what_their_owners_want(storage: Storage) {
         assert_eq!(storage.ask(GetArchivePreferences { user: jid(JULIET) }).await, Ok(Some(preferences)));
     };
     set(ArchiveDefault::Never, &[], &[]).await;
-    assert_eq!(keep_with(&storage, 1, 1, "r@a").await, Kept::Not);
+    assert_eq!(keep_with(&storage, 1, 1, "r@a").await, OwnerOutcome::Skipped);
     set(ArchiveDefault::Never, &["r@a"], &["r@a/loud"]).await;
-    assert_eq!(keep_with(&storage, 2, 2, "r@a/1").await, Kept::At(1));
-    assert_eq!(keep_with(&storage, 3, 3, "r@a/loud").await, Kept::Not);
-    assert_eq!(keep_with(&storage, 4, 4, "s@a").await, Kept::Not);
+    assert_eq!(keep_with(&storage, 2, 2, "r@a/1").await, OwnerOutcome::At(1));
+    assert_eq!(keep_with(&storage, 3, 3, "r@a/loud").await, OwnerOutcome::Skipped);
+    assert_eq!(keep_with(&storage, 4, 4, "s@a").await, OwnerOutcome::Skipped);
     set(ArchiveDefault::Roster, &[], &["never@a"]).await;
     change(&storage, JULIET, "nurse@a", named("Nurse")).await.unwrap();
     change(&storage, JULIET, "never@a", named("Never")).await.unwrap();
-    for (number, with, kept) in
-        [(5, "nurse@a/x", Kept::At(2)), (6, "never@a", Kept::Not), (7, "s@a", Kept::Not)]
-    {
+    for (number, with, kept) in [
+        (5, "nurse@a/x", OwnerOutcome::At(2)),
+        (6, "never@a", OwnerOutcome::Skipped),
+        (7, "s@a", OwnerOutcome::Skipped),
+    ] {
         assert_eq!(keep_with(&storage, number, number, with).await, kept, "{with}");
     }
     set(ArchiveDefault::Always, &[], &[]).await;
@@ -282,8 +284,8 @@ pub(crate) async fn a_retraction_leaves_a_tombstone(storage: Storage) {
     }
     let after = ArchiveQuery { after: ids([2]), ..query() };
     assert_eq!(found(&storage, after).await, (ids([3]), true), "its id is a place still");
-    let taker = DeliverySession { bind: althing_cluster::routes::BindIndex(1), device: None };
-    let drain = InboxRead { taker, pass: 1, live: vec![taker.bind], after: Some(1), limit: 1 };
+    let recipient = DeliverySession { bind: althing_cluster::routes::BindIndex(1), device: None };
+    let drain = InboxRead { recipient, pass: 1, live: vec![recipient.bind], after: Some(1), limit: 1 };
     let drained = storage.drain_inbox(&jid(JULIET), drain).await.unwrap();
     let waiting: Vec<_> = drained.messages.iter().map(|message| (message.id, message.retracted)).collect();
     assert_eq!(waiting, [(id(3), false)]);

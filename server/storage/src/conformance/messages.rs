@@ -29,7 +29,8 @@ pub(crate) fn message(number: u64, size: usize) -> StoreMessage {
     let full = |user: &str| Jid::new(&format!("{user}/orchard")).unwrap();
     let text = format!("<message id='{number}'/>");
     let quota = InboxQuota { messages: 1_000, bytes: 100 << 20 };
-    let inbox = InboxDelivery { takers: Vec::new(), expires: at(number + 1_000), quota, each_device: false };
+    let inbox =
+        InboxDelivery { sessions: Vec::new(), expires: at(number + 1_000), quota, each_device: false };
     let (always, owner) = (Some(ArchiveDefault::Always), juliet.clone());
     StoreMessage {
         name: Some(MessageName(number % 7)),
@@ -53,13 +54,13 @@ pub(crate) async fn keep(storage: &Storage, numbers: impl IntoIterator<Item = u6
     }
 }
 
-fn taker(bind: u64) -> DeliverySession {
+fn recipient(bind: u64) -> DeliverySession {
     DeliverySession { bind: BindIndex(bind), device: None }
 }
 
 fn drain(bind: u64, pass: u32, live: &[u64]) -> InboxRead {
     let live = live.iter().map(|bind| BindIndex(*bind)).collect();
-    InboxRead { taker: taker(bind), pass, live, after: None, limit: 100 }
+    InboxRead { recipient: recipient(bind), pass, live, after: None, limit: 100 }
 }
 
 async fn drained(storage: &Storage, drain: InboxRead) -> Vec<StanzaId> {
@@ -68,8 +69,8 @@ async fn drained(storage: &Storage, drain: InboxRead) -> Vec<StanzaId> {
     messages.into_iter().map(|message| message.id).collect()
 }
 
-fn settle(number: u64) -> Settle {
-    Settle { user: jid(JULIET), id: id(number), device: None }
+fn acknowledge(number: u64) -> InboxAck {
+    InboxAck { user: jid(JULIET), id: id(number), device: None }
 }
 
 pub(crate) async fn archived(storage: &Storage, user: &str) -> Vec<StanzaId> {
@@ -92,16 +93,19 @@ pub(crate) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<StanzaId> {
 /// R5: a message is found by its id, and the messages of a user by the user.
 pub(crate) async fn r5_a_message_is_kept_once_for_all_its_owners(storage: Storage) {
     with_users(&storage).await;
-    assert_eq!(storage.store_message(message(1, 0)).await, Ok(vec![Kept::At(1), Kept::At(1)]));
+    assert_eq!(
+        storage.store_message(message(1, 0)).await,
+        Ok(vec![OwnerOutcome::At(1), OwnerOutcome::At(1)])
+    );
     let mut second = message(2, 0);
     let nobody = MessageOwner { owner: jid("nobody@example.com"), ..second.owners[0].clone() };
     second.owners[0].archive = None;
     second.owners.push(nobody);
-    let kept = vec![Kept::Not, Kept::At(2), Kept::UnknownUser];
+    let kept = vec![OwnerOutcome::Skipped, OwnerOutcome::At(2), OwnerOutcome::UnknownUser];
     assert_eq!(storage.store_message(second).await, Ok(kept));
     // The same id again with another text: the message is only added for the owner that did not have it.
     let again = StoreMessage { xml: "<other/>".into(), ..message(2, 0) };
-    assert_eq!(storage.store_message(again).await, Ok(vec![Kept::At(2), Kept::At(2)]));
+    assert_eq!(storage.store_message(again).await, Ok(vec![OwnerOutcome::At(2), OwnerOutcome::At(2)]));
     assert_eq!(archived(&storage, ROMEO).await, ids([1, 2]));
     assert_eq!(archived(&storage, JULIET).await, ids([1, 2]));
     let entries =
@@ -116,7 +120,7 @@ pub(crate) async fn r5_a_message_is_kept_once_for_all_its_owners(storage: Storag
         ("romeo@example.com/orchard", at(1), at(1_001))
     );
     assert_eq!(usize::try_from(first.size).unwrap(), message(1, 0).xml.len());
-    assert!(first.takers.is_empty() && first.devices.is_empty());
+    assert!(first.sessions.is_empty() && first.devices.is_empty());
     let waiting = storage.ask(GetInboxMessage { user: jid(JULIET), id: id(2) }).await.unwrap().unwrap();
     assert_eq!((waiting.xml, waiting.stamp, waiting.seq), (message(2, 0).xml, at(2), 2));
     assert_eq!(
@@ -142,7 +146,7 @@ pub(crate) async fn r19_a_full_inbox_takes_nothing(storage: Storage) {
     assert_eq!(archived(&storage, ROMEO).await, ids([1, 2]), "nor for the others");
     let summary = storage.ask(GetInboxSummary { user: jid(JULIET) }).await;
     assert_eq!(summary, Ok(InboxSummary { messages: 2, bytes: 200 }));
-    assert_eq!(storage.run(AcknowledgeMessages { messages: vec![settle(1)] }).await, Ok(1));
+    assert_eq!(storage.run(AcknowledgeMessages { messages: vec![acknowledge(1)] }).await, Ok(1));
     assert!(kept(3, 2, 200).await.is_ok());
 }
 
@@ -156,10 +160,12 @@ pub(crate) async fn r2_r6_what_waits_is_taken_in_order_and_goes_when_it_has_arri
     assert_eq!(drained(&storage, drain(7, 2, &[7])).await, ids([]), "they are on their way");
     assert_eq!(drained(&storage, drain(8, 1, &[7, 8])).await, ids([]));
     assert_eq!(
-        storage.run(AcknowledgeMessages { messages: vec![settle(5), settle(5), settle(9)] }).await,
+        storage
+            .run(AcknowledgeMessages { messages: vec![acknowledge(5), acknowledge(5), acknowledge(9)] })
+            .await,
         Ok(1)
     );
-    assert_eq!(storage.run(AcknowledgeMessages { messages: vec![settle(5)] }).await, Ok(0));
+    assert_eq!(storage.run(AcknowledgeMessages { messages: vec![acknowledge(5)] }).await, Ok(0));
     // The session has ended, and nothing had to be cleaned up.
     assert_eq!(drained(&storage, drain(8, 2, &[8])).await, ids([3, 4]));
     storage
@@ -167,7 +173,10 @@ pub(crate) async fn r2_r6_what_waits_is_taken_in_order_and_goes_when_it_has_arri
         .await
         .unwrap();
     assert_eq!(drained(&storage, drain(8, 3, &[8])).await, ids([3]));
-    assert_eq!(storage.run(AcknowledgeMessages { messages: vec![settle(4), settle(3)] }).await, Ok(2));
+    assert_eq!(
+        storage.run(AcknowledgeMessages { messages: vec![acknowledge(4), acknowledge(3)] }).await,
+        Ok(2)
+    );
     assert_eq!(listed(&storage).await, ids([]));
     assert_eq!(storage.ask(GetInboxSummary { user: jid(JULIET) }).await, Ok(InboxSummary::default()));
     assert_eq!(archived(&storage, JULIET).await, ids([5, 3, 4]), "the archive has them still");
@@ -176,16 +185,16 @@ pub(crate) async fn r2_r6_what_waits_is_taken_in_order_and_goes_when_it_has_arri
 /// A message that was pending for an ended session is read by another one.
 pub(crate) async fn what_is_pending_for_the_living_is_left_alone(storage: Storage) {
     with_users(&storage).await;
-    for (number, takers) in [(1, vec![1, 2]), (2, vec![1]), (3, vec![])] {
+    for (number, sessions) in [(1, vec![1, 2]), (2, vec![1]), (3, vec![])] {
         let mut new = message(number, 0);
-        waiting(&mut new).takers = takers.into_iter().map(taker).collect();
+        waiting(&mut new).sessions = sessions.into_iter().map(recipient).collect();
         storage.store_message(new).await.unwrap();
     }
     assert_eq!(drained(&storage, drain(3, 1, &[2, 3])).await, ids([2, 3]));
     let entries =
         storage.ask(ListInbox { user: jid(JULIET), device: None, after: None, limit: 9 }).await.unwrap();
-    let takers: Vec<_> = entries.into_iter().map(|entry| entry.takers).collect();
-    assert_eq!(takers, [vec![taker(1), taker(2)], vec![taker(3)], vec![taker(3)]]);
+    let sessions: Vec<_> = entries.into_iter().map(|entry| entry.sessions).collect();
+    assert_eq!(sessions, [vec![recipient(1), recipient(2)], vec![recipient(3)], vec![recipient(3)]]);
 }
 
 /// A message that is acknowledged before it is stored is unknown, and has to be acknowledged again. A message that is
@@ -194,19 +203,19 @@ pub(crate) async fn what_arrives_early_is_told_apart(storage: Storage) {
     with_users(&storage).await;
     keep(&storage, [1]).await;
     assert_eq!(
-        storage.run(AcknowledgeEarlyMessages { messages: vec![settle(1), settle(2)] }).await,
+        storage.run(AcknowledgeEarlyMessages { messages: vec![acknowledge(1), acknowledge(2)] }).await,
         Ok(vec![1])
     );
     assert_eq!(
-        storage.run(AcknowledgeEarlyMessages { messages: vec![settle(1)] }).await,
+        storage.run(AcknowledgeEarlyMessages { messages: vec![acknowledge(1)] }).await,
         Ok(vec![]),
         "she has it in her archive"
     );
     let mut early = message(2, 0);
-    waiting(&mut early).takers = vec![taker(7)];
+    waiting(&mut early).sessions = vec![recipient(7)];
     storage.store_message(early).await.unwrap();
     assert_eq!(listed(&storage).await, ids([2]));
-    assert_eq!(storage.run(AcknowledgeEarlyMessages { messages: vec![settle(2)] }).await, Ok(vec![]));
+    assert_eq!(storage.run(AcknowledgeEarlyMessages { messages: vec![acknowledge(2)] }).await, Ok(vec![]));
     assert_eq!(listed(&storage).await, ids([]));
 
     let inbox = waiting(&mut message(3, 0)).clone();
@@ -235,18 +244,21 @@ pub(crate) async fn what_is_not_wanted_is_not_kept(storage: Storage) {
     let juliet = jid(JULIET);
     let since = |since| storage.run(SetDisabled { user: juliet.clone(), since });
     since(Some(at(1))).await.unwrap();
-    assert_eq!(storage.store_message(message(1, 0)).await, Ok(vec![Kept::At(1), Kept::Refused]));
+    assert_eq!(
+        storage.store_message(message(1, 0)).await,
+        Ok(vec![OwnerOutcome::At(1), OwnerOutcome::Refused])
+    );
     since(None).await.unwrap();
     let limits = PrivacyLimits { entries: 9, entry_bytes: 900, lists: 2, items: 2 };
     let block = PrivacyChange::Block(vec![jid(ROMEO).into()]);
     storage.run(ChangePrivacy { owner: juliet.clone(), change: block, limits }).await.unwrap().unwrap();
     let mut live = message(2, 0);
-    waiting(&mut live).takers = vec![taker(7)];
-    assert_eq!(storage.store_message(live).await, Ok(vec![Kept::At(2), Kept::Refused]));
+    waiting(&mut live).sessions = vec![recipient(7)];
+    assert_eq!(storage.store_message(live).await, Ok(vec![OwnerOutcome::At(2), OwnerOutcome::Refused]));
     let mut own = message(3, 0);
     own.owners.remove(0);
     own.owners[0].peer = Jid::new("juliet@example.com/balcony").unwrap();
-    assert_eq!(storage.store_message(own).await, Ok(vec![Kept::At(1)]), "nobody blocks oneself");
+    assert_eq!(storage.store_message(own).await, Ok(vec![OwnerOutcome::At(1)]), "nobody blocks oneself");
     assert_eq!(archived(&storage, JULIET).await, ids([3]));
 }
 
@@ -293,13 +305,15 @@ pub(crate) async fn r23_each_device_gets_what_waits(storage: Storage) {
     keep(&storage, [2]).await;
     let of = |bind, device| {
         let drain = drain(bind, 1, &[bind, 9]);
-        InboxRead { taker: DeliverySession { bind: BindIndex(bind), device: Some(device) }, ..drain }
+        InboxRead { recipient: DeliverySession { bind: BindIndex(bind), device: Some(device) }, ..drain }
     };
     assert_eq!(drained(&storage, of(1, phone)).await, ids([1, 2]));
-    let settle = |number, device| Settle { device: Some(device), ..settle(number) };
+    let acknowledge = |number, device| InboxAck { device: Some(device), ..acknowledge(number) };
     assert_eq!(
         storage
-            .run(AcknowledgeMessages { messages: vec![settle(1, phone), settle(2, phone), settle(1, phone)] })
+            .run(AcknowledgeMessages {
+                messages: vec![acknowledge(1, phone), acknowledge(2, phone), acknowledge(1, phone)]
+            })
             .await,
         Ok(2)
     );
@@ -313,7 +327,7 @@ pub(crate) async fn r23_each_device_gets_what_waits(storage: Storage) {
     assert_eq!((left(phone).await, left(desk).await), (0, 1));
     assert_eq!(drained(&storage, of(2, desk)).await, ids([1]));
     assert_eq!(drained(&storage, of(3, DeviceId(3))).await, ids([]), "it was not there then");
-    assert_eq!(storage.run(AcknowledgeMessages { messages: vec![settle(1, desk)] }).await, Ok(1));
+    assert_eq!(storage.run(AcknowledgeMessages { messages: vec![acknowledge(1, desk)] }).await, Ok(1));
     assert_eq!(storage.ask(GetInboxSummary { user: juliet.clone() }).await, Ok(InboxSummary::default()));
 }
 
@@ -329,9 +343,9 @@ pub(crate) async fn r18_r23_a_full_inbox_has_room_for_who_is_there(storage: Stor
         let mut new = message(number, 0);
         let inbox = waiting(&mut new);
         (inbox.each_device, inbox.quota.messages) = (true, 2);
-        inbox.takers = vec![DeliverySession { bind: BindIndex(7), device: Some(phone) }];
+        inbox.sessions = vec![DeliverySession { bind: BindIndex(7), device: Some(phone) }];
         storage.store_message(new.clone()).await.unwrap();
-        waiting(&mut new).takers.clear();
+        waiting(&mut new).sessions.clear();
         new.id = id(number + 10);
         let full = storage.store_message(new).await;
         assert_eq!(full.is_err(), number > 1, "{number}: {full:?}");
@@ -345,8 +359,11 @@ pub(crate) async fn r18_r23_a_full_inbox_has_room_for_who_is_there(storage: Stor
             .len()
     };
     assert_eq!((left(phone).await, left(desk).await), (4, 4), "whoever comes may take what nobody gets");
-    let settle = |number| Settle { device: Some(phone), ..settle(number) };
-    assert_eq!(storage.run(AcknowledgeMessages { messages: [1, 11, 2, 3].map(settle).into() }).await, Ok(4));
+    let acknowledge = |number| InboxAck { device: Some(phone), ..acknowledge(number) };
+    assert_eq!(
+        storage.run(AcknowledgeMessages { messages: [1, 11, 2, 3].map(acknowledge).into() }).await,
+        Ok(4)
+    );
     assert_eq!((left(phone).await, left(desk).await), (0, 2));
     assert_eq!(listed(&storage).await, ids([1, 11]));
 }
@@ -355,7 +372,7 @@ pub(crate) async fn r18_r23_a_full_inbox_has_room_for_who_is_there(storage: Stor
 pub(crate) async fn an_inbox_is_purged(storage: Storage) {
     with_users(&storage).await;
     let mut new = message(500, 0);
-    waiting(&mut new).takers = vec![taker(7)];
+    waiting(&mut new).sessions = vec![recipient(7)];
     keep(&storage, 1..=300).await;
     storage.store_message(new).await.unwrap();
     assert_eq!(storage.purge_inbox(&jid(JULIET), None, vec![BindIndex(7)]).await, Ok(300));
@@ -448,7 +465,10 @@ pub(crate) async fn the_sweep_looks_at_some_users_at_a_time(storage: Storage) {
 pub(crate) async fn messages_go_with_the_account(storage: Storage) {
     with_users(&storage).await;
     keep(&storage, 1..=450).await;
-    assert_eq!(storage.run(AcknowledgeMessages { messages: (1..=100).map(settle).collect() }).await, Ok(100));
+    assert_eq!(
+        storage.run(AcknowledgeMessages { messages: (1..=100).map(acknowledge).collect() }).await,
+        Ok(100)
+    );
     storage
         .run(RecordDevice { user: jid(JULIET), device: DeviceId(1), seen: at(1), forget: at(0) })
         .await
@@ -467,7 +487,7 @@ pub(crate) async fn messages_go_with_the_account(storage: Storage) {
     );
     assert_eq!(
         storage.store_message(message(451, 0)).await,
-        Ok(vec![Kept::At(451), Kept::At(1)]),
+        Ok(vec![OwnerOutcome::At(451), OwnerOutcome::At(1)]),
         "the count begins anew"
     );
     assert_eq!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(1) }).await, Ok(None));
@@ -482,7 +502,7 @@ pub(crate) async fn messages_are_bounded(storage: Storage) {
     for refused in [
         storage.store_message(message(2, MAX_MESSAGE_BYTES + 1)).await.unwrap_err(),
         storage.store_message(crowded).await.unwrap_err(),
-        storage.run(AcknowledgeMessages { messages: vec![settle(1); MAX_PAGE + 1] }).await.unwrap_err(),
+        storage.run(AcknowledgeMessages { messages: vec![acknowledge(1); MAX_PAGE + 1] }).await.unwrap_err(),
         storage
             .run(ReleaseMessages { messages: vec![(jid(JULIET), id(1)); MAX_PAGE + 1] })
             .await

@@ -10,8 +10,8 @@ use super::messages::{JULIET, id, message};
 use super::{account, jid, with_users};
 use crate::{
     AcknowledgeMessages, ChangeStreams, CommitPosition, CreateAccount, DeleteAccount, GetInboxMessage,
-    GetStream, Handled, Kept, ListStreams, MAX_CHANGES, MakeStreamSecret, Settle, StreamChange, StreamKey,
-    StreamRecord,
+    GetStream, Handled, InboxAck, ListStreams, MAX_CHANGES, MakeStreamSecret, OwnerOutcome, StreamChange,
+    StreamKey, StreamRecord,
 };
 
 pub(crate) fn stream(user: &str, resource: &str, seed: u8) -> StreamKey {
@@ -69,7 +69,7 @@ pub(crate) async fn r1_a_message_advances_the_stream_that_it_came_by(storage: St
     let key = stream("romeo@example.com", "orchard", 1);
     change(&storage, [StreamChange::Began(began(key.clone(), 5, 0))]).await;
     let kept = storage.store_stream_message(message(1, 0), Some(handled(&key, 3)), true).await.unwrap();
-    assert!(kept.iter().all(|kept| matches!(kept, Kept::At(_))), "{kept:?}");
+    assert!(kept.iter().all(|kept| matches!(kept, OwnerOutcome::At(_))), "{kept:?}");
     assert_eq!(number(&storage, &key).await, Some(3));
     assert!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(1) }).await.unwrap().is_some());
     let mut refused = message(2, 0);
@@ -125,19 +125,19 @@ pub(crate) async fn r1_what_was_settled_is_not_kept_anew_in_its_place(storage: S
         message.owners[0].archive = None;
         storage.store_stream_message(message, Some(placed(&key, count, position)), true).await.unwrap()
     };
-    let settle = |mail| vec![Settle { user: jid(JULIET), id: id(mail), device: None }];
+    let acknowledge = |mail| vec![InboxAck { user: jid(JULIET), id: id(mail), device: None }];
     // The second message is stored before an earlier one.
     for (mail, position) in [(1, 1), (3, 3_u32)] {
         let kept = keep(mail, position, (5, 0, u64::from(position))).await;
-        assert!(matches!(kept[..], [Kept::At(_)]), "{kept:?}");
+        assert!(matches!(kept[..], [OwnerOutcome::At(_)]), "{kept:?}");
         assert_eq!(keep(mail, position, (5, 0, u64::from(position))).await, kept, "it is there");
-        assert_eq!(storage.run(AcknowledgeMessages { messages: settle(mail) }).await, Ok(1));
-        assert_eq!(keep(mail, position, (5, 0, u64::from(position))).await, [Kept::Not]);
+        assert_eq!(storage.run(AcknowledgeMessages { messages: acknowledge(mail) }).await, Ok(1));
+        assert_eq!(keep(mail, position, (5, 0, u64::from(position))).await, [OwnerOutcome::Skipped]);
         assert_eq!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(mail) }).await, Ok(None));
     }
     change(&storage, [StreamChange::Closed(key.clone())]).await;
-    assert_eq!(keep(1, 1, (5, 0, 1)).await, [Kept::Not], "it was kept before that");
-    assert_eq!(keep(2, 2, (5, 0, 2)).await, [Kept::Closed]);
+    assert_eq!(keep(1, 1, (5, 0, 1)).await, [OwnerOutcome::Skipped], "it was kept before that");
+    assert_eq!(keep(2, 2, (5, 0, 2)).await, [OwnerOutcome::Closed]);
 }
 
 /// R1: after a client was told the number of handled stanzas, it sends the others on another stream. A node that was
@@ -158,18 +158,21 @@ pub(crate) async fn r1_nothing_more_of_a_closed_stream_is_kept(storage: Storage)
         change(&storage, [StreamChange::Handled(handled(&closed, count))]).await;
         kept
     };
-    assert_eq!(late(1, 4).await, [Kept::Closed; 2]);
+    assert_eq!(late(1, 4).await, [OwnerOutcome::Closed; 2]);
     assert_eq!(number(&storage, &closed).await, Some(3));
     change(&storage, [StreamChange::Began(began(next.clone(), 6, 0))]).await;
-    assert_eq!(late(1, 5).await, [Kept::Closed; 2], "also when there is another one");
+    assert_eq!(late(1, 5).await, [OwnerOutcome::Closed; 2], "also when there is another one");
     assert_eq!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(1) }).await, Ok(None));
     let kept = storage.store_stream_message(message(2, 0), Some(handled(&next, 1)), true).await.unwrap();
-    assert!(kept.iter().all(|kept| matches!(kept, Kept::At(_))), "{kept:?}");
+    assert!(kept.iter().all(|kept| matches!(kept, OwnerOutcome::At(_))), "{kept:?}");
     change(&storage, [StreamChange::Began(began(closed.clone(), 7, 3))]).await;
-    assert!(late(1, 4).await.iter().all(|kept| matches!(kept, Kept::At(_))));
+    assert!(late(1, 4).await.iter().all(|kept| matches!(kept, OwnerOutcome::At(_))));
     assert_eq!(number(&storage, &closed).await, Some(4));
     change(&storage, [StreamChange::Closed(next.clone())]).await;
-    assert!(matches!(late(3, 5).await[..], [Kept::At(_), Kept::At(_)]), "what is closed is not the last one");
+    assert!(
+        matches!(late(3, 5).await[..], [OwnerOutcome::At(_), OwnerOutcome::At(_)]),
+        "what is closed is not the last one"
+    );
 }
 
 /// A report that a session is gone is ignored if the stream was resumed in the meantime.

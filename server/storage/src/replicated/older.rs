@@ -9,9 +9,9 @@ use bytes::Bytes;
 use super::{Replicated, unknown_elsewhere};
 use crate::concerns::messages::PageFill;
 use crate::{
-    Answer, Asked, GetArchiveEnds, InboxEntry, InboxMessage, Kept, ListInbox, MAX_PAGE, MessageOwner,
-    NumberedMessage, NumberedPage, Outcome as _, Query, ReadInbox, ReadNumbers, StorageBackend as _,
-    StorageError, StoreMessage,
+    Answer, Asked, GetArchiveEnds, InboxEntry, InboxMessage, ListInbox, MAX_PAGE, MessageOwner,
+    NumberedMessage, NumberedPage, Outcome as _, OwnerOutcome, Query, ReadInbox, ReadNumbers,
+    StorageBackend as _, StorageError, StoreMessage,
 };
 
 impl Replicated {
@@ -43,7 +43,9 @@ impl Replicated {
             let (owner, peer) = (user.clone(), user.clone().into());
             let owners = vec![MessageOwner { owner, peer, outgoing: true, archive: None, inbox: None }];
             let repeated = StoreMessage { id, stamp, xml: Bytes::new(), owners, name: None };
-            if let [Kept::At(number)] = Vec::<Kept>::of_reply(self.run(repeated.into()).await?)?[..] {
+            if let [OwnerOutcome::At(number)] =
+                Vec::<OwnerOutcome>::of_reply(self.run(repeated.into()).await?)?[..]
+            {
                 last = number;
             }
         }
@@ -71,7 +73,7 @@ impl Replicated {
         let texts = self.answer_to(ReadInbox { user, seqs }).await?;
         let messages = texts.into_iter().filter_map(|InboxMessage { id, seq, stamp, xml, retracted }| {
             let entry = entries.iter().find(|entry| entry.seq == seq && !retracted)?;
-            let owed = Some(entry.takers.iter().map(|taker| taker.bind).collect());
+            let owed = Some(entry.sessions.iter().map(|recipient| recipient.bind).collect());
             Some(NumberedMessage { number: seq, id, stamp, xml, sent: false, owed })
         });
         Ok(NumberedPage { messages: messages.collect(), through })

@@ -15,7 +15,7 @@ use super::super::conformance::{account, ask, jid, run};
 use super::super::*;
 use super::fake::{Cluster, Links, Outside};
 use super::{Deadlines, RemoteError, Replicated, Reply};
-use crate::{GetInboxMessage, Kept};
+use crate::{GetInboxMessage, OwnerOutcome};
 
 fn unavailable() -> StoreLogError {
     StoreLogError::Unavailable("an election is going on".to_owned())
@@ -273,7 +273,7 @@ async fn messages_of_one_sender_keep_their_order_through_other_nodes() {
     let keep = |number| run(&*cluster.outsider, message(number, 0));
     let (first, second, third) = tokio::join!(keep(1), keep(2), keep(3));
     for (kept, place) in [(first, 1), (second, 2), (third, 3)] {
-        assert_eq!(kept, Ok(vec![Kept::At(place), Kept::At(place)]));
+        assert_eq!(kept, Ok(vec![OwnerOutcome::At(place), OwnerOutcome::At(place)]));
     }
 }
 
@@ -290,7 +290,7 @@ async fn r19_messages_of_one_sender_keep_their_order_where_a_replica_is_lost() {
     let keep = |number| run(&*cluster.outsider, message(number, 0));
     let (first, second, third) = tokio::join!(keep(1), keep(2), keep(3));
     for (kept, place) in [(first, 1), (second, 2), (third, 3)] {
-        assert_eq!(kept, Ok(vec![Kept::At(place), Kept::At(place)]));
+        assert_eq!(kept, Ok(vec![OwnerOutcome::At(place), OwnerOutcome::At(place)]));
     }
     // The fourth message is stored, but its answer is lost. For the fifth, the replica itself reports an unknown
     // result.
@@ -298,7 +298,7 @@ async fn r19_messages_of_one_sender_keep_their_order_where_a_replica_is_lost() {
     cluster.members[1].faults.lock().push_back(StoreLogError::Unknown);
     let (fourth, fifth) = tokio::join!(keep(4), keep(5));
     for (kept, place) in [(fourth, 4), (fifth, 5)] {
-        assert_eq!(kept, Ok(vec![Kept::At(place), Kept::At(place)]));
+        assert_eq!(kept, Ok(vec![OwnerOutcome::At(place), OwnerOutcome::At(place)]));
     }
     let (messages, unanswered) = (5, 2 + 1 + 1);
     assert_eq!(cluster.links.tried.load(Ordering::SeqCst), messages + unanswered);
@@ -322,7 +322,7 @@ async fn what_nobody_knows_of_is_given_up_at_the_deadline() {
     *cluster.links.faults.lock() = std::iter::once(unknown()).chain((0..100).map(|_| refused())).collect();
     assert_eq!(run(&node, message(1, 0)).await, Err(StorageError::Unknown));
     cluster.links.faults.lock().clear();
-    assert_eq!(run(&node, message(2, 0)).await, Ok(vec![Kept::At(1), Kept::At(1)]));
+    assert_eq!(run(&node, message(2, 0)).await, Ok(vec![OwnerOutcome::At(1), OwnerOutcome::At(1)]));
 }
 
 /// Waiting for all earlier messages of a sender uses the lane of that sender too.
@@ -338,7 +338,7 @@ async fn what_was_sent_before_is_kept_when_that_is_said_through_other_nodes_too(
     let keeping = tokio::spawn(storage.store_message(message(1, 0)));
     storage.wait_for_messages_of(&jid(ROMEO)).await.unwrap();
     assert!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(1) }).await.unwrap().is_some());
-    assert_eq!(keeping.await.unwrap(), Ok(vec![Kept::At(1), Kept::At(1)]));
+    assert_eq!(keeping.await.unwrap(), Ok(vec![OwnerOutcome::At(1), OwnerOutcome::At(1)]));
 }
 
 /// The group as seen by a node that loses its replica while a message is pending.
@@ -399,6 +399,6 @@ async fn a_message_that_is_still_under_way_here_is_not_passed_through_another_no
     assert_eq!(cluster.links.tried.load(Ordering::SeqCst), 0);
     log.lost.close();
     for (kept, place) in [(first, 1), (second, 2)] {
-        assert_eq!(kept.await.unwrap(), Ok(vec![Kept::At(place), Kept::At(place)]));
+        assert_eq!(kept.await.unwrap(), Ok(vec![OwnerOutcome::At(place), OwnerOutcome::At(place)]));
     }
 }

@@ -208,7 +208,7 @@ async fn what_one_service_lacks_is_told_to_no_other() {
 async fn wait_for_alice(node: &NodeContext) {
     let id = StanzaId::from_bytes([1; 16]);
     let inbox = InboxDelivery {
-        takers: Vec::new(),
+        sessions: Vec::new(),
         expires: Timestamp::from_millis(u64::MAX),
         quota: InboxQuota { messages: 9, bytes: 9_999 },
         each_device: false,

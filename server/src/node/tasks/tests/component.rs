@@ -33,11 +33,11 @@ struct Gateway {
 impl Component for Gateway {
     async fn receive(
         &mut self,
-        letters: &mut VecDeque<QueuedStanza>,
+        items: &mut VecDeque<QueuedStanza>,
         _: &Arc<NodeContext>,
     ) -> Result<Effects, Ending> {
         self.permits.acquire().await.unwrap().forget();
-        letters.pop_front().into_iter().for_each(|letter| self.shown.send(letter.stanza).unwrap());
+        items.pop_front().into_iter().for_each(|item| self.shown.send(item.stanza).unwrap());
         Ok(Effects::new())
     }
 }

@@ -119,7 +119,7 @@ async fn copies_of_unstored_messages_wait_for_a_device_up_to_a_limit() {
         way: Way::Received,
         message: Stanza::parse(copied.parse().unwrap()).ok(),
         owed: Vec::new(),
-        waits: false,
+        is_pending: false,
     });
     for _ in 0..LIMIT + 10 {
         assert!(device.session.notify_message(&entry));

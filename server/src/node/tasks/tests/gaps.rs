@@ -53,7 +53,7 @@ async fn a_device_that_becomes_available_while_a_message_is_stored_gets_it_too()
     let xml = message("a@localhost", "chat", 1)
         .replace("<message ", "<message xmlns='jabber:client' from='b@localhost/r' ");
     let inbox = InboxDelivery {
-        takers: vec![DeliverySession { bind: desk.session.index, device: None }],
+        sessions: vec![DeliverySession { bind: desk.session.index, device: None }],
         expires: context.config().offline.expires(context.now()),
         quota: context.config().offline.quota(),
         each_device: false,

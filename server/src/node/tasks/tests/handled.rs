@@ -15,19 +15,19 @@ use crate::storage::{GetInboxSummary, GetStream};
 
 /// Takes all store permits, so that no other message can be stored.
 async fn all_places(node: &NodeContext) -> Vec<StorePermit> {
-    let mut places = Vec::new();
+    let mut permits = Vec::new();
     for number in 0.. {
         let sender = Jid::new(&format!("other{number}@localhost/x")).unwrap();
-        let before = places.len();
+        let before = permits.len();
         while let Some(place) = unconstrained(node.routing().permits.next(Some(&sender))).now_or_never() {
-            places.extend(place);
+            permits.extend(place);
         }
         // A new sender gets no permit either.
-        if number > 64 && places.len() == before {
+        if number > 64 && permits.len() == before {
             break;
         }
     }
-    places
+    permits
 }
 
 /// Alice at the only node, with her presence handled and recorded, and Bob, who is absent.
@@ -54,7 +54,7 @@ async fn is_handled(node: &NodeContext, alice: &Client, absent: &BareJid) {
 #[actix_rt::test]
 async fn r1_r2_what_has_waited_for_its_turn_is_handled_when_it_is_kept() {
     let (node, alice, absent) = alice().await;
-    let places = all_places(&node.context).await;
+    let permits = all_places(&node.context).await;
     let line = message("b@localhost", "chat", 1);
     let freed = async {
         tokio::task::yield_now().await;
@@ -62,7 +62,7 @@ async fn r1_r2_what_has_waited_for_its_turn_is_handled_when_it_is_kept() {
             node.context.storage.ask(GetInboxSummary { user: absent.clone() }).await.unwrap().messages,
             0
         );
-        drop(places);
+        drop(permits);
     };
     join(alice.send(&line), freed).await;
     is_handled(&node.context, &alice, &absent).await;

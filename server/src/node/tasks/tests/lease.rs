@@ -143,9 +143,9 @@ async fn what_was_refused_to_a_node_that_was_declared_down_goes_on_when_it_is_ba
     let to = b.session.jid.clone();
     let xml = message("b@localhost/r", "normal", 1).replacen(' ', " xmlns='jabber:client' ", 1);
     let stanza = Stanza::received(xml.parse().unwrap(), &FullJid::new("a@localhost/r").unwrap()).unwrap();
-    let parcel = InFlightStanza::new(&context, stanza, OtherReceivers::Alone);
+    let incoming = InFlightStanza::new(&context, stanza, OtherReceivers::Alone);
     let route = context.routes.locate(&to).unwrap();
-    assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, parcel).is_ok());
+    assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, incoming).is_ok());
     was_asked_to_deliver(&second).await;
     assert!(!b.read.contains("id='n1'"), "{}", b.read);
 
@@ -166,19 +166,19 @@ async fn what_was_sent_before_a_loss_is_left_when_the_node_is_back() {
     let (context, own) = (Arc::clone(&first.context), first.context.node_id);
     let to = b.session.jid.clone();
     let route = context.routes.locate(&to).unwrap();
-    let parcel = |number| {
+    let incoming = |number| {
         let xml = message("b@localhost/r", "normal", number).replacen(' ', " xmlns='jabber:client' ", 1);
         let from = FullJid::new("a@localhost/r").unwrap();
         let stanza = Stanza::received(xml.parse().unwrap(), &from).unwrap();
         InFlightStanza::new(&context, stanza, OtherReceivers::Alone)
     };
-    let before = parcel(1);
+    let before = incoming(1);
     lease.lose();
     log.append(None, NodeDown { node: own, incarnation: Incarnation(1) });
     assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, before).is_ok());
     was_asked_to_deliver(&second).await;
     renew_lease(&lease, &log, &context);
-    assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, parcel(2)).is_ok());
+    assert!(transit::send(&context, &Receiver { jid: to.clone(), route }, incoming(2)).is_ok());
     b.until("id='n2'", 1).await;
     assert_eq!(b.ids(), [2]);
 }

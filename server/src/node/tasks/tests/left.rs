@@ -27,7 +27,7 @@ async fn store_pending_message(node: &Node, user: &str, bind: BindIndex, number:
     let xml = message(&format!("{user}@localhost"), "chat", number).replacen(' ', &format!(" {from} "), 1);
     let now = node.context.now();
     let inbox = InboxDelivery {
-        takers: vec![DeliverySession { bind, device: None }],
+        sessions: vec![DeliverySession { bind, device: None }],
         expires: now.after(Duration::from_secs(1_000)),
         quota: InboxQuota { messages: 9, bytes: 9_999 },
         each_device: false,

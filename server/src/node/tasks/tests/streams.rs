@@ -423,11 +423,14 @@ async fn r1_what_a_lost_node_had_kept_and_not_delivered_comes() {
         .await
         .unwrap()
         .remove(0);
-    assert_eq!(row.takers.iter().map(|taker| taker.bind).collect::<Vec<_>>(), [alice.session.index]);
+    assert_eq!(
+        row.sessions.iter().map(|recipient| recipient.bind).collect::<Vec<_>>(),
+        [alice.session.index]
+    );
     let xml =
         message("a@localhost/r", "chat", 2).replacen(' ', " xmlns='jabber:client' from='b@localhost/r' ", 1);
     let inbox = InboxDelivery {
-        takers: row.takers,
+        sessions: row.sessions,
         expires: row.expires,
         quota: InboxQuota { messages: 9, bytes: 9_999 },
         each_device: false,

@@ -23,7 +23,7 @@ fn at(millis: u64) -> Timestamp {
     Timestamp::from_millis(millis)
 }
 
-fn taker() -> DeliverySession {
+fn recipient() -> DeliverySession {
     DeliverySession { bind: BindIndex(300), device: Some(DeviceId(4)) }
 }
 
@@ -42,7 +42,7 @@ fn bytes(text: &'static str) -> Bytes {
 #[test]
 fn golden_bytes_of_commands() {
     let inbox = InboxDelivery {
-        takers: vec![taker()],
+        sessions: vec![recipient()],
         expires: at(9),
         quota: InboxQuota { messages: 5, bytes: 300 },
         each_device: true,
@@ -54,10 +54,11 @@ fn golden_bytes_of_commands() {
         archive: Some(ArchiveDefault::Never),
         inbox: Some(inbox),
     }];
-    let drain = InboxRead { taker: taker(), pass: 2, live: vec![BindIndex(1)], after: Some(6), limit: 8 };
-    let settle = Settle { user: user(), id: ID, device: None };
+    let drain =
+        InboxRead { recipient: recipient(), pass: 2, live: vec![BindIndex(1)], after: Some(6), limit: 8 };
+    let acknowledge = InboxAck { user: user(), id: ID, device: None };
     let quota = InboxQuota { messages: 5, bytes: 5 };
-    let offline = InboxDelivery { takers: Vec::new(), expires: at(9), quota, each_device: true };
+    let offline = InboxDelivery { sessions: Vec::new(), expires: at(9), quota, each_device: true };
     let samples = [
         (
             "0032eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee05017801036a4064036a40640101010101fb2c0101040905fb2c01010107",
@@ -80,11 +81,13 @@ fn golden_bytes_of_commands() {
         ),
         (
             "003601036a4064eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee00",
-            Command::AcknowledgeMessages(AcknowledgeMessages { messages: vec![settle.clone()] }),
+            Command::AcknowledgeMessages(AcknowledgeMessages { messages: vec![acknowledge.clone()] }),
         ),
         (
             "005a01036a4064eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee00",
-            Command::AcknowledgeEarlyMessages(AcknowledgeEarlyMessages { messages: vec![settle.clone()] }),
+            Command::AcknowledgeEarlyMessages(AcknowledgeEarlyMessages {
+                messages: vec![acknowledge.clone()],
+            }),
         ),
         (
             "005b036a4064eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee0009050501",
@@ -129,11 +132,17 @@ fn golden_bytes_of_replies() {
     let samples = [
         (
             "00320500fb2c0101020304",
-            Reply::Kept(vec![Kept::At(300), Kept::Not, Kept::UnknownUser, Kept::Refused, Kept::Closed]),
+            Reply::OwnerOutcome(vec![
+                OwnerOutcome::At(300),
+                OwnerOutcome::Skipped,
+                OwnerOutcome::UnknownUser,
+                OwnerOutcome::Refused,
+                OwnerOutcome::Closed,
+            ]),
         ),
         ("00330201020103", Reply::Drained(DrainedRows { seqs: vec![1, 2], next: Some(3) })),
         ("003403", Reply::Count(3)),
-        ("005a020105", Reply::Places(vec![1, 5])),
+        ("005a020105", Reply::Indexes(vec![1, 5])),
         ("00350300", Reply::Purged(Purged { count: 3, next: None })),
         ("0036010201", Reply::Swept(Swept { inbox: 1, archive: 2, more: true })),
     ];
@@ -191,7 +200,7 @@ fn golden_bytes_of_answers() {
         stamp: at(5),
         expires: at(9),
         size: 1,
-        takers: vec![taker()],
+        sessions: vec![recipient()],
         devices: vec![DeviceId(4)],
     };
     let archived = ArchivedMessage { id: ID, stamp: at(5), xml: bytes("x"), retracted: true };
@@ -255,7 +264,7 @@ fn golden_bytes_of_rows() {
         stamp: at(5),
         expires: at(9),
         size: 200,
-        takers: vec![(taker(), 2)],
+        sessions: vec![(recipient(), 2)],
         devices: vec![DeviceId(4)],
     };
     golden(&waiting, "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee036a40640509c801fb2c010104020104");

@@ -71,7 +71,7 @@ pub(crate) fn any_command(users: &'static [&'static str]) -> BoxedStrategy<Comma
     let user = move || prop::sample::select(users).prop_map(jid);
     let number = || 0..60_u64;
     let device = || prop::option::of((1..3_u64).prop_map(DeviceId));
-    let taker = move || {
+    let recipient = move || {
         (1..4_u64, device()).prop_map(|(bind, device)| DeliverySession { bind: BindIndex(bind), device })
     };
     let live = || prop::collection::vec((1..4_u64).prop_map(BindIndex), 0..3);
@@ -82,16 +82,16 @@ pub(crate) fn any_command(users: &'static [&'static str]) -> BoxedStrategy<Comma
         20 => (
             (number(), prop::sample::select(users), prop::sample::select(users), 0..2_000_usize),
             prop::option::weighted(0.8, wish()),
-            prop::option::weighted(0.8, prop::collection::vec(taker(), 0..3)),
+            prop::option::weighted(0.8, prop::collection::vec(recipient(), 0..3)),
             any::<bool>(),
             1..20_u32,
-        ).prop_map(move |((number, from, to, size), archive, takers, each_device, most)| {
+        ).prop_map(move |((number, from, to, size), archive, sessions, each_device, most)| {
             let mut message = between(message(number, size), from, to);
             message.owners.iter_mut().for_each(|owner| owner.archive = archive);
-            message.owners[1].inbox = takers.map(|takers| {
+            message.owners[1].inbox = sessions.map(|sessions| {
                 let mut inbox = message.owners[1].inbox.clone().unwrap();
                 inbox.quota.messages = most;
-                InboxDelivery { takers, each_device, ..inbox }
+                InboxDelivery { sessions, each_device, ..inbox }
             });
             Command::StoreMessage(message)
         }),
@@ -99,17 +99,17 @@ pub(crate) fn any_command(users: &'static [&'static str]) -> BoxedStrategy<Comma
             let (id, tombstone) = (id(number), "<gone/>".into());
             Command::RetractMessage(RetractMessage { sender, id, tombstone })
         }),
-        4 => (user(), taker(), 1..3_u32, live(), prop::option::of(0..9_u64), 0..9_u32).prop_map(
-            |(user, taker, pass, live, after, limit)| {
-                let drain = InboxRead { taker, pass, live, after, limit };
+        4 => (user(), recipient(), 1..3_u32, live(), prop::option::of(0..9_u64), 0..9_u32).prop_map(
+            |(user, recipient, pass, live, after, limit)| {
+                let drain = InboxRead { recipient, pass, live, after, limit };
                 Command::ClaimInbox(ClaimInbox { user, drain })
             }
         ),
         2 => prop::collection::vec((user(), number().prop_map(id)), 0..9)
             .prop_map(|messages| Command::ReleaseMessages(ReleaseMessages { messages })),
         6 => prop::collection::vec((user(), number(), device()), 0..30).prop_map(|messages| {
-            let settle = |(user, number, device)| Settle { user, id: id(number), device };
-            let messages = messages.into_iter().map(settle).collect();
+            let acknowledge = |(user, number, device)| InboxAck { user, id: id(number), device };
+            let messages = messages.into_iter().map(acknowledge).collect();
             Command::AcknowledgeMessages(AcknowledgeMessages { messages })
         }),
         1 => (user(), device(), live(), 0..9_u64, 0..9_u32).prop_map(
@@ -218,7 +218,7 @@ async fn what_nobody_has_any_more_is_gone_from_the_disk() {
     for number in 1..=10 {
         storage.store_message(message(number, 0)).await.unwrap();
     }
-    let settled = (1..=10).map(|number| Settle { user: jid(JULIET), id: id(number), device: None });
+    let settled = (1..=10).map(|number| InboxAck { user: jid(JULIET), id: id(number), device: None });
     assert_eq!(storage.run(AcknowledgeMessages { messages: settled.collect() }).await, Ok(10));
     let rules = SweepRules {
         now: Timestamp::from_millis(1),

@@ -32,8 +32,8 @@ fn open(dir: &std::path::Path) -> Storage {
 
 fn drain(bind: u64, live: &[u64]) -> InboxRead {
     let live = live.iter().map(|bind| BindIndex(*bind)).collect();
-    let taker = DeliverySession { bind: BindIndex(bind), device: None };
-    InboxRead { taker, pass: 1, live, after: None, limit: 100 }
+    let recipient = DeliverySession { bind: BindIndex(bind), device: None };
+    InboxRead { recipient, pass: 1, live, after: None, limit: 100 }
 }
 
 async fn taken_by(storage: &Storage, drain: InboxRead) -> Vec<StanzaId> {

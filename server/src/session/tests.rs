@@ -222,6 +222,22 @@ async fn what_several_sessions_got_is_not_repeated_when_one_ends() {
     assert!(last.contains("unavailable"), "a ghost: {written}");
 }
 
+/// RFC 6121 §8.5.3.2.1, for a route whose session was lost on its way to this node.
+#[actix_rt::test]
+async fn a_chat_for_a_session_that_never_starts_goes_to_another_resource() {
+    let (node, outbox) = (Arc::new(NodeContext::for_tests()), outbox());
+    let other = bind(&node, "other", &outbox).await;
+    let lost = "b@localhost/lost".parse().unwrap();
+    let index = node.routes.bind(&lost).await.unwrap().index;
+    node.routes.set_priority(&lost, index, Some(5)).await.unwrap();
+    node.routes.set_priority(&other.jid, other.index, Some(0)).await.unwrap();
+    other.caught_up().await;
+    let xml = "<message xmlns='jabber:client' from='a@localhost/x' to='b@localhost/lost' type='chat'/>";
+    crate::routing::drive(&node, vec![Effect::Route(Stanza::parse(xml.parse().unwrap()).unwrap())]).await;
+    node.routing().transit.wait_until_unblocked(&lost, std::time::Duration::from_secs(600)).await;
+    assert_eq!(written(&other, &outbox).await.matches("to='b@localhost/lost'").count(), 1);
+}
+
 /// If all sessions that should receive a message end, its sender gets one error.
 #[actix_rt::test]
 async fn what_several_sessions_got_comes_back_when_all_of_them_end() {

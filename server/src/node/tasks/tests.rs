@@ -386,6 +386,26 @@ async fn a_stanza_for_a_node_that_was_just_declared_down_comes_back() {
     a.until("<service-unavailable ", 1).await;
 }
 
+#[actix_rt::test]
+async fn a_sender_is_slowed_down_while_many_of_its_stanzas_are_unanswered() {
+    let (_log, nodes) = cluster(2).await;
+    let (context, mut b) = (&nodes[0].context, nodes[1].bind("b", "r").await);
+    let (from, receivers) =
+        ("a@localhost/r".parse().unwrap(), Receiver::of_account(context, &b.session.jid.to_bare()));
+    let is_slowed = |number: &usize| {
+        let xml = message("b@localhost/r", "headline", *number).replacen(' ', " xmlns='jabber:client' ", 1);
+        let stanza = Stanza::received(xml.parse().unwrap(), &from).unwrap();
+        !deliver::deliver(context, &stanza, &receivers).unwrap().is_empty()
+    };
+    nodes[1].tasks.hold(Some(context.node_id));
+    assert_eq!((1..1_000).find(is_slowed), Some(256));
+    nodes[1].tasks.hold(None);
+    stored_messages::flush_sender(context, &from, LONG).await;
+    assert!(!is_slowed(&257));
+    b.until("</message>", 257).await;
+    assert!(b.ids().into_iter().eq(1..=257));
+}
+
 /// If the link to a node is full, presence waits in order. Messages to this node are refused meanwhile.
 #[actix_rt::test]
 async fn presence_for_a_full_link_waits_until_its_node_is_down() {

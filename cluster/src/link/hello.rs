@@ -7,7 +7,7 @@ use crate::node_id::{Incarnation, NodeId};
 /// The oldest protocol version that this release knows.
 pub const VERSION_MIN: u16 = 1;
 /// The newest protocol version that this release knows.
-pub const VERSION_MAX: u16 = 3;
+pub const VERSION_MAX: u16 = 4;
 
 /// Maximum size of a hello or refusal in bytes.
 pub(crate) const MAX_HELLO: usize = 4096;

@@ -4,7 +4,7 @@
 //! Each change and query has a number, by which it is identified between nodes and in the log of the store's Raft
 //! group. A number is never reused. `since` is the first version of the protocol between nodes (`VERSION_MAX` in
 //! `cluster/src/link/hello.rs`) that knows the concern. It cannot be used while a node of the cluster speaks an older
-//! version.
+//! version. A change or query that is newer than its concern has a `since` of its own.
 
 pub(crate) mod accounts;
 pub(crate) mod archive;
@@ -35,28 +35,37 @@ use crate::keyspace::Keyspace;
 use crate::reply::{Outcome, Reply};
 use crate::tagged::tagged;
 
+macro_rules! last {
+    ($only:literal) => {
+        $only
+    };
+    ($first:literal $second:literal) => {
+        $second
+    };
+}
+
 macro_rules! concerns {
     ($(
         $concern:ident since $since:literal
-        { $($number:literal $change:ident),* $(,)? }
-        { $($asked:literal $question:ident),* $(,)? }
+        { $($number:literal $change:ident $(since $change_since:literal)?),* $(,)? }
+        { $($asked:literal $question:ident $(since $question_since:literal)?),* $(,)? }
     )*) => {
         tagged! {
             /// A change of the store.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Command { $($($number $change($concern::$change), since $since;)*)* }
+            enum Command { $($($number $change($concern::$change), since last!($since $($change_since)?);)*)* }
         }
 
         tagged! {
             /// A query to the store.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Query { $($($asked $question($concern::$question), since $since;)*)* }
+            enum Query { $($($asked $question($concern::$question), since last!($since $($question_since)?);)*)* }
         }
 
         tagged! {
             /// The answer to a query. Each kind has the name and the number of its query.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Answer { $($($asked $question(<$concern::$question as Question>::Answer), since $since;)*)* }
+            enum Answer { $($($asked $question(<$concern::$question as Question>::Answer), since last!($since $($question_since)?);)*)* }
         }
 
         impl Command {

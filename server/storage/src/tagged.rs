@@ -10,7 +10,7 @@ macro_rules! tagged {
     (
         $(#[$meta:meta])*
         enum $enum:ident {
-            $($(#[$doc:meta])* $tag:literal $name:ident($body:ty), since $since:literal;)*
+            $($(#[$doc:meta])* $tag:literal $name:ident($body:ty), since $since:expr;)*
         }
     ) => {
         $(#[$meta])*

@@ -18,7 +18,7 @@ pub use error::{ErrorType, StanzaCondition, StanzaError};
 pub use kind::{IqType, Kind, MessageType, PresenceType};
 pub use parse::ParseError;
 pub use reply::error_for;
-pub use wire::Broadcast;
+pub use wire::{Broadcast, Damaged};
 
 /// A stanza. It is immutable, and cheap to clone and to share between threads. Changes create a new value.
 ///

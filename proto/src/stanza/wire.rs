@@ -7,7 +7,19 @@ use super::Stanza;
 use crate::jid::Jid;
 use crate::ns;
 use crate::xml::build::ElementExt;
-use crate::xml::{name, writer};
+use crate::xml::error::XmlError;
+use crate::xml::{name, own, writer};
+
+/// Why bytes that should be a serialized stanza are none.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Damaged {
+    /// They are not one well-formed element.
+    #[error(transparent)]
+    Xml(#[from] XmlError),
+    /// The element has another name, or an invalid type or address.
+    #[error("the element is not a valid stanza")]
+    NoStanza,
+}
 
 impl Stanza {
     /// The serialized stanza for a client stream, whose default namespace is `jabber:client`. It is created once per value.
@@ -46,23 +58,13 @@ impl Stanza {
         Some(out.into())
     }
 
-    /// Parses the output of [`Stanza::to_standalone`]; `None` if it is not a stanza. Only for bytes that this server
-    /// has written. Input from the network must be read by [`crate::xml::reader`], which has limits.
-    #[must_use]
-    pub fn from_standalone(xml: &[u8]) -> Option<Stanza> {
-        let element = minidom::Element::from_reader(xml).or_else(|_| {
-            // Earlier releases wrote children in the stream namespace with the prefix of the stream header.
-            let prefix = (Some("stream".to_owned()), ns::STREAM.to_owned());
-            minidom::Element::from_reader_with_prefixes(xml, prefix)
-        });
-        Stanza::parse(element.ok()?).ok()
-    }
-
-    /// Parses the output of [`Stanza::to_bytes`], see [`Stanza::from_standalone`].
-    #[must_use]
-    pub fn from_bytes(xml: &[u8]) -> Option<Stanza> {
-        let element = minidom::Element::from_reader_with_prefixes(xml, ns::CLIENT.to_owned()).ok()?;
-        Stanza::parse(element).ok()
+    /// Parses the output of [`Stanza::to_standalone`] or [`Stanza::to_bytes`]. Only for bytes that this server has
+    /// written: input from the network must be read by [`crate::xml::reader`], which has limits.
+    ///
+    /// # Errors
+    /// The bytes are damaged.
+    pub fn from_own(xml: &[u8]) -> Result<Stanza, Damaged> {
+        Stanza::parse(own::read(xml)?).map_err(|_| Damaged::NoStanza)
     }
 
     /// A copy of the element that has the current addresses.
@@ -167,9 +169,9 @@ mod tests {
     fn standalone_xml_is_read_back() {
         let xml = "<presence xmlns='jabber:client' type='subscribe'><status>hi &amp; you</status></presence>";
         let stanza = Stanza::parse(xml.parse().unwrap()).unwrap().with_from(BareJid::new("a@b").unwrap());
-        let back = Stanza::from_standalone(&stanza.to_standalone()).unwrap();
+        let back = Stanza::from_own(&stanza.to_standalone()).unwrap();
         assert_eq!(back.to_bytes(), stanza.to_bytes());
-        let back = Stanza::from_bytes(&stanza.to_bytes()).unwrap();
+        let back = Stanza::from_own(&stanza.to_bytes()).unwrap();
         assert_eq!(back.to_standalone(), stanza.to_standalone());
     }
 
@@ -179,15 +181,15 @@ mod tests {
         let xml = "<message xmlns='jabber:client'><x xmlns='http://etherx.jabber.org/streams'/></message>";
         let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
         assert_eq!(stanza.to_standalone(), xml.as_bytes());
-        assert!(Stanza::from_bytes(&stanza.to_bytes()).is_some());
+        assert!(Stanza::from_own(&stanza.to_bytes()).is_ok());
         let earlier = b"<message xmlns='jabber:client'><stream:x/></message>";
-        assert_eq!(Stanza::from_standalone(earlier).unwrap().to_standalone(), xml.as_bytes());
+        assert_eq!(Stanza::from_own(earlier).unwrap().to_standalone(), xml.as_bytes());
     }
 
     #[test]
     fn a_child_is_added_in_the_same_way_to_a_stanza_that_is_serialized_already() {
         for xml in ["<message to='a@b'><body>x</body></message>", "<presence/>", "<presence>x</presence>"] {
-            let stanza = Stanza::from_bytes(xml.as_bytes()).unwrap();
+            let stanza = Stanza::from_own(xml.as_bytes()).unwrap();
             let with_child = || stanza.with_child(minidom::Element::bare("x", "urn:example")).to_bytes();
             let before = with_child();
             assert_eq!(stanza.to_bytes(), xml);

@@ -31,12 +31,10 @@ impl Limits {
     pub const AFTER_LOGIN: Limits =
         Limits { stanza_bytes: 256 * 1024, depth: 64, attributes: 64, children: 4096 };
 
-    /// For XML that this server has written: from the store, or from another node. An element that was read within
-    /// [`AFTER_LOGIN`](Self::AFTER_LOGIN) can be larger when it is written again, because each of its parts declares
-    /// its own namespace and more characters are escaped. The server also wraps stanzas and lists many items in one
-    /// stanza.
+    /// For XML that this server has written, see [`own`](super::own). Only the depth is limited, far above that of a
+    /// wrapped stanza, because trees are written and dropped by recursion.
     pub const OWN: Limits =
-        Limits { stanza_bytes: 16 * 1024 * 1024, depth: 96, attributes: 4096, children: 65_536 };
+        Limits { stanza_bytes: usize::MAX, depth: 512, attributes: usize::MAX, children: usize::MAX };
 }
 
 /// Maximum number of namespace declarations in scope, on all levels. Each prefixed name is searched among them, so this

@@ -1,7 +1,7 @@
 //! Reading and writing of XML, with limits (RFC 6120 §4, §11).
 //!
 //! [`reader::StreamReader`] parses the bytes of one stream into its header, its first-level elements and its end.
-//! [`writer`] serializes elements. [`build`] sets attributes: `Element::builder("iq", ns::CLIENT).set(name!("type"),
+//! [`writer`] serializes elements, and [`own`] reads them again. [`build`] sets attributes: `Element::builder("iq", ns::CLIENT).set(name!("type"),
 //! "result")`.
 
 pub use minidom::Element;
@@ -11,6 +11,7 @@ pub use rxml::xml_ncname as name;
 pub mod build;
 pub mod error;
 pub mod limits;
+pub mod own;
 #[cfg(test)]
 mod properties;
 pub mod reader;

@@ -116,7 +116,17 @@ impl StreamReader {
     /// A reader at the start of a stream.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        let options = Options { max_token_length: TOKEN_BYTES, ..Options::default() };
+        StreamReader::with_token_bytes(limits, TOKEN_BYTES)
+    }
+
+    /// A reader for a document of `bytes` bytes that this server has written, see [`own`](super::own).
+    pub(super) fn own(bytes: usize) -> Result<Self, XmlError> {
+        let reader = StreamReader::with_token_bytes(Limits::OWN, bytes.max(64));
+        Ok(StreamReader { document: true, scope: Scope::of_own_xml()?, ..reader })
+    }
+
+    fn with_token_bytes(limits: Limits, max_token_length: usize) -> Self {
+        let options = Options { max_token_length, ..Options::default() };
         StreamReader {
             parser: RawParser::with_options(options),
             limits,

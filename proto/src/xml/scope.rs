@@ -4,15 +4,25 @@ use rxml::{Namespace, NcName, XMLNS_XMLNS};
 
 use super::error::{LimitExceeded, XmlError, not_well_formed};
 use super::limits::{BINDINGS, NAMESPACE_BYTES};
+use crate::ns;
 
 /// A stack of declarations with the innermost last. The tokenizer's own resolver is not used, because it accepts a
 /// second `xmlns` on the same element, which then replaces the first.
 #[derive(Debug, Default)]
 pub(super) struct Scope {
     bindings: Vec<(Option<NcName>, Namespace<'static>)>,
+    /// Whether the limits for peers do not apply.
+    is_trusted: bool,
 }
 
 impl Scope {
+    /// The declarations of the header of a client stream, and no limits.
+    pub(super) fn of_own_xml() -> Result<Self, XmlError> {
+        let stream = NcName::try_from("stream").map_err(|error| not_well_formed(error.to_string()))?;
+        let bindings = vec![(None, Namespace::from(ns::CLIENT)), (Some(stream), Namespace::from(ns::STREAM))];
+        Ok(Scope { bindings, is_trusted: true })
+    }
+
     /// The position to [`rewind`](Self::rewind) to at the end of the element that begins now.
     pub(super) fn mark(&self) -> usize {
         self.bindings.len()
@@ -42,10 +52,10 @@ impl Scope {
         if uri == XMLNS_XMLNS {
             return Err(not_well_formed("reserved namespace name"));
         }
-        if uri.len() > NAMESPACE_BYTES {
+        if uri.len() > NAMESPACE_BYTES && !self.is_trusted {
             return Err(LimitExceeded::NamespaceBytes(NAMESPACE_BYTES).into());
         }
-        if self.bindings.len() >= BINDINGS {
+        if self.bindings.len() >= BINDINGS && !self.is_trusted {
             return Err(LimitExceeded::Bindings(BINDINGS).into());
         }
         self.bindings.push((prefix, Namespace::from(uri)));

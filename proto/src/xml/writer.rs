@@ -61,6 +61,9 @@ pub fn write_text(text: &str, out: &mut Vec<u8>) {
 pub(crate) fn write_child(element: &Element, default_ns: &str, out: &mut Vec<u8>) {
     if element.has_ns(default_ns) {
         write_tree(element, "", None, default_ns, out);
+    } else if element.has_ns(ns::XML) {
+        // Namespaces in XML 1.0 §3: this namespace has its prefix everywhere, and must not be declared as the default.
+        write_tree(element, "xml:", None, default_ns, out);
     } else {
         let namespace = element.ns();
         write_tree(element, "", Some(&namespace), &namespace, out);

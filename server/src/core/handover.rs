@@ -20,6 +20,7 @@ use althing_proto::time::Timestamp;
 
 use super::published_presence::Interests;
 use super::room_events::Occupancy;
+use crate::core::own_xml;
 
 /// How long the transfer of a session from another node may take. Longer than the timeout for a change of the route table.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(28);
@@ -272,7 +273,7 @@ impl TransferredSession {
 /// Decodes a presence of [`Carried`].
 #[must_use]
 pub fn presence(carried: Option<&Bytes>) -> Option<Stanza> {
-    carried.and_then(|xml| Stanza::from_standalone(xml))
+    carried.and_then(|xml| own_xml::read_stanza(xml))
 }
 
 #[cfg(test)]

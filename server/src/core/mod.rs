@@ -17,6 +17,7 @@ pub mod known_presences;
 pub mod message_entry;
 pub mod module;
 pub mod own_requests;
+pub mod own_xml;
 pub mod pipeline;
 pub mod pressure;
 pub mod privacy_rules;

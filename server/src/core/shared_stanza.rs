@@ -8,6 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use althing_proto::jid::Jid;
 use althing_proto::stanza::{Broadcast, Stanza};
 
+use crate::core::own_xml;
+
 /// A stanza that is serialized once, and parsed at most once on each other node. It is encoded as a standalone XML document.
 #[derive(Debug, Clone)]
 pub struct SharedStanza(Arc<Forms>);
@@ -38,7 +40,7 @@ impl SharedStanza {
     }
 
     fn parsed(&self) -> Option<&Broadcast> {
-        self.0.parsed.get_or_init(|| Stanza::from_standalone(&self.0.xml).map(Broadcast::new)).as_ref()
+        self.0.parsed.get_or_init(|| own_xml::read_stanza(&self.0.xml).map(Broadcast::new)).as_ref()
     }
 }
 

@@ -13,6 +13,7 @@ mod stored_messages;
 mod streams;
 mod table;
 mod turns;
+mod unreadable;
 
 use prometheus::core::Collector;
 use prometheus::{
@@ -39,6 +40,7 @@ pub use stored_messages::StoredMessageMetrics;
 pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
 pub use turns::ThrottleMetrics;
+pub use unreadable::count_unreadable_xml;
 
 /// The label of logins with an unknown mechanism. With the name that the client has sent, each name would create a series.
 const NO_MECHANISM: &str = "other";
@@ -127,6 +129,7 @@ impl NodeMetrics {
         make.gauges("althing_node_info")?.with_label_values(&[node]).set(1);
         #[cfg(target_os = "linux")]
         registry.register(Box::new(prometheus::process_collector::ProcessCollector::for_self()))?;
+        unreadable::register(&make)?;
         Ok(NodeMetrics {
             sessions: make.gauge("althing_sessions")?,
             connections: Gauges::new(&make.gauges("althing_connections")?),

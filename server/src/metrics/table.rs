@@ -96,6 +96,11 @@ pub const METRICS: &[Metric] = &[
         &["direction"],
         "Bytes of uploaded files that were received from clients or sent to them.",
     ),
+    counter(
+        "althing_unreadable_xml_total",
+        &[],
+        "Stanzas and other XML from the store or from another node that were damaged. The log names the reader.",
+    ),
     gauge("althing_rooms", &[], "Rooms with occupants that this node runs."),
     gauge("althing_room_occupants", &[], "Occupants of these rooms, on whichever node their clients are."),
     gauge(

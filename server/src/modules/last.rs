@@ -4,7 +4,7 @@
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::privacy::Kinds;
-use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
+use althing_proto::stanza::{IqType, Kind, StanzaCondition};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
@@ -12,6 +12,7 @@ use althing_proto::xml::{Element, name};
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use crate::core::effect::Effect;
+use crate::core::own_xml;
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, View, is_of_account, refusal};
 use crate::routing::presence_probes;
 use crate::storage::{CheckPeer, GetLogout, Logout, Storage, StorageError};
@@ -85,7 +86,9 @@ fn answer(packet: &Packet, logout: Option<Logout>, now: Timestamp) -> Effects {
         // The user has never been connected.
         return refusal(packet, StanzaCondition::ItemNotFound);
     };
-    let status = Stanza::from_standalone(&logout.presence)
+    let status = Some(&logout.presence)
+        .filter(|xml| !xml.is_empty())
+        .and_then(|xml| own_xml::read_stanza(xml))
         .and_then(|presence| Some(presence.element().get_child("status", ns::CLIENT)?.text()));
     let query = query(now.since(logout.at).as_secs(), &status.unwrap_or_default());
     vec![Effect::Route(packet.stanza.result(Some(query)))]

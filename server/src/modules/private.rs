@@ -13,6 +13,7 @@ use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
+use crate::core::own_xml;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
 use crate::storage::{GetPrivate, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError};
 
@@ -94,7 +95,10 @@ fn load(packet: &Packet, owner: &BareJid, namespace: String, view: &View<'_>) ->
         {
             Ok(stored) => {
                 // If nothing is stored, the answer is an empty element with the requested name.
-                let mut query = stored.and_then(|xml| Element::from_reader(&*xml).ok());
+                let mut query = match stored.map(|xml| own_xml::read_element(&xml)).transpose() {
+                    Ok(query) => query,
+                    Err(error) => return storage_failed(&packet, &error),
+                };
                 if namespace == bookmarks::STORAGE {
                     query = match bookmarks::for_old_client(&storage, &owner, query).await {
                         Ok(query) => query,

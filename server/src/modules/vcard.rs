@@ -13,6 +13,7 @@ use super::roster::storage_failed;
 use super::{Feature, Module, Spec, search};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
+use crate::core::own_xml;
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use crate::core::published_presence::Avatar;
 use crate::storage::{LoadDocument, NewDocument, Storage, StorageError};
@@ -74,7 +75,7 @@ fn get(packet: &Packet, owner: &BareJid, own: bool, view: &View<'_>) -> Outcome 
 /// The vCard of an account.
 pub(super) async fn load(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
     let document = storage.ask(LoadDocument { user: owner.clone(), document: ns::VCARD.to_owned() }).await?;
-    Ok(document.and_then(|document| Element::from_reader(&*document.content).ok()))
+    document.map(|document| own_xml::read_element(&document.content)).transpose()
 }
 
 /// §3.2: replaces the vCard.

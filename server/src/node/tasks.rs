@@ -32,6 +32,7 @@ use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Audience, UserEvent};
 use crate::core::known_presences::Lost;
 use crate::core::message_entry::{Entry, Way};
+use crate::core::own_xml;
 use crate::core::published_presence::Avatar;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle};
 use crate::modules::{figures_of_node, rooms, upload};
@@ -362,7 +363,7 @@ fn presence_of(task: &ClusterTask) -> Option<Presences> {
 
 /// Parses a stanza that another node has sent.
 fn stanza(xml: &[u8]) -> Result<Stanza, TaskRefusal> {
-    Stanza::from_standalone(xml).ok_or_else(|| TaskRefusal::Malformed("no stanza".to_owned()))
+    own_xml::read_stanza(xml).ok_or_else(|| TaskRefusal::Malformed("no stanza".to_owned()))
 }
 
 /// The message of which another node notifies this one.

@@ -169,6 +169,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("path", "text", "File or directory."),
     ("peer", "IP address", "Address of the client or component."),
     ("possible", "number", "Number of connections that the limit of open files permits."),
+    ("reader", "file:line", "Place in the source code that found damaged XML."),
     ("reason", "text", "Reason for an end, a refusal or a discarded stanza."),
     (
         "receivers",

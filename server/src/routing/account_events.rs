@@ -30,6 +30,7 @@ use althing_proto::xml::{Element, name};
 use super::deliver;
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
+use crate::core::own_xml;
 use crate::core::published_presence::Avatar;
 use crate::metrics::Dropped;
 
@@ -176,7 +177,7 @@ pub fn encode(change: &RosterChanged) -> Result<Bytes, WireError> {
 pub fn decode(bytes: &[u8]) -> Result<RosterChanged, WireError> {
     let Wire { version, contact, subscription, pending, push } = wire::decode(bytes)?;
     let parse =
-        |xml: Bytes| Stanza::from_standalone(&xml).ok_or_else(|| WireError::Malformed("the push".to_owned()));
+        |xml: Bytes| own_xml::read_stanza(&xml).ok_or_else(|| WireError::Malformed("the push".to_owned()));
     Ok(RosterChanged { version, contact, subscription, pending, push: push.map(parse).transpose()? })
 }
 

@@ -29,6 +29,7 @@ use super::stored_messages;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry;
+use crate::core::own_xml;
 use crate::core::session::{SenderFilter, SessionState};
 use crate::storage::{
     AcknowledgeMessages, DeviceId, GetInboxMessage, GetInboxSummary, InboxAck, InboxEntry, InboxMessage,
@@ -377,7 +378,7 @@ pub fn count_fetching(node: &NodeContext, sessions: &[BindIndex]) -> u64 {
 /// The message as its receiver gets it: with its stanza-id (XEP-0359) and the time of its arrival.
 #[must_use]
 pub fn with_id_and_delay(message: &InboxMessage, account: &BareJid) -> Option<Stanza> {
-    let stanza = delayed(&Stanza::from_standalone(&message.xml)?, account, message.stamp);
+    let stanza = delayed(&own_xml::read_stanza(&message.xml)?, account, message.stamp);
     Some(stanza.with_child(message_entry::stanza_id(account, message.id)))
 }
 

@@ -28,6 +28,9 @@ pub enum StorageError {
         /// What is wrong.
         what: String,
     },
+    /// A row was read, but the XML in it is damaged. Other rows are not affected.
+    #[error("stored XML is damaged; write it again, or restore a backup")]
+    UnreadableXml,
     /// The disk has less free space than `storage.reserve_mib`. Nothing was done; the request may be repeated.
     #[error(
         "{free} bytes are free on the disk of {}, less than storage.reserve_mib ({reserve} bytes): nothing new is kept \

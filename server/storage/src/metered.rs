@@ -46,6 +46,7 @@ fn is_failure(error: &StorageError) -> bool {
         StorageError::NoRoom { .. } | StorageError::NoRoomInGroup => false,
         StorageError::Io { .. }
         | StorageError::Corrupt { .. }
+        | StorageError::UnreadableXml
         | StorageError::Busy
         | StorageError::Closed
         | StorageError::WrongVersion { .. }

@@ -8,6 +8,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use super::query::Query;
+use crate::core::own_xml;
 use crate::storage::{ArchivePage, ArchivedMessage};
 
 /// Maximum size of the elements around an archived message, in bytes.
@@ -70,7 +71,7 @@ fn truncate_page(messages: &mut Vec<ArchivedMessage>, backwards: bool, most: usi
 fn result(message: &ArchivedMessage, id: &str, query: Option<&str>, to: &Jid) -> Stanza {
     let delay = Element::builder("delay", ns::DELAY).set(name!("stamp"), message.stamp.to_xep0082()).build();
     // §3.2: if the stored stanza cannot be read, the result is sent without it.
-    let stanza = Stanza::from_standalone(&message.xml).map(|stanza| stanza.to_element());
+    let stanza = own_xml::read_stanza(&message.xml).map(|stanza| stanza.to_element());
     let forwarded = Element::builder("forwarded", ns::FORWARD).append(delay).append_all(stanza).build();
     let mut result = Element::builder("result", ns::MAM).set(name!("id"), id).append(forwarded).build();
     if let Some(query) = query {

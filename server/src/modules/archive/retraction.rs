@@ -18,6 +18,7 @@ use althing_proto::xml::{Element, name};
 
 use crate::core::context::NodeContext;
 use crate::core::delivery_rules::policy_of;
+use crate::core::own_xml;
 use crate::core::pipeline::{Packet, Pass, Verdict, View, is_of_account};
 use crate::storage::{ArchiveQuery, MessageName, ReadArchive, RetractMessage, StorageError};
 
@@ -77,7 +78,7 @@ async fn replace(
         };
         let own = page.messages.iter().rev().filter(|message| !message.retracted);
         let mut own = own.filter_map(|message| {
-            let stanza = Stanza::from_standalone(&message.xml)?;
+            let stanza = own_xml::read_stanza(&message.xml)?;
             is_retracted_message(&stanza, account, retracted).then_some((message.id, stanza))
         });
         if let Some((id, stanza)) = own.next() {

@@ -3,6 +3,7 @@
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
 use crate::core::effect::{Effect, SessionChange};
+use crate::core::own_xml;
 use crate::core::pipeline::Effects;
 use crate::core::session::SessionState;
 
@@ -30,7 +31,7 @@ pub(super) fn decide(session: &SessionState, stanza: &Stanza) -> Effects {
     let mut effects = Effects::from(changes.map(Effect::Session));
     if initial {
         // §3.1.3: pending subscription requests are delivered at every login until the user answers them.
-        let waiting = session.pending_requests().filter_map(|xml| Stanza::from_standalone(xml));
+        let waiting = session.pending_requests().filter_map(|xml| own_xml::read_stanza(xml));
         let to = session.account().clone();
         effects.extend(waiting.map(|request| Effect::Deliver(request.with_to(to.clone()))));
     }

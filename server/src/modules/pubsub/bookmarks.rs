@@ -22,6 +22,7 @@ use super::items::{
     new_item, not_acceptable, payload_of, private_node, publish_item, published, read_items_of,
 };
 use super::{Answer, Refused, Request, is_of_client};
+use crate::core::own_xml;
 use crate::core::pipeline::Effects;
 use crate::modules::private;
 use crate::storage::{
@@ -145,7 +146,7 @@ async fn publish_stored(request: &Request, stored: &Element) -> Result<Effects, 
 async fn stored_list(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
     let (user, namespace) = (owner.clone(), ns::PRIVATE.to_owned());
     let stored = storage.ask(GetPrivate { user, namespace, key: STORAGE.to_owned() }).await?;
-    Ok(stored.and_then(|xml| Element::from_reader(&*xml).ok()))
+    stored.map(|xml| own_xml::read_element(&xml)).transpose()
 }
 
 /// The list as the payload of an item. `None` if the user has never had bookmarks.

@@ -14,6 +14,7 @@ use althing_proto::xml::{Element, name, writer};
 
 use super::access::error;
 use super::{ATTEMPTS, Answer, Refused, Request, avatars, changes_too_often, name_of};
+use crate::core::own_xml;
 use crate::core::pipeline::Effects;
 use crate::storage::{
     GetPubsubNode, ItemChoice, LoadDocument, PublishItem, PubsubItem, PubsubNode, ReadItems, RetractItems,
@@ -162,7 +163,7 @@ async fn announce_item(
 
 /// The payload of a stored item.
 pub(super) fn payload_of(item: &PubsubItem) -> Option<Element> {
-    Element::from_reader(&*item.payload).ok()
+    (!item.payload.is_empty()).then(|| own_xml::read_element(&item.payload)).and_then(Result::ok)
 }
 
 pub(super) fn not_acceptable(error: impl ToString) -> Refused {

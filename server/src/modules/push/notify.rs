@@ -27,6 +27,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later};
 use crate::core::module::WaitingMessage;
 use crate::core::own_requests::NoAnswer;
+use crate::core::own_xml;
 use crate::core::pipeline::{Effects, Packet, Pass};
 use crate::metrics::Pushed;
 use crate::modules::truncate_to_bytes;
@@ -245,7 +246,9 @@ fn notification(service: &PushService, registration: &Registration, summary: &Fo
         publish = publish.set(name!("node"), node.as_str());
     }
     let mut pubsub = Element::builder("pubsub", PUBSUB).append(publish.append(item.build()).build());
-    if let Ok(options) = Element::from_reader(&*registration.options) {
+    if !registration.options.is_empty()
+        && let Ok(options) = own_xml::read_element(&registration.options)
+    {
         pubsub = pubsub.append(Element::builder("publish-options", PUBSUB).append(options).build());
     }
     pubsub.build()

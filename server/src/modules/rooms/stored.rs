@@ -13,6 +13,7 @@ use althing_proto::xml::Element;
 
 use super::room::{Read, Rows, Settings, Wanted};
 use crate::core::context::NodeContext;
+use crate::core::own_xml;
 use crate::core::room_events::{Event, Notice};
 use crate::modules::archive::{described, results};
 use crate::storage::{
@@ -130,7 +131,7 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
     let (mut stanzas, payload) = match &read.wanted {
         Wanted::Vcard => {
             let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Vcard)).await?;
-            let stored = rows.first().and_then(|row| Stanza::from_standalone(&row.value)?.payload().cloned());
+            let stored = rows.first().and_then(|row| own_xml::read_stanza(&row.value)?.payload().cloned());
             (Vec::new(), stored.unwrap_or_else(|| Element::bare("vCard", ns::VCARD)))
         }
         Wanted::ArchiveEnds => {

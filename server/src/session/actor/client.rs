@@ -22,6 +22,7 @@ use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, SessionChange, stanza_span};
 use crate::core::handover::{Ticket, UnacknowledgedStanza};
 use crate::core::message_entry::{Way, copied};
+use crate::core::own_xml;
 use crate::core::pipeline::{Effects, Packet, Pass};
 use crate::core::session_handle::{EndReason, Work};
 use crate::core::{handover, message_entry, pipeline};
@@ -320,7 +321,7 @@ impl Session {
 pub(crate) fn split_unacknowledged(left: Vec<UnacknowledgedStanza>, jid: &FullJid) -> (Vec<Stanza>, Effects) {
     let (mut messages, mut answers) = (Vec::new(), Effects::new());
     for UnacknowledgedStanza { bytes, elsewhere, known, .. } in left {
-        let (Some(stanza), Some(at)) = (Stanza::from_bytes(&bytes), elsewhere) else { continue };
+        let (Some(stanza), Some(at)) = (own_xml::read_stanza(&bytes), elsewhere) else { continue };
         let stanza = match known {
             Some(id) => stanza.with_child(message_entry::stanza_id(&jid.to_bare(), id)),
             None => stanza,
@@ -343,7 +344,7 @@ fn unanswered(stanza: &Stanza, account: &BareJid) -> Option<Effect> {
 /// Adds the time of delivery to a message that the client receives over another connection (XEP-0203 §2).
 pub(crate) fn add_delivery_time(left: &mut UnacknowledgedStanza, jid: &FullJid, now: Timestamp) {
     let Some(since) = left.since.take().filter(|_| left.bytes.starts_with(b"<message")) else { return };
-    let Some(stanza) = Stanza::from_bytes(&left.bytes) else { return };
+    let Some(stanza) = own_xml::read_stanza(&left.bytes) else { return };
     // Messages from the store have a time already, and so do results of an archive query.
     let says_when = |child: &Element| child.is("delay", ns::DELAY) || child.is("result", ns::MAM);
     if !stanza.element().children().any(says_when) {

@@ -19,6 +19,7 @@ use super::offline_messages::STORE_RETRY_DELAY;
 use crate::core::copies::OtherReceivers;
 use crate::core::delivery_rules::Presence;
 use crate::core::message_entry::{Entry, Way};
+use crate::core::own_xml;
 use crate::core::pipeline::Effects;
 use crate::core::session_handle::NewMessage;
 use crate::core::{delivery_rules, message_entry};
@@ -207,7 +208,7 @@ impl Session {
     pub(crate) fn queue_claimed(&mut self, InboxMessage { id, seq, stamp, xml, retracted }: InboxMessage) {
         let account = self.state.account().clone();
         let is_late = self.order.position().is_none_or(|position| seq <= position);
-        let message = Stanza::from_standalone(&xml).filter(|_| !retracted).map(|stanza| match is_late {
+        let message = own_xml::read_stanza(&xml).filter(|_| !retracted).map(|stanza| match is_late {
             true => inbox::delayed(&stanza, &account, stamp),
             false => self.with_delay(stanza, stamp),
         });
@@ -394,7 +395,7 @@ impl Session {
         let account = self.state.account().clone();
         let entries = messages.into_iter().filter_map(|message| {
             let NumberedMessage { number, id, stamp, xml, sent, owed } = message;
-            let stanza = self.with_delay(Stanza::from_standalone(&xml)?, stamp);
+            let stanza = self.with_delay(own_xml::read_stanza(&xml)?, stamp);
             let entry = Entry {
                 account: account.clone(),
                 number: Some(number),

@@ -227,7 +227,7 @@ async fn notifications_for_the_previous_session_do_not_change_the_order() {
             number: Some(number),
             id,
             way: Way::Received,
-            message: Stanza::from_standalone(&xml),
+            message: Some(Stanza::from_own(&xml).unwrap()),
             owed: vec![ended],
             is_pending: true,
         };

@@ -18,6 +18,7 @@ use super::retraction::claims_moderation;
 use super::{Handled, Incoming, Room, Sender, delay, filtered, limit_size, require, text_element};
 use crate::core::delivery_rules::is_archived_in_room;
 use crate::core::message_entry::stanza_id;
+use crate::core::own_xml;
 use crate::core::shared_stanza::SharedStanza;
 use crate::storage::{ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage};
 
@@ -218,7 +219,7 @@ impl Room {
         let (mut stanzas, mut characters) = (Vec::new(), 0);
         let latest = self.history.iter().rev().take(number("maxstanzas").min(self.history_limit()));
         for RoomMessage { archived, .. } in latest.take_while(|message| is_recent(message.archived.stamp)) {
-            let Some(stanza) = Stanza::from_standalone(&archived.xml) else { continue };
+            let Some(stanza) = own_xml::read_stanza(&archived.xml) else { continue };
             let stanza =
                 if self.settings.options.is_non_anonymous { stanza } else { without_author(&stanza) };
             // §7.9: a message from an earlier chat has its time already.

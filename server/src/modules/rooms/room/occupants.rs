@@ -18,6 +18,7 @@ use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
 use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
+use crate::core::own_xml;
 use crate::core::room_events::{Attendance, Event, Notice, Occupancy, OccupantIdentity};
 use crate::core::shared_stanza::SharedStanza;
 
@@ -160,7 +161,9 @@ impl Room {
         let is_available = occupant.role != Role::None && cause.new_nick.is_none();
         let device = occupant.devices.last();
         let content = match is_available {
-            true => device.and_then(|device| Element::from_reader(&device.presence[..]).ok()),
+            true => device
+                .filter(|device| !device.presence.is_empty())
+                .and_then(|device| Some(own_xml::read_stanza(&device.presence)?.to_element())),
             false => cause.exit.cloned(),
         };
         let mut element = content.unwrap_or_else(|| Element::bare("presence", ns::CLIENT));

@@ -12,6 +12,7 @@ use althing_proto::xml::Element;
 use super::messages::{with_author, without_author};
 use super::retraction::FASTENING;
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
+use crate::core::own_xml;
 use crate::modules::archive::query::{self, Query};
 use crate::modules::archive::{EXTENDED, TOMBSTONES};
 use crate::storage::{RoomChange, RoomMessage};
@@ -67,7 +68,7 @@ pub(crate) enum Authors {
 impl Authors {
     /// Adds the address to a message from the store, or removes it.
     pub(crate) fn apply_to(self, message: &mut RoomMessage) {
-        let Some(stanza) = Stanza::from_standalone(&message.archived.xml) else { return };
+        let Some(stanza) = own_xml::read_stanza(&message.archived.xml) else { return };
         let changed = match (self, stanza.element().has_child("x", ns::MUC_USER), &message.author) {
             (Authors::None, true, _) => without_author(&stanza),
             (Authors::All, false, Some(author)) => with_author(stanza, author.as_str()),

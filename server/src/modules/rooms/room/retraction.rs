@@ -8,6 +8,7 @@ use althing_proto::xml::{Element, name};
 
 use super::rights::reason_in;
 use super::{Handled, Incoming, Room, bad_request, filtered, require, text_element};
+use crate::core::own_xml;
 use crate::storage::{RoomChange, RoomMessage};
 
 /// XEP-0422, which XEP-0425 used before version 0.3.
@@ -103,7 +104,7 @@ impl Room {
     }
 
     fn replace_by_tombstone(&mut self, message: &RoomMessage, marks: impl IntoIterator<Item = Element>) {
-        let original = Stanza::from_standalone(&message.archived.xml).filter(|_| !message.archived.retracted);
+        let original = own_xml::read_stanza(&message.archived.xml).filter(|_| !message.archived.retracted);
         let Some(original) = original else { return };
         let mut element = filtered(&original, |child| {
             child.has_ns(ns::OCCUPANT_ID)

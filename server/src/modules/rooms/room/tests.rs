@@ -103,7 +103,7 @@ impl Scene {
     async fn send(&mut self, user: &str, xml: &str) -> String {
         let jid = client(user);
         self.clients.entry(jid.clone()).or_default().1.clear();
-        let stanza = &Stanza::from_bytes(xml.as_bytes()).unwrap().with_from(jid.clone());
+        let stanza = &Stanza::from_own(xml.as_bytes()).unwrap().with_from(jid.clone());
         let session = Some(BindIndex(1));
         let sender =
             Sender { jid: jid.clone(), user: jid.to_bare(), session, is_operator: false, may_create: true };

@@ -282,7 +282,7 @@ async fn enter_and_exit_late(node: &Node, ended: &Client, room: &str) {
     let entry = format!("<presence {addresses}><x xmlns='http://jabber.org/protocol/muc'/></presence>");
     let exit = format!("<presence {addresses} type='unavailable'/>");
     for (xml, session) in [(entry, Some(ended.session.index)), (exit, None)] {
-        let stanza = Stanza::from_standalone(xml.as_bytes()).unwrap().into();
+        let stanza = Stanza::from_own(xml.as_bytes()).unwrap().into();
         let request = Request::Stanza { stanza, session, fingerprint: None };
         requests::ask(&node.context, &BareJid::new(room).unwrap(), request).await.unwrap();
     }
@@ -308,7 +308,7 @@ async fn a_late_exit_from_the_rooms_previous_node_does_not_stop_the_events_for_a
     let (_log, nodes) = cluster(1).await;
     let room = room_on(&nodes[0]);
     let mut client = occupant(&nodes[0], "a", &room).await;
-    let exit = Stanza::from_standalone(b"<presence xmlns='jabber:client' type='unavailable'/>").unwrap();
+    let exit = Stanza::from_own(b"<presence xmlns='jabber:client' type='unavailable'/>").unwrap();
     let (to, notice) = (client.session.jid.clone().into(), Notice::Left(exit.into()));
     let events = vec![Event::Direct { to, notice, is_stored: true }];
     let earlier = Publication::position(&BareJid::new(&room).unwrap(), 1);

@@ -1,0 +1,47 @@
+//! Reads XML that this server has written: for the store, for another node, or for a buffer.
+//!
+//! The limits of a stream do not apply. An accepted element can be larger when it is written, because each of its parts
+//! declares its own namespace, more characters are escaped, and the server adds to it. Memory is proportional to the input.
+
+use minidom::Element;
+
+use super::error::not_well_formed;
+use super::reader::{StreamReader, XmlError, XmlEvent};
+
+/// Parses one element, as the [`writer`](super::writer) writes it for a client stream: the default namespace is
+/// `jabber:client`, and the prefix `stream` is declared. Input from the network must not be read with this function.
+///
+/// # Errors
+/// The bytes are not exactly one well-formed element, so they are damaged.
+pub fn read(mut xml: &[u8]) -> Result<Element, XmlError> {
+    let mut reader = StreamReader::own(xml.len())?;
+    let Some(XmlEvent::Element(element)) = reader.next(&mut xml)? else {
+        return Err(not_well_formed("unexpected end"));
+    };
+    // Anything but whitespace after the element is an error.
+    reader.next(&mut xml)?;
+    Ok(element)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ns;
+    use crate::xml::writer::to_string;
+
+    #[test]
+    fn elements_beyond_the_limits_of_a_stream_are_read() {
+        let long = format!("<a b='{}'/>", "x".repeat(100_000));
+        let wide = format!("<a>{}</a>", "<b/>".repeat(100_000));
+        for xml in [&long, &wide, "<a><b xmlns=''><xml:c><d/></xml:c></b></a>", "<stream:a/>"] {
+            assert_eq!(to_string(&read(xml.as_bytes()).unwrap(), ns::CLIENT), xml);
+        }
+    }
+
+    #[test]
+    fn damaged_bytes_are_an_error() {
+        for xml in ["", "<a>", "<a/><b/>", "<a/>x", "<a></b>", "\0\0\0", &"<a>".repeat(100_000)] {
+            assert!(read(xml.as_bytes()).is_err());
+        }
+    }
+}

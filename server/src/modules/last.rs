@@ -149,6 +149,8 @@ fn query(seconds: u64, status: &str) -> Element {
 
 #[cfg(test)]
 mod tests {
+    use althing_proto::stanza::Stanza;
+
     use super::*;
 
     #[test]

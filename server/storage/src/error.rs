@@ -33,8 +33,8 @@ pub enum StorageError {
     UnreadableXml,
     /// The disk has less free space than `storage.reserve_mib`. Nothing was done; the request may be repeated.
     #[error(
-        "{free} bytes are free on the disk of {}, less than storage.reserve_mib ({reserve} bytes): nothing new is kept \
-         before there is more; make the disk larger, or take other files away",
+        "{free} bytes are free on the disk of {} besides those that compactions need, less than storage.reserve_mib \
+         ({reserve} bytes): nothing new is kept before there is more; make the disk larger, or take other files away",
         path.display()
     )]
     NoRoom {

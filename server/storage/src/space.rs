@@ -2,7 +2,8 @@
 //!
 //! A store whose write was refused by the system cannot be used until the node restarts, because nobody knows what the
 //! disk contains. Therefore new data is refused as soon as less than `storage.reserve_mib` is free. The reserve is left
-//! for changes that free space, for the logs of the cluster, and for what a session has to write until it ends.
+//! for changes that free space, for the logs of the cluster, and for what a session has to write until it ends. The
+//! space that compactions of the store can need does not count as free.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,14 +19,17 @@ pub struct DiskSpace {
     path: PathBuf,
     /// Bytes that should stay free.
     reserve: u64,
+    /// Free bytes at the last check.
     free: AtomicU64,
+    /// The part of them that compactions of the store can need.
+    compaction: AtomicU64,
     level: watch::Sender<Level>,
 }
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
-    /// Free bytes on the disk.
+    /// Free bytes on the disk, without those that compactions of the store can need.
     pub free: u64,
     /// Whether this is less than the reserve.
     pub is_low: bool,
@@ -37,7 +41,21 @@ impl DiskSpace {
     #[must_use]
     pub fn new(path: &Path, reserve: u64) -> Self {
         let (free, level) = (AtomicU64::new(u64::MAX), watch::Sender::new(Level::Enough));
-        DiskSpace { path: path.to_owned(), reserve, free, level }
+        DiskSpace { path: path.to_owned(), reserve, free, compaction: AtomicU64::new(0), level }
+    }
+
+    /// Sets the bytes that compactions of the store can need. They count from the next check on.
+    pub(crate) fn set_compaction_bytes(&self, bytes: u64) {
+        self.compaction.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The bytes that a compaction may use, as of the last check. The rest is for the logs of the cluster.
+    pub(crate) fn free_for_compaction(&self) -> u64 {
+        self.free.load(Ordering::Relaxed).saturating_sub(self.reserve / 4)
+    }
+
+    fn free(&self) -> Free {
+        Free { all: self.free.load(Ordering::Relaxed), compaction: self.compaction.load(Ordering::Relaxed) }
     }
 
     /// Asks the system for the free space, and logs when the level changes. Blocks briefly.
@@ -50,8 +68,8 @@ impl DiskSpace {
             what: "ask for the free space of",
             error: error.to_string(),
         })?;
-        let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-        self.free.store(free, Ordering::Relaxed);
+        self.free.store(stat.f_bavail.saturating_mul(stat.f_frsize), Ordering::Relaxed);
+        let free = self.free();
         let (mut was, mut now) = (Level::Enough, Level::Enough);
         self.level.send_if_modified(|level| {
             was = *level;
@@ -70,7 +88,7 @@ impl DiskSpace {
                 tracing::error!(error = %self.refusal(), "the disk is nearly full, and the cluster goes on without it");
             }
         }
-        Ok(Room { free, is_low: now < Level::Enough })
+        Ok(Room { free: free.usable(Level::Enough), is_low: now < Level::Enough })
     }
 
     /// Refuses a request that needs the level `least` while there is less free space.
@@ -82,7 +100,7 @@ impl DiskSpace {
     }
 
     fn refusal(&self) -> StorageError {
-        let free = self.free.load(Ordering::Relaxed);
+        let free = self.free().usable(Level::Enough);
         StorageError::NoRoom { path: self.path.clone(), free, reserve: self.reserve }
     }
 }
@@ -102,17 +120,32 @@ impl Disk for DiskSpace {
         if Disk::look(self) < least {
             return 0;
         }
-        self.free.load(Ordering::Relaxed).saturating_sub(need(least, self.reserve))
+        self.free().usable(least).saturating_sub(need(least, self.reserve))
+    }
+}
+
+/// The free bytes of a disk.
+#[derive(Debug, Clone, Copy)]
+struct Free {
+    all: u64,
+    /// The part that compactions can need.
+    compaction: u64,
+}
+
+impl Free {
+    /// The bytes that count for a level. The route table causes no compactions, and goes on while the store waits.
+    fn usable(self, level: Level) -> u64 {
+        if level >= Level::Low { self.all.saturating_sub(self.compaction) } else { self.all }
     }
 }
 
 /// PURE: the level for `free` bytes. The store of a cluster works until half of the reserve is left, the route table
 /// until an eighth is left. A level that was lost returns only when a quarter more is free than it needs, because
 /// everything that waited is then written at once.
-fn level_of(was: Level, free: u64, reserve: u64) -> Level {
+fn level_of(was: Level, free: Free, reserve: u64) -> Level {
     let more = |level, least: u64| if level > was { least.saturating_add(least / 4) } else { least };
     let mut levels = [Level::Enough, Level::Low, Level::Routes].into_iter();
-    levels.find(|level| free >= more(*level, need(*level, reserve))).unwrap_or(Level::Nothing)
+    levels.find(|level| free.usable(*level) >= more(*level, need(*level, reserve))).unwrap_or(Level::Nothing)
 }
 
 /// PURE: the bytes that must be free for this level.
@@ -145,9 +178,16 @@ mod tests {
             (Nothing, 156, Routes),
             (Nothing, 1_250, Enough),
         ] {
-            assert_eq!(level_of(was, free, 1_000), now, "{free} after {was:?}");
+            assert_eq!(level_of(was, Free { all: free, compaction: 0 }, 1_000), now, "{free} after {was:?}");
         }
-        assert_eq!(level_of(Nothing, 0, 0), Enough, "without a reserve all may be used");
+        assert_eq!(
+            level_of(Nothing, Free { all: 0, compaction: 9 }, 0),
+            Enough,
+            "without a reserve all may be used"
+        );
+        let levels =
+            [0, 1, 600, 5_000].map(|compaction| level_of(Enough, Free { all: 1_000, compaction }, 1_000));
+        assert_eq!(levels, [Enough, Low, Routes, Routes]);
     }
 
     #[test]

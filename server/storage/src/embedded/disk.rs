@@ -8,10 +8,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use althing_cluster::durable;
-use fjall::{KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
 
 use super::super::StorageError;
 use super::fault::Fault;
+use super::lsm::Lsm;
 use super::tree::Tree;
 use super::view::Batch;
 use super::{EmbeddedOptions, keys, parts};
@@ -26,8 +26,7 @@ pub(crate) struct Disk {
 
 enum Database {
     Sled(durable::Database),
-    /// The database, and the keyspace that contains the format number.
-    Fjall(fjall::Database, fjall::Keyspace),
+    Fjall(Box<Lsm>),
 }
 
 /// An opened database.
@@ -65,14 +64,14 @@ impl Disk {
     fn check_format(&self, path: &Path, is_empty: bool) -> Result<Result<(), StorageError>, Fault> {
         let expected = self.database.newest_format();
         let Some(found) = self.database.format()? else {
-            let was_used = self.lock.metadata().map_err(sled::Error::Io)?.len() > 0;
+            let was_used = self.lock.metadata()?.len() > 0;
             if was_used || !is_empty {
                 return Err(Fault::Row("it has no format number".to_owned()));
             }
             self.database.set_format(expected)?;
             let mut lock = &self.lock;
-            writeln!(lock, "The store beside this file has been in use.").map_err(sled::Error::Io)?;
-            lock.sync_all().map_err(sled::Error::Io)?;
+            writeln!(lock, "The store beside this file has been in use.")?;
+            lock.sync_all()?;
             return Ok(Ok(()));
         };
         if found == expected {
@@ -86,7 +85,7 @@ impl Disk {
         Ok(Err(StorageError::WrongVersion { path: path.to_owned(), found, expected }))
     }
 
-    /// Writes a batch to a tree of this database, completely or not at all, even after a crash. The guard that `lock`
+    /// Writes a batch to the tree of rows, completely or not at all, even after a crash. The guard that `lock`
     /// returns is held while the rows change.
     pub(crate) fn apply<T>(&self, tree: &Tree, batch: &Batch, lock: impl FnOnce() -> T) -> Result<(), Fault> {
         match (&self.database, tree) {
@@ -97,17 +96,7 @@ impl Disk {
                 }
                 Ok(db.apply(tree, writes, lock)?)
             }
-            (Database::Fjall(db, _), Tree::Fjall(tree)) => {
-                let mut writes = OwnedWriteBatch::with_capacity(db.clone(), batch.len());
-                for (key, value) in batch {
-                    match value {
-                        Some(value) => writes.insert(tree, key.clone(), value.clone()),
-                        None => writes.remove(tree, key.clone()),
-                    }
-                }
-                let _locked = lock();
-                Ok(writes.commit()?)
-            }
+            (Database::Fjall(db), Tree::Fjall(_)) => db.apply(batch, lock),
             _ => Err(Fault::Row("the rows are of another database".to_owned())),
         }
     }
@@ -121,7 +110,15 @@ impl Disk {
     pub(crate) fn has_failed(&self) -> bool {
         match &self.database {
             Database::Sled(db) => db.has_failed(),
-            Database::Fjall(..) => false,
+            Database::Fjall(db) => db.has_failed(),
+        }
+    }
+
+    /// The database, if its engine is fjall.
+    pub(crate) fn lsm(&self) -> Option<&Lsm> {
+        match &self.database {
+            Database::Sled(_) => None,
+            Database::Fjall(db) => Some(db),
         }
     }
 
@@ -129,7 +126,7 @@ impl Disk {
     pub(crate) fn size(&self) -> Result<u64, Fault> {
         Ok(match &self.database {
             Database::Sled(db) => db.size_on_disk()?,
-            Database::Fjall(db, _) => db.disk_space()?,
+            Database::Fjall(db) => db.size()?,
         })
     }
 }
@@ -155,16 +152,9 @@ impl Database {
                 })
             }
             StorageEngine::Fjall => guarded(path, "open", || {
-                // With two threads, the default on two cores, one of them spins for as long as the other one compacts.
-                let db = fjall::Database::builder(path)
-                    .worker_threads(4)
-                    .cache_size(options.cache_bytes)
-                    .open()?;
-                let keyspace = |name| db.keyspace(name, KeyspaceCreateOptions::default);
-                let (rows, spill, format) =
-                    (keyspace(keys::TREE)?, keyspace(keys::UNDO_TREE)?, keyspace(keys::FORMAT_TREE)?);
-                let (rows, spill) = (Tree::Fjall(rows), Tree::Fjall(spill));
-                Ok(OpenDatabase { database: Database::Fjall(db, format), rows, spill })
+                let db = Box::new(Lsm::open(path, options.cache_bytes)?);
+                let (rows, spill) = (Tree::Fjall(db.rows.clone()), Tree::Fjall(db.spill.clone()));
+                Ok(OpenDatabase { database: Database::Fjall(db), rows, spill })
             }),
         }
     }
@@ -172,7 +162,7 @@ impl Database {
     fn flush(&self) -> Result<(), Fault> {
         match self {
             Database::Sled(db) => Ok(db.flush()?),
-            Database::Fjall(db, _) => Ok(db.persist(PersistMode::SyncData)?),
+            Database::Fjall(db) => db.flush(),
         }
     }
 
@@ -187,7 +177,7 @@ impl Database {
     fn format(&self) -> Result<Option<u32>, Fault> {
         let found = match self {
             Database::Sled(db) => db.get(keys::FORMAT)?.map(|found| found.to_vec()),
-            Database::Fjall(_, tree) => tree.get(keys::FORMAT)?.map(|found| found.to_vec()),
+            Database::Fjall(db) => db.format()?,
         };
         let Some(found) = found else { return Ok(None) };
         let format = <[u8; 4]>::try_from(found.as_slice()).map(u32::from_be_bytes);
@@ -198,12 +188,7 @@ impl Database {
         let format = format.to_be_bytes();
         match self {
             Database::Sled(db) => drop(db.insert(keys::FORMAT, &format)?),
-            Database::Fjall(_, tree) => {
-                tree.insert(keys::FORMAT, format)?;
-                // fjall deletes a journal only when all keyspaces that wrote to it are flushed. This one has no later
-                // writes that would flush it, so it is flushed here.
-                tree.rotate_memtable_and_wait()?;
-            }
+            Database::Fjall(db) => db.set_format(format)?,
         }
         self.flush()
     }

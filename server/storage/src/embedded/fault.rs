@@ -12,6 +12,8 @@ pub enum Fault {
     Sled(sled::Error),
     /// An error of fjall.
     Fjall(fjall::Error),
+    /// An error of the system, for a file beside those of the engine.
+    Io(std::io::Error),
     /// A row does not have the form that this release writes.
     Row(String),
     /// The log has a change that this release cannot read. The text says why.
@@ -41,14 +43,15 @@ impl Fault {
     pub(crate) fn at(self, path: &Path, what: &'static str) -> StorageError {
         let path = path.to_owned();
         match self {
-            Fault::Sled(sled::Error::Io(error)) => StorageError::Io { path, what, error: error.to_string() },
+            Fault::Sled(sled::Error::Io(error)) | Fault::Io(error) => StorageError::Io { path, what, error: error.to_string() },
             Fault::Sled(error) => StorageError::Corrupt { path, what: error.to_string() },
             Fault::Fjall(fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error))) => {
                 StorageError::Io { path, what, error: error.to_string() }
             }
             // No answered change is lost: the next process reads what is on disk.
             Fault::Fjall(fjall::Error::Poisoned) => {
-                StorageError::Io { path, what, error: "an earlier write failed, see the log".to_owned() }
+                StorageError::Io { path, what, error: "a write or a compaction has failed, see the log; a compaction needs free space of up to the size of the store"
+.to_owned() }
             }
             Fault::Fjall(error) => StorageError::Corrupt { path, what: error.to_string() },
             Fault::Row(what) => StorageError::Corrupt { path, what },
@@ -61,6 +64,12 @@ impl Fault {
                 why: "another snapshot has taken the place of this one".to_owned(),
             },
         }
+    }
+}
+
+impl From<std::io::Error> for Fault {
+    fn from(error: std::io::Error) -> Self {
+        Fault::Io(error)
     }
 }
 

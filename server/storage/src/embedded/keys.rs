@@ -42,6 +42,9 @@ pub(crate) const MARK: &[u8] = b"mmark";
 /// last write this number, and the last one writes the new mark. After a crash these commands are not applied again.
 pub(crate) const APPLIED_AFTER_MARK: &[u8] = b"mahead";
 
+/// Number of batches that fjall has written (`lsm/journal.rs`). Scans leave this row out, so no snapshot has it.
+pub(crate) const BATCHES: &[u8] = b"mbatches";
+
 /// Exists while all rows are being replaced. The other rows are incomplete then.
 pub(crate) const REPLACING: &[u8] = b"mreplacing";
 

@@ -11,6 +11,8 @@
 //! | `recent`     | a cache of recently written rows, for the next changes                        |
 //! | `disk`       | the files: engine, lock, format                                               |
 //! | `tree`       | the sorted map that contains the rows                                         |
+//! | `lsm`        | what fjall needs as an engine                                                 |
+//! | `upkeep`     | the thread that notices failed compactions and frees disk space               |
 //! | `parts`      | splits large rows of sled into parts                                          |
 //! | `memory`     | the store in memory, without threads and files                                |
 //! | [`backup`]   | reads all rows for a backup, and restores them                                |
@@ -30,6 +32,7 @@ mod disk;
 mod domains;
 pub(crate) mod fault;
 pub(crate) mod keys;
+mod lsm;
 mod memory;
 mod parts;
 mod reader;
@@ -41,6 +44,7 @@ mod store;
 pub(crate) mod tree;
 pub(crate) mod tx;
 mod undo;
+mod upkeep;
 pub(crate) mod view;
 mod writer;
 

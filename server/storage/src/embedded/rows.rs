@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 
 use super::disk::{Disk, Opened, guarded};
 use super::fault::Fault;
+use super::lsm::Lsm;
 use super::recent::RecentRows;
 use super::tree::{self, Tree};
 use super::tx::decode;
@@ -100,6 +101,11 @@ impl Rows {
     /// The tree with the rows, for the writer.
     pub(crate) fn tree(&self) -> &Tree {
         &self.tree
+    }
+
+    /// The database, if its engine is fjall.
+    pub(super) fn lsm(&self) -> Option<&Lsm> {
+        self.disk.as_ref()?.lsm()
     }
 
     /// Writes a batch completely or not at all, as seen by readers and after a crash.

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::fault::Fault;
 use super::reader::{self, Read, Readers};
 use super::rows::Rows;
+use super::upkeep;
 use super::writer::{self, Caller, Write};
 use crate::space::DiskSpace;
 use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
@@ -60,6 +61,8 @@ pub struct Embedded {
 struct Queues {
     writes: mpsc::Sender<Write>,
     reads: Readers,
+    /// The upkeep thread ends when this is dropped.
+    _upkeep: std::sync::mpsc::Sender<()>,
 }
 
 impl Embedded {
@@ -94,10 +97,17 @@ impl Embedded {
             threads.push(spawn(dir, "store-read", &rows, move |rows| reader::run(rows, read_queue))?);
             reads.push(read);
         }
-        let queues = Queues { writes, reads: Readers::new(reads) };
+        let space = Arc::new(DiskSpace::new(dir, options.reserve_bytes));
+        let (stop, stopped) = std::sync::mpsc::channel();
+        if let Some(lsm) = rows.lsm() {
+            space.set_compaction_bytes(lsm.compaction_bytes());
+            let space = Arc::clone(&space);
+            threads.push(spawn(dir, "store-upkeep", &rows, move |rows| upkeep::run(rows, &space, &stopped))?);
+        }
+        let queues = Queues { writes, reads: Readers::new(reads), _upkeep: stop };
         Ok(Embedded {
             rows: Arc::downgrade(&rows),
-            space: Arc::new(DiskSpace::new(dir, options.reserve_bytes)),
+            space,
             queues: RwLock::new(Some(queues)),
             threads: Mutex::new(threads),
         })

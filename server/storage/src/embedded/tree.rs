@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::fault::Fault;
+use super::lsm::{LsmTree, Scan};
 use super::parts;
 use super::view::Batch;
 use crate::concern::ReadRows;
@@ -21,7 +22,7 @@ pub(crate) enum Tree {
     /// A tree of a sled database.
     Sled(sled::Tree),
     /// A keyspace of a fjall database.
-    Fjall(fjall::Keyspace),
+    Fjall(LsmTree),
 }
 
 /// Maximum length of a key in bytes. There are no rows with longer ones: fjall panics if it only looks for one of more than 64 KiB,
@@ -49,7 +50,7 @@ impl Tree {
                 Some(first) => Some(parts::join(tree, key.as_ref(), &first)?),
                 None => None,
             },
-            Tree::Fjall(tree) => tree.get(key)?.map(|value| Bytes::copy_from_slice(&value)),
+            Tree::Fjall(tree) => tree.keyspace().get(key)?.map(|value| Bytes::copy_from_slice(&value)),
         })
     }
 
@@ -59,7 +60,7 @@ impl Tree {
             _ if key.as_ref().len() > MAX_KEY_BYTES => false,
             Tree::Memory(rows) => rows.read().contains_key(key.as_ref()),
             Tree::Sled(tree) => tree.contains_key(key)?,
-            Tree::Fjall(tree) => tree.contains_key(key)?,
+            Tree::Fjall(tree) => tree.keyspace().contains_key(key)?,
         })
     }
 
@@ -68,7 +69,7 @@ impl Tree {
         match self {
             Tree::Memory(rows) => rows.read().is_empty(),
             Tree::Sled(tree) => tree.is_empty(),
-            Tree::Fjall(tree) => tree.first_key_value().is_none(),
+            Tree::Fjall(_) => self.iter().next().is_none(),
         }
     }
 
@@ -81,12 +82,11 @@ impl Tree {
     pub(crate) fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Rows<'_> {
         match self {
             _ if prefix.as_ref().len() > MAX_KEY_BYTES => Rows::None,
-            Tree::Memory(_) => {
+            Tree::Memory(_) | Tree::Fjall(_) => {
                 self.range((Bound::Included(prefix.as_ref().to_vec()), end_of(prefix.as_ref())))
             }
             Tree::Sled(_) if prefix.as_ref().is_empty() => self.iter(),
             Tree::Sled(tree) => Rows::Sled(tree.scan_prefix(prefix), tree),
-            Tree::Fjall(tree) => Rows::Fjall(tree.prefix(prefix)),
         }
     }
 
@@ -114,7 +114,7 @@ impl Tree {
                 let (from, to) = bounds();
                 // The rows after a key that is too long are those after its beginning.
                 let bounds = (shortened(from, Bound::Excluded), shortened(to, Bound::Included));
-                if in_range(&bounds) { Rows::Fjall(tree.range(bounds)) } else { Rows::None }
+                if in_range(&bounds) { Rows::Fjall(tree.scan(bounds)) } else { Rows::None }
             }
         }
     }
@@ -125,7 +125,7 @@ impl Tree {
         match self {
             Tree::Memory(rows) => drop(rows.write().insert(key, value)),
             Tree::Sled(tree) => self.write_one(tree, &key, Some(&value))?,
-            Tree::Fjall(tree) => tree.insert(&*key, &*value)?,
+            Tree::Fjall(tree) => tree.write([&*key], || tree.keyspace().insert(&*key, &*value))?,
         }
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Tree {
         match self {
             Tree::Memory(rows) => drop(rows.write().remove(key.as_ref())),
             Tree::Sled(tree) => self.write_one(tree, key.as_ref(), None)?,
-            Tree::Fjall(tree) => tree.remove(key.as_ref())?,
+            Tree::Fjall(tree) => tree.keyspace().remove(key.as_ref())?,
         }
         Ok(())
     }
@@ -157,7 +157,7 @@ impl Tree {
             Tree::Memory(rows) => rows.write().clear(),
             Tree::Sled(tree) => tree.clear()?,
             // Rows are deleted one by one: if fjall clears a keyspace at once, the rows may return after a crash.
-            Tree::Fjall(tree) => tree.iter().try_for_each(|row| tree.remove(row.key()?))?,
+            Tree::Fjall(_) => self.iter().keys().try_for_each(|key| self.remove(key?))?,
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ pub(crate) enum Rows<'a> {
     /// See [`Tree::Sled`].
     Sled(sled::Iter, &'a sled::Tree),
     /// See [`Tree::Fjall`].
-    Fjall(fjall::Iter),
+    Fjall(Scan<'a>),
     /// An empty range, whose first key is greater than its last.
     None,
 }
@@ -236,7 +236,7 @@ impl Iterator for Rows<'_> {
                 Some(Ok(row))
             }
             Rows::Sled(rows, tree) => rows.next().map(|found| row(tree, found)),
-            Rows::Fjall(rows) => rows.next().map(guarded),
+            Rows::Fjall(rows) => rows.next(),
             Rows::None => None,
         }
     }
@@ -251,7 +251,7 @@ impl DoubleEndedIterator for Rows<'_> {
                 Some(Ok(row))
             }
             Rows::Sled(rows, tree) => rows.next_back().map(|found| row(tree, found)),
-            Rows::Fjall(rows) => rows.next_back().map(guarded),
+            Rows::Fjall(rows) => rows.next_back(),
             Rows::None => None,
         }
     }
@@ -260,11 +260,6 @@ impl DoubleEndedIterator for Rows<'_> {
 fn row(tree: &sled::Tree, row: sled::Result<(sled::IVec, sled::IVec)>) -> Result<Row, Fault> {
     let (key, first) = row?;
     Ok((Bytes::copy_from_slice(&key), parts::join(tree, &key, &first)?))
-}
-
-fn guarded(row: fjall::Guard) -> Result<Row, Fault> {
-    let (key, value) = row.into_inner()?;
-    Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
 }
 
 fn first(rows: &BTreeMap<Bytes, Bytes>, bounds: &Bounds) -> Option<Row> {
@@ -310,7 +305,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let other = fjall::Database::builder(dir.path()).open().unwrap();
             let rows = other.keyspace("rows", fjall::KeyspaceCreateOptions::default).unwrap();
-            let trees = [Tree::in_memory(), Tree::Sled(db.open_tree("rows").unwrap()), Tree::Fjall(rows)];
+            let trees = [Tree::in_memory(), Tree::Sled(db.open_tree("rows").unwrap()), Tree::Fjall(rows.into())];
             for key in keys {
                 trees.iter().for_each(|tree| tree.insert(key.clone(), "value").unwrap());
             }
@@ -349,7 +344,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let other = fjall::Database::builder(dir.path()).open().unwrap();
         let rows = other.keyspace("rows", fjall::KeyspaceCreateOptions::default).unwrap();
-        for tree in [Tree::in_memory(), Tree::Sled(db.open_tree("rows").unwrap()), Tree::Fjall(rows)] {
+        for tree in [Tree::in_memory(), Tree::Sled(db.open_tree("rows").unwrap()), Tree::Fjall(rows.into())] {
             ["a", "b", "c"].into_iter().for_each(|key| tree.insert(key, "value").unwrap());
             let long = [b"b".as_slice(), &[b'x'; 70_000]].concat();
             assert!(tree.get(&long).unwrap().is_none() && !tree.contains_key(&long).unwrap());

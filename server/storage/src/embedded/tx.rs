@@ -1,7 +1,8 @@
 //! The rows as seen by one change. The change writes into the batch of its group. If it is refused, its writes are
 //! undone.
 
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::cmp::Ordering;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use althing_cluster::wire;
 use althing_proto::jid::BareJid;
@@ -16,6 +17,7 @@ use super::view::View;
 use crate::StorageError;
 use crate::concern::{ReadRows, Refusal};
 use crate::concerns::accounts::ACCOUNTS;
+use crate::keyspace::{Keyspace, number_in};
 
 /// See the module documentation.
 pub struct Tx<'a, 'v> {
@@ -38,6 +40,16 @@ impl<'a, 'v> Tx<'a, 'v> {
                 None => self.view.written.remove(&key),
             };
         }
+    }
+
+    /// Keeps the writes so far, even if the change is refused. Only for rows that are derived from others.
+    pub(crate) fn keep_writes(&mut self) {
+        self.replaced.clear();
+    }
+
+    /// Number of rows that the change has written or deleted.
+    pub(crate) fn writes(&self) -> usize {
+        self.replaced.len()
     }
 
     /// Records that `user` has more rows to delete, by further batches.
@@ -94,38 +106,56 @@ impl<'a, 'v> Tx<'a, 'v> {
         }
     }
 
-    /// The next row after `after` whose key begins with `prefix`.
-    pub(crate) fn next(&self, prefix: &[u8], after: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>, Fault> {
-        let mut after = after.to_vec();
-        loop {
-            let from = (Excluded(after.as_slice()), Unbounded);
-            let written = self.view.written.range::<[u8], _>(from).next().map(|(key, _)| key.to_vec());
-            let stored = self.view.tree().rest_of_prefix(prefix, from.0).keys().next().transpose()?;
-            let next = written.into_iter().chain(stored.map(|key| key.to_vec())).min();
-            let Some(key) = next.filter(|key| key.starts_with(prefix)) else { return Ok(None) };
-            if let Some(value) = self.get(&key)? {
-                return Ok(Some((key, value)));
+    /// The rows from `start` on whose keys begin with `prefix`, sorted by key.
+    pub(crate) fn scan<'s>(
+        &'s self,
+        prefix: &'s [u8],
+        start: Bound<&[u8]>,
+    ) -> impl Iterator<Item = Result<(Vec<u8>, Bytes), Fault>> + use<'s> {
+        let written = self.view.written.range::<[u8], _>((start, Unbounded));
+        let mut written = written.take_while(move |(key, _)| key.starts_with(prefix)).peekable();
+        let mut stored = self.view.tree().rest_of_prefix(prefix, start).peekable();
+        std::iter::from_fn(move || {
+            loop {
+                let order = match (written.peek(), stored.peek()) {
+                    (Some((new, _)), Some(Ok((old, _)))) => new[..].cmp(&old[..]),
+                    (Some(_), None) => Ordering::Less,
+                    (None, _) | (_, Some(Err(_))) => Ordering::Greater,
+                };
+                match order {
+                    Ordering::Greater => {
+                        return Some(stored.next()?.map(|(key, value)| (key.to_vec(), value)));
+                    }
+                    Ordering::Equal => drop(stored.next()),
+                    Ordering::Less => {}
+                }
+                if let (key, Some(value)) = written.next()? {
+                    return Some(Ok((key.to_vec(), Bytes::copy_from_slice(value))));
+                }
             }
-            after = key;
-        }
+        })
     }
 
-    /// Up to `limit` keys that begin with `prefix`, unsorted.
+    /// The next row after `after` whose key begins with `prefix`.
+    pub(crate) fn next(&self, prefix: &[u8], after: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>, Fault> {
+        self.scan(prefix, Excluded(after)).next().transpose()
+    }
+
+    /// The first `limit` keys that begin with `prefix`.
     pub(crate) fn keys(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>, Fault> {
-        let written = self.view.written.range::<[u8], _>((Included(prefix), Unbounded));
-        let written = written.take_while(|(key, _)| key.starts_with(prefix));
-        let there = written.filter(|(_, value)| value.is_some());
-        let mut keys: Vec<Vec<u8>> = there.take(limit).map(|(key, _)| key.to_vec()).collect();
-        for key in self.view.tree().scan_prefix(prefix).keys() {
-            if keys.len() >= limit {
-                break;
-            }
-            let key = key?;
-            if !self.view.written.contains_key(key.as_ref()) {
-                keys.push(key.to_vec());
-            }
-        }
-        Ok(keys)
+        self.scan(prefix, Included(prefix)).take(limit).map(|row| Ok(row?.0)).collect()
+    }
+
+    /// The first `limit` numbered rows of `user` after the number `after`, with their numbers.
+    pub(crate) fn numbered<T: DeserializeOwned>(
+        &self,
+        (kind, user): (&Keyspace, &BareJid),
+        after: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, T)>, Fault> {
+        let (prefix, after) = (kind.of(user), kind.numbered(user, after));
+        let rows = self.scan(&prefix, Excluded(&after)).take(limit);
+        rows.map(|row| row.and_then(|(key, value)| Ok((number_in(&key)?, decode(&key, &value)?)))).collect()
     }
 
     /// Number of rows whose keys begin with `prefix`, and the size of their values and the rest of their keys in bytes.
@@ -146,10 +176,7 @@ impl ReadRows for Tx<'_, '_> {
     }
 
     fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
-        let mut keys = self.keys(prefix, usize::MAX)?;
-        keys.sort_unstable();
-        let rows = keys.into_iter().map(|key| Ok(self.get(&key)?.map(|value| (key, value))));
-        rows.filter_map(Result::transpose).collect()
+        self.scan(prefix, Included(prefix)).collect()
     }
 }
 

@@ -1,0 +1,146 @@
+//! fjall as the engine of the store. It is a log-structured merge tree (LSM): writes go to a journal and a table in
+//! memory, which becomes a file when it is full. Compactions merge these files.
+//!
+//! | file      | content                                                           |
+//! |-----------|-------------------------------------------------------------------|
+//! | `scan`    | reads ranges of rows without stepping over deleted rows again     |
+//! | `gaps`    | the ranges that are known to have only deleted rows               |
+//! | `journal` | detects that a journal has lost flushed writes                    |
+//! | `space`   | the disk space that compactions need, and the space that they free |
+
+mod gaps;
+mod journal;
+mod scan;
+mod space;
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use fjall::{KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
+
+use super::fault::Fault;
+use super::keys;
+use super::view::Batch;
+use journal::{Copies, FlushedBatches};
+
+pub(crate) use scan::{LsmTree, Scan};
+
+/// An open fjall database.
+pub(crate) struct Lsm {
+    database: fjall::Database,
+    pub(super) rows: LsmTree,
+    /// The tree for old values of snapshots.
+    pub(super) spill: LsmTree,
+    /// The keyspace that contains the format number.
+    format: fjall::Keyspace,
+    /// Number of batches that were ever written. The row [`keys::BATCHES`] has the same number.
+    batches: AtomicU64,
+    flushed: FlushedBatches,
+    /// Rows that were deleted since [`Lsm::reclaim`] last ran. Unknown, and so the maximum, after a start.
+    deleted: AtomicU64,
+    is_poisoned: AtomicBool,
+}
+
+impl Lsm {
+    /// Opens or creates the database in the folder `path`. One that has lost flushed writes is refused.
+    pub(super) fn open(path: &Path, cache_bytes: u64) -> Result<Lsm, Fault> {
+        let copies = Copies::make(path)?;
+        let opened = Lsm::recover(path, cache_bytes).and_then(|lsm| {
+            if lsm.batches.load(Ordering::SeqCst) < lsm.flushed.read()? || copies.is_older_journal_cut()? {
+                let loss =
+                    "its journal (a file *.jnl, left as it was) lacks changes that were flushed and answered";
+                return Err(Fault::Row(loss.to_owned()));
+            }
+            Ok(lsm)
+        });
+        if opened.is_ok() { copies.discard() } else { copies.put_back() }?;
+        opened
+    }
+
+    fn recover(path: &Path, cache_bytes: u64) -> Result<Lsm, Fault> {
+        // With two threads, the default on two cores, one of them spins for as long as the other one compacts.
+        let database = fjall::Database::builder(path).worker_threads(4).cache_size(cache_bytes).open()?;
+        let keyspace = |name| database.keyspace(name, KeyspaceCreateOptions::default);
+        let (rows, spill, format) =
+            (keyspace(keys::TREE)?, keyspace(keys::UNDO_TREE)?, keyspace(keys::FORMAT_TREE)?);
+        let batches = rows.get(keys::BATCHES)?.map_or(Ok(0), |count| {
+            let count = <[u8; 8]>::try_from(&*count).map(u64::from_be_bytes);
+            count.map_err(|_| Fault::Row("its count of batches is not a number".to_owned()))
+        })?;
+        Ok(Lsm {
+            database,
+            rows: rows.into(),
+            spill: spill.into(),
+            format,
+            batches: AtomicU64::new(batches),
+            flushed: FlushedBatches::open(path)?,
+            deleted: AtomicU64::new(u64::MAX / 2),
+            is_poisoned: AtomicBool::new(false),
+        })
+    }
+
+    /// Writes a batch of rows, completely or not at all. The guard that `lock` returns is held while they change.
+    pub(super) fn apply<T>(&self, batch: &Batch, lock: impl FnOnce() -> T) -> Result<(), Fault> {
+        let keyspace = self.rows.keyspace();
+        let mut writes = OwnedWriteBatch::with_capacity(self.database.clone(), batch.len() + 1);
+        let mut deleted = 0;
+        // A snapshot from a replica of an older release may contain the count of another store.
+        for (key, value) in batch.iter().filter(|(key, _)| ***key != *keys::BATCHES) {
+            match value {
+                Some(value) => writes.insert(keyspace, key.clone(), value.clone()),
+                None => {
+                    deleted += 1;
+                    writes.remove(keyspace, key.clone());
+                }
+            }
+        }
+        let count = self.batches.load(Ordering::SeqCst) + 1;
+        writes.insert(keyspace, keys::BATCHES, count.to_be_bytes());
+        let inserted = batch.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| &**key);
+        let _locked = lock();
+        self.rows.write(inserted, || writes.commit())?;
+        self.batches.store(count, Ordering::SeqCst);
+        self.deleted.fetch_add(deleted, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns when everything written before is on disk.
+    pub(super) fn flush(&self) -> Result<(), Fault> {
+        let count = self.batches.load(Ordering::SeqCst);
+        self.database.persist(PersistMode::SyncData)?;
+        Ok(self.flushed.record(count)?)
+    }
+
+    /// Fails if a background thread of fjall has failed. fjall itself reports this only to the next write.
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        let checked = self.database.persist(PersistMode::Buffer);
+        self.is_poisoned.fetch_or(checked.is_err(), Ordering::SeqCst);
+        Ok(checked?)
+    }
+
+    /// Whether [`check`](Self::check) has failed. A write may then wait forever for a background thread.
+    pub(super) fn has_failed(&self) -> bool {
+        self.is_poisoned.load(Ordering::SeqCst)
+    }
+
+    /// Bytes on disk.
+    pub(super) fn size(&self) -> Result<u64, Fault> {
+        Ok(self.database.disk_space()?)
+    }
+
+    /// The bytes of the format number.
+    pub(super) fn format(&self) -> Result<Option<Vec<u8>>, Fault> {
+        Ok(self.format.get(keys::FORMAT)?.map(|found| found.to_vec()))
+    }
+
+    /// Writes the format number.
+    pub(super) fn set_format(&self, format: [u8; 4]) -> Result<(), Fault> {
+        self.format.insert(keys::FORMAT, format)?;
+        // fjall deletes a journal only when all keyspaces that wrote to it are flushed. This one has no later writes
+        // that would flush it, so it is flushed here.
+        Ok(self.format.rotate_memtable_and_wait()?)
+    }
+}
+
+#[cfg(test)]
+mod tests;

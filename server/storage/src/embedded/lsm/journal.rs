@@ -1,0 +1,148 @@
+//! Detects that a journal has lost flushed writes.
+//!
+//! fjall takes the first bytes of a journal that it cannot read for a write that a crash has interrupted, and cuts the
+//! file off there without an error. So each batch contains a count, which is also written to a file after each flush. If
+//! that file has the higher count, flushed batches are lost. The journals are copied before fjall opens them, so that a
+//! damaged one can be put back.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+/// The file with the count, in the folder of the database.
+const FLUSHED_FILE: &str = "flushed";
+
+/// The extension of journals. Their names are numbers, and fjall writes to the highest.
+const JOURNAL: &str = "jnl";
+/// The extensions of a complete and of an incomplete copy.
+const COPY: &str = "copy";
+const PARTIAL_COPY: &str = "partial";
+
+/// The number of batches that are known to be on disk.
+pub(super) struct FlushedBatches(File);
+
+impl FlushedBatches {
+    pub(super) fn open(folder: &Path) -> io::Result<Self> {
+        let mut options = File::options();
+        options.read(true).write(true).create(true).truncate(false).open(folder.join(FLUSHED_FILE)).map(Self)
+    }
+
+    /// The recorded count; 0 for a new store, and for one of an older release.
+    pub(super) fn read(&self) -> io::Result<u64> {
+        let mut count = [0; 8];
+        match self.0.read_exact_at(&mut count, 0) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
+            read => read.map(|()| u64::from_be_bytes(count)),
+        }
+    }
+
+    /// Records the count after a flush. The file is not synced: with an older count, only fewer losses are detected.
+    pub(super) fn record(&self, count: u64) -> io::Result<()> {
+        self.0.write_all_at(&count.to_be_bytes(), 0)
+    }
+}
+
+/// The journals of a database, oldest first.
+pub(super) struct Copies(Vec<Journal>);
+
+struct Journal {
+    path: PathBuf,
+    /// The file that fjall cuts off. It may also delete it.
+    original: File,
+    /// `None` if the disk has no room for it.
+    copy: Option<PathBuf>,
+}
+
+impl Copies {
+    /// Copies the journals in `folder`. A copy that an interrupted start has left stays, since it is the older one.
+    pub(super) fn make(folder: &Path) -> io::Result<Self> {
+        let mut paths = Vec::new();
+        for entry in fs::read_dir(folder)? {
+            let path = entry?.path();
+            let number = path.file_stem().and_then(|name| name.to_str()?.parse::<u64>().ok());
+            match path.extension().and_then(|extension| extension.to_str()) {
+                Some(JOURNAL) => paths.push((number, path)),
+                Some(COPY) if !path.with_extension(JOURNAL).exists() => fs::remove_file(path)?,
+                _ => {}
+            }
+        }
+        paths.sort_unstable();
+        let journals = paths.into_iter().map(|(_, path)| {
+            let original = File::open(&path)?;
+            Ok(Journal { copy: copy(&original, &path)?, original, path })
+        });
+        journals.collect::<io::Result<_>>().map(Copies)
+    }
+
+    /// Whether fjall has cut data off a journal that is not the last one. Such a journal was complete and on disk, and
+    /// the count does not show the loss, because the next journal has a higher one.
+    pub(super) fn is_older_journal_cut(&self) -> io::Result<bool> {
+        for Journal { original, copy, .. } in self.0.iter().rev().skip(1) {
+            let Some(copy) = copy else { continue };
+            let mut copy = File::open(copy)?;
+            copy.seek(SeekFrom::Start(original.metadata()?.len()))?;
+            for byte in BufReader::new(copy).bytes() {
+                if byte? != 0 {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Replaces the journals by their copies. The database must be closed.
+    pub(super) fn put_back(self) -> io::Result<()> {
+        for Journal { path, copy, .. } in self.0 {
+            let Some(copy) = copy else { continue };
+            File::open(&copy)?.sync_all()?;
+            fs::rename(copy, path)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the copies.
+    pub(super) fn discard(self) -> io::Result<()> {
+        let mut folder = None;
+        for copy in self.0.into_iter().filter_map(|journal| journal.copy) {
+            fs::remove_file(&copy)?;
+            folder = copy.parent().map(Path::to_owned);
+        }
+        // A copy that returned after a power cut would be taken for that of an interrupted start.
+        folder.map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    }
+}
+
+/// Copies a journal and returns the path of the copy. A full disk must not prevent the start.
+fn copy(original: &File, path: &Path) -> io::Result<Option<PathBuf>> {
+    let (partial, copy) = (path.with_extension(PARTIAL_COPY), path.with_extension(COPY));
+    if copy.exists() {
+        return Ok(Some(copy));
+    }
+    match copy_data(original, &partial) {
+        Ok(()) => fs::rename(&partial, &copy).map(|()| Some(copy)),
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            tracing::warn!(%error, "the journal of the store is opened without a copy");
+            fs::remove_file(&partial).or_else(|error| if partial.exists() { Err(error) } else { Ok(()) })?;
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Copies a file without the hole at its end: fjall creates each journal with a length of 64 MiB.
+fn copy_data(mut original: &File, to: &Path) -> io::Result<()> {
+    use rustix::fs::{SeekFrom as Sparse, seek};
+    let mut end = 0;
+    loop {
+        match seek(original, Sparse::Data(end)) {
+            Ok(data) => end = seek(original, Sparse::Hole(data))?,
+            Err(rustix::io::Errno::NXIO) => break,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    original.rewind()?;
+    let mut copy = File::create(to)?;
+    io::copy(&mut original.take(end), &mut copy)?;
+    copy.set_len(original.metadata()?.len())
+}

@@ -1,0 +1,181 @@
+//! Tests of what fjall needs as an engine: scans over deleted rows, damaged journals, and disk space.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::*;
+use crate::embedded::tree::Tree;
+
+const CACHE_BYTES: u64 = 8 << 20;
+
+fn write(lsm: &Lsm, numbers: std::ops::Range<u32>, value: Option<&[u8]>) {
+    let batch = numbers.map(|number| (format!("r{number:08}").into(), value.map(Into::into))).collect();
+    lsm.apply(&batch, || ()).unwrap();
+    lsm.flush().unwrap();
+}
+
+fn rows(lsm: &Lsm) -> usize {
+    Tree::Fjall(lsm.rows.clone()).iter().count()
+}
+
+/// Bytes that do not compress.
+fn noise(length: usize) -> Vec<u8> {
+    let states =
+        std::iter::successors(Some(1_u64), |state| Some(state.wrapping_mul(6_364_136_223_846_793_005) + 1));
+    states.take(length).map(|state| (state >> 56) as u8).collect()
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Insert(Vec<u8>),
+    Remove(Vec<u8>),
+    /// A scan, and for each row whether it is taken from the back. Then a row is inserted while the scan is open.
+    Scan(std::ops::Bound<Vec<u8>>, std::ops::Bound<Vec<u8>>, Vec<bool>, Option<Vec<u8>>),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let key = || prop::collection::vec(prop_oneof![Just(0), Just(1), Just(255)], 1..4);
+    let bound = move || prop_oneof![1 => Just(Unbounded), 3 => key().prop_map(Included), 3 => key().prop_map(Excluded)];
+    let scan = (bound(), bound(), prop::collection::vec(any::<bool>(), 1..8), prop::option::of(key()));
+    prop_oneof![
+        key().prop_map(Step::Insert),
+        key().prop_map(Step::Remove),
+        scan.prop_map(|(from, to, ends, key)| Step::Scan(from, to, ends, key)),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+    /// Each step of a scan is recorded as a gap here.
+    #[test]
+    fn gaps_never_hide_a_row(steps in prop::collection::vec(step(), 300)) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut tree = Lsm::open(dir.path(), CACHE_BYTES).unwrap();
+        tree.rows.slow_step = Duration::ZERO;
+        let trees = [Tree::in_memory(), Tree::Fjall(tree.rows.clone())];
+        for step in steps {
+            let found = trees.each_ref().map(|tree| match step.clone() {
+                Step::Insert(key) => tree.insert(key, "value").map(|()| Vec::new()).unwrap(),
+                Step::Remove(key) => tree.remove(key).map(|()| Vec::new()).unwrap(),
+                Step::Scan(from, to, ends, key) => {
+                    let mut scan = tree.range((from, to));
+                    let found = ends.iter().map(|back| if *back { scan.next_back() } else { scan.next() });
+                    let found: Vec<Option<(Bytes, Bytes)>> = found.map(|row| row.transpose().unwrap()).collect();
+                    if let Some(key) = key {
+                        tree.insert(key, "value").unwrap();
+                        scan.for_each(drop);
+                    }
+                    found
+                }
+            });
+            prop_assert_eq!(&found[0], &found[1], "{:?}", step);
+        }
+    }
+}
+
+#[test]
+fn deleted_rows_are_stepped_over_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let lsm = Lsm::open(dir.path(), CACHE_BYTES).unwrap();
+    write(&lsm, 0..20_001, Some(b"value"));
+    write(&lsm, 0..20_000, None);
+    let first = || Tree::Fjall(lsm.rows.clone()).scan_prefix("r").next().unwrap().unwrap().0;
+    assert_eq!(first(), "r00020000");
+    // A row that is written past the gaps shows whether a scan reads their range.
+    lsm.rows.keyspace().insert("r00000005", "unseen").unwrap();
+    assert_eq!(first(), "r00020000");
+    write(&lsm, 7..8, Some(b"value"));
+    assert_eq!(first(), "r00000007");
+}
+
+/// A closed database with 50 batches, and the path of its journal.
+fn filled() -> (tempfile::TempDir, PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let lsm = Lsm::open(dir.path(), CACHE_BYTES).unwrap();
+    (0..50).for_each(|number| write(&lsm, number..number + 1, Some(&noise(500))));
+    drop(lsm);
+    // The second start cuts off the unused end of the journal.
+    assert_eq!(rows(&Lsm::open(dir.path(), CACHE_BYTES).unwrap()), 50);
+    let journal = dir.path().join("0.jnl");
+    (dir, journal)
+}
+
+#[test]
+fn a_journal_with_a_lost_sector_is_refused_and_kept() {
+    let (dir, journal) = filled();
+    let whole = std::fs::read(&journal).unwrap();
+    for start in (0..whole.len()).step_by(4_096) {
+        let mut damaged = whole.clone();
+        damaged[start..whole.len().min(start + 4_096)].fill(0);
+        std::fs::write(&journal, &damaged).unwrap();
+        for _start in 0..2 {
+            assert!(Lsm::open(dir.path(), CACHE_BYTES).is_err(), "zeros from {start}");
+            assert!(std::fs::read(&journal).unwrap() == damaged, "zeros from {start}");
+        }
+    }
+    std::fs::remove_file(&journal).unwrap();
+    assert!(Lsm::open(dir.path(), CACHE_BYTES).is_err(), "without the journal");
+    std::fs::write(&journal, whole).unwrap();
+    assert_eq!(rows(&Lsm::open(dir.path(), CACHE_BYTES).unwrap()), 50);
+}
+
+#[test]
+fn a_loss_in_an_older_journal_is_refused_although_the_last_is_whole() {
+    let (dir, older) = filled();
+    std::fs::write(dir.path().join("1.jnl"), "").unwrap();
+    std::fs::remove_file(dir.path().join("flushed")).unwrap();
+    let mut damaged = std::fs::read(&older).unwrap();
+    // The first byte of a batch is a 1, so fjall sees the end of the journal.
+    damaged[0] = 0;
+    std::fs::write(&older, &damaged).unwrap();
+    assert!(Lsm::open(dir.path(), CACHE_BYTES).is_err());
+    assert!(std::fs::read(&older).unwrap() == damaged);
+}
+
+#[test]
+fn compactions_get_room_and_deleted_rows_give_it_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let lsm = Lsm::open(dir.path(), CACHE_BYTES).unwrap();
+    lsm.set_format([0, 0, 0, 2]).unwrap();
+    let tables = lsm.rows.keyspace().path().join("tables");
+    write(&lsm, 0..400, Some(&noise(10_000)));
+    lsm.rows.keyspace().rotate_memtable_and_wait().unwrap();
+    let full = space::folder_bytes(&tables);
+    assert!(full > 4_000_000 && lsm.compaction_bytes() > 3_900_000, "{full} {}", lsm.compaction_bytes());
+
+    write(&lsm, 0..390, None);
+    assert!(!lsm.reclaim(full / 2).unwrap(), "a copy of the tables does not fit");
+    assert!(lsm.reclaim(2 * full).unwrap());
+    let began = std::time::Instant::now();
+    while space::folder_bytes(&tables) > full / 10 {
+        assert!(began.elapsed() < Duration::from_secs(60), "the replaced tables stay");
+        lsm.delete_replaced_tables().unwrap();
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    assert_eq!(rows(&lsm), 10);
+}
+
+#[tokio::test]
+async fn a_failed_background_thread_fails_the_store_without_a_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = crate::embedded::Embedded::open(dir.path(), crate::EmbeddedOptions::default()).unwrap();
+    let fail = |rows: &crate::embedded::rows::Rows| {
+        let lsm = rows.lsm().unwrap();
+        write(lsm, 0..1, Some(b"value"));
+        std::fs::remove_dir_all(lsm.rows.keyspace().path().join("tables")).unwrap();
+        lsm.rows.keyspace().rotate_memtable().unwrap();
+        Ok(())
+    };
+    store.on_writer(fail).await.unwrap();
+    let failed = async {
+        while store.failure().is_none() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), failed).await.unwrap();
+    assert!(store.close().await.unwrap_err().to_string().contains("compaction"));
+}

@@ -12,7 +12,7 @@ use crate::node::admin::account_address;
 use crate::node::identity::ensure_alone;
 use crate::storage::{
     Account, CreateAccount, DeleteAccount, EmbeddedOptions, ListAccounts, ListDisabled, MeasureAccount,
-    SetCredentials, SetDisabled, Storage, StorageError, Usage,
+    PurgedSender, SetCredentials, SetDisabled, Storage, StorageError, Usage,
 };
 
 /// Number of accounts that are read at once.
@@ -86,6 +86,16 @@ impl Accounts {
     pub(super) async fn set_disabled(&self, jid: &str, disabled: bool) -> anyhow::Result<bool> {
         let since = disabled.then(clock::now);
         Ok(self.storage.run(SetDisabled { user: self.check(jid)?.clone(), since }).await?)
+    }
+
+    /// One step of the removal of a sender's pending messages, see [`Storage::purge_sender`].
+    pub(super) async fn purge_sender(
+        &self,
+        domain: &str,
+        sender: &BareJid,
+        after: Option<BareJid>,
+    ) -> anyhow::Result<PurgedSender> {
+        Ok(self.storage.purge_sender(domain, sender, after).await?)
     }
 
     /// Returns how much data the store has for the account. Empty if the account does not exist.

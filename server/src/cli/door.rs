@@ -10,6 +10,7 @@ use super::{ConfigFile, OTHER_ANSWER};
 use crate::config::Config;
 use crate::node::admin::protocol::{Answer, DataUsage, Request};
 use crate::node::admin::{AdminClient, account_address};
+use crate::storage::PurgedSender;
 
 /// How the accounts are accessed.
 enum AccountSource {
@@ -96,6 +97,41 @@ impl AccountAccess {
                 change(node, Request::UserSetDisabled { jid: jid.to_owned(), disabled }).await
             }
         }
+    }
+
+    /// Removes the pending messages of a sender from all accounts. Calls `on_step` with the totals so far, and returns them.
+    pub(super) async fn purge_sender(
+        &mut self,
+        sender: &BareJid,
+        mut on_step: impl FnMut(&PurgedSender),
+    ) -> anyhow::Result<PurgedSender> {
+        let mut all = PurgedSender::default();
+        for domain in &self.domains {
+            loop {
+                let after = all.next.take();
+                let step = match &mut self.way {
+                    AccountSource::Store(accounts) => accounts.purge_sender(domain, sender, after).await?,
+                    AccountSource::Node(node) => {
+                        let request =
+                            Request::PurgeSender { sender: sender.clone(), domain: domain.clone(), after };
+                        let Answer::Purged { messages, accounts, next } = node.ask(&request).await? else {
+                            bail!(OTHER_ANSWER)
+                        };
+                        PurgedSender { messages, accounts, next }
+                    }
+                };
+                all = PurgedSender {
+                    messages: all.messages + step.messages,
+                    accounts: all.accounts + step.accounts,
+                    next: step.next,
+                };
+                if all.next.is_none() {
+                    break;
+                }
+                on_step(&all);
+            }
+        }
+        Ok(all)
     }
 
     /// Returns how much data the store has for the account. Empty if the account does not exist.

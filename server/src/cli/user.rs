@@ -1,6 +1,7 @@
 //! `althing user`: manages accounts, through the running node or in the store of a node that is not running.
 
 use std::io::{BufRead, IsTerminal};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
@@ -14,6 +15,10 @@ use super::door::AccountAccess;
 use super::table::table;
 use crate::config::decode_text;
 use crate::node::admin::protocol::DataUsage;
+use crate::storage::PurgedSender;
+
+/// Time between two lines about the progress of a long command.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Maximum length of a line that is read as a password, in bytes.
 const PASSWORD_LINE_BYTES: u64 = 4096;
@@ -34,6 +39,17 @@ pub(super) enum UserCommand {
     Disable(Whom),
     /// Let the user of a disabled account log in again
     Enable(Whom),
+    /// Remove the messages of a sender that wait for any user, such as spam. Archives keep them
+    PurgeSent(Sender),
+}
+
+/// Arguments that name a sender.
+#[derive(Debug, Args)]
+pub(super) struct Sender {
+    #[command(flatten)]
+    config: ConfigFile,
+    /// Address of the sender, who needs no account: user@domain, or a domain for all its addresses
+    sender: String,
 }
 
 /// Arguments that say which accounts.
@@ -157,6 +173,7 @@ async fn perform(command: &UserCommand) -> anyhow::Result<()> {
         }
         UserCommand::Disable(whom) => set_disabled(whom, true).await?,
         UserCommand::Enable(whom) => set_disabled(whom, false).await?,
+        UserCommand::PurgeSent(sender) => purge_sent(sender).await?,
     }
     Ok(())
 }
@@ -176,6 +193,27 @@ async fn set_disabled(whom: &Whom, disabled: bool) -> anyhow::Result<()> {
         bail!("{}: no such account", whom.jid);
     }
     say(format_args!("{}: {}", whom.jid, if disabled { "disabled" } else { "enabled" }))?;
+    Ok(())
+}
+
+async fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
+    let address =
+        althing_proto::jid::parse(sender).with_context(|| format!("\"{sender}\" is not an address"))?;
+    if address.resource().is_some() {
+        bail!("\"{sender}\" has a resource; a sender is user@domain, or a domain");
+    }
+    let (mut door, mut shown) = (AccountAccess::open(config).await?, Instant::now());
+    let show_progress = |all: &PurgedSender| {
+        if let Some(at) = all.next.as_ref().filter(|_| shown.elapsed() >= PROGRESS_INTERVAL) {
+            shown = Instant::now();
+            // A closed output must not stop the removal.
+            let _shown = say(format_args!("at {at}: {} messages removed so far", all.messages));
+        }
+    };
+    let outcome = door.purge_sender(&address.into_bare(), show_progress).await;
+    door.close().await?;
+    let PurgedSender { messages, accounts, .. } = outcome?;
+    say(format_args!("{sender}: {messages} waiting messages removed from {accounts} accounts"))?;
     Ok(())
 }
 

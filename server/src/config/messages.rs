@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Config;
 use super::section::{Described, Kind, section, words};
 use super::validate::{Finding, finding};
-use crate::storage::{ArchiveDefault, InboxQuota, SweepRules};
+use crate::storage::{ArchiveDefault, InboxQuota, InboxShares, SweepRules};
 
 words! {
     /// What is archived for users who have not said what they want.
@@ -150,6 +150,14 @@ section! {
         messages: u32 = 1_000, in 1..=100000;
         /// Maximum size of the pending messages of a user, in bytes.
         bytes: u64 = 16_777_216, in 65536..=1073741824;
+        /// The part of `messages` and `bytes` that one sender can fill while the user is absent, in percent. A stranger can
+        /// fill this part of the share of all strangers.
+        sender_percent: u32 = 50, in 1..=100;
+        /// The part that all strangers together can fill, in percent. Strangers are senders that are not in the user's roster.
+        strangers_percent: u32 = 40, in 1..=100;
+        /// Maximum number of messages in an hour from one account to absent users who have no subscription with it. Each node
+        /// counts by itself. Administrators and components have no limit. 0: no limit.
+        to_strangers_per_hour: u32 = 1_000, in 0..=1000000;
         /// Days after which a pending message is deleted.
         expiry_days: u32 = 30, in 1..=3650;
         /// Whether clients can fetch pending messages in batches, in the namespace `http://jabber.org/protocol/offmsg`.
@@ -220,6 +228,13 @@ impl Offline {
     #[must_use]
     pub fn quota(&self) -> InboxQuota {
         InboxQuota { messages: self.messages, bytes: self.bytes }
+    }
+
+    /// The parts of the quota that senders can use.
+    #[must_use]
+    pub fn shares(&self) -> InboxShares {
+        let percent = |value: u32| u8::try_from(value).unwrap_or(100);
+        InboxShares { sender: percent(self.sender_percent), strangers: percent(self.strangers_percent) }
     }
 
     /// Until when a message waits that came at `now`.

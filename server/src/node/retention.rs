@@ -1,4 +1,4 @@
-//! Deletes expired messages. In a cluster, the first node that is up does this for all nodes.
+//! Deletes expired messages, and the rest of partly deleted accounts. In a cluster, the first node that is up does this for all nodes.
 //!
 //! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
 //! expired messages. It pauses after each step, so it uses only a small part of the store's capacity. If a round is interrupted
@@ -15,7 +15,7 @@ use althing_proto::time::Timestamp;
 use crate::core::context::NodeContext;
 use crate::core::stream_records;
 use crate::metrics::Dropped;
-use crate::storage::{FindDue, StorageError, SweepMessages, SweepRules, Swept};
+use crate::storage::{FindDue, StorageError, SweepRules, Swept};
 
 /// Delay between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -23,13 +23,14 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const STEP_DELAY: Duration = Duration::from_millis(50);
 /// Number of accounts that one step checks.
 const ACCOUNTS_PER_STEP: u32 = 200;
-/// Number of messages that one step deletes.
-const LIMIT: u32 = 100;
 
 /// Runs until it is dropped. `now` reads the clock.
 pub(super) async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
     loop {
         sleep(ROUND_INTERVAL).await;
+        if is_responsible(&node) {
+            finish_deletions(&node).await;
+        }
         match round(&node, now()).await {
             Ok(Swept { inbox: 0, archive: 0, .. }) => {}
             Ok(swept) => {
@@ -85,17 +86,23 @@ async fn sweep(
     rules: SweepRules,
     all: &mut Swept,
 ) -> Result<(), StorageError> {
-    while is_responsible(node) {
-        let swept = node.storage.run(SweepMessages { user: user.clone(), rules, limit: LIMIT }).await?;
+    let count = |swept: Swept| {
         all.inbox = all.inbox.saturating_add(swept.inbox);
         all.archive = all.archive.saturating_add(swept.archive);
         (0..swept.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
-        if !swept.more {
-            break;
+        is_responsible(node)
+    };
+    node.storage.sweep_messages(user, rules, count).await
+}
+
+/// Completes the deletions of accounts whose node has failed meanwhile.
+async fn finish_deletions(node: &NodeContext) {
+    match node.storage.finish_deletions().await {
+        Ok(users) => {
+            users.iter().for_each(|user| tracing::info!(jid = %user, "an interrupted deletion was completed"))
         }
-        sleep(STEP_DELAY).await;
+        Err(error) => tracing::warn!(%error, "deleting accounts was cut off: it will be tried again"),
     }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -203,7 +210,7 @@ mod tests {
     #[tokio::test]
     async fn a_round_goes_on_until_all_is_gone_and_a_node_without_its_lease_leaves_it() {
         let mut node = node().await;
-        let many = u64::from(LIMIT) + 50;
+        let many = 450;
         for number in 1..=many {
             keep(&node, number).await;
         }

@@ -39,8 +39,8 @@ use crate::core::{delivery_rules, faults, message_entry, workers};
 use crate::metrics::{Dropped, StoreResult};
 use crate::storage;
 use crate::storage::{
-    DeliverySession, DeviceId, GetInboxSummary, InboxDelivery, MAX_MESSAGE_BYTES, MessageName, MessageOwner,
-    OwnerOutcome, StorageError, StoreMessage,
+    DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, MAX_MESSAGE_BYTES, MessageName,
+    MessageOwner, OwnerOutcome, StorageError, StoreMessage, StoreOptions,
 };
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.
@@ -187,6 +187,14 @@ impl PreparedMessage {
         needs_durable_commit(node, &self.stanza, self.account.as_ref(), self.policy.archive)
     }
 
+    fn options(&self, node: &NodeContext, handled: Option<Handled>) -> StoreOptions {
+        StoreOptions {
+            handled,
+            is_durable: self.needs_durable_commit(node),
+            shares: node.config().offline.shares(),
+        }
+    }
+
     /// Stores the message for the sessions in `receivers`, or for the next session that connects if there are none. Then notifies
     /// the sessions of sender and receiver. The message has its place in the order of the store when this function returns.
     pub fn store(
@@ -201,14 +209,14 @@ impl PreparedMessage {
         if message.owners.is_empty() {
             return;
         }
-        let is_durable = self.needs_durable_commit(node);
-        let mut ack_guard = ack_guard.filter(|_| is_durable);
+        let options = self.options(node, None);
+        let mut ack_guard = ack_guard.filter(|_| options.is_durable);
         let handled = ack_guard.as_mut().and_then(AckGuard::assign_position);
         // A client's message stays on the thread of its session: waking another thread costs more than the work. The timers of the
         // first attempt must belong to the runtime that waits for it.
         let is_local = matches!(origin, Origin::Client(_));
         let _entered = (!is_local).then(|| node.runtime.enter());
-        let first = node.storage.store_stream_message(message, handled, is_durable);
+        let first = node.storage.store_stream_message(message, StoreOptions { handled, ..options });
         if faults::makes(Fault::AckBeforeCommit)
             && let Some(ack_guard) = ack_guard.take()
         {
@@ -268,8 +276,9 @@ impl PreparedMessage {
                 return failed;
             }
             let handled = ack_guard.as_mut().and_then(|ack_guard| ack_guard.assign_position());
-            let is_durable = self.needs_durable_commit(node);
-            storing = node.storage.store_stream_message(self.message(node, recipients), handled, is_durable);
+            storing = node
+                .storage
+                .store_stream_message(self.message(node, recipients), self.options(node, handled));
         }
     }
 

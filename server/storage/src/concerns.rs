@@ -20,6 +20,7 @@ pub(crate) mod pubsub;
 pub(crate) mod retention;
 pub(crate) mod rooms;
 pub(crate) mod rosters;
+pub(crate) mod shares;
 pub(crate) mod streams;
 pub(crate) mod subscriptions;
 pub(crate) mod tokens;
@@ -142,8 +143,10 @@ macro_rules! concerns {
 }
 
 concerns! {
-    accounts since 1 { 1 CreateAccount, 2 SetCredentials, 3 DeleteAccount, 40 SetDisabled }
-        { 1 GetAccount, 2 ListAccounts, 40 GetStanding, 41 ListDisabled }
+    accounts since 1 {
+        1 CreateAccount, 2 SetCredentials, 3 DeleteAccount, 40 SetDisabled,
+        41 BeginDeletion since 4, 42 ContinueDeletion since 4,
+    } { 1 GetAccount, 2 ListAccounts, 40 GetStanding, 41 ListDisabled, 42 ListDeletions since 4 }
     rosters since 1 { 4 ChangeRoster } { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterNews }
     privacy since 1 { 30 ChangePrivacy } { 30 LoadPrivacy, 31 CheckPeer }
     private since 1 { 5 PutPrivate, 6 DeletePrivate, 20 PutPrivateWithQuota } { 5 GetPrivate, 6 ListPrivate }
@@ -155,6 +158,7 @@ concerns! {
         52 ClaimInbox, 53 ReleaseMessages, 54 AcknowledgeMessages, 55 PurgeInbox, 56 RecordDevice, 90 AcknowledgeEarlyMessages,
         91 MoveToInbox,
     } { 50 ReadInbox, 51 ListInbox, 52 GetInboxMessage, 53 GetInboxSummary }
+    shares since 4 { 60 StoreOfflineMessage } {}
     archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
     retention since 1 { 58 SweepMessages } { 57 FindDue }
     streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams }

@@ -23,7 +23,10 @@ use archive::{
     an_archive_is_asked_by_peer_time_and_id, an_archive_is_paged_both_ways,
     archives_keep_what_their_owners_want, large_pages_end_early, what_is_not_archived_is_not_found_there,
 };
-use deletion::deletion_ends_the_subscriptions_with_others;
+use deletion::{
+    a_large_account_is_deleted_in_steps, deletion_ends_the_subscriptions_with_others,
+    deletion_in_steps_ends_the_subscriptions_with_others,
+};
 use disabled::{disabled_users_are_listed_in_pages, who_is_disabled_keeps_everything};
 use messages::{
     a_long_inbox_is_taken_by_pages, an_inbox_is_purged, messages_are_bounded, messages_go_with_the_account,
@@ -446,6 +449,8 @@ on_every_place!(
     private_rows_stay_within_a_bound,
     deletion_takes_all_that_a_user_owns,
     deletion_ends_the_subscriptions_with_others,
+    deletion_in_steps_ends_the_subscriptions_with_others,
+    a_large_account_is_deleted_in_steps,
     who_has_no_account_owns_nothing,
     documents_are_replaced_as_a_whole,
     documents_are_bounded,

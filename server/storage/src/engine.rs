@@ -80,6 +80,15 @@ impl Engine {
         }
     }
 
+    /// Whether all nodes speak this version of the protocol between nodes, and so know its changes and queries.
+    #[must_use]
+    pub fn has_version(&self, version: u16) -> bool {
+        match self {
+            Engine::Memory(_) | Engine::Embedded(_) => true,
+            Engine::Replicated(store) => store.log.version() >= version,
+        }
+    }
+
     /// Whether a restore has begun and is not finished.
     #[must_use]
     pub fn is_restoring(&self) -> bool {

@@ -50,6 +50,11 @@ fn samples() -> Vec<(&'static str, Command)> {
         ("0028036a406400", Command::SetDisabled(SetDisabled { user: user.clone(), since: None })),
         ("0003036a4064", Command::DeleteAccount(DeleteAccount { user: user.clone() })),
         (
+            "0029036a406405",
+            Command::BeginDeletion(BeginDeletion { user: user.clone(), now: Timestamp::from_millis(5) }),
+        ),
+        ("002a036a4064", Command::ContinueDeletion(ContinueDeletion { user: user.clone() })),
+        (
             "0004036a4064036a40640001017202016101620908",
             Command::ChangeRoster(roster(RosterChange::Set {
                 name: Some("r".to_owned()),
@@ -245,6 +250,7 @@ fn golden_bytes_of_answers() {
             Answer::Login(login),
         ),
         ("000100", Answer::GetAccount(None)),
+        ("002a01036a4064", Answer::ListDeletions(vec![jid()])),
         ("00010101010101020103010104010201030101070102010305", Answer::GetAccount(Some(account))),
         ("002801010101010201030101040102010301010701020103050109", Answer::GetStanding(Some(standing))),
         ("002901036a406401", Answer::ListDisabled(Page { rows: vec![jid()], more: true })),

@@ -43,7 +43,7 @@ pub use error::StorageError;
 pub use metered::{Meter, Work};
 pub use reply::{Outcome, Reply};
 pub use space::Room;
-pub use storage::{Storage, StorageBackend, StoreMessageFuture};
+pub use storage::{Storage, StorageBackend, StoreMessageFuture, StoreOptions};
 
 /// The log filter for the database engines: only warnings and errors, which is what operators need.
 pub const QUIET_LOG: &str = "fjall=warn,lsm_tree=warn";

@@ -17,8 +17,8 @@ use crate::concerns::{Answer, Command, Query};
 use crate::metered::{Meter, Work, measure};
 use crate::reply::{Outcome as _, Reply};
 use crate::{
-    EmbeddedOptions, Engine, Handled, MessageOwner, OwnerOutcome, StorageError, StoreMessage,
-    StoreStreamMessage, embedded, replicated,
+    EmbeddedOptions, Engine, Handled, InboxShares, MessageOwner, OwnerOutcome, StorageError, StoreMessage,
+    StoreOfflineMessage, StoreStreamMessage, embedded, replicated,
 };
 
 /// A backend that makes changes and answers queries: memory, a disk, or the replicas of a cluster.
@@ -47,6 +47,26 @@ pub trait StorageBackend: Send + Sync {
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
 pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<OwnerOutcome>, StorageError>> + Send>>;
+
+/// The first version of the protocol between nodes that has [`StoreOfflineMessage`].
+pub(crate) const SHARES_VERSION: u16 = 4;
+
+/// How a message is stored.
+#[derive(Debug, Clone)]
+pub struct StoreOptions {
+    /// The number of handled stanzas of the sender's stream, which the same change records ([`StoreStreamMessage`]).
+    pub handled: Option<Handled>,
+    /// If not, a store on a single node answers before the message is on disk.
+    pub is_durable: bool,
+    /// The shares of the inbox of an absent receiver. They apply once all nodes know them.
+    pub shares: InboxShares,
+}
+
+impl StoreOptions {
+    /// Durable, without a stream and without shares.
+    pub const DURABLE: StoreOptions =
+        StoreOptions { handled: None, is_durable: true, shares: InboxShares::UNLIMITED };
+}
 
 /// The store of a node, independent of the backend.
 #[derive(Clone)]
@@ -140,22 +160,23 @@ impl Storage {
     ///
     /// If an inbox is full, the future fails with [`StorageError::Full`] and the message is stored for no owner.
     pub fn store_message(&self, message: StoreMessage) -> StoreMessageFuture {
-        self.store_stream_message(message, None, true)
+        self.store_stream_message(message, StoreOptions::DURABLE)
     }
 
-    /// As [`store_message`](Self::store_message), and records in the same change how many stanzas of the sender's stream are handled (see
-    /// [`StoreStreamMessage`]). Unless `is_durable`, a store on a single node answers before the message is on disk.
-    pub fn store_stream_message(
-        &self,
-        message: StoreMessage,
-        handled: Option<Handled>,
-        is_durable: bool,
-    ) -> StoreMessageFuture {
+    /// As [`store_message`](Self::store_message), with options.
+    pub fn store_stream_message(&self, message: StoreMessage, options: StoreOptions) -> StoreMessageFuture {
+        let StoreOptions { handled, is_durable, shares } = options;
+        let is_offline =
+            |owner: &MessageOwner| owner.inbox.as_ref().is_some_and(|inbox| inbox.sessions.is_empty());
+        let has_shares = shares != InboxShares::UNLIMITED
+            && message.owners.iter().any(is_offline)
+            && self.engine.has_version(SHARES_VERSION);
         let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
         // Without tokio's cooperative budget: a session handles many messages in one poll. With the budget exhausted
         // the future would yield before the message is queued, and the message would lose its position.
         let mut storing: StoreMessageFuture = Box::pin(unconstrained(async move {
             let command = match handled {
+                _ if has_shares => StoreOfflineMessage { message, handled, shares }.into(),
                 Some(handled) => StoreStreamMessage { message, handled }.into(),
                 None => message.into(),
             };

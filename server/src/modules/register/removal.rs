@@ -13,7 +13,7 @@ use crate::modules::pubsub::remove_user;
 use crate::modules::rooms;
 use crate::modules::roster::subscription_stanza;
 use crate::routing;
-use crate::storage::{DeleteAccount, GetAccount, LoadRoster, StorageError};
+use crate::storage::{GetAccount, LoadRoster, StorageError};
 
 /// Timeout for notifying the contacts. The store ends all subscriptions together with the account anyway. The clients
 /// of contacts that were not notified see this at the next login, or with the next change of the roster.
@@ -49,7 +49,7 @@ pub(super) fn sessions_end(user: &BareJid) -> Effect {
 /// there is no such account.
 ///
 /// Both steps end the subscriptions in the rosters of the contacts. The stanzas come first, because only they notify connected
-/// clients. The store then does the rest in one step: for contacts that block the account, that were not reached in time, or that
+/// clients. The store then does the rest: for contacts that block the account, that were not reached in time, or that
 /// were not notified because this process has ended. So the next user of the name gets no old subscriptions.
 pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
     if node.storage.ask(GetAccount { user: user.clone() }).await?.is_none() {
@@ -70,7 +70,7 @@ pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bo
         Err(error) => tracing::warn!(jid = %user, %error, "a removed user may be left in pubsub nodes"),
     }
     let rooms = rooms::rooms_of(node, user).await;
-    let deleted = node.storage.run(DeleteAccount { user: user.clone() }).await;
+    let deleted = node.storage.delete_account(user, node.now()).await;
     rooms::refresh(node, &rooms).await;
     match deleted {
         // The result of the deletion is unknown, so check whether the account still exists.

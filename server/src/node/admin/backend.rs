@@ -1,10 +1,12 @@
 //! Answers the requests of the admin socket on a running node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use althing_cluster::routes::Route;
 use althing_proto::jid::{BareJid, DomainPart, FullJid};
@@ -22,10 +24,13 @@ use crate::modules::upload::test_slot;
 use crate::node::Reloader;
 use crate::node::backup::making::CurrentBackup;
 use crate::node::telemetry::LogFilter;
-use crate::storage::{ListAccounts, ListDisabled, MeasureAccount, RestoreRows};
+use crate::storage::{ListAccounts, ListDisabled, MeasureAccount, PurgedSender, RestoreRows};
 
 /// The size of a test file in bytes.
 const CHECKED_BYTES: u64 = 1_024;
+
+/// How long the answer waits for the deletion of an account. It is less than the timeout of the admin socket.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(28);
 
 /// Answers the requests of the admin socket.
 #[async_trait]
@@ -115,8 +120,20 @@ impl NodeAdmin {
                     true => disable_account(&self.context, &user).await?.is_some(),
                     false => enable_account(&self.context, &user).await?,
                 };
-                tracing::info!(jid = %user, "an operator has decided whether the user may log in");
+                match (changed, disabled) {
+                    (true, true) => tracing::info!(jid = %user, "account disabled by an operator"),
+                    (true, false) => tracing::info!(jid = %user, "account enabled by an operator"),
+                    (false, _) => {}
+                }
                 Answer::Done { changed }
+            }
+            Request::PurgeSender { sender, domain, after } => {
+                let PurgedSender { messages, accounts, next } =
+                    self.context.storage.purge_sender(&domain, &sender, after).await?;
+                if messages > 0 {
+                    tracing::info!(jid = %sender, "pending messages of a sender removed by an operator");
+                }
+                Answer::Purged { messages, accounts, next }
             }
             Request::BackupBegin { id } => {
                 Answer::BackupBegun { head: self.making.begin(&self.context, id).await? }
@@ -202,7 +219,12 @@ impl NodeAdmin {
 
     /// Deletes an account and ends its sessions on all nodes.
     async fn delete(&self, user: &BareJid) -> anyhow::Result<bool> {
-        let removed = remove_account(&self.context, user).await?;
+        let Ok(removed) = timeout(DELETION_TIMEOUT, remove_account(&self.context, user)).await else {
+            bail!(
+                "the deletion of {user} takes longer and goes on; `althing user show {user}` shows what is left"
+            );
+        };
+        let removed = removed?;
         if removed {
             tracing::info!(jid = %user, "account deleted by an operator");
         }

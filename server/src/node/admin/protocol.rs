@@ -86,6 +86,16 @@ pub enum Request {
         /// `user@domain`.
         jid: String,
     },
+    /// Removes the pending messages of a sender from some accounts of a domain: [`Answer::Purged`].
+    #[serde(rename = "purge_sender.1")]
+    PurgeSender {
+        /// An address, or a domain for all its addresses.
+        sender: BareJid,
+        /// The domain of the receivers.
+        domain: String,
+        /// The value of `next` in the previous answer.
+        after: Option<BareJid>,
+    },
     /// Reads the configuration again: [`Answer::Reloaded`].
     #[serde(rename = "reload.1")]
     Reload,
@@ -219,6 +229,16 @@ pub enum Answer {
     UserUsage {
         /// One entry for each kind of data. Empty if the account does not exist.
         usage: Vec<DataUsage>,
+    },
+    /// To [`Request::PurgeSender`].
+    #[serde(rename = "purged.1")]
+    Purged {
+        /// Number of removed messages.
+        messages: u64,
+        /// Number of accounts that had some.
+        accounts: u64,
+        /// The account after which the next request continues, if there are more.
+        next: Option<BareJid>,
     },
     /// To [`Request::Reload`].
     #[serde(rename = "reloaded.1")]

@@ -51,7 +51,9 @@ impl Failing {
 impl StorageBackend for Failing {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
         match &command {
-            Command::StoreMessage(_) | Command::StoreStreamMessage(_) => fails(&self.failures)?,
+            Command::StoreMessage(_) | Command::StoreStreamMessage(_) | Command::StoreOfflineMessage(_) => {
+                fails(&self.failures)?
+            }
             Command::ChangeStreams(_) => fails(&self.forgetful)?,
             _ => {}
         }

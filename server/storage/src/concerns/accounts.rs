@@ -14,6 +14,7 @@ use crate::keyspace::Keyspace;
 #[cfg(test)]
 pub(crate) use deletion::DELETIONS_PER_BATCH;
 pub(crate) use deletion::finish_deletion;
+pub use deletion::{BeginDeletion, ContinueDeletion, ListDeletions};
 
 /// `a` user: the [`Account`].
 pub(crate) const ACCOUNTS: Keyspace = Keyspace::of_users_with_more(b'a');
@@ -21,7 +22,9 @@ pub(crate) const ACCOUNTS: Keyspace = Keyspace::of_users_with_more(b'a');
 pub(crate) const DISABLED: Keyspace = Keyspace::of_users(b's');
 /// `x` user: a mark that rows of a deleted account have to be deleted.
 pub(crate) const DELETIONS: Keyspace = Keyspace::of_users_with_more(b'x');
-pub(crate) const ROWS: &[Keyspace] = &[ACCOUNTS, DISABLED, DELETIONS];
+/// `X` user: a mark that the account is being deleted in steps.
+const BEING_DELETED: Keyspace = Keyspace::of_users(b'X');
+pub(crate) const ROWS: &[Keyspace] = &[ACCOUNTS, DISABLED, DELETIONS, BEING_DELETED];
 
 /// Maximum number of users on a page.
 const USERS_PER_PAGE: usize = 10_000;
@@ -91,6 +94,8 @@ impl Change for SetCredentials {
 
 /// Deletes an account with all data of the user, and ends its subscriptions in the rosters of other users, as the
 /// corresponding stanzas would. After a crash the deletion is completed. Returns `false` if there is no such account.
+///
+/// All other changes wait until it is done. A running server uses [`Storage::delete_account`](crate::Storage::delete_account).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteAccount {
     /// The user.
@@ -109,7 +114,8 @@ impl Change for DeleteAccount {
     }
 }
 
-/// Disables an account or enables it again. All data of the user stays. Returns `false` if there is no such account.
+/// Disables an account or enables it again. All data of the user stays. Returns `false` if there is no such account. One
+/// that is being deleted cannot be enabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDisabled {
     /// The user.
@@ -132,6 +138,7 @@ impl Change for SetDisabled {
         let key = DISABLED.of(&self.user);
         match &self.since {
             Some(since) => rows.put(key, since)?,
+            None if rows.get(&BEING_DELETED.of(&self.user))?.is_some() => return Ok(false),
             None => drop(rows.take(key)?),
         }
         Ok(true)

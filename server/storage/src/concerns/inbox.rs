@@ -23,6 +23,10 @@ pub(crate) const ROWS: &[Keyspace] = &[];
 /// Maximum number of rows that are examined for one page of the inbox, including those that are skipped.
 pub(crate) const MAX_EXAMINED_ROWS: usize = 2_000;
 
+/// The start of an inbox is scanned after this many messages, so that the engine learns to skip the deleted rows. Otherwise
+/// the next login would step over those of a whole session at once.
+const SCAN_INTERVAL_MESSAGES: u64 = 2_048;
+
 /// A session to which messages are being delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliverySession {
@@ -286,15 +290,47 @@ fn read_waiting(tree: &Tree, user: &BareJid, seq: u64) -> Result<Option<InboxMes
     Ok(Some(InboxMessage { id: row.id, seq, stamp: row.stamp, xml, retracted }))
 }
 
-impl Scope<'_, '_, '_> {
-    /// The first message in the inbox of `user` after the number `after`.
-    pub(crate) fn waiting_after(&self, user: &BareJid, after: u64) -> Result<Option<(u64, InboxRow)>, Fault> {
-        let Some((key, value)) = self.next(&INBOXES.of(user), &INBOXES.numbered(user, after))? else {
-            return Ok(None);
-        };
-        Ok(Some((number_in(&key)?, decode(&key, &value)?)))
+/// The first `limit` messages in the inbox of `user` after the number `after`, with their numbers.
+pub(crate) fn waiting_after(
+    rows: &Tx<'_, '_>,
+    user: &BareJid,
+    after: u64,
+    limit: usize,
+) -> Result<Vec<(u64, InboxRow)>, Fault> {
+    rows.numbered((&INBOXES, user), after, limit)
+}
+
+/// The messages of an inbox after a number, read in pages, so that a change can write between two of them.
+pub(crate) struct InboxCursor {
+    page: std::vec::IntoIter<(u64, InboxRow)>,
+    /// The number after which the next page begins; `None` after the last page.
+    after: Option<u64>,
+}
+
+impl InboxCursor {
+    const PAGE_ROWS: usize = 64;
+
+    /// A cursor before the first message after the number `after`.
+    pub(crate) fn after(after: u64) -> Self {
+        InboxCursor { page: Vec::new().into_iter(), after: Some(after) }
     }
 
+    /// The next message in the inbox of `user`, with its number.
+    pub(crate) fn next(
+        &mut self,
+        rows: &Tx<'_, '_>,
+        user: &BareJid,
+    ) -> Result<Option<(u64, InboxRow)>, Fault> {
+        if let Some(after) = self.after.filter(|_| self.page.len() == 0) {
+            let page = waiting_after(rows, user, after, Self::PAGE_ROWS)?;
+            self.after = page.get(Self::PAGE_ROWS - 1).map(|(seq, _)| *seq);
+            self.page = page.into_iter();
+        }
+        Ok(self.page.next())
+    }
+}
+
+impl Scope<'_, '_, '_> {
     /// Records that a message was received. Returns whether it was waiting for the device; `None` if it is unknown.
     fn acknowledge(&mut self, InboxAck { user, id, device }: &InboxAck) -> Result<Option<bool>, Fault> {
         let Some(seq) = number_of(&**self, user, *id)? else { return Ok(None) };
@@ -314,6 +350,9 @@ impl Scope<'_, '_, '_> {
             Arrived::Before => return Ok(false),
             Arrived::Stays => self.put(INBOXES.numbered(user, seq), &row)?,
             Arrived::Gone => self.take_waiting(user, seq, &row)?,
+        }
+        if seq.is_multiple_of(SCAN_INTERVAL_MESSAGES) {
+            waiting_after(self, user, 0, 1)?;
         }
         Ok(true)
     }
@@ -347,8 +386,11 @@ impl Change for ClaimInbox {
 
             let mut last = drain.after.unwrap_or(0);
             let (mut fill, mut drained) = (PageFill::default(), DrainedRows { seqs: Vec::new(), next: None });
-            let mut looked = 0;
-            while let Some((seq, mut row)) = rows.waiting_after(user, last)? {
+            if rows.read::<MailboxTotals>(&MAILBOXES.of(user))?.is_none_or(|head| head.waiting == 0) {
+                return Ok(drained);
+            }
+            let (mut inbox, mut looked) = (InboxCursor::after(last), 0);
+            while let Some((seq, mut row)) = inbox.next(rows, user)? {
                 let take = row.take(drain);
                 let fits = take == ClaimResult::Left
                     || fill.takes(drain.limit, usize::try_from(row.size).unwrap_or(usize::MAX));
@@ -544,7 +586,8 @@ impl Change for PurgeInbox {
             let PurgeInbox { user, device, live, after, limit } = &self;
             let mut purged = Purged { count: 0, next: None };
             let (mut last, mut looked) = (*after, 0);
-            while let Some((seq, row)) = rows.waiting_after(user, last)? {
+            let mut inbox = InboxCursor::after(last);
+            while let Some((seq, row)) = inbox.next(rows, user)? {
                 if looked == *limit {
                     purged.next = Some(last);
                     break;
@@ -635,6 +678,9 @@ impl Question for ListInbox {
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         rows.between_batches(|tree| {
+            if tree.read::<MailboxTotals>(&MAILBOXES.of(&self.user))?.is_none_or(|head| head.waiting == 0) {
+                return Ok(Vec::new());
+            }
             let limit = usize::try_from(self.limit).unwrap_or(usize::MAX).min(MAX_PAGE);
             let first = INBOXES.numbered(&self.user, self.after.unwrap_or(0).saturating_add(1));
             let mut found = Vec::new();

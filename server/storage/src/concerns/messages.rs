@@ -558,11 +558,6 @@ impl<'t, 'a, 'v> Scope<'t, 'a, 'v> {
         Ok(self.heads.get_mut(user).and_then(Option::as_mut).map(|(_, now)| now))
     }
 
-    /// Prevents that the totals of `user` are written. They were deleted with the account.
-    pub(crate) fn forget_head(&mut self, user: &BareJid) {
-        self.heads.insert(user.clone(), None);
-    }
-
     /// Deletes a message from the inbox.
     pub(crate) fn take_waiting(&mut self, user: &BareJid, seq: u64, row: &InboxRow) -> Result<(), Fault> {
         self.remove(INBOXES.numbered(user, seq));

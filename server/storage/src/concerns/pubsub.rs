@@ -21,7 +21,7 @@ use crate::keyspace::{Keyspace, push_user};
 pub use large_items::{DropItemParts, ItemUpload, PutItemPart};
 
 /// `v` owner node: the [`PubsubNode`].
-const NODES: Keyspace = Keyspace::of_users(b'v');
+pub(crate) const NODES: Keyspace = Keyspace::of_users(b'v');
 /// `y` owner length(node, u16) node number(u64): the [`PubsubItem`].
 const ITEMS: Keyspace = Keyspace::of_users(b'y');
 /// `j` owner length(node, u16) node id: the number of the item.

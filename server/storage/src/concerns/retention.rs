@@ -1,17 +1,19 @@
 //! The deletion of expired messages, and of the messages of a deleted account.
 
-use std::ops::Bound::{Excluded, Included};
+use std::time::Duration;
 
 use althing_cluster::disk::Room;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::archive::ArchiveRow;
-use super::inbox::InboxRow;
+use super::inbox::{InboxCursor, InboxRow, waiting_after};
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, Scope};
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
-use crate::keyspace::{Keyspace, number_in};
+use crate::keyspace::Keyspace;
+use crate::{Storage, StorageError};
 
 /// `messages.rs` declares the rows.
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -19,8 +21,11 @@ pub(crate) const ROWS: &[Keyspace] = &[];
 /// Maximum number of users that one query examines.
 const MAX_LOOK: u32 = 1_000;
 
-/// Maximum number of messages that one batch deletes with an account. Each of them has several rows.
+/// Maximum number of messages that one step deletes. Each of them has several rows.
 const MESSAGES_PER_BATCH: usize = 200;
+
+/// Maximum pause between two steps of a sweep.
+const MAX_PAUSE: Duration = Duration::from_millis(50);
 
 /// The limits after which messages are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,33 +74,24 @@ impl Question for FindDue {
     type Answer = Due;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        rows.between_batches(|tree| {
-            let prefix = MAILBOXES.of_domain(&self.domain);
-            let start = match &self.after {
-                Some(after) if after.domain().as_str() == self.domain => Excluded(MAILBOXES.of(after)),
-                _ => Included(prefix.clone()),
-            };
-            let look = self.look.min(MAX_LOOK);
-            let (mut due, mut looked) = (Due::default(), 0);
-            for entry in tree.rest_of_prefix(&prefix, start).take(look as usize) {
-                let (key, value) = entry?;
-
-                looked += 1;
-                let user = MAILBOXES.user(&key)?;
-                let head: MailboxTotals = decode(&key, &value)?;
-                let oldest = match tree.scan_prefix(ARCHIVES.of(&user)).next().transpose()? {
-                    Some((key, value)) if head.archived > 0 => {
-                        Some(decode::<ArchiveRow>(&key, &value)?.stamp)
-                    }
-                    _ => None,
-                };
-                if head.is_due(&self.rules, oldest) {
-                    due.users.push(user.clone());
-                }
-                due.next = Some(user);
+        let after = self.after.as_ref().filter(|after| after.domain().as_str() == self.domain);
+        let (after, look) = (after.map(|after| MAILBOXES.of(after)), self.look.min(MAX_LOOK) as usize);
+        let heads = rows.scan(&MAILBOXES.of_domain(&self.domain), after.as_deref(), look, |key, value| {
+            Ok((MAILBOXES.user(&key)?, decode::<MailboxTotals>(&key, &value)?))
+        })?;
+        let next = heads.last().filter(|_| heads.len() == look).map(|(user, _)| user.clone());
+        let limits_archives = self.rules.archive_before.is_some() || self.rules.archive_bytes.is_some();
+        let mut users = Vec::new();
+        for (user, head) in heads {
+            // One scan for each user, so that the writer waits for one at most.
+            let limit = usize::from(limits_archives && head.archived > 0);
+            let oldest =
+                rows.scan(&ARCHIVES.of(&user), None, limit, |key, value| decode::<ArchiveRow>(&key, &value))?;
+            if head.is_due(&self.rules, oldest.first().map(|row| row.stamp)) {
+                users.push(user);
             }
-            Ok(Due { next: due.next.filter(|_| looked == look), ..due })
-        })
+        }
+        Ok(Due { users, next })
     }
 }
 
@@ -124,7 +120,9 @@ impl Change for SweepMessages {
             if rows.head(user)?.is_some_and(|head| head.waiting > 0 && head.expires <= rules.now) {
                 rows.sweep_inbox(user, rules.now, *limit, &mut swept)?;
             }
-            while let Some((seq, row)) = rows.oldest(user)? {
+            // One more than may be deleted shows whether there are more.
+            let most = limit.saturating_sub(swept.inbox) as usize + 1;
+            for (seq, row) in rows.numbered::<ArchiveRow>((&ARCHIVES, user), 0, most)? {
                 if !rows.head(user)?.is_some_and(|head| head.is_archived_too_long(rules, row.stamp)) {
                     break;
                 }
@@ -140,14 +138,32 @@ impl Change for SweepMessages {
     }
 }
 
-impl Scope<'_, '_, '_> {
-    /// The first archived message of `user`.
-    fn oldest(&self, user: &BareJid) -> Result<Option<(u64, ArchiveRow)>, Fault> {
-        let prefix = ARCHIVES.of(user);
-        let Some((key, value)) = self.next(&prefix, &prefix)? else { return Ok(None) };
-        Ok(Some((number_in(&key)?, decode(&key, &value)?)))
+impl Storage {
+    /// Deletes the expired messages of an account in steps. `on_step` gets the result of each, and returns whether to
+    /// continue. A pause as long as the step follows it, so the sweep takes at most half of the writer's time.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn sweep_messages(
+        &self,
+        user: &BareJid,
+        rules: SweepRules,
+        mut on_step: impl FnMut(Swept) -> bool,
+    ) -> Result<(), StorageError> {
+        loop {
+            let began = Instant::now();
+            let swept = self
+                .run(SweepMessages { user: user.clone(), rules, limit: MESSAGES_PER_BATCH as u32 })
+                .await?;
+            if !on_step(swept) || !swept.more {
+                return Ok(());
+            }
+            sleep(began.elapsed().min(MAX_PAUSE)).await;
+        }
     }
+}
 
+impl Scope<'_, '_, '_> {
     /// Examines the whole inbox, whose size is limited.
     fn sweep_inbox(
         &mut self,
@@ -156,9 +172,8 @@ impl Scope<'_, '_, '_> {
         limit: u32,
         swept: &mut Swept,
     ) -> Result<(), Fault> {
-        let (mut last, mut earliest) = (0, Timestamp::from_millis(u64::MAX));
-        while let Some((seq, row)) = self.waiting_after(user, last)? {
-            last = seq;
+        let (mut inbox, mut earliest) = (InboxCursor::after(0), Timestamp::from_millis(u64::MAX));
+        while let Some((seq, row)) = inbox.next(self, user)? {
             if row.expires > now {
                 earliest = earliest.min(row.expires);
             } else if swept.inbox < limit {
@@ -176,24 +191,23 @@ impl Scope<'_, '_, '_> {
     }
 }
 
-/// Deletes some of the messages of a deleted account, and the texts that no other owner has. Returns whether there are
-/// more. Its totals and preferences are deleted elsewhere.
+/// Deletes some of the messages of an account that is being deleted, and the texts that no other owner has. Returns
+/// whether there may be more. Its totals and preferences are deleted elsewhere.
 pub(crate) fn take_messages(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
     Scope::of(rows, |scope| {
-        scope.forget_head(user);
-        for _ in 0..MESSAGES_PER_BATCH {
-            if let Some((seq, row)) = scope.oldest(user)? {
-                let waiting: Option<InboxRow> = scope.read(&INBOXES.numbered(user, seq))?;
-                scope.take_archived(user, seq, &row)?;
-                if let Some(row) = waiting {
-                    scope.take_waiting(user, seq, &row)?;
-                }
-            } else if let Some((seq, row)) = scope.waiting_after(user, 0)? {
+        let archived = scope.numbered::<ArchiveRow>((&ARCHIVES, user), 0, MESSAGES_PER_BATCH)?;
+        let mut left = MESSAGES_PER_BATCH - archived.len();
+        for (seq, row) in archived {
+            let waiting: Option<InboxRow> = scope.read(&INBOXES.numbered(user, seq))?;
+            scope.take_archived(user, seq, &row)?;
+            if let Some(row) = waiting {
                 scope.take_waiting(user, seq, &row)?;
-            } else {
-                return Ok(false);
             }
         }
-        Ok(true)
+        for (seq, row) in waiting_after(scope, user, 0, left)? {
+            scope.take_waiting(user, seq, &row)?;
+            left -= 1;
+        }
+        Ok(left == 0)
     })
 }

@@ -39,7 +39,7 @@ const MESSAGES: Keyspace = Keyspace::of_nobody(b'M');
 /// `P` room: the name of a public room.
 const DIRECTORY: Keyspace = Keyspace::of_nobody(b'P');
 /// `J` user room: a room in which the user has an affiliation that ends with the account.
-const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'J');
+pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'J');
 /// `K` user room: empty. The user has created the room.
 const CREATED: Keyspace = Keyspace::of_users(b'K');
 pub(crate) const ROWS: &[Keyspace] =

@@ -8,6 +8,7 @@ use althing_proto::time::Timestamp;
 use super::super::{Storage, StorageError};
 use super::messages::{JULIET, id, message};
 use super::{account, jid, with_users};
+use crate::StoreOptions;
 use crate::{
     AcknowledgeMessages, ChangeStreams, CommitPosition, CreateAccount, DeleteAccount, GetInboxMessage,
     GetStream, Handled, InboxAck, ListStreams, MAX_CHANGES, MakeStreamSecret, OwnerOutcome, StreamChange,
@@ -20,6 +21,10 @@ pub(crate) fn stream(user: &str, resource: &str, seed: u8) -> StreamKey {
 
 pub(crate) fn began(key: StreamKey, bind: u64, handled: u32) -> StreamRecord {
     StreamRecord { key, bind: BindIndex(bind), handled: Count(handled), seconds: 10 }
+}
+
+fn counted(handled: Handled) -> StoreOptions {
+    StoreOptions { handled: Some(handled), ..StoreOptions::DURABLE }
 }
 
 fn handled(key: &StreamKey, number: u32) -> Handled {
@@ -68,17 +73,17 @@ pub(crate) async fn r1_a_message_advances_the_stream_that_it_came_by(storage: St
     with_users(&storage).await;
     let key = stream("romeo@example.com", "orchard", 1);
     change(&storage, [StreamChange::Began(began(key.clone(), 5, 0))]).await;
-    let kept = storage.store_stream_message(message(1, 0), Some(handled(&key, 3)), true).await.unwrap();
+    let kept = storage.store_stream_message(message(1, 0), counted(handled(&key, 3))).await.unwrap();
     assert!(kept.iter().all(|kept| matches!(kept, OwnerOutcome::At(_))), "{kept:?}");
     assert_eq!(number(&storage, &key).await, Some(3));
     assert!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(1) }).await.unwrap().is_some());
     let mut refused = message(2, 0);
     refused.owners[1].inbox.as_mut().unwrap().quota.messages = 1;
-    let refused = storage.store_stream_message(refused, Some(handled(&key, 4)), true).await;
+    let refused = storage.store_stream_message(refused, counted(handled(&key, 4))).await;
     assert!(matches!(refused, Err(StorageError::Full { .. })));
     assert_eq!(number(&storage, &key).await, Some(3));
     // Repeated as after a lost answer: nothing changes.
-    let again = storage.store_stream_message(message(1, 0), Some(handled(&key, 3)), true).await.unwrap();
+    let again = storage.store_stream_message(message(1, 0), counted(handled(&key, 3))).await.unwrap();
     assert_eq!((again, number(&storage, &key).await), (kept, Some(3)));
 }
 
@@ -91,7 +96,7 @@ pub(crate) async fn r1_no_number_covers_what_was_refused(storage: Storage) {
     let keep = async |mail, count, most, position| {
         let mut message = message(mail, 0);
         message.owners[1].inbox.as_mut().unwrap().quota.messages = most;
-        storage.store_stream_message(message, Some(placed(&key, count, position)), true).await.is_ok()
+        storage.store_stream_message(message, counted(placed(&key, count, position))).await.is_ok()
     };
     assert!(keep(1, 1, 99, (5, 0, 1)).await);
     assert!(!keep(2, 2, 1, (5, 0, 2)).await);
@@ -123,7 +128,7 @@ pub(crate) async fn r1_what_was_settled_is_not_kept_anew_in_its_place(storage: S
         let mut message = message(mail, 0);
         message.owners.remove(0);
         message.owners[0].archive = None;
-        storage.store_stream_message(message, Some(placed(&key, count, position)), true).await.unwrap()
+        storage.store_stream_message(message, counted(placed(&key, count, position))).await.unwrap()
     };
     let acknowledge = |mail| vec![InboxAck { user: jid(JULIET), id: id(mail), device: None }];
     // The second message is stored before an earlier one.
@@ -151,10 +156,8 @@ pub(crate) async fn r1_nothing_more_of_a_closed_stream_is_kept(storage: Storage)
     )
     .await;
     let late = async |mail, count| {
-        let kept = storage
-            .store_stream_message(message(mail, 0), Some(handled(&closed, count)), true)
-            .await
-            .unwrap();
+        let kept =
+            storage.store_stream_message(message(mail, 0), counted(handled(&closed, count))).await.unwrap();
         change(&storage, [StreamChange::Handled(handled(&closed, count))]).await;
         kept
     };
@@ -163,7 +166,7 @@ pub(crate) async fn r1_nothing_more_of_a_closed_stream_is_kept(storage: Storage)
     change(&storage, [StreamChange::Began(began(next.clone(), 6, 0))]).await;
     assert_eq!(late(1, 5).await, [OwnerOutcome::Closed; 2], "also when there is another one");
     assert_eq!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(1) }).await, Ok(None));
-    let kept = storage.store_stream_message(message(2, 0), Some(handled(&next, 1)), true).await.unwrap();
+    let kept = storage.store_stream_message(message(2, 0), counted(handled(&next, 1))).await.unwrap();
     assert!(kept.iter().all(|kept| matches!(kept, OwnerOutcome::At(_))), "{kept:?}");
     change(&storage, [StreamChange::Began(began(closed.clone(), 7, 3))]).await;
     assert!(late(1, 4).await.iter().all(|kept| matches!(kept, OwnerOutcome::At(_))));

@@ -150,7 +150,13 @@ async fn a_restart_without_a_flush_loses_only_the_last_messages() {
     with_users(&storage).await;
     keep(&storage, 1..=20).await;
     for number in 21..=40 {
-        storage.store_stream_message(message(number, 0), None, false).await.unwrap();
+        storage
+            .store_stream_message(
+                message(number, 0),
+                crate::StoreOptions { is_durable: false, ..crate::StoreOptions::DURABLE },
+            )
+            .await
+            .unwrap();
     }
     copy_all(dir.path(), left.path());
     drop(storage);
@@ -170,7 +176,12 @@ async fn a_torn_journal_opens_with_all_that_came_before() {
     let (dir, left) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let storage = Storage::open_embedded(dir.path(), options).unwrap();
     fill(&storage).await;
+    // The last change is torn, so its flush has not ended.
+    let flushed = Path::new(keys::FJALL_DIRECTORY).join("flushed");
+    let count = std::fs::read(dir.path().join(&flushed)).unwrap();
+    storage.run(CreateAccount { user: jid("romeo@example.com"), account: account(2) }).await.unwrap();
     copy_all(dir.path(), left.path());
+    std::fs::write(left.path().join(flushed), count).unwrap();
     drop(storage);
     let journals = std::fs::read_dir(left.path().join(keys::FJALL_DIRECTORY)).unwrap();
     let mut journals = journals.map(|entry| entry.unwrap().path());

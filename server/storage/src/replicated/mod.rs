@@ -29,6 +29,7 @@
 //! - `SetCredentials` sets the same credentials again.
 //! - `DeleteAccount` finds no account and returns `false`. Without reading first, it could delete an account that was
 //!   created since.
+//! - `BeginDeletion` is like `DeleteAccount`. `ContinueDeletion` makes the next step.
 //! - `SetDisabled` sets the same state again. Without reading first, it could undo a later change by somebody else.
 //! - `ChangeRoster`: a set writes the same item again and causes one more push. A removal fails with
 //!   [`RosterError::UnknownItem`]. A subscription stanza leads to the same state, and is routed again if the RFC says
@@ -52,6 +53,7 @@
 //! - `SweepMessages` deletes further expired messages.
 //! - `StoreStreamMessage` leaves the number of handled stanzas unchanged. A message with the same position in its stream is
 //!   not stored again, even if it was deleted since. Otherwise it has the effect of `StoreMessage`.
+//! - `StoreOfflineMessage` has the effect of one of these two.
 //! - `ChangeStreams` leads to the same records, since numbers only increase. Without reading first, it could restore
 //!   the record of a stream that has ended since.
 //! - `BeginRestore`, `RestoreRows` and `FinishRestore` have the same effect again. They are refused if another restore
@@ -89,7 +91,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::embedded::Embedded;
 use super::{Answer, Command, Query, Reply, StorageBackend, StorageError};
-use crate::{StoreMessage, StoreStreamMessage};
+use crate::{StoreMessage, StoreOfflineMessage, StoreStreamMessage};
 
 use lag::Lag;
 use lanes::{Lanes, Way};
@@ -328,9 +330,7 @@ impl StorageBackend for Replicated {
             if is_in_order(&command) { self.deadlines.request * 3 } else { self.deadlines.request };
         let deadline = Instant::now() + deadline;
         let elsewhere = RetryPolicy { deadline, elsewhere: true, again: false, here: false };
-        let (Command::StoreMessage(message)
-        | Command::StoreStreamMessage(StoreStreamMessage { message, .. })) = &command
-        else {
+        let Some(message) = message_of(&command) else {
             return self.write_until(command, elsewhere).await;
         };
         let is_replica = || self.current_replica().is_some();
@@ -404,7 +404,17 @@ fn not_done(why: String, is_known: bool) -> StorageError {
 /// ones of its sender, the receiver would get it after them. Therefore it waits longer than other changes, until the
 /// log gives it up. Then it is certain that it was not stored, and the sender can be told.
 fn is_in_order(command: &Command) -> bool {
-    matches!(command, Command::StoreMessage(_) | Command::StoreStreamMessage(_) | Command::ChangeStreams(_))
+    message_of(command).is_some() || matches!(command, Command::ChangeStreams(_))
+}
+
+/// The message that a change stores.
+fn message_of(command: &Command) -> Option<&StoreMessage> {
+    match command {
+        Command::StoreMessage(message)
+        | Command::StoreStreamMessage(StoreStreamMessage { message, .. })
+        | Command::StoreOfflineMessage(StoreOfflineMessage { message, .. }) => Some(message),
+        _ => None,
+    }
 }
 
 /// The sender whose messages have to stay in order.

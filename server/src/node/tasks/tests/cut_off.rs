@@ -54,7 +54,10 @@ struct DelayedStore {
 #[async_trait]
 impl StorageBackend for DelayedStore {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        if matches!(command, Command::StoreMessage(_) | Command::StoreStreamMessage(_)) {
+        if matches!(
+            command,
+            Command::StoreMessage(_) | Command::StoreStreamMessage(_) | Command::StoreOfflineMessage(_)
+        ) {
             if self.delays.refuses_messages.load(Ordering::SeqCst) {
                 return Err(StorageError::NoRoomInGroup);
             }
@@ -69,7 +72,10 @@ impl StorageBackend for DelayedStore {
         }
         let (before, after) = match command {
             Command::ChangeStreams(_) => (Some(&self.delays.records), Some(&self.delays.record_replies)),
-            Command::StoreStreamMessage(_) => (None, Some(&self.delays.message_replies)),
+            Command::StoreStreamMessage(_)
+            | Command::StoreOfflineMessage(crate::storage::StoreOfflineMessage {
+                handled: Some(_), ..
+            }) => (None, Some(&self.delays.message_replies)),
             Command::PutPrivateWithQuota(_) => (Some(&self.delays.private_xml), None),
             Command::ClaimInbox(_) => {
                 self.delays.claim_count.fetch_add(1, Ordering::SeqCst);

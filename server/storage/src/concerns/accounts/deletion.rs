@@ -1,23 +1,158 @@
 //! The deletion of an account: deletes its rows, and ends its subscriptions and affiliations in rosters, pubsub nodes and rooms.
+//!
+//! Whatever can be large is deleted first, in steps that are changes of their own, so that other changes run between
+//! them. The account exists and is disabled until the last step, and its rows are consistent after each one.
 
+use althing_cluster::disk::Room;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::RosterItem;
+use althing_proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
-use super::{ACCOUNTS, DELETIONS};
-use crate::concern::{Fault, ReadRows, Rows, Tx};
+use super::{ACCOUNTS, BEING_DELETED, DELETIONS, DISABLED, DeleteAccount};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::documents;
 use crate::concerns::keyspaces;
-use crate::concerns::pubsub::memberships;
+use crate::concerns::pubsub::{DeletePubsubNode, NODES, memberships};
 use crate::concerns::rooms;
 use crate::concerns::rosters::{self, ROSTERS};
 use crate::embedded::view::{Batch, View};
-use crate::take_messages;
+use crate::{Command, Storage, StorageError, take_messages};
 
 /// Maximum number of rows that are deleted in one batch. A larger batch would block readers for too long.
 pub(crate) const DELETIONS_PER_BATCH: usize = 1_000;
 
 /// Maximum number of contacts, pubsub nodes and rooms that are changed in one batch, since each of them changes several more rows.
 const CONTACTS_PER_BATCH: usize = 200;
+
+/// Maximum number of accounts in the answer to [`ListDeletions`].
+const LISTED_DELETIONS: usize = 1_000;
+
+/// Disables an account, and marks it as being deleted. Returns `false` if there is no such account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BeginDeletion {
+    /// The user.
+    pub user: BareJid,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+impl Change for BeginDeletion {
+    type Outcome = bool;
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        if !rows.has_account(&self.user)? {
+            return Ok(false);
+        }
+        rows.put(DISABLED.of(&self.user), &self.now)?;
+        rows.put(BEING_DELETED.of(&self.user), &self.now)?;
+        Ok(true)
+    }
+}
+
+/// One step of a deletion that has begun. Returns whether another step is needed. A step that arrives late does nothing,
+/// even if the name has a new owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContinueDeletion {
+    /// The user.
+    pub user: BareJid,
+}
+
+impl Change for ContinueDeletion {
+    type Outcome = bool;
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let user = self.user;
+        if rows.get(&BEING_DELETED.of(&user))?.is_none() {
+            return Ok(false);
+        }
+        if take_messages(rows, &user)? || end_ties(rows, &user)? || delete_nodes(rows, &user)? {
+            return Ok(true);
+        }
+        delete(rows, user)?;
+        Ok(false)
+    }
+}
+
+/// Deletes some of the roster items and room memberships of a user. Returns whether there may be more.
+fn end_ties(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
+    let roster = ROSTERS.of(user);
+    let mut keys = rows.keys(&roster, CONTACTS_PER_BATCH + 1)?;
+    keys.retain(|key| *key != roster);
+    keys.extend(rows.keys(&rooms::MEMBERSHIPS.of(user), CONTACTS_PER_BATCH.saturating_sub(keys.len()))?);
+    let has_more = keys.len() >= CONTACTS_PER_BATCH;
+    for key in keys {
+        end_tie(rows, user, &key)?;
+        rows.remove(key);
+    }
+    Ok(has_more)
+}
+
+/// Deletes some of the pubsub nodes of a user. Returns whether there may be more.
+fn delete_nodes(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Refusal> {
+    let prefix = NODES.of(user);
+    let keys = rows.keys(&prefix, CONTACTS_PER_BATCH)?;
+    for key in &keys {
+        if rows.writes() >= DELETIONS_PER_BATCH {
+            return Ok(true);
+        }
+        let node = String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned();
+        DeletePubsubNode { owner: user.clone(), node }.apply(rows)?;
+    }
+    Ok(keys.len() == CONTACTS_PER_BATCH)
+}
+
+/// Accounts whose deletion has begun and is not finished.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListDeletions;
+
+impl Question for ListDeletions {
+    type Answer = Vec<BareJid>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<BareJid>, Fault> {
+        rows.scan(&[BEING_DELETED.kind()], None, LISTED_DELETIONS, |key, _| BEING_DELETED.user(&key))
+    }
+}
+
+impl Storage {
+    /// Deletes an account as [`DeleteAccount`] does, without delaying other changes. Returns `false` if there is no such
+    /// account.
+    ///
+    /// # Errors
+    /// The same as for every write. If the deletion has begun, [`finish_deletions`](Self::finish_deletions) completes it.
+    pub async fn delete_account(&self, user: &BareJid, now: Timestamp) -> Result<bool, StorageError> {
+        let begin = BeginDeletion { user: user.clone(), now };
+        if !self.engine.has_version(Command::from(begin.clone()).since()) {
+            return self.run(DeleteAccount { user: user.clone() }).await;
+        }
+        let exists = self.run(begin).await?;
+        while exists && self.run(ContinueDeletion { user: user.clone() }).await? {}
+        Ok(exists)
+    }
+
+    /// Completes the deletions that a crash or an error has interrupted. Returns their accounts.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn finish_deletions(&self) -> Result<Vec<BareJid>, StorageError> {
+        if !self.engine.has_version(crate::Query::from(ListDeletions).since()) {
+            return Ok(Vec::new());
+        }
+        let users = self.ask(ListDeletions).await?;
+        for user in &users {
+            while self.run(ContinueDeletion { user: user.clone() }).await? {}
+        }
+        Ok(users)
+    }
+}
 
 /// Deletes the rows in one batch if they fit. If not, the same batch marks the deletion as unfinished, and later
 /// batches delete the rest ([`finish_deletion`]), if necessary after a crash.
@@ -36,7 +171,7 @@ pub(super) fn delete(rows: &mut Tx<'_, '_>, user: BareJid) -> Result<bool, Fault
 /// Deletes rows of the account, up to the limits of a batch. Returns whether all are deleted. The roster item for a
 /// contact is deleted in the same batch in which the contact's roster is changed, so this happens exactly once.
 fn clear(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
-    let (roster, mut contacts) = (ROSTERS.of(user), 0);
+    let mut contacts = 0;
     // Reads one more than is deleted, to know whether rows are left.
     let keys = belongings(rows, user, DELETIONS_PER_BATCH + 1)?;
     let is_all = keys.len() <= DELETIONS_PER_BATCH;
@@ -44,18 +179,22 @@ fn clear(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
         if contacts == CONTACTS_PER_BATCH {
             return Ok(false);
         }
-        if key.starts_with(&roster)
-            && key != roster
-            && let Some(item) = rows.read::<RosterItem>(&key)?
-        {
-            contacts += 1;
-            rosters::end_with(rows, user, &item)?;
-        } else if memberships::end_with(rows, user, &key)? || rooms::end_membership(rows, user, &key)? {
-            contacts += 1;
-        }
+        contacts += usize::from(end_tie(rows, user, &key)?);
         rows.remove(key);
     }
     Ok(is_all && !take_messages(rows, user)?)
+}
+
+/// Changes the rows of others that belong to a row of `user`. Returns whether the row is of a kind that has such rows.
+fn end_tie(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
+    if ROSTERS.has(key)
+        && key != ROSTERS.of(user)
+        && let Some(item) = rows.read::<RosterItem>(key)?
+    {
+        rosters::end_with(rows, user, &item)?;
+        return Ok(true);
+    }
+    Ok(memberships::end_with(rows, user, key)? || rooms::end_membership(rows, user, key)?)
 }
 
 /// Up to `limit` keys of rows that are deleted with the account.

@@ -1,0 +1,102 @@
+//! The messages that wait for an absent user: what a spammer can fill, and how an operator removes them.
+
+#![allow(clippy::unwrap_used, reason = "the whole file is a test")]
+
+use std::process::Command;
+
+use althing_tests::client::{Client, stanza_error};
+use althing_tests::cluster::TestCluster;
+use althing_tests::friends::{add_contact, subscribe};
+use althing_tests::login::{Account, connect, newcomer, register_at};
+use althing_tests::node::TestNode;
+use althing_tests::setup::binary;
+
+/// Sends messages to `to`, and returns how many are not refused.
+async fn accepted(sender: &mut Client, to: &str, count: usize) -> usize {
+    for number in 0..count {
+        let message =
+            format!("<message to='{to}' id='m{number}' type='chat'><body>{number}</body></message>");
+        sender.send(&message).await.unwrap();
+    }
+    // The answer follows the errors for earlier messages (RFC 6120 §10.1).
+    sender.send("<iq type='get' id='last'><ping xmlns='urn:xmpp:ping'/></iq>").await.unwrap();
+    let mut refused = 0;
+    loop {
+        let stanza = sender.recv().await.unwrap();
+        if stanza.attr("id") == Some("last") {
+            return count - refused;
+        }
+        if stanza.name() == "message" {
+            assert_eq!(stanza_error(&stanza).unwrap(), "resource-constraint");
+            refused += 1;
+        }
+    }
+}
+
+fn user_command(node: &TestNode, words: &[&str]) -> String {
+    let mut command = Command::new(binary().unwrap());
+    let output = command.arg("user").args(words).env("ALTHING_CONFIG", node.setup().file()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test]
+async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
+    let cluster = TestCluster::start(3, "[offline]\nmessages = 100\n").await.unwrap();
+    let absent = Account::fresh("juliet");
+    register_at(&cluster.endpoint(0), &absent).await.unwrap();
+    let to = absent.bare("localhost");
+    let mut friend = newcomer(&cluster.endpoint(1), "nurse").await.unwrap();
+    let mut juliet = connect(&cluster.endpoint(0), &absent, "phone").await.unwrap();
+    add_contact(&mut juliet, friend.bare(), "/>").await.unwrap();
+    juliet.close().await.unwrap();
+
+    let mut spammers = Vec::new();
+    for (node, share) in [(0, 20), (1, 20), (2, 0)] {
+        let mut spammer = newcomer(&cluster.endpoint(node), "spammer").await.unwrap();
+        assert_eq!(accepted(&mut spammer, &to, 120).await, share);
+        spammers.push(spammer.bare().to_owned());
+    }
+    assert_eq!(accepted(&mut friend, &to, 30).await, 30);
+
+    user_command(cluster.node(0), &["delete", &spammers[0]]);
+    for (spammer, removed) in
+        spammers.iter().zip(["20 waiting messages removed from 1", "20 waiting", "0 waiting"])
+    {
+        let said = user_command(cluster.node(2), &["purge-sent", spammer]);
+        assert!(said.starts_with(&format!("{spammer}: {removed}")), "{said}");
+    }
+    let mut juliet = connect(&cluster.endpoint(2), &absent, "phone").await.unwrap();
+    juliet.send("<presence/>").await.unwrap();
+    for number in 0..30 {
+        let message = juliet.recv_until(|stanza| stanza.name() == "message").await.unwrap();
+        assert_eq!(
+            (message.attr("from"), message.attr("id")),
+            (Some(friend.jid()), Some(&*format!("m{number}")))
+        );
+    }
+}
+
+#[tokio::test]
+async fn only_messages_to_absent_strangers_have_a_rate() {
+    let node = TestNode::start("[offline]\nto_strangers_per_hour = 10\n").await.unwrap();
+    let mut clients = Vec::new();
+    for name in ["sender", "contact", "present", "absent", "other"] {
+        let mut client = newcomer(&node.endpoint(), name).await.unwrap();
+        if !matches!(name, "absent" | "other") {
+            client.come_online().await.unwrap();
+        }
+        clients.push(client);
+    }
+    let Ok([mut sender, mut contact, present, absent, other]) = <[Client; 5]>::try_from(clients) else {
+        unreachable!("there are five")
+    };
+    subscribe(&mut sender, &mut contact).await.unwrap();
+    let away = contact.bare().to_owned();
+    contact.close().await.unwrap();
+
+    assert_eq!(accepted(&mut sender, absent.bare(), 6).await, 6);
+    assert_eq!(accepted(&mut sender, other.bare(), 6).await, 4);
+    assert_eq!(accepted(&mut sender, present.bare(), 20).await, 20);
+    assert_eq!(accepted(&mut sender, &away, 20).await, 20);
+}

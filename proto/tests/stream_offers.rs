@@ -67,3 +67,23 @@ fn people_without_an_account_get_a_random_name() {
     assert!(!other.feed(HEADER.replace("example.com", "example.net")).contains("ANONYMOUS"));
     assert!(other.feed(auth).contains("<invalid-mechanism/>"));
 }
+
+/// RFC 6120 §4.7.2: the header of the server is addressed to the bare JID of the client, also before an error.
+#[test]
+fn the_header_is_addressed_to_the_account_that_the_client_names() {
+    let answer = |attributes: &str| {
+        let header = format!(
+            "<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' {attributes}>"
+        );
+        Shell::new(config(), Transport::Plain).feed(header)
+    };
+    for rest in ["version='1.0'", "version='0.9'", "version='1.0' to='unknown.example'"] {
+        for from in ["Nurse@example.com", "nurse@example.com/kitchen"] {
+            let answer = answer(&format!("from='{from}' {rest}"));
+            assert!(answer.contains(" to='nurse@example.com' "), "{answer}");
+            assert_eq!(answer.matches("<stream:stream").count(), 1, "{answer}");
+        }
+        assert!(!answer(&format!("from='a@b@c' {rest}")).contains(" to="));
+        assert!(!answer(rest).contains(" to="));
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::error::{StreamCondition, StreamError};
 use super::framing::Framing;
-use crate::jid::{self, BareJid, DomainPart, Jid};
+use crate::jid::{self, BareJid, DomainPart};
 use crate::ns;
 use crate::xml::build::LANG;
 use crate::xml::reader::StreamHeader;
@@ -14,8 +14,6 @@ const MAX_LANG: usize = 64;
 /// The contents of a valid client header.
 pub(super) struct Opening {
     pub(super) domain: DomainPart,
-    /// The `from`, if it is a valid JID.
-    pub(super) from: Option<Jid>,
     /// The `xml:lang`, if it has the form of a language tag.
     pub(super) lang: Option<String>,
 }
@@ -50,9 +48,13 @@ pub(super) fn check(header: &StreamHeader, domains: &[DomainPart]) -> Result<Ope
     };
     Ok(Opening {
         domain: domain.ok_or(StreamCondition::HostUnknown)?.clone(),
-        from: header.from.as_deref().and_then(|from| jid::parse(from).ok()),
         lang: header.lang.clone().filter(|lang| is_language_tag(lang)),
     })
+}
+
+/// The `to` of the server's header: the bare JID of the client's `from`, if that is a valid address (§4.7.2).
+pub(super) fn addressee(header: &StreamHeader) -> Option<BareJid> {
+    Some(jid::parse(header.from.as_deref()?).ok()?.into_bare())
 }
 
 /// Whether a version is 1.0 or later. The two numbers are compared separately (§4.7.5).
@@ -70,12 +72,12 @@ fn is_language_tag(lang: &str) -> bool {
 }
 
 /// Writes the server's header: the XML declaration and `<stream:stream>`, or the element `<open/>` (RFC 7395 §3.4).
-/// `to` is the `from` of the client's header (§4.7.2).
+/// `to` is the [`addressee`].
 pub(super) fn write(
     framing: Framing,
     id: &str,
     from: Option<&DomainPart>,
-    to: Option<&Jid>,
+    to: Option<&BareJid>,
     out: &mut Vec<u8>,
 ) {
     match framing {
@@ -162,19 +164,9 @@ mod tests {
     }
 
     #[test]
-    fn senseless_from_and_lang_are_left_out() {
-        let opening = header(|h| {
-            h.from = Some("Juliet@example.com".into());
-            h.lang = Some("de-AT".into());
-        });
-        let opening = opening.ok().unwrap();
-        assert_eq!(opening.from.unwrap().as_str(), "juliet@example.com");
-        assert_eq!(opening.lang.as_deref(), Some("de-AT"));
-        let opening = header(|h| {
-            h.from = Some("a@b@c".into());
-            h.lang = Some("'><x".into());
-        });
-        let opening = opening.ok().unwrap();
-        assert!(opening.from.is_none() && opening.lang.is_none());
+    fn a_senseless_lang_is_left_out() {
+        let lang = |lang: &str| header(|h| h.lang = Some(lang.into())).ok().unwrap().lang;
+        assert_eq!(lang("de-AT").as_deref(), Some("de-AT"));
+        assert_eq!(lang("'><x"), None);
     }
 }

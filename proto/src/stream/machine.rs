@@ -14,7 +14,7 @@ use super::state::State;
 use super::websocket::WebSocket;
 use super::{features, header};
 use crate::entropy::Entropy;
-use crate::jid::{BareJid, DomainPart, FullJid, Jid};
+use crate::jid::{BareJid, DomainPart, FullJid};
 use crate::ns;
 use crate::sasl::{Mechanism, TlsInfo};
 use crate::time::Timestamp;
@@ -287,9 +287,14 @@ impl StreamMachine {
         if matches!(self.state, State::Ending { .. }) {
             return;
         }
+        let to = header::addressee(header);
         let opening = match header::check(header, &self.config.domains) {
             Ok(opening) => opening,
-            Err(error) => return self.fail(error, out),
+            Err(error) => {
+                // §4.9.1.2: the error follows a complete header, to which §4.7.2 applies too.
+                self.send_header(to.as_ref(), out);
+                return self.fail(error, out);
+            }
         };
         let State::Header { user } = std::mem::replace(&mut self.state, State::Login) else {
             return self.fail(StreamCondition::BadFormat.into(), out);
@@ -297,7 +302,7 @@ impl StreamMachine {
         let moved = user.as_ref().is_some_and(|user| user.domain().as_str() != opening.domain.as_str());
         self.domain = Some(opening.domain);
         self.lang = opening.lang;
-        self.send_header(opening.from.as_ref(), out);
+        self.send_header(to.as_ref(), out);
         if moved {
             let text = "the login was for another domain";
             return self.fail(StreamError::new(StreamCondition::NotAuthorized, text), out);
@@ -314,7 +319,7 @@ impl StreamMachine {
         }
     }
 
-    fn send_header(&mut self, to: Option<&Jid>, out: &mut Output<'_>) {
+    fn send_header(&mut self, to: Option<&BareJid>, out: &mut Output<'_>) {
         let id = self.entropy.token(STREAM_ID_BYTES);
         let from = self.domain.as_ref().or(self.config.domains.first());
         match out.framing() {

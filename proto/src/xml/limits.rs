@@ -31,10 +31,17 @@ impl Limits {
     pub const AFTER_LOGIN: Limits =
         Limits { stanza_bytes: 256 * 1024, depth: 64, attributes: 64, children: 4096 };
 
-    /// For XML that this server has written, see [`own`](super::own). Only the depth is limited, far above that of a
-    /// wrapped stanza, because trees are written and dropped by recursion.
-    pub const OWN: Limits =
-        Limits { stanza_bytes: usize::MAX, depth: 512, attributes: usize::MAX, children: usize::MAX };
+    /// The highest [`depth`](Self::depth) that a stream may permit.
+    pub const MAX_DEPTH: usize = 1_024;
+
+    /// For XML that this server has written, see [`own`](super::own). Only the depth is limited, to that of the
+    /// deepest stanza in its wrappers, because trees are written and dropped by recursion.
+    pub const OWN: Limits = Limits {
+        stanza_bytes: usize::MAX,
+        depth: Self::MAX_DEPTH + 64,
+        attributes: usize::MAX,
+        children: usize::MAX,
+    };
 }
 
 /// Maximum number of namespace declarations in scope, on all levels. Each prefixed name is searched among them, so this

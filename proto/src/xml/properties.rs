@@ -2,12 +2,15 @@
 
 use minidom::{Element, Node};
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use rxml::{Namespace, NcName};
 
 use super::limits::Limits;
+use super::own;
 use super::reader::{StreamReader, XmlError, XmlEvent};
 use super::writer::{to_string, write_element};
 use crate::ns;
+use crate::stanza::Stanza;
 
 const HEADER: &str = "<?xml version='1.0'?><stream:stream xmlns='jabber:client' \
      xmlns:stream='http://etherx.jabber.org/streams' xmlns:p='urn:p' to='example.net' version='1.0'>";
@@ -209,5 +212,94 @@ proptest! {
         let whole = read([head, &bytes[..]], Limits::BEFORE_LOGIN);
         let document = [head, &bytes[..]].concat();
         prop_assert_eq!(read(document.chunks(1), Limits::BEFORE_LOGIN), whole);
+    }
+}
+
+/// The text of an element as a peer may write it: with prefixes, references, CDATA sections and long values.
+fn peer_xml() -> impl Strategy<Value = String> {
+    use proptest::sample::{select, subsequence};
+
+    let pieces =
+        ["a", "é", "\u{10FFFF}", ">", " ", "\n", "\r", "\t", "&#13;", "&#9;", "&lt;", "&apos;", "\"", "]"];
+    let text = move || {
+        let repeats = prop_oneof![20 => Just(1_usize), 1 => 1_000_usize..3_000];
+        (proptest::collection::vec(select(pieces.to_vec()), 0..5), repeats)
+            .prop_map(|(pieces, repeats)| pieces.concat().repeat(repeats))
+    };
+    let tag = move || {
+        let names = select(vec!["a", "é", "message", "p:a", "q:a", "stream:a", "xml:a"]);
+        let declarations = vec![" xmlns:p='urn:q'", " xmlns:stream='urn:&apos;'", " xmlns:a1='urn:a1'"];
+        let defaults =
+            select(vec![None, None, Some(""), Some(ns::CLIENT), Some(ns::STREAM), Some(ns::SERVER)]);
+        let attributes = subsequence(vec!["b", "xml:lang", "p:b", "q:c", "q:xmlns", "stream:d"], 0..4);
+        (names, defaults, subsequence(declarations, 0..2), attributes, text()).prop_map(
+            |(name, default, declarations, attributes, value)| {
+                let default = default.map(|default| format!(" xmlns='{default}'")).unwrap_or_default();
+                let attributes: String = attributes.iter().map(|name| format!(" {name}='{value}'")).collect();
+                (name, format!("<{name}{default}{}{attributes}>", declarations.concat()))
+            },
+        )
+    };
+    let leaf = prop_oneof![
+        text(),
+        text().prop_map(|text| format!("<![CDATA[{text}]]>")),
+        tag().prop_map(|(name, start)| format!("{start}</{name}>")),
+    ];
+    leaf.prop_recursive(6, 30, 4, move |inner| {
+        (tag(), proptest::collection::vec(inner, 1..4))
+            .prop_map(|((name, start), content)| format!("{start}{}</{name}>", content.concat()))
+    })
+}
+
+/// The message with this content, if a stream with these limits accepts it.
+fn accepted(content: &str, limits: Limits) -> Option<Element> {
+    let mut reader = StreamReader::new(limits);
+    assert!(matches!(reader.next(&mut HEADER.as_bytes()), Ok(Some(XmlEvent::StreamStart(_)))));
+    let message = format!("<message xmlns:q='urn:q' q:a='1'>{content}</message>");
+    match reader.next(&mut message.as_bytes()) {
+        Ok(Some(XmlEvent::Element(element))) => Some(element),
+        _ => None,
+    }
+}
+
+/// Checks the forms in which the server keeps XML: a stanza in a buffer, a stanza in the store, and a payload.
+fn assert_is_read_again(message: &Element) {
+    let stanza = Stanza::parse(message.clone()).unwrap();
+    for xml in [&stanza.to_bytes()[..], &stanza.to_standalone()] {
+        assert!(Stanza::from_own(xml).unwrap().element() == message, "{}", String::from_utf8_lossy(xml));
+    }
+    for payload in message.children() {
+        let xml = to_string(payload, ns::CLIENT);
+        assert!(own::read(xml.as_bytes()).unwrap() == *payload, "{xml}");
+    }
+}
+
+proptest! {
+    // `PROPTEST_RNG_SEED` and `PROPTEST_CASES` choose other documents.
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn whatever_a_stream_accepts_is_read_again(content in peer_xml()) {
+        let message = accepted(&content, Limits::AFTER_LOGIN);
+        prop_assume!(message.is_some());
+        assert_is_read_again(&message.unwrap());
+    }
+}
+
+/// Each of these exceeds a limit of the stream when it is written again.
+#[test]
+fn stanzas_that_grow_beyond_the_limits_of_their_stream_are_read_again() {
+    let limits = Limits { depth: Limits::MAX_DEPTH, ..Limits::AFTER_LOGIN };
+    let (pairs, long) = ((Limits::MAX_DEPTH - 2) / 2, "u".repeat(256));
+    for content in [
+        format!("<a b=\"{}\"/>", "'".repeat(60_000)),
+        format!("<a xmlns:n='{long}'>{}</a>", "<n:a/>".repeat(4_000)),
+        format!("{}<a/>{}", "<p:a><q:a>".repeat(pairs), "</q:a></p:a>".repeat(pairs)),
+    ] {
+        let message = accepted(&content, limits).unwrap();
+        assert_is_read_again(&message);
+        // The wrappers of a carbon copy or of a result from the archive.
+        let wrapped = format!("<a><b><c>{}</c></b></a>", to_string(&message, ns::CLIENT));
+        assert!(own::read(wrapped.as_bytes()).is_ok());
     }
 }

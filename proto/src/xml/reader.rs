@@ -281,6 +281,8 @@ impl StreamReader {
             }
             RawEvent::ElementHeadClose(_) => self.head_complete(),
             RawEvent::Text(_, text) => match self.open.last_mut() {
+                // An empty CDATA section is no text.
+                Some(_) if text.is_empty() => Ok(None),
                 Some(open) => {
                     // Long text arrives in several events.
                     open.element.append_text(text);

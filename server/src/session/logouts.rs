@@ -26,8 +26,12 @@ const MAX_WAITING: usize = if cfg!(test) { 5_000 } else { 65_536 };
 /// How many sessions of a lost node are recorded at a time.
 const LOST_SESSIONS_PER_BATCH: usize = 4_096;
 
-/// Longest presence that is stored. A longer one is replaced by a presence without content.
-const MAX_PRESENCE_BYTES: usize = 2_048;
+/// Maximum size of the presences in these logouts, in bytes.
+const MAX_WAITING_BYTES: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
+
+/// Longest presence that is stored: twice of what a client may broadcast. The limit only ensures that each logout fits into
+/// one write.
+const MAX_PRESENCE_BYTES: usize = 32 << 10;
 
 /// How long the end of a session waits until its logout is stored. Contacts that are notified then can already ask for its time.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(250);
@@ -49,6 +53,8 @@ pub struct Logouts {
 #[derive(Debug, Default)]
 struct State {
     waiting: HashMap<BareJid, Waiting>,
+    /// The size of their presences.
+    bytes: usize,
     /// Whether a task is writing. It continues until nothing is left.
     writing: bool,
 }
@@ -66,6 +72,7 @@ struct Waiting {
 pub fn logout(jid: &FullJid, at: Timestamp, last: &Stanza) -> Logout {
     let mut presence = last.to_standalone();
     if presence.len() > MAX_PRESENCE_BYTES {
+        tracing::warn!(%jid, bytes = presence.len(), "the last presence is too large and is stored without content");
         presence = crate::core::known_presences::unavailable(jid, jid.to_bare()).to_standalone();
     }
     Logout { user: jid.to_bare(), at, presence: presence.into() }
@@ -78,15 +85,18 @@ impl Logouts {
         let (done, recorded) = oneshot::channel();
         let begin = {
             let mut state = node.logouts().state.lock();
-            let full = state.waiting.len() >= MAX_WAITING && !state.waiting.contains_key(&logout.user);
+            let state = &mut *state;
+            let full = state.waiting.len() >= MAX_WAITING && !state.waiting.contains_key(&logout.user)
+                || state.bytes + logout.presence.len() > MAX_WAITING_BYTES;
             if full {
                 node.metrics.dropped(Dropped::LogoutsFull);
                 false
             } else {
                 let Logout { user, at, presence } = logout;
-                let new = || Waiting { at, presence: presence.clone(), done: Vec::new() };
+                let new = || Waiting { at, presence: Bytes::new(), done: Vec::new() };
                 let waiting = state.waiting.entry(user).or_insert_with(new);
                 if at >= waiting.at {
+                    state.bytes = state.bytes - waiting.presence.len() + presence.len();
                     (waiting.at, waiting.presence) = (at, presence);
                 }
                 waiting.done.push(done);
@@ -113,6 +123,7 @@ impl Logouts {
         let users: Vec<BareJid> = state.waiting.iter().map_while(fitting).collect();
         for user in users {
             if let Some(waiting) = state.waiting.remove(&user) {
+                state.bytes -= waiting.presence.len();
                 logouts.push(Logout { user, at: waiting.at, presence: waiting.presence });
                 done.extend(waiting.done);
             }
@@ -262,13 +273,24 @@ mod tests {
         assert_eq!(last(2).await, None);
     }
 
+    fn with_status(number: usize, bytes: usize) -> Logout {
+        let xml = format!("<presence type='unavailable'><status>{}</status></presence>", "x".repeat(bytes));
+        logout(&jid(number), Timestamp::from_millis(1), &Stanza::from_own(xml.as_bytes()).unwrap())
+    }
+
     #[test]
-    fn a_long_presence_is_not_kept() {
-        let xml = format!(
-            "<presence xmlns='jabber:client' type='unavailable'><status>{}</status></presence>",
-            "x".repeat(MAX_PRESENCE_BYTES)
-        );
-        let long = Stanza::parse(xml.parse().unwrap()).unwrap();
-        assert!(logout(&jid(1), Timestamp::from_millis(1), &long).presence.len() < 200);
+    fn each_presence_that_a_client_may_send_is_kept_and_each_logout_fits_into_a_write() {
+        assert!(with_status(1, 16 << 10).presence.len() > 16 << 10);
+        assert!(with_status(1, MAX_LOGOUT_BYTES).size() < MAX_LOGOUT_BYTES);
+    }
+
+    #[actix_rt::test]
+    async fn the_bytes_that_wait_are_bounded() {
+        let node = Arc::new(NodeContext::for_tests());
+        let recorded: Vec<_> =
+            (0..100).map(|number| Logouts::note(&node, with_status(number, 16_000))).collect();
+        assert_eq!(node.logouts().state.lock().waiting.len(), MAX_WAITING_BYTES / 16_000);
+        futures_util::future::join_all(recorded).await;
+        assert_eq!(node.logouts().state.lock().bytes, 0);
     }
 }

@@ -12,8 +12,8 @@ pub const MAX_TEXT_BYTES: usize = 1_023;
 /// Maximum number of groups of an item.
 pub const MAX_GROUPS: usize = 64;
 
-/// Maximum length in bytes of the stanza that is stored for a pending subscription request. A longer one is replaced by
-/// a request without extended content.
+/// Maximum length in bytes of the stanza that is stored for a pending subscription request. The server refuses a longer
+/// one. If a node of an earlier release has accepted it, it is replaced by a request without extended content.
 pub const MAX_REQUEST_BYTES: usize = 4_096;
 
 /// The direction of presence between owner and contact (RFC 6121 §2.1.2.5), from the point of view of the owner.

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use althing_proto::jid::BareJid;
-use althing_proto::roster::{Direction, RosterChange, SubscriptionEvent, SubscriptionKind};
-use althing_proto::stanza::{PresenceType, StanzaCondition, StanzaError};
+use althing_proto::roster::{
+    Direction, MAX_REQUEST_BYTES, RosterChange, SubscriptionEvent, SubscriptionKind,
+};
+use althing_proto::stanza::{PresenceType, Stanza, StanzaCondition, StanzaError};
 
 use crate::core::effect::{Audience, Effect, UserEvent};
 use crate::core::pipeline::{Outcome, Packet, View, refusal};
@@ -25,6 +27,13 @@ pub(super) fn outbound(packet: &Packet, kind: PresenceType, view: &View<'_>) -> 
         let text = "a subscription is to the bare JID of somebody else";
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text));
     };
+    let stanza = packet.stanza.with_from(owner.clone()).with_to(contact.clone());
+    // The request is refused before the roster of the sender shows it as pending.
+    if view.node.serves(contact.domain().as_str())
+        && let Err(error) = check_size(kind, &stanza)
+    {
+        return Outcome::refuse(packet, error);
+    }
     let (node, packet) = (Arc::clone(view.node), packet.clone());
     Outcome::later(async move {
         let change = RosterChange::Subscription(SubscriptionEvent {
@@ -43,7 +52,6 @@ pub(super) fn outbound(packet: &Packet, kind: PresenceType, view: &View<'_>) -> 
             .await
         {
             Ok(Ok(changed)) => {
-                let stanza = packet.stanza.with_from(owner.clone()).with_to(contact.clone());
                 if !changed.outcome.route {
                     return changed_effects(&owner, &contact, &changed);
                 }
@@ -79,6 +87,9 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
     };
     let contact = from.to_bare();
     let stanza = packet.stanza.with_from(contact.clone()).with_to(owner.clone());
+    if let Err(error) = check_size(kind, &stanza) {
+        return Outcome::refuse(packet, error);
+    }
     let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
     Outcome::later(async move {
         match node.storage.ask(GetAccount { user: owner.clone() }).await {
@@ -131,6 +142,15 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
             Err(error) => storage_failed(&packet, &error),
         }
     })
+}
+
+/// §3.1.3: a request is stored with all its content until the user answers it, so one that is too large is refused.
+fn check_size(kind: SubscriptionKind, stanza: &Stanza) -> Result<(), StanzaError> {
+    if kind == SubscriptionKind::Subscribe && stanza.to_standalone().len() > MAX_REQUEST_BYTES {
+        let text = format!("a subscription request has at most {MAX_REQUEST_BYTES} bytes");
+        return Err(StanzaError::new(StanzaCondition::PolicyViolation, text));
+    }
+    Ok(())
 }
 
 /// Processes a presence error for the account. If it answers a pending subscription request (§3.1.2), the sessions get

@@ -19,7 +19,7 @@
 //!
 //! "Bounce" returns `service-unavailable` to the sender. "Keep" stores the message until a session is available (XEP-0160), or
 //! bounces it; the second table says which. An account that does not exist is treated like one without
-//! available sessions, so that senders cannot tell them apart.
+//! available sessions, so that senders cannot tell them apart. A message with only a chat state is discarded instead of bounced.
 //!
 //! Where the RFC allows several ways:
 //!
@@ -184,6 +184,17 @@ pub fn policy_of(stanza: &Stanza) -> StoragePolicy {
     policy
 }
 
+/// Whether a message between two users has a chat state (XEP-0085) and nothing that would be stored. If it cannot be delivered,
+/// it is discarded without an error (XEP-0085 §5.8): clients would show the error as a lost message.
+#[must_use]
+pub fn is_chat_state(stanza: &Stanza) -> bool {
+    let message = stanza.element();
+    matches!(stanza.kind(), Kind::Message(MessageType::Chat | MessageType::Normal))
+        && message.children().any(|child| child.has_ns(ns::CHAT_STATES))
+        && !by_content(message).is_pending
+        && !message.has_child("store", ns::HINTS)
+}
+
 /// Whether a chat room archives a message to all occupants. Any content counts, such as a reaction, because no message stays
 /// pending for absent occupants.
 #[must_use]
@@ -298,6 +309,23 @@ mod storage_policy_tests {
             }
         }
         assert_eq!(cells, 19 * CONTENTS.len());
+    }
+
+    #[test]
+    fn only_a_chat_state_without_content_between_users_needs_no_error() {
+        for (kind, content, expected) in [
+            ("chat", STATE.to_owned(), true),
+            ("normal", format!("{STATE}{ASKS}<no-store xmlns='urn:xmpp:hints'/>"), true),
+            ("chat", format!("{STATE}{BODY}<no-store xmlns='urn:xmpp:hints'/>"), false),
+            ("chat", format!("{STATE}{OTHER}"), false),
+            ("chat", format!("{STATE}<store xmlns='urn:xmpp:hints'/>"), false),
+            ("chat", NOTHING.to_owned(), false),
+            // A room learns from the error that its occupant is gone.
+            ("groupchat", STATE.to_owned(), false),
+        ] {
+            let xml = format!("<message type='{kind}'>{content}</message>");
+            assert_eq!(is_chat_state(&Stanza::from_own(xml.as_bytes()).unwrap()), expected, "{xml}");
+        }
     }
 
     /// R7: presence and IQs are never stored.

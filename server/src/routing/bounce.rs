@@ -10,6 +10,7 @@ use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, Sta
 
 use super::inbox_acks::InboxAcks;
 use crate::core::context::NodeContext;
+use crate::core::delivery_rules::is_chat_state;
 use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;
@@ -18,7 +19,7 @@ use crate::storage::{InboxAck, StorageError};
 
 /// No session is available (RFC 6121 §8.5).
 pub fn unavailable(node: &NodeContext, stanza: &Stanza) -> Effects {
-    answer(node, stanza, StanzaCondition::ServiceUnavailable.into())
+    answer_unless_chat_state(node, stanza, StanzaCondition::ServiceUnavailable.into())
 }
 
 /// The receiver's mailbox is full. The sender is told to wait and try again (RFC 6120 §8.3.3.18); nothing is stored.
@@ -30,7 +31,7 @@ pub fn congested(node: &Arc<NodeContext>, stanza: &Stanza) -> Effects {
         InboxAcks::queue(node, InboxAck { user: account, id, device: None });
     }
     let text = "the recipient receives faster than it can handle";
-    answer(node, stanza, StanzaError::new(StanzaCondition::ResourceConstraint, text))
+    answer_unless_chat_state(node, stanza, StanzaError::new(StanzaCondition::ResourceConstraint, text))
 }
 
 /// No session is available, and the message is too large to be stored.
@@ -80,12 +81,21 @@ pub fn detached(node: &NodeContext, stanza: &Stanza) -> Effects {
         return Vec::new();
     }
     let text = "the component of this domain is not connected";
-    answer(node, stanza, StanzaError::new(StanzaCondition::ServiceUnavailable, text))
+    answer_unless_chat_state(node, stanza, StanzaError::new(StanzaCondition::ServiceUnavailable, text))
 }
 
 /// There are no streams to other servers yet, so all other domains are unknown (RFC 6120 §10.4).
 pub fn remote(node: &NodeContext, stanza: &Stanza) -> Effects {
     answer(node, stanza, StanzaCondition::RemoteServerNotFound.into())
+}
+
+/// For a receiver that is absent or busy. The sender of a chat state loses nothing then.
+fn answer_unless_chat_state(node: &NodeContext, stanza: &Stanza, error: StanzaError) -> Effects {
+    if is_chat_state(stanza) {
+        node.metrics.dropped(Dropped::Rule);
+        return Vec::new();
+    }
+    answer(node, stanza, error)
 }
 
 fn answer(node: &NodeContext, stanza: &Stanza, error: StanzaError) -> Effects {

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
-use althing_proto::stanza::{Stanza, StanzaCondition};
+use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
 
 use super::{Discovered, Feature, Module, Spec, is_info};
 use crate::core::effect::Effect;
@@ -72,7 +72,7 @@ impl Module for Disco {
         let found = ask(packet, view);
         let (asked, stored) = (packet.clone(), stored_items(packet, view));
         match &packet.pass {
-            Pass::Account(account) if !packet.is_from_account(account) && node_of(packet).is_none() => {
+            Pass::Account(account) if !packet.is_from_account(account) => {
                 let Some(asker) = packet.stanza.from().map(|from| from.to_bare()) else {
                     return Outcome::refuse(packet, StanzaCondition::ServiceUnavailable);
                 };
@@ -82,14 +82,11 @@ impl Module for Disco {
                         Ok(item) => item,
                         Err(_) => return refusal(&asked, StanzaCondition::InternalServerError),
                     };
-                    let stored = join_all(stored).await.concat();
-                    match item.is_some_and(|item| item.subscription.is_from()) {
-                        true => answer(&asked, with_items(found, stored)).await,
-                        // §8: users who may not see the presence of the account get the same answer as for an unknown account,
-                        // unless the account has something for everybody.
-                        false if stored.is_empty() => refusal(&asked, StanzaCondition::ServiceUnavailable),
-                        false => answer(&asked, Discovered::Items(stored)).await,
-                    }
+                    let found = match item.is_some_and(|item| item.subscription.is_from()) {
+                        true => found,
+                        false => for_stranger(&asked, resolve(found).await),
+                    };
+                    answer(&asked, with_items(found, join_all(stored).await.concat())).await
                 })
             }
             _ if matches!(found, Discovered::Later(_)) || !stored.is_empty() => {
@@ -101,6 +98,32 @@ impl Module for Disco {
             _ => Outcome::Done(answer_stanza(packet, &found).map(Effect::Route).into_iter().collect()),
         }
     }
+}
+
+/// What a user learns who may not see the presence of the account: the same as of an unknown account (§8), except for
+/// nodes, whose modules decide who may see them.
+fn for_stranger(packet: &Packet, found: Discovered) -> Discovered {
+    let is_missing =
+        matches!(&found, Discovered::Refused(error) if error.condition == StanzaCondition::ItemNotFound);
+    if node_of(packet).is_none() || is_missing { of_unknown_account(packet) } else { found }
+}
+
+/// §8: an account that does not exist has no information (rule 1) and an empty list of items (rule 2), for any node.
+fn of_unknown_account(packet: &Packet) -> Discovered {
+    match is_info(packet) {
+        true => Discovered::Refused(StanzaCondition::ServiceUnavailable.into()),
+        false => Discovered::Items(Vec::new()),
+    }
+}
+
+/// The answer that an unknown account gives. `None` if the packet is not a request of service discovery to an account.
+pub(super) fn answer_for_unknown_account(packet: &Packet) -> Option<Stanza> {
+    let query = packet.stanza.payload().filter(|_| packet.stanza.kind() == Kind::Iq(IqType::Get))?;
+    let is_discovery = query.has_ns(ns::DISCO_INFO) || query.has_ns(ns::DISCO_ITEMS);
+    if !is_discovery || !matches!(packet.pass, Pass::Account(_)) {
+        return None;
+    }
+    answer_stanza(packet, &of_unknown_account(packet))
 }
 
 /// The items that the modules read from the store, if the request is for the items of an account.
@@ -156,12 +179,17 @@ fn node_of(packet: &Packet) -> Option<&str> {
     packet.stanza.payload()?.attr("node")
 }
 
-/// Waits for the information if necessary, and creates the effects of the answer.
-async fn answer(packet: &Packet, mut found: Discovered) -> Vec<Effect> {
+/// Waits for the information if necessary.
+async fn resolve(mut found: Discovered) -> Discovered {
     while let Discovered::Later(future) = found {
         found = future.await;
     }
-    answer_stanza(packet, &found).map(Effect::Route).into_iter().collect()
+    found
+}
+
+/// Waits for the information, and creates the effects of the answer.
+async fn answer(packet: &Packet, found: Discovered) -> Vec<Effect> {
+    answer_stanza(packet, &resolve(found).await).map(Effect::Route).into_iter().collect()
 }
 
 /// Creates the answer.

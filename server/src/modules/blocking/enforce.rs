@@ -14,12 +14,13 @@ use althing_proto::stanza::{ErrorType, IqType, Kind, PresenceType, StanzaConditi
 use althing_proto::xml::Element;
 
 use crate::core::context::NodeContext;
-use crate::core::delivery_rules::Rule;
+use crate::core::delivery_rules::{Rule, is_chat_state};
 use crate::core::effect::Effect;
 use crate::core::pipeline::{Effects, Packet, Pass, Verdict, View};
 use crate::core::privacy_rules::Decision;
 use crate::core::session::SessionState;
 use crate::metrics::Dropped;
+use crate::modules::disco;
 use crate::modules::roster::storage_failed;
 use crate::routing::{stored_messages, waiting_messages};
 use crate::storage::CheckPeer;
@@ -87,7 +88,11 @@ fn answers(packet: &Packet, session: &SessionState, node: &NodeContext) -> bool 
 /// Returns the answer to a blocked sender: the same as if the user were absent. The rules for absent users decide it,
 /// so the two answers never differ. A headline, for example, is discarded without an answer in both cases.
 fn blocked(packet: &Packet, node: &NodeContext) -> Effects {
+    if let Some(answer) = disco::answer_for_unknown_account(packet) {
+        return vec![Effect::Route(answer)];
+    }
     let refused = match waiting_messages::rule_without_sessions(&packet.stanza) {
+        _ if is_chat_state(&packet.stanza) => false,
         Rule::Bounce => true,
         // A message that would be stored for an absent user is discarded. The sender sees no difference.
         Rule::StoreForLater => !stored_messages::is_stored_offline(node, &packet.stanza),

@@ -96,7 +96,7 @@ impl RoutingAttempt<'_> {
             }
             Target::Remote => match to_component::find(self.node, stanza) {
                 Some(connection) => self.to_component(routable, connection),
-                None => remote(self.node, stanza),
+                None => self.refuse(routable, |stanza| remote(self.node, stanza)),
             },
         }
     }
@@ -225,7 +225,9 @@ impl RoutingAttempt<'_> {
                     Rule::StoreForLater => self.copies(stanza, &account, |_, _| false),
                     _ => Effects::new(),
                 };
-                return waiting_messages::no_recipient(node, stanza, &account).and(copies);
+                let refusal =
+                    |stanza: &Stanza| waiting_messages::no_recipient(node, stanza, &account).and(copies);
+                return self.refuse(routable, refusal);
             }
             _ => {}
         }
@@ -274,7 +276,7 @@ fn reachable(sessions: &[Receiver]) -> bool {
 }
 
 /// The service of this server that the stanza is for.
-fn service(node: &NodeContext, stanza: &Stanza) -> Option<Pass> {
+pub(super) fn service(node: &NodeContext, stanza: &Stanza) -> Option<Pass> {
     let to = stanza.to().filter(|to| to.node().is_none())?;
     let (config, domain) = (node.config(), to.domain().as_str());
     let pubsub = config.pubsub_host(domain).map(|_| Pass::Service(to.to_bare()));
@@ -440,6 +442,26 @@ impl RoutingAttempt<'_> {
         if let Some(plan) = plan {
             plan.store(self.node, &[], self.take_ack_guard(routable), self.origin);
         }
+    }
+
+    /// Refuses a stanza that has no receiver. A message is stored for its sender first (XEP-0313 §6.1.1), so the other devices
+    /// get its carbon copy before that of the error.
+    fn refuse(&self, mut routable: RoutableStanza, refusal: impl FnOnce(&Stanza) -> Next) -> Next {
+        if !routable.is_stored {
+            return refusal(&routable.stanza);
+        }
+        match self.plan(&mut routable, None) {
+            // The commit must not count the stanza as handled: the error precedes the acknowledgement.
+            Ok(plan) => plan.store(self.node, &[], None, self.origin),
+            Err(instead) => return instead,
+        }
+        let (node, refusal) = (Arc::clone(self.node), refusal(&routable.stanza));
+        let stanza = routable.stanza;
+        Next::Wait(Box::pin(async move {
+            let receiver = stanza.to().map(Jid::to_bare);
+            node.routing().in_flight.wait_until_clear(stanza.from(), receiver.as_ref()).await;
+            refusal.resolve().await
+        }))
     }
 
     /// Prepares a message for the store. If it cannot be stored now, `Err` contains what happens instead.

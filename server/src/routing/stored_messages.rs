@@ -25,9 +25,9 @@ use althing_proto::time::Timestamp;
 use super::deliver::Receiver;
 use super::in_flight::{InFlightGuard, StorePermit};
 use super::notifications::{Notified, Recipient, has_older_session, is_older, notify_sessions};
-use super::router::Origin;
+use super::router::{Origin, service};
 use super::waiting_messages::find_next_recipient;
-use super::{bounce, drive, rooms, to_component, waiting_messages};
+use super::{bounce, drive, waiting_messages};
 use crate::config::Durability;
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
@@ -69,10 +69,11 @@ pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
     // RFC 6120 §10.3.1: a stanza without a recipient is for the sender's own account.
     let is_sent_here = stanza.to().or(stanza.from()).is_some_and(|to| is_ours(node, to));
     let is_sender_here = || stanza.from().is_some_and(|from| is_ours(node, from));
-    let is_for_service = || {
-        stanza.to().is_some_and(|to| rooms::is_room(node, to)) || to_component::find(node, stanza).is_some()
+    // A room, a component, or a domain that cannot be reached. The server itself and its services keep no conversations.
+    let is_for_other_domain = || {
+        stanza.to().is_some_and(|to| !node.serves(to.domain().as_str())) && service(node, stanza).is_none()
     };
-    let has_owner = is_sent_here || policy.archive && is_sender_here() && is_for_service();
+    let has_owner = is_sent_here || policy.archive && is_sender_here() && is_for_other_domain();
     let is_small = || {
         stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= MAX_MESSAGE_BYTES
             || stanza.to_standalone().len() <= MAX_MESSAGE_BYTES

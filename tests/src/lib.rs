@@ -14,6 +14,9 @@
 //! | `client`   | a client that is logged in                                                |
 //! | `component`| an external component                                                     |
 //! | `archive`  | reads the archive like a device that was offline                          |
+//! | `any_xml`  | unusual but valid XML, generated from a seed                              |
+//! | `resumption` | enables and resumes a stream (XEP-0198)                                 |
+//! | `skip`     | reports a test that cannot run on this machine                            |
 //! | `friends`  | rosters and presence between clients                                      |
 //! | `rooms`    | creates and enters chat rooms                                             |
 //! | `away`     | sends offline messages, and receives them later                           |
@@ -29,6 +32,7 @@
 //! | `tidy`     | rules for the source tree: layers, sizes, names                           |
 
 pub mod admin;
+pub mod any_xml;
 pub mod archive;
 pub mod away;
 pub mod client;
@@ -46,10 +50,12 @@ pub mod metrics_used;
 pub mod nemesis;
 pub mod node;
 pub mod random;
+pub mod resumption;
 pub mod rooms;
 pub mod rows;
 pub mod script;
 pub mod setup;
+pub mod skip;
 pub mod socket;
 pub mod stream;
 pub mod talker;

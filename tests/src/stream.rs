@@ -16,7 +16,7 @@ use crate::socket::Socket;
 use crate::tls::{self, Versions};
 
 /// Limits for XML from the server. They are higher than the server's limits for clients.
-const LIMITS: Limits = Limits { stanza_bytes: 8 << 20, depth: 256, attributes: 1024, children: 1 << 20 };
+const LIMITS: Limits = Limits { stanza_bytes: 8 << 20, depth: 2048, attributes: 1024, children: 1 << 20 };
 
 /// An event on a stream.
 #[derive(Debug)]

@@ -193,6 +193,13 @@ pub fn copied(stanza: &Stanza) -> Option<(Way, &Element)> {
     Some((way, original))
 }
 
+/// If a stanza is the copy of a stored message that `account` has received, returns the id of this message.
+#[must_use]
+pub fn id_of_copied(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
+    let (_, original) = copied(stanza).filter(|(way, _)| *way == Way::Received)?;
+    original.children().find(|child| is_id_of(child, account))?.attr("id")?.parse().ok()
+}
+
 #[cfg(test)]
 mod carbons_tests {
     use althing_cluster::node_id::{Incarnation, NodeId};

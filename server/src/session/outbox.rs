@@ -3,6 +3,7 @@
 //! The queue is bounded. If it is long, messages are sent before broadcast presence, and a newer presence of a sender replaces an
 //! older one.
 
+mod carbon_copies;
 mod queue;
 mod stream_management;
 
@@ -28,6 +29,8 @@ use crate::core::pressure::Pressure;
 use crate::metrics::Waiting;
 use crate::routing::inbox_acks::InboxAcks;
 use crate::storage::{DeviceId, InboxAck};
+pub use carbon_copies::MAX_COPIES;
+use carbon_copies::{CarbonCopies, CopyState};
 pub use queue::Entry;
 use queue::Queue;
 pub use stream_management::HandedOver;
@@ -309,9 +312,9 @@ impl Outbox {
             self.change(|queue| {
                 queue.take(|piece| {
                     match piece {
-                        Piece::Stanza(UnacknowledgedStanza { bytes, pending_id, .. }) => {
-                            self.framing.write(&bytes, out);
-                            self.stored.add_to_buffer(pending_id, out.len());
+                        Piece::Stanza(stanza) => {
+                            self.framing.write(&stanza.bytes, out);
+                            self.stored.add_to_buffer(StoredAs::of(&stanza), out.len());
                         }
                         Piece::Element(bytes) | Piece::Enabled(bytes) => self.framing.write(&bytes, out),
                         Piece::Ready(bytes) => out.extend_from_slice(&bytes),
@@ -398,6 +401,22 @@ impl fmt::Debug for Acknowledger {
     }
 }
 
+/// The form in which a stanza brings a stored message to the client.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StoredAs {
+    /// The message itself, which is pending until the client has it.
+    Pending(StanzaId),
+    /// A carbon copy. Its arrival does not end the delivery to other devices.
+    Copy(StanzaId),
+}
+
+impl StoredAs {
+    /// `None` if the stanza has no stored message.
+    pub(super) fn of(stanza: &UnacknowledgedStanza) -> Option<Self> {
+        stanza.pending_id.map(StoredAs::Pending).or(stanza.known.map(StoredAs::Copy))
+    }
+}
+
 /// The stored messages that are on their way to the client.
 #[derive(Debug, Default)]
 pub(super) struct StoredInFlight {
@@ -405,7 +424,8 @@ pub(super) struct StoredInFlight {
     /// Messages that the client has not received yet.
     unreceived: RefCell<HashSet<StanzaId>>,
     /// Messages in the writer's buffer, each with the position of its end.
-    writing: RefCell<VecDeque<(usize, StanzaId)>>,
+    writing: RefCell<VecDeque<(usize, StoredAs)>>,
+    copies: RefCell<CarbonCopies>,
     written: Cell<usize>,
 }
 
@@ -420,9 +440,9 @@ impl StoredInFlight {
     }
 
     /// Records that the writer's buffer contains a stanza, which ends at `end`.
-    pub(super) fn add_to_buffer(&self, id: Option<StanzaId>, end: usize) {
-        if let Some(id) = id {
-            self.writing.borrow_mut().push_back((end, id));
+    pub(super) fn add_to_buffer(&self, stored: Option<StoredAs>, end: usize) {
+        if let Some(stored) = stored {
+            self.writing.borrow_mut().push_back((end, stored));
         }
     }
 
@@ -430,24 +450,35 @@ impl StoredInFlight {
     pub(super) fn written(&self, count: usize) {
         let written = self.written.get() + count;
         self.written.set(written);
-        while let Some(id) = self.take_written(written) {
-            self.arrived(Some(id));
+        while let Some(stored) = self.take_written(written) {
+            self.arrived(Some(stored));
         }
     }
 
     /// Removes the next message that was completely written.
-    fn take_written(&self, written: usize) -> Option<StanzaId> {
+    fn take_written(&self, written: usize) -> Option<StoredAs> {
         let mut writing = self.writing.borrow_mut();
-        let (end, id) = writing.front().copied()?;
+        let (end, stored) = writing.front().copied()?;
         (end <= written).then(|| {
             writing.pop_front();
-            id
+            stored
         })
     }
 
     /// Records that the client has received a stanza.
-    pub(super) fn arrived(&self, id: Option<StanzaId>) {
-        let (Some(id), Some(acknowledger)) = (id, &*self.acknowledger.borrow()) else { return };
+    pub(super) fn arrived(&self, stored: Option<StoredAs>) {
+        let id = match stored {
+            None => return,
+            Some(StoredAs::Pending(id)) => id,
+            Some(StoredAs::Copy(id)) => {
+                self.copies.borrow_mut().mark_received(id);
+                if !self.unreceived.borrow().contains(&id) {
+                    return;
+                }
+                id
+            }
+        };
+        let Some(acknowledger) = &*self.acknowledger.borrow() else { return };
         self.unreceived.borrow_mut().remove(&id);
         acknowledger.mark_received(id);
     }
@@ -475,9 +506,48 @@ impl Outbox {
         Ok(pushed)
     }
 
+    /// Appends the carbon copy of a message that the account has received and that is stored under `id`.
+    ///
+    /// # Errors
+    /// [`Full`].
+    pub fn push_copy(&self, entry: Entry<'_>, bytes: Bytes, id: StanzaId) -> Result<bool, Full> {
+        let pushed = self.push_stanza(entry, bytes, (None, Some(id)))?;
+        self.stored.copies.borrow_mut().add(id, Instant::now());
+        Ok(pushed)
+    }
+
+    /// Lets the carbon copy of a pending message count as the message: it leaves the store when the client has the copy. Returns
+    /// `false` if there is no copy, so the message itself has to be sent.
+    pub fn substitute_copy(&self, id: StanzaId, acknowledger: impl FnOnce() -> Acknowledger) -> bool {
+        let Some(state) = self.stored.copies.borrow().state(id) else { return false };
+        self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
+        match state {
+            CopyState::Received => self.stored.arrived(Some(StoredAs::Pending(id))),
+            CopyState::Sent => self.stored.unreceived.borrow_mut().extend([id]),
+        }
+        true
+    }
+
+    /// Whether the client has received a carbon copy of this message.
+    #[must_use]
+    pub fn has_received_copy(&self, id: StanzaId) -> bool {
+        self.stored.copies.borrow().state(id) == Some(CopyState::Received)
+    }
+
+    /// The messages of which the client has received carbon copies, the oldest first.
+    #[must_use]
+    pub fn received_copies(&self) -> Vec<StanzaId> {
+        self.stored.copies.borrow().received().collect()
+    }
+
     /// Takes over the stanzas of an interrupted stream. Some of them may be pending in the store.
     pub(super) fn add_stored(&self, stanzas: &[UnacknowledgedStanza]) {
-        self.stored.unreceived.borrow_mut().extend(stanzas.iter().filter_map(|stanza| stanza.pending_id));
+        for stored in stanzas.iter().filter_map(StoredAs::of) {
+            match stored {
+                StoredAs::Pending(id) => self.stored.unreceived.borrow_mut().extend([id]),
+                StoredAs::Copy(id) => self.stored.copies.borrow_mut().add(id, Instant::now()),
+            }
+        }
     }
 
     /// Sets the [`Acknowledger`] for the stored messages of a resumed stream.

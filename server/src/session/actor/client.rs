@@ -51,6 +51,12 @@ impl Session {
         let pushed = match self.inbox_id(stanza) {
             Some(id) if self.state.gives_receipts() => self.push_for_receipt(entry, stanza, bytes, id),
             Some(id) => self.outbox.push_stored(entry, bytes, id, || self.acknowledger()),
+            // A client that sends receipts confirms only the message itself.
+            None if !self.state.gives_receipts()
+                && let Some(id) = message_entry::id_of_copied(stanza, self.state.account()) =>
+            {
+                self.outbox.push_copy(entry, bytes, id)
+            }
             None => {
                 let known = promised.and_then(|_| message_entry::id_of(stanza, self.state.account()));
                 self.outbox.push_stanza(entry, bytes, (self.redelivery_time(stanza), known))

@@ -28,7 +28,7 @@ use crate::core::privacy_rules::Decision;
 use crate::core::{faults, message_entry};
 use crate::metrics::Dropped;
 use crate::routing::{deliver, inbox, stored_messages, waiting_messages};
-use crate::session::outbox::Acknowledger;
+use crate::session::outbox::{Acknowledger, MAX_COPIES};
 use crate::storage::{
     AcknowledgeMessages, DeliverySession, DeviceId, Drained, GetInboxSummary, InboxAck, InboxMessage,
     InboxQuota, InboxRead, RecordDevice, StorageError,
@@ -67,8 +67,9 @@ pub(crate) struct OfflineDelivery {
     room: InboxQuota,
     /// The ids of the last messages that the session has received.
     recent: RecentIds,
-    /// Messages that the client had acknowledged before the session moved here, when the store did not know this yet.
-    arrived: HashSet<StanzaId>,
+    /// Messages that the client had acknowledged before the session moved here, when the store did not know this yet, and messages
+    /// of which it had received carbon copies. The oldest first.
+    arrived: Vec<StanzaId>,
 }
 
 /// The position in the pending messages: the number of the pass, and the last message of the previous page.
@@ -316,7 +317,9 @@ impl Session {
     /// The message ids for the actor that continues this session: messages that the client has acknowledged, but that the store
     /// may return again, and the last messages received, which may arrive a second time.
     pub(crate) fn carried_messages(&self) -> (Vec<StanzaId>, Vec<StanzaId>) {
-        let arrived = self.draining.arrived.iter().copied().collect();
+        let mut arrived = [self.draining.arrived.as_slice(), &self.outbox.received_copies()].concat();
+        // Without a limit, the list would grow with each resumption.
+        arrived.drain(..arrived.len().saturating_sub(MAX_COPIES));
         // Stanzas that wait for background jobs are forwarded to the new actor, which must not take them for duplicates.
         let recent =
             if self.sender_queues.is_empty() { self.draining.recent.ids().collect() } else { Vec::new() };
@@ -325,7 +328,7 @@ impl Session {
 
     /// Takes over the message ids of the previous actor. Pending messages are sent before newer ones.
     pub(crate) fn continue_draining(&mut self, (arrived, recent): (Vec<StanzaId>, Vec<StanzaId>)) {
-        self.draining.arrived = arrived.into_iter().collect();
+        self.draining.arrived = arrived;
         self.draining.alone = true;
         self.draining.recent = RecentIds::new(recent, Instant::now());
         self.schedule_drain();
@@ -349,7 +352,13 @@ impl Session {
             self.node.metrics.dropped(Dropped::Twice);
             return Effects::new();
         }
-        let effects = self.pass(stanza);
+        // XEP-0280: the message was routed again because another session has ended.
+        let effects = if self.outbox.has_received_copy(id) {
+            self.node.metrics.dropped(Dropped::Twice);
+            Effects::new()
+        } else {
+            self.pass(stanza)
+        };
         if stored_messages::has_inbox(&self.node) {
             self.acknowledge_unless_delivered(id, &effects);
         }

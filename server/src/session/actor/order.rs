@@ -313,7 +313,8 @@ impl Session {
                 self.acknowledger().mark_received(entry.id);
                 return Effects::new();
             };
-            if !self.remember_if_new(entry.id) {
+            let has_copy = entry.is_pending && self.outbox.substitute_copy(entry.id, || self.acknowledger());
+            if has_copy || !self.remember_if_new(entry.id) {
                 self.node.metrics.dropped(Dropped::Twice);
                 return Effects::new();
             }

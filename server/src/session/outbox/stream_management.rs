@@ -11,7 +11,7 @@ use althing_proto::stream::management;
 use althing_proto::stream::management::{Count, TooHigh};
 
 use super::queue::Queue;
-use super::{Entry, Full, Outbox, Piece, State};
+use super::{Entry, Full, Outbox, Piece, State, StoredAs};
 use crate::core::acknowledgements::ReceivedStanzas;
 use crate::core::context::Bound;
 use crate::core::handover::UnacknowledgedStanza;
@@ -184,7 +184,7 @@ impl Outbox {
         managed.change(|sent| {
             sent.acknowledged(handled, |stanza: UnacknowledgedStanza| {
                 stanzas += 1;
-                self.stored.arrived(stanza.pending_id);
+                self.stored.arrived(StoredAs::of(&stanza));
             })
         })?;
         if was_full || managed.sent.count() > 0 {

@@ -51,7 +51,7 @@ pub struct UnacknowledgedStanza {
     /// The time of the first delivery. Set if the stanza has to be delivered elsewhere when the client does not acknowledge it.
     pub elsewhere: Option<Timestamp>,
     /// The id of the message in the store, if the bytes do not contain it. With this id, the message is not stored a second time
-    /// when it is delivered elsewhere.
+    /// when it is delivered elsewhere. For a carbon copy: the id of the copied message.
     pub known: Option<StanzaId>,
     /// The id of the message in the store, if it is still pending there. Another session then reads it from the store, so this
     /// one does not deliver it elsewhere.

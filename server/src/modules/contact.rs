@@ -1,7 +1,7 @@
 //! XEP-0157: Contact Addresses for XMPP Services. Adds the addresses of `[contact]` to the service discovery
 //! information of the server.
 
-use althing_proto::form::{Field, Form};
+use althing_proto::form::{Field, FieldKind, Form};
 use althing_proto::ns;
 
 use super::{Module, Spec};
@@ -31,8 +31,8 @@ impl Module for Contact {
             .into_iter()
             .filter(|(_, addresses)| !addresses.is_empty())
             .map(|(name, addresses)| {
-                // The field has no type, as in the examples. With a list type, it would need options.
-                Field { kind: None, ..Field::text(format!("{name}-addresses")) }.all(addresses)
+                // The type is that of the registry. A field without a type could have only one value (XEP-0004 §3.2).
+                Field::new(FieldKind::ListMulti, format!("{name}-addresses")).all(addresses)
             })
             .collect();
         if fields.is_empty() {

@@ -31,12 +31,13 @@ fn act(call: Call, answers: Answers) -> NextStep {
         let size = roster.items.iter().filter(|item| item.listed).count();
         let sessions = sessions(&call.node, &user).await;
         let addresses = sessions.iter().filter_map(|(_, info)| info.as_ref()?.address.clone());
-        let resources = sessions.iter().map(|(jid, _)| jid.resource().to_string());
-        let several = |var: &str| Field::new(FieldKind::TextMulti, var);
+        let resources: Vec<&str> = sessions.iter().map(|(jid, _)| jid.resource().as_str()).collect();
+        // The registry makes `onlineresources` a single line, which has one value at most (XEP-0004 §3.2).
+        let resources = (!resources.is_empty()).then(|| resources.join(", "));
         let form = result()
-            .with(several("ipaddresses").labelled("IP addresses").all(addresses))
+            .with(Field::new(FieldKind::ListMulti, "ipaddresses").labelled("IP addresses").all(addresses))
             .with(Field::text("rostersize").labelled("Roster size").value(size.to_string()))
-            .with(several("onlineresources").labelled("Online resources").all(resources));
+            .with(Field::text("onlineresources").labelled("Online resources").all(resources));
         let silent = sessions.iter().filter(|(_, info)| info.is_none()).count();
         let step = Step::tell(form);
         Ok(match silent {

@@ -44,7 +44,7 @@ fn text(status: &ClusterStatus) -> String {
     let node = &status.node;
     let mut out = format!("node      {} ({}), start {}\n", node.name, node.id, node.incarnation);
     let standing = match (node.standing, node.lease_remaining_ms) {
-        (Standing::Serving, Some(left)) => format!("serving; without the leader for {left} ms more"),
+        (Standing::Serving, Some(left)) => format!("serving; the lease is valid for {left} ms"),
         (Standing::Serving, None) => "serving".to_owned(),
         (Standing::Suspended, _) => {
             "suspended: no contact with a majority of the nodes; clients have to wait".to_owned()
@@ -146,7 +146,7 @@ mod tests {
     fn people_read_tables() {
         let expected = "\
 node      dev-0 (0000000000000000), start 3
-standing  serving; without the leader for 2310 ms more
+standing  serving; the lease is valid for 2310 ms
 sessions  8
 
 GROUP   LEADER  TERM  LAST LOG  APPLIED  VOTERS       LEARNERS

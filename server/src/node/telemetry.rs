@@ -1,9 +1,12 @@
 //! Writes the log to standard error, as text or as JSON. `docs/reference/log-fields.md` describes its fields.
 
+use std::fmt::{self, Write as _};
 use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, reload};
 
@@ -73,7 +76,7 @@ pub fn init(log: &Log) -> Result<LogFilter, TelemetryError> {
     let base = tracing_subscriber::fmt().with_env_filter(parsed.filter);
     let replace: Arc<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync> = match log.format {
         LogFormat::Human => {
-            let base = base.with_writer(|| OneLine(std::io::stderr()));
+            let base = base.with_writer(std::io::stderr).fmt_fields(EscapedFields);
             let base = base.with_ansi(std::io::stderr().is_terminal()).with_filter_reloading();
             let handle = base.reload_handle();
             base.finish().try_init()?;
@@ -81,7 +84,7 @@ pub fn init(log: &Log) -> Result<LogFilter, TelemetryError> {
         }
         LogFormat::Json => {
             let base = base
-                .with_writer(std::io::stderr)
+                .with_writer(|| EscapedJson(std::io::stderr()))
                 .json()
                 .flatten_event(true)
                 .with_current_span(true)
@@ -95,23 +98,48 @@ pub fn init(log: &Log) -> Result<LogFilter, TelemetryError> {
     Ok(LogFilter { replace, text: Arc::new(Mutex::new(parsed.text)) })
 }
 
-/// Writes each event as one line, even if a field from an untrusted source contains line breaks. tracing-subscriber calls `write`
-/// once for each event, and has already escaped the control sequences of terminals.
-struct OneLine<W>(W);
+/// Whether a character could let a user's text control a terminal, begin a new line, or reorder the text around it.
+fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
 
-impl<W: Write> Write for OneLine<W> {
+/// Displays a text from an untrusted source on one line, with control characters escaped as in Rust: `\n`, `\u{9b}`.
+#[derive(Debug, Clone, Copy)]
+pub struct Printable<'a>(pub &'a str);
+
+impl fmt::Display for Printable<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut write =
+            |c| if is_unprintable(c) { write!(f, "{}", c.escape_default()) } else { f.write_char(c) };
+        self.0.chars().try_for_each(&mut write)
+    }
+}
+
+/// Formats the fields of events and spans as [`Printable`]. The whole line cannot be escaped, because it can have colours.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        write!(writer, "{}", Printable(&text))
+    }
+}
+
+/// Escapes the control characters that JSON permits in strings (RFC 8259 §7). A parser of the line gets the same values.
+/// tracing-subscriber calls `write` once for each event.
+struct EscapedJson<W>(W);
+
+impl<W: Write> Write for EscapedJson<W> {
     fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
-        let text = String::from_utf8_lossy(event);
-        let line = text.strip_suffix('\n').unwrap_or(&text);
-        let breaks =
-            |c: char| matches!(c, '\n' | '\r' | '\u{b}' | '\u{c}' | '\u{85}' | '\u{2028}' | '\u{2029}');
-        if line.contains(breaks) {
-            let escape = |c: char| if breaks(c) { c.escape_default().to_string() } else { c.to_string() };
-            let escaped: String = line.chars().map(escape).collect();
-            writeln!(self.0, "{escaped}")?;
-        } else {
-            self.0.write_all(event)?;
+        let mut line = String::with_capacity(event.len());
+        for c in String::from_utf8_lossy(event).chars() {
+            match c != '\n' && is_unprintable(c) {
+                true => line.push_str(&format!("\\u{:04x}", u32::from(c))),
+                false => line.push(c),
+            }
         }
+        self.0.write_all(line.as_bytes())?;
         Ok(event.len())
     }
 
@@ -267,12 +295,14 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_one_line() {
-        for (event, line) in [("a b\n", "a b\n"), ("a\nb\r\u{2028}c\n", "a\\nb\\r\\u{2028}c\n")] {
-            let mut out = Vec::new();
-            OneLine(&mut out).write_all(event.as_bytes()).unwrap();
-            assert_eq!(String::from_utf8(out).unwrap(), line);
-        }
+    fn control_characters_are_escaped_and_letters_are_not() {
+        let text = "ä\n\r\u{1b}\u{7f}\u{9b}\u{2028}\u{202e}✓";
+        assert_eq!(Printable(text).to_string(), r"ä\n\r\u{1b}\u{7f}\u{9b}\u{2028}\u{202e}✓");
+        let mut out = Vec::new();
+        EscapedJson(&mut out).write_all(format!("{}\n", serde_json::json!(text)).as_bytes()).unwrap();
+        let line = String::from_utf8(out).unwrap();
+        assert!(!line.strip_suffix('\n').unwrap().contains(is_unprintable), "{line}");
+        assert_eq!(serde_json::from_str::<String>(&line).unwrap(), text);
     }
 
     #[test]

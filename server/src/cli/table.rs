@@ -1,5 +1,7 @@
 //! Formats tables for a terminal.
 
+use crate::node::telemetry::Printable;
+
 /// Formats a table. Each column is as wide as its widest cell. There are two spaces between columns, and none at the end of a
 /// line.
 pub(super) fn table(head: &[&'static str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
@@ -20,7 +22,10 @@ impl Table {
 
     /// Formats the next rows. The first part also contains the header.
     pub(super) fn part(&mut self, rows: impl IntoIterator<Item = Vec<String>>) -> String {
-        let lines: Vec<_> = self.head.take().into_iter().chain(rows).collect();
+        // Cells can have texts of users, such as the name of a room.
+        let escape = |row: Vec<String>| row.iter().map(|cell| Printable(cell).to_string()).collect();
+        let lines: Vec<Vec<String>> =
+            self.head.take().into_iter().chain(rows.into_iter().map(escape)).collect();
         for line in &lines {
             self.widths.resize(self.widths.len().max(line.len()), 0);
             for (width, cell) in self.widths.iter_mut().zip(line) {
@@ -46,5 +51,10 @@ mod tests {
         let mut table = Table::new(&["A", "B"]);
         assert_eq!(table.part(row(["long", "x"])), "A     B\nlong  x\n");
         assert_eq!(table.part(row(["s", "y"])), "s     y\n");
+    }
+
+    #[test]
+    fn a_cell_cannot_control_the_terminal() {
+        assert_eq!(table(&[], [vec!["a\n\u{9b}".to_owned()]]), "a\\n\\u{9b}\n");
     }
 }

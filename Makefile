@@ -8,7 +8,7 @@ CARGO ?= cargo
 PYTHON ?= python3
 SECONDS ?= 60
 SEED ?= 1
-FUZZ_TARGETS := xml_reader stream_machine jid
+FUZZ_TARGETS := xml_reader own_xml stream_machine jid
 VENV := .venv
 ALTHING := target/debug/althing
 REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md log-fields:docs/reference/log-fields.md \
@@ -31,7 +31,7 @@ run: first-build $(ALTHING) ## build, then run three nodes as one server with th
 	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
 
 test: first-build $(ALTHING) $(VENV)/.installed ## run the tests of every day: Rust, wire scripts on one node and on three, slixmpp
-	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast' slixmpp='$(VENV)/bin/python -m pytest tests/python -q'
+	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
 
 test-cluster: $(ALTHING) ## run the tests that need root, minutes, or a machine with nothing else to do
 	@tests/steps cluster='$(CARGO) test -p althing-tests --no-fail-fast --test cluster' \

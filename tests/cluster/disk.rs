@@ -13,6 +13,7 @@ use althing_tests::cluster::{CLOSE, DOWN, SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::disk::SmallDisk;
 use althing_tests::login::{Account, newcomer, register_at};
+use althing_tests::skip::skip;
 use anyhow::Result;
 
 /// Size of the disk in mebibytes. It is in memory, and its last mebibytes are the reserve.
@@ -130,7 +131,7 @@ impl Scene {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_full_disk_of_three_stops_nobody_and_costs_nothing() {
     let Some(mut scene) = Scene::start().await.unwrap() else {
-        eprintln!("SKIPPED: it needs root, and `mount`");
+        skip("needs root and `mount`");
         return;
     };
     let leader = scene.leader("store").await.unwrap();
@@ -210,7 +211,7 @@ async fn one_full_disk_of_three_stops_nobody_and_costs_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nearly_full_disks_of_three_refuse_what_is_new_everywhere() {
     let Some(mut scene) = Scene::start().await.unwrap() else {
-        eprintln!("SKIPPED: it needs root, and `mount`");
+        skip("needs root and `mount`");
         return;
     };
     let mut writer = scene.newcomer(0).await.unwrap();

@@ -1,13 +1,14 @@
 //! A node refuses new data before its disk is full, and accepts it again without a restart when there is more space.
 //! Needs root and `mount`.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "the whole file is a test")]
+#![allow(clippy::unwrap_used, reason = "the whole file is a test")]
 
 use althing_tests::client::stanza_error;
 use althing_tests::deadline::within;
 use althing_tests::disk::SmallDisk;
 use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
+use althing_tests::skip::skip;
 
 /// Size of the disk in mebibytes. It is in memory, and its last mebibytes are the reserve.
 const DISK_MIB: u64 = 192;
@@ -26,7 +27,7 @@ async fn until_full(node: &TestNode, full: u8) {
 async fn a_disk_that_is_nearly_full_refuses_what_is_new_and_takes_it_again_without_a_restart() {
     let place = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(place.path(), DISK_MIB).unwrap() else {
-        eprintln!("SKIPPED: it needs root, and `mount`");
+        skip("needs root and `mount`");
         return;
     };
     let data = disk.path().join("data");

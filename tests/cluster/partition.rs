@@ -15,6 +15,7 @@ use althing_tests::history::History;
 use althing_tests::lab::Lab;
 use althing_tests::login::Account;
 use althing_tests::setup::DOMAIN;
+use althing_tests::skip::skip;
 use althing_tests::talker::{Crowd, RESOURCE, Talker};
 use althing_tests::witness::Witness;
 use anyhow::{Result, bail, ensure};
@@ -193,7 +194,7 @@ async fn no_partition_breaks_a_promise_and_all_heal_by_themselves() {
     if let Some(lab) = Lab::inside() {
         Box::pin(play(lab)).await.unwrap();
     } else if let Some(reason) = Lab::missing() {
-        eprintln!("SKIPPED: {TEST} {reason}");
+        skip(reason);
     } else {
         Lab::run(NODES, TEST).unwrap();
     }

@@ -19,6 +19,7 @@ use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
 use althing_tests::random;
 use althing_tests::setup::binary;
+use althing_tests::skip::skip;
 use anyhow::{Context, Result, ensure};
 use tokio::task::JoinSet;
 
@@ -212,7 +213,7 @@ async fn althing(node: &TestNode, arguments: &[&str]) -> Result<()> {
 async fn cut_the_power_of(nodes: usize, engine: &str) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let Some(disk) = PowerDisk::mount(directory.path(), DISK_MIB)? else {
-        eprintln!("SKIPPED: it needs a loop device");
+        skip("needs a loop device");
         return Ok(());
     };
     let cuts = number("ALTHING_TEST_POWER_CUTS", 3);
@@ -250,7 +251,7 @@ fn run_inside(test: &str, nodes: usize, engine: &str) {
         return runtime.block_on(cut_the_power_of(nodes, engine)).unwrap();
     }
     if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED: it needs root and `unshare`");
+        skip("needs root and `unshare`");
         return;
     }
     let mut inside = Command::new("unshare");

@@ -14,6 +14,7 @@ use althing_tests::login::{Account, Binding, authenticate, connect, newcomer, re
 use althing_tests::node::TestNode;
 use althing_tests::script::parser::Security;
 use althing_tests::setup::binary;
+use althing_tests::skip::skip;
 use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
 use anyhow::Result;
@@ -187,11 +188,26 @@ fn log_of_a_start(listen: &str) -> String {
 fn metrics_that_are_open_by_default_are_named_once() {
     let by_default = log_of_a_start("");
     if by_default.contains("unshare") {
-        eprintln!("skipped: {by_default}");
+        skip(&format!("needs a network namespace: {by_default}"));
         return;
     }
     let warning = "metrics and health probes are open";
     assert_eq!(lines(&by_default, warning).len(), 1, "{by_default}");
     let chosen = log_of_a_start("http = \"0.0.0.0:5290\"");
     assert!(chosen.contains("node has stopped") && !chosen.contains(warning), "{chosen}");
+}
+
+#[tokio::test]
+async fn texts_of_users_reach_the_log_without_control_characters() {
+    for format in ["human", "json"] {
+        let node =
+            TestNode::start(&format!("[log]\nformat = \"{format}\"\nfilter = \"debug\"\n")).await.unwrap();
+        let mut alice = althing_tests::login::newcomer(&node.endpoint(), "alice").await.unwrap();
+        // The id of a stanza is a field of events and of spans.
+        let ping = "<iq type='get' id='marked\u{9b}2J\u{7f}\u{202e}&#9;'><ping xmlns='urn:xmpp:ping'/></iq>";
+        alice.send(ping).await.unwrap();
+        alice.recv().await.unwrap();
+        let log = until_logged(&node, "marked", 2).await;
+        assert!(!log.contains(['\u{9b}', '\u{7f}', '\u{202e}', '\t']), "{format}: {log}");
+    }
 }

@@ -1,21 +1,41 @@
 //! A rolling upgrade: the nodes of a cluster change from an earlier release to this one, one after another, while
-//! clients exchange messages.
+//! clients exchange messages. If the earlier release has chat rooms and personal eventing, clients use these too.
 //!
 //! `ALTHING_RELEASED=BINARY cargo test -p althing-tests --test upgrade` needs the binary of the earlier release.
 //! Without it, the test is skipped.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "the whole file is a test")]
+#![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
 
+use althing_proto::ns;
+use althing_tests::admin::ClusterStatus;
+use althing_tests::archive::catch_up_at;
+use althing_tests::client::Client;
 use althing_tests::cluster::TestCluster;
 use althing_tests::converse::{Speaker, round};
+use althing_tests::deadline::step;
 use althing_tests::login::newcomer;
-use anyhow::Result;
+use althing_tests::rooms;
+use anyhow::{Context, Result, ensure};
+use minidom::Element;
+use tokio::time::sleep;
+
+const NAME: &str = "a_cluster_is_upgraded_node_by_node_while_clients_talk";
+
+/// Number of chat rooms. They are spread over the nodes, so some of them move when a node stops.
+const ROOMS: usize = 6;
 
 /// Number of messages in each direction before both sides wait for each other.
 const ROUND: usize = 100;
+
+/// The same while a node is upgraded, and the pause between two rounds. Without a limit, two optimized nodes would write faster
+/// than a debug build can catch up.
+const ROUND_DURING_UPGRADE: usize = 20;
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Number of short conversations between an upgraded node and each other node.
 const NEW_SESSIONS: usize = 8;
@@ -34,45 +54,303 @@ async fn upgrade(cluster: &mut TestCluster, node: usize) -> Result<()> {
     cluster.until_settled().await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_upgraded_node_by_node_while_clients_talk() {
-    let Some(released) = std::env::var_os("ALTHING_RELEASED").map(PathBuf::from) else {
-        println!("skipped: ALTHING_RELEASED names no binary of an earlier release");
-        return;
+/// Waits until all replicas of the store have what the first of them has now.
+async fn until_caught_up(cluster: &mut TestCluster) -> Result<()> {
+    let applied = |status: &Option<ClusterStatus>| status.as_ref()?.group("store")?.applied;
+    let goal = cluster.view().await.iter().filter_map(applied).max();
+    let has_all = |view: &[Option<ClusterStatus>]| view.iter().all(|status| applied(status) >= goal);
+    cluster.wait_until(step(), "replicas that have caught up", has_all).await.map(drop)
+}
+
+/// What the earlier release can do, according to its list of specifications.
+#[derive(Debug, Clone, Copy)]
+struct Features {
+    rooms: bool,
+    eventing: bool,
+}
+
+impl Features {
+    fn of(binary: &Path) -> Result<Features> {
+        let output = Command::new(binary).args(["reference", "xeps"]).output().context("no binary")?;
+        let table = String::from_utf8_lossy(&output.stdout);
+        ensure!(table.contains("| XEP-0198 "), "no list of specifications: {output:?}");
+        Ok(Features { rooms: table.contains("| XEP-0045 "), eventing: table.contains("| XEP-0163 ") })
+    }
+}
+
+/// One occupant of all rooms on each of two nodes.
+struct Occupants([Client; 2]);
+
+impl Occupants {
+    async fn join(cluster: &TestCluster, nodes: [usize; 2]) -> Result<Occupants> {
+        let join = async |node| -> Result<Client> {
+            let mut client = newcomer(&cluster.endpoint(node), "occupant").await?;
+            let nick = client.bare().replace('@', "-");
+            for room in 0..ROOMS {
+                rooms::join(&mut client, room, &nick).await?;
+            }
+            Ok(client)
+        };
+        Ok(Occupants([join(nodes[0]).await?, join(nodes[1]).await?]))
+    }
+
+    /// Each occupant sends a message to each room, which must be the next message for both. `said` counts the messages of one room.
+    async fn talk(&mut self, said: &mut usize) -> Result<()> {
+        for speaker in 0..2 {
+            for room in 0..ROOMS {
+                let id = format!("m{said}");
+                self.0[speaker].send(&rooms::message(room, &id)).await?;
+                for client in &mut self.0 {
+                    let next = client.recv_until(|stanza| stanza.name() == "message").await?;
+                    let is_right = next.attr("type") == Some("groupchat") && next.attr("id") == Some(&id);
+                    ensure!(is_right && rooms::room_of(&next) == Some(room), "not {id} in {room}: {next:?}");
+                }
+            }
+            *said += 1;
+        }
+        Ok(())
+    }
+
+    /// Checks that the archive of each room has all messages, in order.
+    async fn check_archives(&mut self, said: usize) -> Result<()> {
+        for room in 0..ROOMS {
+            let archived = catch_up_at(&mut self.0[0], Some(&rooms::address(room)), None).await?.archived;
+            let texts = archived.iter().filter_map(|(_, message)| message.get_child("body", ns::CLIENT));
+            let texts: Vec<_> = texts.map(Element::text).collect();
+            let is_whole = texts.iter().cloned().eq((0..said).map(|number| format!("m{number}")));
+            ensure!(is_whole, "room {room} has not {said} messages in order: {texts:?}");
+        }
+        Ok(())
+    }
+}
+
+/// An account that publishes numbered items (XEP-0163), and a subscriber on another node.
+struct Feed {
+    owner: Client,
+    subscriber: Client,
+    published: usize,
+}
+
+/// The last item of a [`Feed`].
+struct LastItem {
+    owner: String,
+    number: usize,
+}
+
+const NODE: &str = "urn:example:feed";
+
+async fn pubsub(client: &mut Client, kind: &str, to: Option<&str>, request: &str) -> Result<Element> {
+    let answer = client.iq(kind, to, &format!("<pubsub xmlns='{}'>{request}</pubsub>", ns::PUBSUB)).await?;
+    ensure!(answer.attr("type") == Some("result"), "{request} is refused: {answer:?}");
+    Ok(answer)
+}
+
+/// The number in the first payload below `element`.
+fn number_in(element: &Element) -> Option<usize> {
+    if element.is("number", NODE) {
+        element.text().parse().ok()
+    } else {
+        element.children().find_map(number_in)
+    }
+}
+
+impl Feed {
+    async fn start(cluster: &TestCluster, [first, second]: [usize; 2]) -> Result<Feed> {
+        let mut owner = newcomer(&cluster.endpoint(first), "owner").await?;
+        let mut subscriber = newcomer(&cluster.endpoint(second), "subscriber").await?;
+        subscriber.come_online().await?;
+        let create = format!(
+            "<create node='{NODE}'/><configure><x xmlns='{}' type='submit'>\
+             <field var='pubsub#access_model'><value>open</value></field></x></configure>",
+            ns::DATA_FORMS
+        );
+        pubsub(&mut owner, "set", None, &create).await?;
+        let subscribe = format!("<subscribe node='{NODE}' jid='{}'/>", subscriber.jid());
+        pubsub(&mut subscriber, "set", Some(owner.bare()), &subscribe).await?;
+        Ok(Feed { owner, subscriber, published: 0 })
+    }
+
+    /// Publishes an item, of which the subscriber must be notified next.
+    async fn publish(&mut self) -> Result<()> {
+        self.published += 1;
+        let item = format!("<item id='current'><number xmlns='{NODE}'>{}</number></item>", self.published);
+        pubsub(&mut self.owner, "set", None, &format!("<publish node='{NODE}'>{item}</publish>")).await?;
+        let event = self.subscriber.recv_until(|stanza| stanza.name() == "message").await?;
+        ensure!(number_in(&event) == Some(self.published), "not item {}: {event:?}", self.published);
+        Ok(())
+    }
+
+    fn last_item(&self) -> LastItem {
+        LastItem { owner: self.owner.bare().to_owned(), number: self.published }
+    }
+}
+
+impl LastItem {
+    async fn check(&self, reader: &mut Client) -> Result<()> {
+        let answer = pubsub(reader, "get", Some(&self.owner), &format!("<items node='{NODE}'/>")).await?;
+        ensure!(number_in(&answer) == Some(self.number), "not item {}: {answer:?}", self.number);
+        Ok(())
+    }
+}
+
+/// What the clients have stored so far.
+#[derive(Default)]
+struct Stored {
+    /// Number of messages in each room.
+    said: usize,
+    items: Vec<LastItem>,
+}
+
+/// Upgrades a node while clients of the two others talk, write to rooms and publish.
+async fn upgrade_in_use(
+    cluster: &mut TestCluster,
+    node: usize,
+    features: Features,
+    stored: &mut Stored,
+) -> Result<()> {
+    let others = [(node + 1) % 3, (node + 2) % 3];
+    let (mut alice, mut bob) = speakers(cluster, others[0], others[1]).await?;
+    let mut occupants = if features.rooms { Some(Occupants::join(cluster, others).await?) } else { None };
+    let mut feed = if features.eventing { Some(Feed::start(cluster, others).await?) } else { None };
+    let is_upgraded = Cell::new(false);
+    let upgrading = async {
+        upgrade(cluster, node).await?;
+        is_upgraded.set(true);
+        Ok(())
     };
-    let mut cluster = TestCluster::prepare(3, "").await.unwrap();
+    let talking = async {
+        while !is_upgraded.get() {
+            round(&mut alice, &mut bob, ROUND_DURING_UPGRADE).await.context("messages")?;
+            sleep(PAUSE).await;
+        }
+        anyhow::Ok(())
+    };
+    let in_rooms = async {
+        while let Some(occupants) = occupants.as_mut().filter(|_| !is_upgraded.get()) {
+            occupants.talk(&mut stored.said).await.context("rooms")?;
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    };
+    let publishing = async {
+        while let Some(feed) = feed.as_mut().filter(|_| !is_upgraded.get()) {
+            feed.publish().await.context("personal eventing")?;
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    };
+    tokio::try_join!(upgrading, talking, in_rooms, publishing)?;
+    until_caught_up(cluster).await?;
+    stored.items.extend(feed.as_ref().map(Feed::last_item));
+    let published = feed.map_or(0, |feed| feed.published);
+    println!(
+        "node {node} is upgraded; meanwhile {} messages each way and {published} items, so far {} messages in each room",
+        alice.received(),
+        stored.said
+    );
+    Ok(())
+}
+
+/// Checks that new clients of an upgraded node and of another one work together, and find what was stored before.
+async fn check_pair(
+    cluster: &TestCluster,
+    [node, other]: [usize; 2],
+    features: Features,
+    stored: &mut Stored,
+) -> Result<()> {
+    // The first messages to a new session may be routed before the sender's node knows it.
+    for _ in 0..NEW_SESSIONS {
+        let (mut alice, mut bob) = speakers(cluster, node, other).await?;
+        round(&mut alice, &mut bob, ROUND).await?;
+    }
+    let (mut alice, mut bob) = speakers(cluster, node, other).await?;
+    round(&mut alice, &mut bob, 10 * ROUND).await?;
+    let mut readers = [alice.finish().await?, bob.finish().await?];
+    if features.rooms {
+        let mut occupants = Occupants::join(cluster, [node, other]).await.context("rooms")?;
+        occupants.talk(&mut stored.said).await.context("rooms")?;
+        occupants.check_archives(stored.said).await?;
+    }
+    if features.eventing {
+        for nodes in [[node, other], [other, node]] {
+            let mut feed = Feed::start(cluster, nodes).await?;
+            feed.publish().await.context("personal eventing")?;
+            stored.items.push(feed.last_item());
+        }
+    }
+    for reader in &mut readers {
+        for item in &stored.items {
+            item.check(reader).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn upgrade_all(cluster: &mut TestCluster, features: Features) -> Result<()> {
+    cluster.start_all().await?;
+    if features.rooms {
+        let mut owner = newcomer(&cluster.endpoint(0), "owner").await?;
+        for room in 0..ROOMS {
+            rooms::create(&mut owner, room).await?;
+        }
+    }
+    let mut stored = Stored::default();
+    for node in 0..3 {
+        let upgraded = Box::pin(upgrade_in_use(cluster, node, features, &mut stored)).await;
+        upgraded.with_context(|| format!("during the upgrade of node {node}"))?;
+        for other in cluster.others(node) {
+            let checked = Box::pin(check_pair(cluster, [node, other], features, &mut stored)).await;
+            checked.with_context(|| format!("after the upgrade of node {node}, with node {other}"))?;
+        }
+    }
+    Ok(())
+}
+
+async fn run(released: PathBuf) -> Result<()> {
+    let features = Features::of(&released)?;
+    println!("upgrading from {}: {features:?}", released.display());
+    // A release without rooms refuses their configuration.
+    let mut cluster = TestCluster::prepare(3, if features.rooms { rooms::UNLIMITED } else { "" }).await?;
     for node in cluster.nodes_mut() {
         node.set_binary(Some(released.clone()));
     }
-    cluster.start_all().await.unwrap();
-    for node in 0..3 {
-        let others = cluster.others(node);
-        let (mut alice, mut bob) = speakers(&cluster, others[0], others[1]).await.unwrap();
-        let is_upgraded = Cell::new(false);
-        let upgrading = async {
-            upgrade(&mut cluster, node).await?;
-            is_upgraded.set(true);
-            Ok(())
-        };
-        let talking = async {
-            while !is_upgraded.get() {
-                round(&mut alice, &mut bob, ROUND).await?;
-            }
-            Ok(())
-        };
-        let done: Result<((), ())> = tokio::try_join!(upgrading, talking);
-        done.unwrap();
-        println!("node {node} is upgraded, {} messages each way meanwhile", alice.received());
-        for other in others {
-            // The first messages to a new session may be routed before the sender's node knows it.
-            for _ in 0..NEW_SESSIONS {
-                let (mut alice, mut bob) = speakers(&cluster, node, other).await.unwrap();
-                round(&mut alice, &mut bob, ROUND).await.unwrap();
-            }
-            let (mut alice, mut bob) = speakers(&cluster, node, other).await.unwrap();
-            round(&mut alice, &mut bob, 10 * ROUND).await.unwrap();
-            alice.finish().await.unwrap();
-            bob.finish().await.unwrap();
+    let result = Box::pin(upgrade_all(&mut cluster, features)).await;
+    if result.is_err() {
+        (0..3).for_each(|node| {
+            println!("the end of the log of node {node}:\n{}", cluster.node(node).log_end())
+        });
+    }
+    result
+}
+
+/// Prints in the format of Rust's harness, which `tests/steps` reads.
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let mut filters = arguments.iter().filter(|word| !word.starts_with('-')).peekable();
+    if filters.peek().is_some() && !filters.any(|word| NAME.contains(word)) {
+        return ExitCode::SUCCESS;
+    }
+    if arguments.iter().any(|word| word == "--list") {
+        println!("{NAME}: test");
+        return ExitCode::SUCCESS;
+    }
+    println!("\nrunning 1 test");
+    let Some(released) = std::env::var_os("ALTHING_RELEASED") else {
+        println!("test {NAME} ... ignored, ALTHING_RELEASED is not set");
+        println!("\ntest result: ok. 0 passed; 0 failed; 1 ignored\n");
+        return ExitCode::SUCCESS;
+    };
+    let runtime = tokio::runtime::Runtime::new().context("no runtime");
+    match runtime.and_then(|runtime| runtime.block_on(Box::pin(run(released.into())))) {
+        Ok(()) => {
+            println!("test {NAME} ... ok\n\ntest result: ok. 1 passed; 0 failed; 0 ignored\n");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            println!(
+                "test {NAME} ... FAILED\n\n{error:#}\n\ntest result: FAILED. 0 passed; 1 failed; 0 ignored\n"
+            );
+            ExitCode::FAILURE
         }
     }
 }

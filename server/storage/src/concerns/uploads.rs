@@ -4,7 +4,8 @@
 //! A row by the id of a file names its owner. The row with the details belongs to the account and is deleted with it, so
 //! a file without this row no longer exists for anybody.
 
-use std::cmp::Reverse;
+mod quota;
+mod slots;
 
 use althing_cluster::disk::Room;
 use althing_proto::jid::BareJid;
@@ -12,21 +13,29 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::Keyspace;
+pub use quota::{CheckUploadRoom, MIN_UPLOAD_BYTES, UploadLimit, UploadRoom, counted_upload_bytes};
+use quota::{count_step, room, write_upload};
+use slots::slot_key;
+pub use slots::{DueSlots, FindDueSlots, SettleUploadSlots, UploadSlot};
 
 /// `U` user id: the [`Upload`].
 const UPLOADS: Keyspace = Keyspace::of_users(b'U');
 /// `V` id: the user.
 const OWNERS: Keyspace = Keyspace::of_nobody(b'V');
-pub(crate) const ROWS: &[Keyspace] = &[UPLOADS, OWNERS];
+/// `T` user: the sums of the sizes, see `quota`.
+const TOTALS: Keyspace = Keyspace::of_users(b'T');
+/// `B` id: the [`UploadSlot`].
+const SLOTS: Keyspace = Keyspace::of_nobody(b'B');
+pub(crate) const ROWS: &[Keyspace] = &[UPLOADS, OWNERS, TOTALS, SLOTS];
 
 /// Maximum size of a file name and of a media type, in bytes.
 pub const MAX_UPLOAD_TEXT: usize = 255;
-/// The size that a smaller file counts as. This also limits the number of files of an account.
-pub const MIN_UPLOAD_BYTES: u64 = 65_536;
 /// Maximum number of files that one query or change is about.
 pub const MAX_UPLOADS: usize = 500;
+/// The value of [`Upload::node`] for files in a bucket.
+pub const IN_BUCKET: u64 = 0;
 
 /// The id of a file: a random number that cannot be guessed.
 pub type UploadId = [u8; 16];
@@ -34,13 +43,13 @@ pub type UploadId = [u8; 16];
 /// A file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
-    /// Its size in bytes.
+    /// Its size in bytes; 0 while a bucket is known not to have it.
     pub size: u64,
     /// Its name.
     pub name: String,
     /// Its media type.
     pub media_type: String,
-    /// The node that has the file; 0 for a file in a bucket.
+    /// The node that has the file, or [`IN_BUCKET`].
     pub node: u64,
     /// When it was uploaded.
     pub stored: Timestamp,
@@ -50,45 +59,11 @@ pub struct Upload {
     pub is_lasting: bool,
 }
 
-/// Whether a file fits into the limit of its owner.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum UploadRoom {
-    /// There is room now.
-    Now,
-    /// There is room as soon as older files have expired.
-    At(Timestamp),
-    /// No file expires that could make room.
-    Never,
-}
-
-/// The limit that applies to a new file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UploadLimit {
-    /// Maximum size of all files of the user in bytes, separately for lasting files and others.
-    pub bytes: u64,
-    /// The current time.
-    pub now: Timestamp,
-}
-
-/// PURE: whether a file of `size` bytes fits beside `others`.
-fn room(others: impl Iterator<Item = Upload>, size: u64, is_lasting: bool, limit: UploadLimit) -> UploadRoom {
-    let counted = |size: u64| size.max(MIN_UPLOAD_BYTES);
-    let others = others.filter(|other| other.is_lasting == is_lasting);
-    let mut others: Vec<_> = others.map(|other| (other.expires, counted(other.size))).collect();
-    others.retain(|(expires, _)| expires.is_none_or(|expires| expires > limit.now));
-    let mut bytes = others.iter().fold(counted(size), |sum, (_, size)| sum.saturating_add(*size));
-    if bytes <= limit.bytes {
-        return UploadRoom::Now;
+impl Upload {
+    fn check(&self) -> Result<(), StorageError> {
+        within("name", self.name.len(), MAX_UPLOAD_TEXT)?;
+        within("value", self.media_type.len(), MAX_UPLOAD_TEXT)
     }
-    // The first to expire is the last in the list.
-    others.sort_unstable_by_key(|(expires, _)| Reverse(expires.unwrap_or(Timestamp::from_millis(u64::MAX))));
-    while let Some((Some(expires), size)) = others.pop() {
-        bytes = bytes.saturating_sub(size);
-        if bytes <= limit.bytes {
-            return UploadRoom::At(expires);
-        }
-    }
-    UploadRoom::Never
 }
 
 fn upload_key(user: &BareJid, id: &UploadId) -> Vec<u8> {
@@ -99,7 +74,56 @@ fn owner_key(id: &UploadId) -> Vec<u8> {
     [&[OWNERS.kind()], id.as_slice()].concat()
 }
 
+/// The id at the end of a key.
+fn id_in(key: &[u8]) -> Result<UploadId, Fault> {
+    key.last_chunk().copied().ok_or_else(|| Fault::Row("the row of a file has no id".to_owned()))
+}
+
 /// Records a file. Returns `false` if there is one with this id already.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordUpload {
+    /// The user, or the domain of a component, which needs no account.
+    pub owner: BareJid,
+    /// The id.
+    pub id: UploadId,
+    /// The file.
+    pub upload: Upload,
+    /// Maximum size of all files of this kind of the owner, in bytes; `None` if there is no limit.
+    pub limit_bytes: Option<u64>,
+    /// The slot, if the file is still to be uploaded to a bucket.
+    pub slot: Option<UploadSlot>,
+}
+
+impl Change for RecordUpload {
+    type Outcome = bool;
+
+    fn check(&self) -> Result<(), StorageError> {
+        self.upload.check()
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        if self.owner.node().is_some() {
+            rows.need_account(&self.owner)?;
+        }
+        if rows.get(&owner_key(&self.id))?.is_some() {
+            return Ok(false);
+        }
+        // Sums that do not include all files yet are too low. `CheckUploadRoom` is exact during that time too.
+        let used = count_step(rows, &self.owner)?.bytes(self.upload.is_lasting);
+        let wanted = used.saturating_add(counted_upload_bytes(self.upload.size));
+        if let Some(limit) = self.limit_bytes.filter(|limit| wanted > *limit) {
+            return Err(StorageError::Full { what: "bytes", limit }.into());
+        }
+        rows.put(owner_key(&self.id), &self.owner)?;
+        write_upload(rows, &self.owner, &self.id, Some(&self.upload))?;
+        if let Some(slot) = &self.slot {
+            rows.put(slot_key(&self.id), slot)?;
+        }
+        Ok(true)
+    }
+}
+
+/// As [`RecordUpload`], for a cluster with nodes that do not know it. With a limit, this reads all files of the user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreUpload {
     /// The owner.
@@ -116,12 +140,7 @@ impl Change for StoreUpload {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
-        for (what, text) in [("name", &self.upload.name), ("value", &self.upload.media_type)] {
-            if text.len() > MAX_UPLOAD_TEXT {
-                return Err(StorageError::TooLarge { what, size: text.len(), limit: MAX_UPLOAD_TEXT });
-            }
-        }
-        Ok(())
+        self.upload.check()
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -134,12 +153,12 @@ impl Change for StoreUpload {
             let others: Vec<Upload> =
                 others.iter().map(|(key, value)| decode(key, value)).collect::<Result<_, _>>()?;
             let Upload { size, is_lasting, .. } = self.upload;
-            if room(others.into_iter(), size, is_lasting, limit) != UploadRoom::Now {
+            if room(&others, size, is_lasting, limit) != UploadRoom::Now {
                 return Err(StorageError::Full { what: "bytes", limit: limit.bytes }.into());
             }
         }
         rows.put(owner_key(&self.id), &self.user)?;
-        rows.put(upload_key(&self.user, &self.id), &self.upload)?;
+        write_upload(rows, &self.user, &self.id, Some(&self.upload))?;
         Ok(true)
     }
 }
@@ -154,6 +173,10 @@ pub struct DropUploads {
 impl Change for DropUploads {
     type Outcome = ();
 
+    fn check(&self) -> Result<(), StorageError> {
+        within("list of ids", self.ids.len(), MAX_UPLOADS)
+    }
+
     fn room(&self) -> Room {
         Room::Nothing
     }
@@ -161,7 +184,8 @@ impl Change for DropUploads {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         for id in self.ids.iter().take(MAX_UPLOADS) {
             if let Some(user) = rows.read::<BareJid>(&owner_key(id))? {
-                rows.remove(upload_key(&user, id));
+                write_upload(rows, &user, id, None)?;
+                rows.take(slot_key(id))?;
                 rows.remove(owner_key(id));
             }
         }
@@ -179,6 +203,10 @@ pub struct GetUploads {
 impl Question for GetUploads {
     type Answer = Vec<Option<Upload>>;
 
+    fn check(&self) -> Result<(), StorageError> {
+        within("list of ids", self.ids.len(), MAX_UPLOADS)
+    }
+
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         self.ids.iter().take(MAX_UPLOADS).map(|id| find(rows, id)).collect()
     }
@@ -191,30 +219,8 @@ fn find(rows: &Rows, id: &UploadId) -> Result<Option<Upload>, Fault> {
     }
 }
 
-/// Asks whether a user can upload a file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckUploadRoom {
-    /// The user.
-    pub user: BareJid,
-    /// The size of the file in bytes.
-    pub size: u64,
-    /// See [`Upload::is_lasting`].
-    pub is_lasting: bool,
-    /// The limit of the user.
-    pub limit: UploadLimit,
-}
-
-impl Question for CheckUploadRoom {
-    type Answer = UploadRoom;
-
-    fn read(&self, rows: &Rows) -> Result<UploadRoom, Fault> {
-        let others =
-            rows.scan(&UPLOADS.of(&self.user), None, usize::MAX, |key, value| decode(&key, &value))?;
-        Ok(room(others.into_iter(), self.size, self.is_lasting, self.limit))
-    }
-}
-
-/// Finds files that have expired or whose account was deleted. It looks at [`MAX_UPLOADS`] files.
+/// Finds files that have expired or whose account was deleted, except those that may still arrive in a bucket. It looks at
+/// [`MAX_UPLOADS`] files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindDueUploads {
     /// The last file of the previous answer; `None` to begin.
@@ -237,14 +243,14 @@ impl Question for FindDueUploads {
 
     fn read(&self, rows: &Rows) -> Result<DueUploads, Fault> {
         let after = self.after.map(|id| owner_key(&id));
-        let seen = rows.scan(&[OWNERS.kind()], after.as_deref(), MAX_UPLOADS, |key, _| {
-            let id = key.get(1..).and_then(|id| id.try_into().ok());
-            id.ok_or_else(|| Fault::Row("the row of a file has no id".to_owned()))
-        })?;
+        let seen = rows.scan(&[OWNERS.kind()], after.as_deref(), MAX_UPLOADS, |key, _| id_in(&key))?;
         let mut ids: Vec<UploadId> = Vec::new();
         for id in &seen {
             let is_current = |upload: &Upload| upload.expires.is_none_or(|expires| expires > self.now);
-            if !find(rows, id)?.is_some_and(|upload| is_current(&upload)) {
+            if find(rows, id)?.is_some_and(|upload| is_current(&upload)) {
+                continue;
+            }
+            if rows.read::<UploadSlot>(&slot_key(id))?.is_none_or(|slot| slot.closes_at <= self.now) {
                 ids.push(*id);
             }
         }
@@ -302,7 +308,102 @@ mod tests {
         a_user_has_a_limit_for_each_kind,
         files_expire,
         a_long_list_is_read_in_steps,
+        earlier_files_are_counted_in_steps,
+        a_component_has_files_and_a_limit_without_an_account,
+        an_unused_slot_gives_its_bytes_back,
+        a_new_account_does_not_pay_for_the_files_of_a_deleted_one,
     );
+
+    fn numbered(number: usize) -> UploadId {
+        (number as u128).to_be_bytes()
+    }
+
+    fn record(owner: BareJid, id: UploadId, upload: Upload, limit_bytes: Option<u64>) -> RecordUpload {
+        RecordUpload { owner, id, upload, limit_bytes, slot: None }
+    }
+
+    async fn room_of_juliet(storage: &Storage, size: u64, bytes: u64) -> UploadRoom {
+        let limit = UploadLimit { bytes, now: at(0) };
+        storage.ask(CheckUploadRoom { user: juliet(), size, is_lasting: false, limit }).await.unwrap()
+    }
+
+    /// Asserts that the files of Juliet take exactly `bytes` from her limit.
+    async fn assert_used(storage: &Storage, bytes: u64) {
+        assert_eq!(room_of_juliet(storage, MIB, bytes + MIB).await, UploadRoom::Now);
+        assert_ne!(room_of_juliet(storage, MIB + 1, bytes + MIB).await, UploadRoom::Now);
+    }
+
+    async fn earlier_files_are_counted_in_steps(storage: Storage) {
+        with_users(&storage).await;
+        let file = || upload(MIB, Some(9));
+        let earlier = 2 * quota::COUNTED_PER_STEP + 10;
+        for number in 1..=earlier {
+            let stored =
+                StoreUpload { user: juliet(), id: numbered(10 * number), upload: file(), limit: None };
+            storage.run(stored).await.unwrap();
+        }
+        let mut used = earlier as u64 * MIB;
+        // Files come and go before and behind the last one that is counted.
+        for step in 1..=3 {
+            storage.run(record(juliet(), numbered(step), file(), None)).await.unwrap();
+            store(&storage, 200 + step as u8, file(), None).await.unwrap();
+            let ids = vec![numbered(10 * step), numbered(10 * (earlier - step)), numbered(10 * (step + 5))];
+            storage.run(DropUploads { ids }).await.unwrap();
+            used -= MIB;
+            assert_used(&storage, used).await;
+        }
+        let full = storage.run(record(juliet(), numbered(4), file(), Some(used + MIB - 1))).await;
+        assert_eq!(full, Err(StorageError::Full { what: "bytes", limit: used + MIB - 1 }));
+        assert_eq!(storage.run(record(juliet(), numbered(4), file(), Some(used + MIB))).await, Ok(true));
+        assert_eq!(storage.run(record(juliet(), numbered(4), file(), Some(used + MIB))).await, Ok(false));
+    }
+
+    async fn a_component_has_files_and_a_limit_without_an_account(storage: Storage) {
+        let of = |owner, id| record(BareJid::new(owner).unwrap(), [id; 16], upload(MIB, Some(9)), Some(MIB));
+        assert_eq!(storage.run(of("irc.example.com", 1)).await, Ok(true));
+        assert!(matches!(storage.run(of("irc.example.com", 2)).await, Err(StorageError::Full { .. })));
+        assert!(matches!(storage.run(of("x@example.com", 3)).await, Err(StorageError::UnknownUser { .. })));
+        assert_eq!(found(&storage, &[1, 2, 3]).await, [true, false, false]);
+    }
+
+    async fn an_unused_slot_gives_its_bytes_back(storage: Storage) {
+        with_users(&storage).await;
+        let slot = Some(UploadSlot { size: 2 * MIB, check_at: at(10), closes_at: at(50) });
+        for (id, expires) in [(1, 900), (2, 5)] {
+            let upload = Upload { node: IN_BUCKET, ..upload(2 * MIB, Some(expires)) };
+            storage.run(RecordUpload { slot, ..record(juliet(), [id; 16], upload, None) }).await.unwrap();
+        }
+        let due = async |now| storage.ask(FindDueSlots { after: None, now: at(now) }).await.unwrap();
+        let expired =
+            async |now| storage.ask(FindDueUploads { after: None, now: at(now) }).await.unwrap().ids;
+        assert_eq!(room_of_juliet(&storage, 3 * MIB, 4 * MIB).await, UploadRoom::At(at(10)));
+        assert_eq!(due(9).await, DueSlots::default());
+        let missing = due(10).await.open;
+        storage.run(SettleUploadSlots { uploaded: Vec::new(), missing }).await.unwrap();
+        assert_used(&storage, 2 * MIN_UPLOAD_BYTES).await;
+        assert_eq!(due(49).await, DueSlots::default());
+        assert!(expired(49).await.is_empty(), "the file may still arrive");
+        assert_eq!(due(50).await.closed, [[1; 16], [2; 16]]);
+        assert_eq!(expired(50).await, [[2; 16]]);
+        storage.run(DropUploads { ids: vec![[2; 16]] }).await.unwrap();
+        // The upload was slow. A stale answer of the bucket changes nothing afterwards.
+        storage.run(SettleUploadSlots { uploaded: vec![[1; 16]], missing: Vec::new() }).await.unwrap();
+        storage.run(SettleUploadSlots { uploaded: Vec::new(), missing: vec![[1; 16]] }).await.unwrap();
+        assert_used(&storage, 2 * MIB).await;
+        assert_eq!(due(99).await, DueSlots::default());
+        assert_eq!(room_of_juliet(&storage, 3 * MIB, 4 * MIB).await, UploadRoom::At(at(900)));
+    }
+
+    async fn a_new_account_does_not_pay_for_the_files_of_a_deleted_one(storage: Storage) {
+        with_users(&storage).await;
+        storage.run(record(juliet(), [1; 16], upload(5 * MIB, Some(9)), None)).await.unwrap();
+        storage.run(DeleteAccount { user: juliet() }).await.unwrap();
+        let account = crate::conformance::account(1);
+        storage.run(crate::CreateAccount { user: juliet(), account }).await.unwrap();
+        storage.run(record(juliet(), [2; 16], upload(MIB, Some(9)), None)).await.unwrap();
+        storage.run(DropUploads { ids: vec![[1; 16]] }).await.unwrap();
+        assert_used(&storage, MIB).await;
+    }
 
     async fn a_file_is_stored_once_and_goes_with_its_account(storage: Storage) {
         with_users(&storage).await;
@@ -373,11 +474,11 @@ mod tests {
     #[test]
     fn small_files_count_as_larger_ones() {
         let limit = UploadLimit { bytes: 2 * MIN_UPLOAD_BYTES, now: at(0) };
-        let files = |count| std::iter::repeat_n(upload(1, Some(5)), count);
-        assert_eq!(room(files(1), 1, false, limit), UploadRoom::Now);
-        assert_eq!(room(files(2), 1, false, limit), UploadRoom::At(at(5)));
+        let files = |count| vec![upload(1, Some(5)); count];
+        assert_eq!(room(&files(1), 1, false, limit), UploadRoom::Now);
+        assert_eq!(room(&files(2), 1, false, limit), UploadRoom::At(at(5)));
         // They have expired, but are not deleted yet.
-        assert_eq!(room(files(2), 1, false, UploadLimit { now: at(5), ..limit }), UploadRoom::Now);
+        assert_eq!(room(&files(2), 1, false, UploadLimit { now: at(5), ..limit }), UploadRoom::Now);
     }
 
     #[test]
@@ -395,7 +496,12 @@ mod tests {
         let limit = || UploadLimit { bytes: 9, now: at(5) };
         let hex = |text: &str| -> &'static str { text.replace("ID", &"02".repeat(16)).leak() };
         let store = StoreUpload { user: user(), id: [2; 16], upload: upload(), limit: Some(limit()) };
+        let slot = Some(UploadSlot { size: 3, check_at: at(5), closes_at: at(6) });
+        let record = RecordUpload { slot, ..record(user(), [2; 16], upload(), Some(9)) };
+        let settle = SettleUploadSlots { uploaded: vec![[2; 16]], missing: Vec::new() };
         let commands = [
+            (hex("00c1036a4064IDfb2c01016e01740705010601010901030506"), record.into()),
+            (hex("00c201ID00"), settle.into()),
             (hex("00be036a4064IDfb2c01016e01740705010601010905"), store.into()),
             (hex("00bf01ID"), Command::DropUploads(DropUploads { ids: vec![[2; 16]] })),
         ];
@@ -406,9 +512,12 @@ mod tests {
             (hex("00be01ID"), Query::GetUploads(GetUploads { ids: vec![[2; 16]] })),
             (hex("00bf036a406403010905"), Query::CheckUploadRoom(check)),
             (hex("00c001ID05"), Query::FindDueUploads(due)),
+            (hex("00c101ID05"), Query::FindDueSlots(FindDueSlots { after: Some([2; 16]), now: at(5) })),
         ];
         assert_golden!(Query, queries);
+        let slots = DueSlots { open: vec![[2; 16]], closed: Vec::new(), next: None };
         let answers = [
+            (hex("00c101ID0000"), Answer::FindDueSlots(slots)),
             (hex("00be0101fb2c01016e01740705010601"), Answer::GetUploads(vec![Some(upload())])),
             (hex("00bf0105"), Answer::CheckUploadRoom(UploadRoom::At(at(5)))),
             (

@@ -166,8 +166,8 @@ concerns! {
     }
         { 170 GetPubsubNode, 171 ListPubsubNodes, 172 ReadItems, 173 ReadLastItems }
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
-    uploads since 2 { 190 StoreUpload, 191 DropUploads }
-        { 190 GetUploads, 191 CheckUploadRoom, 192 FindDueUploads }
+    uploads since 2 { 190 StoreUpload, 191 DropUploads, 193 RecordUpload since 4, 194 SettleUploadSlots since 4 }
+        { 190 GetUploads, 191 CheckUploadRoom, 192 FindDueUploads, 193 FindDueSlots since 4 }
     rooms since 3 { 200 CommitRoom }
         { 200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}

@@ -80,6 +80,42 @@ async fn a_domain_that_the_certificate_is_not_for_is_named() {
     assert!(!said.contains("warning"), "{said}");
 }
 
+/// The node starts all the same, since the rest of the service works.
+#[tokio::test]
+async fn settings_that_do_not_have_their_effect_are_named() {
+    let turn = "[[services.external]]\ntype = 'turn'\nhost = 'turn.example'\nport = 5349\nsecret = 's'\n";
+    for (overlay, warning) in [
+        ("web.websocket_url = 'wss://chat.example/ws'".to_owned(), "so users cannot upload files"),
+        (
+            "upload.url = 'https://files.example'\nlisten = { web = [], web_tls = [] }".to_owned(),
+            "upload.url: is set, but this node has no listener",
+        ),
+        (format!("{turn}transport = 'tls'"), "which clients ignore"),
+    ] {
+        let node = TestNode::start(&overlay).await.unwrap();
+        for command in ["check-config", "reload"] {
+            let (code, said) = althing(&node, &[command]).await;
+            let is_named = said.lines().any(|line| line.starts_with("warning: ") && line.contains(warning));
+            assert_eq!((code, is_named), (0, true), "{command}: {said}");
+        }
+        assert_eq!(node.log().matches(warning).count(), 2, "at the start, and at the reload");
+    }
+}
+
+#[tokio::test]
+async fn a_missing_file_with_a_secret_is_found_before_the_start() {
+    let mut node = TestNode::start("").await.unwrap();
+    for overlay in [
+        "[upload]\nbucket_url = 'https://s3.example/a'\nbucket_key_id = 'a'\nbucket_secret_file = 'absent'",
+        "[[services.external]]\ntype = 'turn'\nhost = 'turn.example'\nsecret_file = 'absent'",
+        "[[components.external]]\ndomain = 'irc.localhost'\nsecret_file = 'absent'",
+    ] {
+        node.rewrite(overlay).unwrap();
+        let (code, said) = althing(&node, &["check-config"]).await;
+        assert_eq!((code, said.contains("absent cannot be read")), (1, true), "{said}");
+    }
+}
+
 #[tokio::test]
 async fn a_log_filter_that_would_log_nothing_is_refused() {
     let mut node = TestNode::start("").await.unwrap();

@@ -11,7 +11,9 @@ use super::cert::cluster;
 use super::console::Format;
 use super::reload::uncovered_text;
 use crate::config::{Config, ConfigError, Problem};
+use crate::modules::REGISTRY;
 use crate::net::tls::TlsContext;
+use crate::node::component_config;
 
 /// Arguments of `althing check-config`.
 #[derive(Debug, Args)]
@@ -59,10 +61,10 @@ fn problems(file: &str, error: &anyhow::Error) -> Vec<Problem> {
     }
 }
 
-/// Loads the configuration and its certificates, in which most mistakes are made. Returns warnings.
+/// Loads the configuration with its certificates and secrets, as a node does. Returns warnings.
 fn check(file: &Path) -> anyhow::Result<Vec<String>> {
-    let mut warnings = Vec::new();
     let config = Config::load(file)?;
+    let mut warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
     if config.tls.certificate.is_some() {
         let context = TlsContext::load(&config.tls)?;
         if !context.is_valid(crate::core::clock::now()) {
@@ -79,6 +81,11 @@ fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     }
     if config.cluster.enabled {
         cluster::check(&config)?;
+    }
+    component_config(&config)?;
+    for module in REGISTRY {
+        // A module reads its files here, and changes nothing until the result is applied.
+        drop(module.reload(&config)?);
     }
     Ok(warnings)
 }

@@ -26,7 +26,8 @@ section! {
         /// The components that can connect, each in a table `[[components.external]]` with the keys `domain`, and
         /// `secret_file` (a file that contains the secret) or `secret` (at least 16 characters). The key `name` is
         /// optional; service discovery shows it. With `exclusive = true`, a second connection of the domain is refused with
-        /// `conflict`. Otherwise, all connections of a domain share its users, even if they are on different nodes. If a
+        /// `conflict`. Otherwise, all connections of a domain share its users, even if they are on different nodes. With
+        /// `upload = true`, the component can upload files (XEP-0363), as gateways do with attachments. If a
         /// reload removes a component or changes its secret, its connections are closed with `host-gone` or `reset`.
         external: Vec<External> = Vec::new();
         /// Maximum number of connections of components, on all listeners together. Further ones are closed immediately.
@@ -62,11 +63,14 @@ pub struct External {
     /// Whether it may have one connection only.
     #[serde(default)]
     pub exclusive: bool,
+    /// Whether it gets upload slots (XEP-0363).
+    #[serde(default)]
+    pub upload: bool,
 }
 
 impl Described for Vec<External> {
     const KIND: Kind =
-        Kind::Tables("`domain`, and `secret_file` or `secret`; optionally `name` and `exclusive`");
+        Kind::Tables("`domain`, and `secret_file` or `secret`; optionally `name`, `exclusive` and `upload`");
 }
 
 impl Config {

@@ -14,7 +14,7 @@ section! {
     /// on all nodes of a cluster.
     Services = "services" {
         /// The services, each in a table `[[services.external]]` with the keys `type` (`stun`, `turn`, `turns`) and `host`.
-        /// The keys `port`, `transport` (`udp`, `tcp`) and `name` are optional. For a service that needs credentials, there
+        /// Some clients need `port` and `transport` (`udp`, `tcp`); `name` is optional. For a service that needs credentials, there
         /// are two ways. With `secret_file` (a file that contains the secret which the service shares with this server) or
         /// `secret`, each user gets own credentials that are valid for `credentials_s`; TURN servers support this
         /// (`use-auth-secret` of coturn). With `username` and `password_file` or `password`, all users get the same

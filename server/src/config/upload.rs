@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use althing_proto::time::Timestamp;
 
-use super::Config;
 use super::section::section;
 use super::validate::{Finding, finding};
+use super::{Backend, Config};
 
 section! {
     /// Files that users send to each other (XEP-0363). Clients upload and download them over HTTPS, at the ports of
@@ -23,6 +23,9 @@ section! {
         max_file_bytes: u64 = 104_857_600, in 1..=1000000000000;
         /// Maximum size of all files of a user in bytes. A file counts as at least 64 KiB. 0: no limit.
         max_bytes_per_user: u64 = 1_073_741_824, in 0..=1000000000000000;
+        /// Maximum size of all files of a component with `upload = true` in bytes. A file counts as at least 64 KiB. 0: no
+        /// limit.
+        max_bytes_per_component: u64 = 10_737_418_240, in 0..=1000000000000000;
         /// Days after which a file is deleted. 0: it is deleted with the account.
         expiry_days: u32 = 30, in 0..=36500;
         /// Maximum size in bytes of the files that a user publishes, such as avatars and pictures in a blog. They are
@@ -84,6 +87,33 @@ impl Config {
         Some(if port == 443 { format!("https://{host}") } else { format!("https://{host}:{port}") })
     }
 
+    /// Why the server cannot have the service `upload.DOMAIN` although there may be a URL. `None` if it can.
+    #[must_use]
+    pub fn upload_obstacle(&self, domain: &str) -> Option<Finding> {
+        let address = format!("upload.{domain}");
+        let taken = |key| {
+            let what = format!("has {address}, so the upload service of this server is off for {domain}");
+            Some(finding(key, what, "another domain, or upload.enabled = false"))
+        };
+        if self.components.external.iter().any(|external| external.domain == address) {
+            taken("components.external")
+        } else if self.xmpp.domains.contains(&address) {
+            taken("xmpp.domains")
+        } else if self.storage.backend == Backend::Memory && self.upload.directory.is_none() {
+            let what =
+                "is not set, and a store in memory has no data directory, so users cannot upload files";
+            Some(finding("upload.directory", what, "the path of a directory"))
+        } else {
+            None
+        }
+    }
+
+    /// Whether the component with this domain gets upload slots.
+    #[must_use]
+    pub fn is_uploading_component(&self, domain: &str) -> bool {
+        self.components.external.iter().any(|external| external.upload && external.domain == domain)
+    }
+
     /// The directory for uploaded files.
     #[must_use]
     pub fn upload_directory(&self) -> PathBuf {
@@ -100,7 +130,7 @@ impl Config {
         }
         let is_bucket = |url: &str| {
             let (scheme, rest) = url.split_once("://").unwrap_or_default();
-            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-.:_/".contains(c);
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-.:_/[]".contains(c);
             ["http", "https"].contains(&scheme) && !rest.is_empty() && rest.chars().all(is_plain)
         };
         if let Some(url) = upload.bucket_url.as_deref().filter(|url| !is_bucket(url)) {

@@ -1,6 +1,7 @@
 //! What types cannot say: ranges, and keys that need each other.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use althing_proto::jid::{self, DomainPart};
 
@@ -28,6 +29,12 @@ impl Finding {
 
     pub(super) fn into_problem(self, source: &str) -> Problem {
         Problem { source: source.to_owned(), key: self.key, what: self.what, allowed: self.allowed }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}; use {}", self.key, self.what, self.allowed)
     }
 }
 

@@ -15,6 +15,7 @@ section! {
         /// no origin, and are always allowed.
         allowed_origins: Vec<String> = Vec::new();
         /// URL of the WebSocket in host-meta. If it is not set, it consists of the domain and the port of `listen.web_tls`.
+        /// If it is set, file upload needs `upload.url`.
         websocket_url: Option<String> = None, like "\"wss://chat.example.org/xmpp-websocket\"";
         /// Addresses or networks (`10.0.0.0/8`) of proxies whose headers `X-Forwarded-For` and `X-Forwarded-Proto` are
         /// trusted at `listen.web`. If the proxy reports `https`, clients can log in as if they used TLS to this server.

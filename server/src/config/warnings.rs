@@ -1,0 +1,226 @@
+//! Settings with which a node runs, but which do not have the effect that the operator expects.
+
+use std::net::IpAddr;
+
+use super::validate::{Finding, finding};
+use super::{Config, ExternalService};
+
+/// The types of services that clients use for calls: those that XEP-0215 registers, and their forms over TLS (RFC 7064, RFC 7065).
+const CALL_SERVICES: [&str; 4] = ["stun", "stuns", "turn", "turns"];
+
+impl Config {
+    /// The settings that have no effect, or that clients cannot use. They do not stop a node: a part of the service is better
+    /// than none, and in a cluster, another node may have the listener that this one lacks.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Finding> {
+        let mut found = Vec::new();
+        self.warn_about_listeners(&mut found);
+        self.warn_about_upload(&mut found);
+        for service in &self.services.external {
+            warn_about_service(service, &mut found);
+        }
+        found
+    }
+
+    fn warn_about_listeners(&self, found: &mut Vec<Finding>) {
+        let Config { listen, web, upload, components, .. } = self;
+        if listen.web.is_empty() && listen.web_tls.is_empty() {
+            for (key, is_set) in [
+                ("upload.url", upload.enabled && upload.url.is_some()),
+                ("web.websocket_url", web.websocket_url.is_some()),
+                ("web.allowed_origins", !web.allowed_origins.is_empty()),
+            ] {
+                let what = "is set, but this node has no listener for web requests";
+                found
+                    .extend(is_set.then(|| finding(key, what, "an address in listen.web_tls or listen.web")));
+            }
+        }
+        if listen.web.is_empty() && !web.trusted_proxies.is_empty() {
+            let what = "applies to listen.web only, which has no address";
+            found.push(finding("web.trusted_proxies", what, "an address in listen.web for the proxy"));
+        }
+        if components.listen.is_empty() && components.listen_tls.is_empty() && !components.external.is_empty()
+        {
+            let what = "is set, but no component can connect to this node";
+            let allowed = "an address in components.listen or components.listen_tls";
+            found.push(finding("components.external", what, allowed));
+        }
+    }
+
+    fn warn_about_upload(&self, found: &mut Vec<Finding>) {
+        let upload = &self.upload;
+        let has_components = self.components.external.iter().any(|external| external.upload);
+        if !upload.enabled {
+            let what = "is false, so components with upload = true get no slots";
+            found.extend(has_components.then(|| finding("upload.enabled", what, "true")));
+            return;
+        }
+        // Uploads are enabled by default, so only these keys show that the operator expects them.
+        let is_expected = upload.url.is_some()
+            || upload.bucket_url.is_some()
+            || upload.directory.is_some()
+            || has_components;
+        if upload.url.is_none() && self.web.websocket_url.is_some() {
+            let what = "is not set, but web.websocket_url is, so users cannot upload files";
+            let allowed = "the URL whose path /upload/ leads to this server, or upload.enabled = false";
+            found.push(finding("upload.url", what, allowed));
+        } else if is_expected && upload.url.is_none() && self.listen.web_tls.is_empty() {
+            let what = "is not set, and listen.web_tls has no address, so users cannot upload files";
+            found.push(finding("upload.url", what, "an address in listen.web_tls, or the URL of a proxy"));
+        }
+        if is_expected {
+            let mut obstacles: Vec<Finding> =
+                self.xmpp.domains.iter().filter_map(|domain| self.upload_obstacle(domain)).collect();
+            obstacles.dedup();
+            found.extend(obstacles);
+        }
+        for (key, url) in [("upload.url", &upload.url), ("upload.bucket_url", &upload.bucket_url)] {
+            let Some(url) = url else { continue };
+            let (host, port) = host_and_port(url);
+            if port.is_some_and(|port| !port.parse::<u16>().is_ok_and(|port| port > 0)) {
+                found.push(finding(key, format!("\"{url}\" has an invalid port"), "a port from 1 to 65535"));
+            }
+            let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+            if url.starts_with("http://") && !is_local {
+                // XEP-0363 §4.
+                found.push(finding(key, format!("\"{url}\" has no TLS, so clients refuse it"), "https://"));
+            }
+        }
+        if has_components && (1..upload.max_file_bytes).contains(&upload.max_bytes_per_component) {
+            let allowed = format!("0, or at least upload.max_file_bytes, which is {}", upload.max_file_bytes);
+            found.push(finding("upload.max_bytes_per_component", "is less than one file may have", allowed));
+        }
+    }
+}
+
+/// The host of a URL, without the brackets of an IPv6 address, and the text of its port.
+fn host_and_port(url: &str) -> (&str, Option<&str>) {
+    let authority = url.split('/').nth(2).unwrap_or_default();
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),
+        _ => (authority, None),
+    };
+    (host.trim_matches(['[', ']']), port)
+}
+
+/// Clients skip an entry that they do not understand, and a call then fails only between certain networks.
+fn warn_about_service(service: &ExternalService, found: &mut Vec<Finding>) {
+    let ExternalService { kind, host, port, transport, .. } = service;
+    let mut warn = |what: &str, allowed: &str| {
+        found.push(finding("services.external", format!("{kind} at \"{host}\" {what}"), allowed));
+    };
+    let is_name = host.chars().all(|c| c.is_alphanumeric() || "-._".contains(c));
+    if !is_name && host.parse::<IpAddr>().is_err() {
+        let allowed = "a name or an IP address without scheme, brackets and port; the port has its own key";
+        warn("has more than a host in the key host", allowed);
+    }
+    if !CALL_SERVICES.contains(&kind.as_str()) {
+        return warn(
+            "has a type that clients ignore for calls",
+            "\"stun\", \"stuns\", \"turn\" or \"turns\"",
+        );
+    }
+    match transport.as_deref() {
+        Some("udp") if kind.ends_with('s') => warn("needs DTLS, which clients do not have for it", "\"tcp\""),
+        Some("udp" | "tcp") => {}
+        Some(other) => warn(
+            &format!("has the transport \"{other}\", which clients ignore"),
+            "\"udp\" or \"tcp\"; TLS is the type \"turns\" or \"stuns\" with \"tcp\"",
+        ),
+        // XEP-0215 §2 recommends the transport and the port.
+        None => warn("has no transport, so some clients ignore it", "transport = \"udp\" or \"tcp\""),
+    }
+    if port.is_none() {
+        warn("has no port, so some clients ignore it", "its port, usually 3478, or 5349 with TLS");
+    }
+    let has_credentials =
+        service.secret.is_some() || service.secret_file.is_some() || service.username.is_some();
+    if kind.starts_with("turn") && !has_credentials {
+        // RFC 8656 §5.
+        warn("has no credentials, which TURN requires", "secret_file, or username with password_file");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The warnings about a configuration with which a node starts.
+    fn warnings(text: &str) -> Vec<String> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("althing.toml");
+        std::fs::write(&file, format!("tls = {{ certificate = \"c\", key = \"k\" }}\n{text}\n")).unwrap();
+        Config::load_with(&file, []).unwrap().warnings().iter().map(ToString::to_string).collect()
+    }
+
+    fn assert_one(text: &str, expected: &str) {
+        let found = warnings(text);
+        assert!(matches!(&found[..], [one] if one.contains(expected)), "{text}: {found:?}");
+    }
+
+    const WEB: &str = "listen.web_tls = ['[::]:5281']\n";
+    const PROXIED: &str = "listen.web = ['127.0.0.1:5282']\nweb.websocket_url = 'wss://a.example/ws'\n";
+
+    fn bucket(url: &str) -> String {
+        format!("upload = {{ bucket_url = '{url}', bucket_key_id = 'a', bucket_secret_file = 'f' }}")
+    }
+
+    fn component(domain: &str) -> String {
+        format!("components.external = [{{ domain = '{domain}', secret_file = 'f', upload = true }}]\n")
+    }
+
+    #[test]
+    fn settings_that_work_cause_no_warning() {
+        for text in [
+            String::new(),
+            WEB.to_owned(),
+            format!("{PROXIED}upload.url = 'https://[2001:db8::1]'"),
+            format!("{PROXIED}upload.enabled = false"),
+            format!("{WEB}{}", bucket("http://[::1]:9000/files")),
+            format!("{WEB}{}components.listen = ['127.0.0.1:5347']", component("irc.localhost")),
+        ] {
+            assert_eq!(warnings(&text), Vec::<String>::new(), "{text}");
+        }
+    }
+
+    #[test]
+    fn uploads_that_cannot_work_are_named() {
+        assert_one("upload.url = 'https://a.example'", "upload.url: is set, but this node has no listener");
+        assert_one(PROXIED, "web.websocket_url is, so users cannot upload files");
+        assert_one(&bucket("https://s3.example/files"), "listen.web_tls has no address");
+        assert_one(&format!("{WEB}{}", bucket("http://minio:9000/files")), "has no TLS");
+        assert_one(&format!("{WEB}upload.url = 'https://a.example:84433'"), "invalid port");
+        let taken = format!("{WEB}{}components.listen = ['127.0.0.1:5347']", component("upload.localhost"));
+        assert_one(&taken, "upload service of this server is off for localhost");
+    }
+
+    #[test]
+    fn settings_without_their_listener_are_named() {
+        assert_one("web.allowed_origins = ['*']", "web.allowed_origins: is set");
+        assert_one(&format!("{WEB}web.trusted_proxies = ['10.0.0.1']"), "applies to listen.web only");
+        assert_one(&format!("{WEB}{}", component("irc.localhost")), "no component can connect");
+    }
+
+    #[test]
+    fn services_that_clients_ignore_are_named() {
+        let good = "services.external = [{ type = 'turn', transport = 'udp', host = 'a.example', port = 3478, \
+                    secret = 's' }]";
+        for text in [good.to_owned(), good.replace("a.example", "2001:db8::1")] {
+            assert_eq!(warnings(&text), Vec::<String>::new());
+        }
+        for (right, wrong, expected) in [
+            ("'turn'", "'trun'", "has a type"),
+            ("'turn'", "'TURN'", "has a type"),
+            ("'turn'", "'turns'", "needs DTLS"),
+            ("'udp'", "'tls'", "has the transport \"tls\""),
+            ("a.example", "a.example:3478", "more than a host"),
+            ("a.example", "turn:a.example", "more than a host"),
+            ("a.example", "[2001:db8::1]", "more than a host"),
+            ("transport = 'udp',", "", "has no transport"),
+            ("port = 3478,", "", "has no port"),
+            (", secret = 's'", "", "has no credentials"),
+        ] {
+            assert_one(&good.replace(right, wrong), expected);
+        }
+    }
+}

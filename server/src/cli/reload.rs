@@ -48,6 +48,9 @@ fn text(report: &ReloadReport) -> String {
     if !report.uncovered.is_empty() {
         out += &format!("warning: {}\n", uncovered_text(&report.uncovered));
     }
+    for warning in &report.warnings {
+        out += &format!("warning: {warning}\n");
+    }
     if !report.restart.is_empty() {
         out += &format!("changed, but only a restart brings it: {}\n", report.restart.join(", "));
     }

@@ -25,6 +25,7 @@ mod sources;
 mod text;
 mod upload;
 mod validate;
+mod warnings;
 mod web;
 
 use std::path::{Path, PathBuf};

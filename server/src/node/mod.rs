@@ -47,7 +47,8 @@ use crate::session::{handoff, node_loss};
 use crate::storage::StorageError;
 use admin::{AdminSocket, Health, NodeAdmin, status};
 use identity::Identity;
-use parts::{CoreServices, load_tls, workers};
+pub(crate) use parts::component_config;
+use parts::{CoreServices, load_tls, warn_about_settings, workers};
 pub use reload::{Reloader, Source};
 
 /// How long the start of a node waits for the secret of message ids. A node whose cluster has no majority starts all the same.
@@ -98,6 +99,7 @@ impl Node {
         });
         let mut tasks = Vec::new();
 
+        warn_about_settings(&config);
         let tls = load_tls(&config, &metrics, &health)?;
         if config.storage.backend == Backend::Embedded {
             let dir = &config.node.data_dir;

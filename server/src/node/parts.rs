@@ -125,6 +125,15 @@ pub(super) fn load_tls(
     Ok(Some(Arc::new(tls)))
 }
 
+/// Logs the settings that do not have their effect, and returns the texts.
+pub(super) fn warn_about_settings(config: &Config) -> Vec<String> {
+    let warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
+    for reason in &warnings {
+        warn!(reason, "a setting does not have its effect");
+    }
+    warnings
+}
+
 /// Logs the domains whose clients will refuse the certificate, and returns them.
 pub(super) fn warn_uncovered_domains(tls: &TlsContext, config: &Config) -> Vec<String> {
     let uncovered = tls.uncovered(&config.xmpp.domains);
@@ -174,7 +183,7 @@ pub(super) fn stream_config(
 }
 
 /// The configuration of external components. Reads the files with their secrets.
-pub(super) fn component_config(config: &Config) -> anyhow::Result<ComponentConfig> {
+pub(crate) fn component_config(config: &Config) -> anyhow::Result<ComponentConfig> {
     let domain = |external: &External| -> anyhow::Result<_> {
         let key = || format!("components.external: {}", external.domain);
         let domain = DomainPart::new(&external.domain).with_context(key)?.into_owned();

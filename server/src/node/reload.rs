@@ -10,7 +10,9 @@ use tracing::{info, warn};
 use super::admin::Health;
 use super::admin::protocol::ReloadReport;
 use super::admins::warn_missing_admins;
-use super::parts::{component_config, publish_certificate, stream_config, warn_uncovered_domains};
+use super::parts::{
+    component_config, publish_certificate, stream_config, warn_about_settings, warn_uncovered_domains,
+};
 use super::telemetry::LogFilter;
 use crate::config::Config;
 use crate::core::context::NodeContext;
@@ -111,6 +113,7 @@ impl Reloader {
             publish_certificate(tls, &node.metrics, &self.health);
             uncovered = warn_uncovered_domains(tls, &config);
         }
+        let warnings = warn_about_settings(&config);
         node.state::<ServedCertificate>().set(tls);
         node.metrics.config_loaded(config.fingerprint());
         let config = Arc::new(config);
@@ -119,6 +122,6 @@ impl Reloader {
         node.components().configure(&config);
         // Last, because it asks the modules, which read the state that was set above.
         node.offer(stream);
-        Ok(ReloadReport { changed, restart: change.restart, certificate_until, uncovered })
+        Ok(ReloadReport { changed, restart: change.restart, certificate_until, uncovered, warnings })
     }
 }

@@ -313,6 +313,9 @@ pub struct ReloadReport {
     /// Domains that are not in the certificate.
     #[serde(default)]
     pub uncovered: Vec<String>,
+    /// Settings that do not have their effect.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// The location of the sessions of an address, from the route table of the node that answers.

@@ -1,5 +1,5 @@
-# The runtime image: one static binary and three empty folders, nothing else. `deploy/image/build` makes the
-# context. No stage compiles: the binary in the image is the one that was tested.
+# The runtime image: one static binary, the certificate authorities and three empty folders. `deploy/image/build`
+# makes the context. No stage compiles: the binary in the image is the one that was tested.
 FROM scratch
 
 # A number, not a name, so that Kubernetes can see that it is not root.
@@ -8,6 +8,8 @@ USER 10001:10001
 # Folders that the user owns: volumes that are mounted there for the first time take this from the image.
 COPY --chown=10001:10001 rootfs/ /
 COPY althing /usr/bin/althing
+# For the requests of the server itself: to a bucket with uploaded files, and those of `althing check`.
+COPY ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 
 ENV ALTHING_CONFIG=/etc/althing/althing.toml PATH=/usr/bin
 VOLUME /var/lib/althing

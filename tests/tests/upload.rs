@@ -2,18 +2,27 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, reason = "the whole file is a test")]
 
+use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use althing_proto::xml::Element;
 use althing_tests::client::Client;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::component::Component;
+use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::newcomer;
 use althing_tests::node::TestNode;
-use althing_tests::setup::binary;
-use althing_tests::websocket::{WEB, connect};
+use althing_tests::setup::{COMPONENT_SECRET, binary};
+use althing_tests::tls;
+use althing_tests::websocket::{WEB, WEB_TLS, connect};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use h2::client::SendRequest;
+use hyper::Request;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 const UPLOAD: &str = "urn:xmpp:http:upload:0";
 const MIB: u64 = 1 << 20;
@@ -24,6 +33,18 @@ const PIECE: usize = 64 * 1024;
 struct Slot {
     path: String,
     authorization: String,
+}
+
+impl Slot {
+    /// The slot in an answer. `None` if it is an error.
+    fn read(answer: &Element) -> Option<Slot> {
+        let slot = answer.get_child("slot", UPLOAD)?;
+        let child = |name| slot.get_child(name, UPLOAD).unwrap();
+        let url = child("get").attr("url").unwrap();
+        let path = url.split_once("/upload/").unwrap().1;
+        let authorization = child("put").children().next().map(Element::text).unwrap();
+        Some(Slot { path: format!("/upload/{path}"), authorization })
+    }
 }
 
 /// The content of all test files. Each position has a value that depends on it.
@@ -41,15 +62,10 @@ async fn slot(client: &mut Client, size: u64) -> Slot {
     let request = format!("<request xmlns='{UPLOAD}' filename='film.mp4' size='{size}'/>");
     for _ in 0..100 {
         let answer = client.iq("get", Some(&service), &request).await.unwrap();
-        let Some(slot) = answer.get_child("slot", UPLOAD) else {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let child = |name| slot.get_child(name, UPLOAD).unwrap();
-        let url = child("get").attr("url").unwrap();
-        let path = url.split_once("/upload/").unwrap().1;
-        let authorization = child("put").children().next().map(Element::text).unwrap();
-        return Slot { path: format!("/upload/{path}"), authorization };
+        match Slot::read(&answer) {
+            Some(slot) => return slot,
+            None => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
     }
     panic!("no slot")
 }
@@ -124,6 +140,88 @@ async fn a_large_file_takes_no_memory() {
     assert!(after < 10 * MIB, "{after} bytes after the download");
 }
 
+/// An HTTP/2 connection whose client accepts `window` bytes of each answer before it reads them.
+async fn http2(endpoint: &Endpoint, window: u32) -> SendRequest<Bytes> {
+    let tcp = TcpStream::connect(SocketAddr::new(endpoint.c2s.ip(), WEB_TLS)).await.unwrap();
+    let stream = tls::handshake_http2(tcp, &endpoint.domain, &endpoint.authority).await.unwrap();
+    let (requests, connection) =
+        h2::client::Builder::new().initial_window_size(window).handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    requests.ready().await.unwrap()
+}
+
+/// A download needs no login, so strangers can begin many and read none.
+#[tokio::test]
+async fn downloads_that_nobody_reads_take_no_descriptors_and_little_memory() {
+    const CONNECTIONS: u64 = 30;
+    let node = TestNode::start_with_descriptors(256, 256, "").await.unwrap();
+    let endpoint = node.endpoint();
+    let mut alice = newcomer(&endpoint, "alice").await.unwrap();
+    let file = slot(&mut alice, MIB).await;
+    assert_eq!(put(&endpoint, &file, MIB, || ()).await, 201);
+    assert_eq!(get(&endpoint, &file).await, (200, Some(MIB)));
+    let (before, mut unread) = (node.resident().unwrap(), Vec::new());
+    for _ in 0..CONNECTIONS {
+        let mut requests = http2(&endpoint, 1).await;
+        for _ in 0..32 {
+            let request = Request::get(format!("https://localhost{}", file.path)).body(()).unwrap();
+            let answer = requests.send_request(request, true).unwrap().0.await.unwrap();
+            assert_eq!(answer.status(), 200);
+            unread.push(answer);
+        }
+    }
+    let growth = node.resident().unwrap().saturating_sub(before) / CONNECTIONS;
+    println!("a connection takes {} KiB", growth / 1024);
+    assert!(growth < 2 * MIB, "{growth} bytes for each connection");
+    newcomer(&endpoint, "bob").await.unwrap();
+    assert_eq!(get(&endpoint, &file).await, (200, Some(MIB)));
+}
+
+/// The requests of an HTTP/2 connection share one window, so one that the server did not read would stop the others.
+#[tokio::test]
+async fn an_album_arrives_over_one_http2_connection() {
+    let node = TestNode::start("").await.unwrap();
+    let endpoint = node.endpoint();
+    let mut alice = newcomer(&endpoint, "alice").await.unwrap();
+    let mut files = Vec::new();
+    for _ in 0..20 {
+        files.push(slot(&mut alice, MIB).await);
+    }
+    let (mut requests, content) = (http2(&endpoint, 65_535).await, Bytes::from(piece(0, 1 << 20)));
+    let mut answers = Vec::new();
+    for file in &files {
+        let request = Request::put(format!("https://localhost{}", file.path));
+        let request = request.header("authorization", &file.authorization).header("content-length", MIB);
+        let (answer, mut body) = requests.send_request(request.body(()).unwrap(), false).unwrap();
+        body.send_data(content.clone(), true).unwrap();
+        answers.push(answer);
+    }
+    for answer in within("the uploads", async { Ok(join_all(answers).await) }).await.unwrap() {
+        assert_eq!(answer.unwrap().status(), 201);
+    }
+    assert_eq!(get(&endpoint, &files[19]).await, (200, Some(MIB)));
+}
+
+#[tokio::test]
+async fn a_gateway_uploads_attachments_if_the_operator_allows_it() {
+    let overlay = format!(
+        "[[components.external]]\ndomain = 'gateway.localhost'\nsecret = '{COMPONENT_SECRET}'\nupload = true\n"
+    );
+    let node = TestNode::start(&overlay).await.unwrap();
+    let endpoint = node.endpoint();
+    // The service has started when a user gets a slot.
+    slot(&mut newcomer(&endpoint, "alice").await.unwrap(), 1).await;
+    let mut gateway = Component::attach(&endpoint, "gateway.localhost").await.unwrap();
+    let request = format!(
+        "<iq type='get' id='1' from='gateway.localhost' to='upload.localhost'>\
+         <request xmlns='{UPLOAD}' filename='a.jpg' size='5'/></iq>"
+    );
+    gateway.send(&request).await.unwrap();
+    let file = Slot::read(&gateway.element().await.unwrap()).unwrap();
+    assert_eq!(put(&endpoint, &file, 5, || ()).await, 201);
+    assert_eq!(get(&endpoint, &file).await, (200, Some(5)));
+}
+
 /// Each node accepts files and serves those of the others. While the node of a file is down, the others say so.
 #[tokio::test]
 async fn a_file_is_served_by_all_nodes() {
@@ -133,6 +231,7 @@ async fn a_file_is_served_by_all_nodes() {
     let file = slot(&mut alice, size).await;
     assert_eq!(put(&cluster.endpoint(1), &file, size, || ()).await, 201);
     assert_eq!(put(&cluster.endpoint(2), &file, 0, || ()).await, 400);
+    assert_eq!(put(&cluster.endpoint(2), &file, size, || ()).await, 201, "repeated at another node");
     for index in 0..3 {
         assert_eq!(get(&cluster.endpoint(index), &file).await, (200, Some(size)), "node {index}");
     }

@@ -74,7 +74,10 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// The client.
 #[derive(Clone)]
-pub struct HttpClient(Arc<ClientConfig>);
+pub struct HttpClient {
+    tls: Arc<ClientConfig>,
+    has_authorities: bool,
+}
 
 impl std::fmt::Debug for HttpClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -89,7 +92,6 @@ impl HttpClient {
     /// The file cannot be read, or contains something else.
     pub fn new(authority: Option<&Path>) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
-        // Without any authority, each TLS handshake fails with an error that says so.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         for certificate in authority
             .map(CertificateDer::pem_file_iter)
@@ -103,7 +105,15 @@ impl HttpClient {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(io::Error::other)?;
-        Ok(HttpClient(Arc::new(builder.with_root_certificates(roots).with_no_client_auth())))
+        let has_authorities = !roots.is_empty();
+        let tls = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
+        Ok(HttpClient { tls, has_authorities })
+    }
+
+    /// Whether the client trusts any certificate authority. Otherwise, no request over TLS succeeds.
+    #[must_use]
+    pub fn has_authorities(&self) -> bool {
+        self.has_authorities
     }
 
     /// Sends a request to the host in its URL, and returns when the head of the answer has arrived.
@@ -135,7 +145,7 @@ impl HttpClient {
         let socket = socket.map_err(|error| HttpError::Connect { to: to.clone(), error })?;
         let stream: Box<dyn Stream> = if url.scheme_str() == Some("https") {
             let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
-            let stream = TlsConnector::from(Arc::clone(&self.0)).connect(name, socket).await;
+            let stream = TlsConnector::from(Arc::clone(&self.tls)).connect(name, socket).await;
             Box::new(stream.map_err(|error| HttpError::Tls { to, error })?)
         } else {
             Box::new(socket)

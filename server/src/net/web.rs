@@ -31,7 +31,7 @@ use tracing::debug;
 use super::connection::close;
 use crate::core::connections::ByAddress;
 use crate::core::context::NodeContext;
-use crate::core::web_body::{self, WebBody};
+use crate::core::web_body::{self, CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use crate::metrics::WebAnswer;
 use crate::modules::upload;
 use progress::{Progress, Tracked, TrackedBody};
@@ -41,7 +41,7 @@ use request::{Answer, Client};
 /// Maximum size of a request head, in bytes.
 const MAX_HEAD: u16 = 8 * 1024;
 
-/// Maximum number of bytes that an HTTP/1.1 connection buffers in each direction, and an HTTP/2 stream for sending.
+/// Maximum number of bytes that an HTTP/1.1 connection buffers in each direction.
 const MAX_BUFFER: usize = 64 * 1024;
 
 /// Maximum number of simultaneous requests on an HTTP/2 connection.
@@ -94,6 +94,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
         node: Arc::clone(node),
         accepted,
         progress,
+        send_budget: SendBudget::new(CONNECTION_SEND_BYTES),
         is_first: Cell::new(true),
         upgraded: Cell::new(None),
     });
@@ -107,7 +108,8 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
             .max_concurrent_streams(MAX_STREAMS)
             .initial_stream_window_size(MAX_RECEIVED)
             .initial_connection_window_size(MAX_RECEIVED)
-            .max_send_buf_size(MAX_BUFFER)
+            // A stream takes the next piece of its body when less than this is left, so it holds hardly more than two.
+            .max_send_buf_size(SMALL_PIECE_BYTES as usize)
             .serve_connection(tracked, service);
         let mut connection = pin!(connection);
         exchange
@@ -151,6 +153,7 @@ struct Exchange {
     node: Arc<NodeContext>,
     accepted: Accepted,
     progress: Rc<Progress>,
+    send_budget: SendBudget,
     is_first: Cell<bool>,
     /// Set if the connection becomes a WebSocket.
     upgraded: Cell<Option<Upgraded>>,
@@ -202,7 +205,7 @@ impl Exchange {
         let Accepted { peer, proxied, .. } = self.accepted;
         let client = request::client(&self.node.config(), request.headers(), peer, proxied);
         let response = match request.uri().path().split('/').nth(1) {
-            Some("upload") => upload::answer(&self.node, client.address, request).await,
+            Some("upload") => upload::answer(&self.node, client.address, &self.send_budget, request).await,
             _ => self.finish(self.answer(&request, client, is_first), client),
         };
         Ok(response.map(|body| TrackedBody { body, _request: open }))
@@ -266,7 +269,15 @@ mod tests {
             elapsed: Duration::ZERO,
         };
         let progress = Progress::new(Duration::ZERO);
-        Exchange { node, accepted, progress, is_first: Cell::new(true), upgraded: Cell::new(None) }
+        let send_budget = SendBudget::new(CONNECTION_SEND_BYTES);
+        Exchange {
+            node,
+            accepted,
+            progress,
+            send_budget,
+            is_first: Cell::new(true),
+            upgraded: Cell::new(None),
+        }
     }
 
     /// A connection that ends when it is asked to.

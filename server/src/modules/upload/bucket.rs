@@ -8,14 +8,19 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hyper::{Method, Request};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::header::RANGE;
+use hyper::http::request::Builder;
+use hyper::{Method, Request, StatusCode};
 use percent_encoding::utf8_percent_encode;
 use ring::{digest, hmac};
+use tokio::time::timeout;
+use tracing::warn;
 
 use althing_proto::time::Timestamp;
 
 use super::slot::{ESCAPED, Slot};
-use super::{headers, slot};
+use super::{headers, media_type, slot};
 use crate::config::{Hidden, Upload as Settings};
 use crate::core::http_client::{HttpClient, HttpError, empty};
 use crate::storage::{Upload, UploadId};
@@ -23,19 +28,87 @@ use crate::storage::{Upload, UploadId};
 /// The validity of a URL for a download. It is used at once.
 const DOWNLOAD_VALIDITY: Duration = Duration::from_secs(300);
 
+/// The validity of a URL that the server uses itself. The clock of the bucket may be ahead.
+const REQUEST_VALIDITY: Duration = Duration::from_secs(300);
+
 /// The timeout for a request of the server to the bucket.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The value of [`Upload::node`] for files in the bucket.
-pub(super) const IN_BUCKET: u64 = 0;
+/// Maximum size of the answer that describes an error.
+const MAX_ERROR_BYTES: usize = 16 * 1024;
+
+/// Why a request to the bucket has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BucketError {
+    /// There is no answer.
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    /// The answer is an error. `code` is its name in the interface of S3, and empty if it has none.
+    #[error("the answer is {status} ({code}): {}", advice(.code))]
+    Refused { status: StatusCode, code: String },
+}
+
+/// PURE: the usual cause of an error.
+fn advice(code: &str) -> &'static str {
+    match code {
+        "" => "upload.bucket_url may not lead to a bucket",
+        "NoSuchBucket" => "create the bucket, or correct upload.bucket_url",
+        "AccessDenied" => "the key needs the permissions PutObject, GetObject, DeleteObject and ListBucket",
+        "InvalidAccessKeyId" | "SignatureDoesNotMatch" => {
+            "check upload.bucket_key_id and upload.bucket_secret_file"
+        }
+        "AuthorizationQueryParametersError" | "PermanentRedirect" => {
+            "check upload.bucket_region and upload.bucket_url"
+        }
+        _ => "see the documentation of the bucket",
+    }
+}
+
+/// PURE: the code in the XML that describes an error.
+fn error_code(body: &str) -> Option<&str> {
+    let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
+    (code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric())).then_some(code)
+}
+
+/// The URL of a bucket in the form in which clients send it (RFC 3986 §6.2.2, §6.2.3). The signature covers host and path, so it
+/// would not fit if a client changed anything.
+#[derive(Debug)]
+struct Location {
+    scheme: String,
+    /// In lower case, and with a port only if it is not the default.
+    host: String,
+    /// Empty, or with a slash at the beginning.
+    path: String,
+}
+
+impl Location {
+    /// PURE: normalizes a URL. `None` if it has no scheme.
+    fn parse(url: &str) -> Option<Self> {
+        let (scheme, rest) = url.split_once("://")?;
+        let mut parts = rest.trim_end_matches('/').split('/');
+        let authority = parts.next()?.to_ascii_lowercase();
+        let default_port = if scheme == "https" { 443 } else { 80 };
+        let host = match authority.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
+            Some((host, Ok(port))) if port == default_port => host.to_owned(),
+            Some((host, Ok(port))) => format!("{host}:{port}"),
+            _ => authority.trim_end_matches(':').to_owned(),
+        };
+        let mut segments = Vec::new();
+        for segment in parts {
+            match segment {
+                "." => {}
+                ".." => drop(segments.pop()),
+                _ => segments.push(format!("/{}", utf8_percent_encode(segment, ESCAPED))),
+            }
+        }
+        Some(Location { scheme: scheme.to_owned(), host, path: segments.concat() })
+    }
+}
 
 /// A bucket, and the key to it.
 #[derive(Debug)]
 pub(super) struct Bucket {
-    /// The scheme and the host.
-    origin: String,
-    /// The path of the bucket: empty, or with a slash at the beginning.
-    path: String,
+    location: Location,
     region: String,
     key_id: String,
     secret: Hidden,
@@ -64,16 +137,20 @@ impl Bucket {
         let secret =
             secret.context("upload.bucket_secret_file")?.filter(|secret| !secret.expose().is_empty());
         let secret = secret.context("upload.bucket_secret_file: there is no secret")?;
-        let (scheme, rest) =
-            url.trim_end_matches('/').split_once("://").context("upload.bucket_url is no URL")?;
-        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let location = Location::parse(url).context("upload.bucket_url is no URL")?;
+        let client = HttpClient::new(None).context("the certificates of this system cannot be read")?;
+        if location.scheme == "https" && !client.has_authorities() {
+            warn!(
+                "this system has no certificate authorities, so files in the bucket cannot be deleted: install them, or \
+                 set SSL_CERT_FILE"
+            );
+        }
         Ok(Some(Bucket {
-            origin: format!("{scheme}://{host}"),
-            path: path.to_owned(),
+            location,
             region: settings.bucket_region.clone(),
             key_id: key_id.clone(),
             secret,
-            client: HttpClient::new(None).context("the certificates of this system cannot be read")?,
+            client,
         }))
     }
 
@@ -86,8 +163,8 @@ impl Bucket {
         now: Timestamp,
         valid: Duration,
     ) -> String {
-        let host = self.origin.split_once("://").map_or("", |(_, host)| host);
-        let path = format!("{}/{key}", self.path);
+        let Location { scheme, host, path } = &self.location;
+        let (host, path) = (host.as_str(), format!("{path}/{key}"));
         let time: String =
             now.to_xep0082().chars().take(19).filter(|c| !"-:".contains(*c)).collect::<String>() + "Z";
         let day = &time[..8];
@@ -120,13 +197,13 @@ impl Bucket {
         let signature = steps.iter().fold(first, |key, step| {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), step.as_bytes()).as_ref().to_vec()
         });
-        format!("{}{path}?{query}&X-Amz-Signature={}", self.origin, hex(&signature))
+        format!("{scheme}://{host}{path}?{query}&X-Amz-Signature={}", hex(&signature))
     }
 
-    /// The URL for the upload of a file, with its size and type.
+    /// The URL for the upload of a file of exactly its size. The type is not signed, because HTTP libraries change its spelling
+    /// and add parameters (RFC 9110 §8.3.1). Downloads have the type of the slot, whichever one the upload had.
     pub(super) fn upload_url(&self, slot: &Slot, now: Timestamp) -> String {
-        let mut headers = vec![("content-length", slot.size.to_string())];
-        headers.extend(slot.media_type.clone().map(|media_type| ("content-type", media_type)));
+        let headers = vec![("content-length", slot.size.to_string())];
         let signed = Signed { headers, query: Vec::new() };
         self.sign(&Method::PUT, &slot::id_text(&slot.id), &signed, now, slot.valid_until.since(now))
     }
@@ -141,23 +218,54 @@ impl Bucket {
     ) -> String {
         let query = vec![
             ("response-content-disposition", headers::disposition(file)),
-            ("response-content-type", file.media_type.clone()),
+            ("response-content-type", media_type::served(&file.media_type)),
         ];
         let signed = Signed { headers: Vec::new(), query };
-        self.sign(method, &slot::id_text(id), &signed, now, DOWNLOAD_VALIDITY)
+        // §5.3: a file is not available after it has expired. A bucket refuses a validity of 0.
+        let valid = file.expires.map_or(DOWNLOAD_VALIDITY, |expires| expires.since(now));
+        self.sign(
+            method,
+            &slot::id_text(id),
+            &signed,
+            now,
+            valid.clamp(Duration::from_secs(1), DOWNLOAD_VALIDITY),
+        )
     }
 
     /// Deletes a file if it exists.
     ///
     /// # Errors
     /// The bucket does not answer or refuses the request.
-    pub(super) async fn delete(&self, id: &UploadId, now: Timestamp) -> Result<(), HttpError> {
-        let url = self.sign(&Method::DELETE, &slot::id_text(id), &Signed::default(), now, TIMEOUT);
-        let request = Request::delete(url).body(empty()).map_err(HttpError::Request)?;
-        let answer = self.client.send(request, TIMEOUT).await?;
-        match answer.status() {
-            status if status.is_success() || status == hyper::StatusCode::NOT_FOUND => Ok(()),
-            status => Err(HttpError::Status(status)),
+    pub(super) async fn delete(&self, id: UploadId, now: Timestamp) -> Result<(), BucketError> {
+        let url = self.sign(&Method::DELETE, &slot::id_text(&id), &Signed::default(), now, REQUEST_VALIDITY);
+        self.send(Request::delete(url)).await.map(|_existed| ())
+    }
+
+    /// Whether the bucket has a file.
+    ///
+    /// # Errors
+    /// The bucket does not answer or refuses the request.
+    pub(super) async fn exists(&self, id: UploadId, now: Timestamp) -> Result<bool, BucketError> {
+        // The answer to `HEAD` has no body, so it would not say whether the file or the bucket is missing.
+        let url = self.sign(&Method::GET, &slot::id_text(&id), &Signed::default(), now, REQUEST_VALIDITY);
+        self.send(Request::get(url).header(RANGE, "bytes=0-0")).await
+    }
+
+    /// Sends a request for a file. Returns `false` if the bucket says that it has no such file. The status 404 alone does not say
+    /// so: a wrong name of the bucket and a proxy have it too.
+    async fn send(&self, request: Builder) -> Result<bool, BucketError> {
+        let answer = self.client.send(request.body(empty()).map_err(HttpError::Request)?, TIMEOUT).await?;
+        let status = answer.status();
+        if status.is_success() {
+            return Ok(true);
+        }
+        let body = timeout(TIMEOUT, Limited::new(answer.into_body(), MAX_ERROR_BYTES).collect()).await;
+        // An error whose description cannot be read is reported by its status.
+        let body =
+            body.map_err(|_| HttpError::Timeout(TIMEOUT))?.map(|body| body.to_bytes()).unwrap_or_default();
+        match error_code(&String::from_utf8_lossy(&body)).unwrap_or_default() {
+            "NoSuchKey" if status == StatusCode::NOT_FOUND => Ok(false),
+            code => Err(BucketError::Refused { status, code: code.to_owned() }),
         }
     }
 }
@@ -197,6 +305,25 @@ pub(super) mod tests {
              AKIAIOSFODNN7EXAMPLE%2F20130524%2Fus-east-1%2Fs3%2Faws4_request&X-Amz-Date=20130524T000000Z&\
              X-Amz-Expires=86400&X-Amz-SignedHeaders=host&X-Amz-Signature=\
              aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404"
+        );
+    }
+
+    #[test]
+    fn the_url_is_signed_as_clients_send_it() {
+        let signed =
+            |url| bucket(url).sign(&Method::PUT, "a", &Signed::default(), Timestamp::from_millis(0), TIMEOUT);
+        for (configured, sent) in [
+            ("https://S3.Example:443/Files/", "https://s3.example/Files"),
+            ("http://s3.example:80", "http://s3.example"),
+            ("https://s3.example:/x/.././files", "https://s3.example/files"),
+            ("https://s3.example:080", "https://s3.example:80"),
+            ("https://[2001:DB8::1]:443/files", "https://[2001:db8::1]/files"),
+        ] {
+            assert_eq!(signed(configured), signed(sent));
+            assert!(signed(configured).starts_with(&format!("{sent}/a?")), "{configured}");
+        }
+        assert!(
+            signed("https://s3.example/tenant:files").starts_with("https://s3.example/tenant%3Afiles/a?")
         );
     }
 

@@ -27,7 +27,8 @@ const ACCOUNTS: usize = 50;
 /// The reason why clients get no slot, for the operator.
 pub async fn test_slot(node: &Arc<NodeContext>, domain: &str, size: u64) -> Result<Granted, String> {
     let service = Service::new(&node.config(), domain).ok_or(
-        "users cannot upload files: upload.enabled is false, or there is no address for them (upload.url, listen.web_tls)",
+        "users cannot upload files: upload.enabled is false, or there is no address for them: set upload.url, \
+         or listen.web_tls without web.websocket_url",
     )?;
     let users = node.storage.list(ListAccounts::of(domain, None, ACCOUNTS)).await;
     let users: Vec<BareJid> = users.map_err(|error| error.to_string())?;

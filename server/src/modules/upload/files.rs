@@ -1,15 +1,18 @@
-//! The directory with the files that this node has received. A file has its id as its name, and `.part` behind it until it is
-//! complete and on disk.
+//! The directory with the files that this node has received. A file has its id as its name. Until it is complete and on disk,
+//! the number of the attempt and `.part` follow, so an attempt is not hindered by what an earlier one has left.
 
-use std::io::{self, ErrorKind, SeekFrom};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::fs::{self, File};
-use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
+use althing_cluster::descriptors::Connection;
 use althing_cluster::durable::create_private;
 
 use super::slot;
@@ -18,18 +21,24 @@ use crate::storage::UploadId;
 /// The ending of incomplete files.
 const PART: &str = "part";
 
+/// Maximum number of files that are open for a moment. They may take file descriptors of the reserve, which has at least 64.
+const MAX_OPEN_FILES: usize = 16;
+
 /// The directory.
-#[derive(Debug, Clone)]
-pub(super) struct Files(PathBuf);
+#[derive(Debug)]
+pub(super) struct Files {
+    directory: PathBuf,
+    open_files: Arc<Semaphore>,
+}
 
 impl Files {
     pub(super) fn new(directory: PathBuf) -> Self {
-        Files(directory)
+        Files { directory, open_files: Arc::new(Semaphore::new(MAX_OPEN_FILES)) }
     }
 
     /// Its path, for logs.
     pub(super) fn directory(&self) -> &Path {
-        &self.0
+        &self.directory
     }
 
     /// Creates the directory if it does not exist. Only the owner has access to it.
@@ -37,12 +46,12 @@ impl Files {
     /// # Errors
     /// An error of the file system.
     pub(super) async fn prepare(&self) -> io::Result<()> {
-        let directory = self.0.clone();
+        let directory = self.directory.clone();
         spawn_blocking(move || create_private(&directory)).await?
     }
 
     fn path(&self, id: &UploadId) -> PathBuf {
-        self.0.join(slot::id_text(id))
+        self.directory.join(slot::id_text(id))
     }
 
     /// Bytes that are free on the disk.
@@ -50,35 +59,68 @@ impl Files {
     /// # Errors
     /// An error of the file system.
     pub(super) async fn free(&self) -> io::Result<u64> {
-        let directory = self.0.clone();
+        let directory = self.directory.clone();
         let stat = spawn_blocking(move || rustix::fs::statvfs(&directory)).await??;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
-    /// Begins to write a file.
-    ///
-    /// # Errors
-    /// [`ErrorKind::AlreadyExists`] if it is being written already; other errors of the file system.
-    pub(super) async fn create(&self, id: &UploadId) -> io::Result<NewFile> {
-        let path = self.path(id);
-        let part = path.with_extension(PART);
-        let file = File::options().write(true).create_new(true).open(&part).await?;
-        Ok(NewFile { path, part: Part(part), file })
+    /// Runs `work`, which opens a file, in a thread that may block. It waits while [`MAX_OPEN_FILES`] others run.
+    async fn with_descriptor<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let permit = Arc::clone(&self.open_files).acquire_owned().await.map_err(io::Error::other)?;
+        spawn_blocking(move || {
+            // The work goes on if its request is cancelled, so the permit belongs to the thread.
+            let _permit = permit;
+            work()
+        })
+        .await?
     }
 
-    /// Opens a complete file at a position. `None` if it is not on this node.
+    /// Begins to write a file. `attempt` is a random number.
     ///
     /// # Errors
-    /// Other errors of the file system.
-    pub(super) async fn open(&self, id: &UploadId, from: u64) -> io::Result<Option<File>> {
-        let mut file = match File::open(self.path(id)).await {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            opened => opened?,
-        };
-        if from > 0 {
-            file.seek(SeekFrom::Start(from)).await?;
-        }
-        Ok(Some(file))
+    /// [`ErrorKind::ResourceBusy`] if only the reserve of file descriptors is left; other errors of the file system.
+    pub(super) async fn create(&self, id: &UploadId, attempt: u64) -> io::Result<NewFile> {
+        let path = self.path(id);
+        self.with_descriptor(move || {
+            let part = path.with_extension(format!("{attempt:016x}.{PART}"));
+            let file = std::fs::File::create_new(&part)?;
+            let part = Part(part);
+            // The file stays open as long as the client likes, as its connection does.
+            if !Connection::Client.admits(&file) {
+                return Err(ErrorKind::ResourceBusy.into());
+            }
+            Ok(NewFile { path, part, file: File::from_std(file) })
+        })
+        .await
+    }
+
+    /// Returns when a new file is on disk under its final name.
+    ///
+    /// # Errors
+    /// [`ErrorKind::AlreadyExists`] if there is such a file; other errors of the file system.
+    pub(super) async fn finish(&self, new: NewFile) -> io::Result<()> {
+        let NewFile { path, part, mut file } = new;
+        file.flush().await?;
+        file.sync_all().await?;
+        drop(file);
+        let directory = self.directory.clone();
+        self.with_descriptor(move || {
+            // Unlike `rename`, a link does not replace a file that another node has completed in a common directory.
+            std::fs::hard_link(part.path(), path)?;
+            std::fs::File::open(directory)?.sync_all()
+        })
+        .await
+    }
+
+    /// Whether a complete file is on this node.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn exists(&self, id: &UploadId) -> io::Result<bool> {
+        fs::try_exists(self.path(id)).await
     }
 
     /// Reads up to `length` bytes of a file, fewer only at its end. `None` if it is not on this node.
@@ -86,10 +128,18 @@ impl Files {
     /// # Errors
     /// Other errors of the file system.
     pub(super) async fn read(&self, id: &UploadId, from: u64, length: usize) -> io::Result<Option<Bytes>> {
-        let Some(file) = self.open(id, from).await? else { return Ok(None) };
-        let (mut bytes, mut rest) = (BytesMut::with_capacity(length), file.take(length as u64));
-        while rest.read_buf(&mut bytes).await? > 0 {}
-        Ok(Some(bytes.freeze()))
+        let path = self.path(id);
+        self.with_descriptor(move || {
+            let mut file = match std::fs::File::open(path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                opened => opened?,
+            };
+            file.seek(SeekFrom::Start(from))?;
+            let mut bytes = Vec::with_capacity(length);
+            file.take(length as u64).read_to_end(&mut bytes)?;
+            Ok(Some(bytes.into()))
+        })
+        .await
     }
 
     /// Deletes a complete file if it exists.
@@ -102,12 +152,13 @@ impl Files {
     /// # Errors
     /// An error of the file system.
     pub(super) async fn older_than(&self, age: Duration) -> io::Result<Vec<UploadId>> {
-        let mut entries = fs::read_dir(&self.0).await?;
+        let mut entries = fs::read_dir(&self.directory).await?;
         let (mut ids, now) = (Vec::new(), SystemTime::now());
         while let Some(entry) = entries.next_entry().await? {
             let path = entry.path();
             // Other files in the directory do not belong to the server.
-            let Some(id) = path.file_stem().and_then(|stem| slot::read_id(stem.to_str()?)) else { continue };
+            let id = path.file_name().and_then(|name| slot::read_id(name.to_str()?.split('.').next()?));
+            let Some(id) = id else { continue };
             // The file can be gone by now.
             let Ok(changed) = entry.metadata().await.and_then(|metadata| metadata.modified()) else {
                 continue;
@@ -134,7 +185,7 @@ async fn remove(path: &Path) {
     }
 }
 
-/// A file that is being written. It is deleted if this value is dropped before [`NewFile::finish`] has returned.
+/// A file that is being written. It is deleted if this value is dropped before [`Files::finish`] has returned.
 #[derive(Debug)]
 pub(super) struct NewFile {
     path: PathBuf,
@@ -150,26 +201,17 @@ impl NewFile {
     pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes).await
     }
-
-    /// Returns when the file is on disk under its final name.
-    ///
-    /// # Errors
-    /// [`ErrorKind::AlreadyExists`] if there is such a file; other errors of the file system.
-    pub(super) async fn finish(mut self) -> io::Result<()> {
-        self.file.flush().await?;
-        self.file.sync_all().await?;
-        // Unlike `rename`, a link does not replace a file that another upload has completed in the meantime.
-        fs::hard_link(&self.part.0, &self.path).await?;
-        if let Some(directory) = self.path.parent() {
-            File::open(directory).await?.sync_all().await?;
-        }
-        Ok(())
-    }
 }
 
 /// Deletes the incomplete file when it is dropped.
 #[derive(Debug)]
 struct Part(PathBuf);
+
+impl Part {
+    fn path(&self) -> &Path {
+        &self.0
+    }
+}
 
 impl Drop for Part {
     fn drop(&mut self) {
@@ -198,21 +240,20 @@ mod tests {
         files.prepare().await.unwrap();
         let id = [0xab; 16];
         let count = || std::fs::read_dir(files.directory()).unwrap().count();
-        let mut new = files.create(&id).await.unwrap();
-        assert_eq!(files.create(&id).await.unwrap_err().kind(), ErrorKind::AlreadyExists);
+        let mut new = files.create(&id, 1).await.unwrap();
         new.write(b"hello ").await.unwrap();
         drop(new);
         eventually(|| count() == 0).await;
-        let mut new = files.create(&id).await.unwrap();
+        let mut new = files.create(&id, 2).await.unwrap();
         new.write(b"hello ").await.unwrap();
         new.write(b"world").await.unwrap();
-        assert!(files.open(&id, 0).await.unwrap().is_none());
-        new.finish().await.unwrap();
+        assert!(!files.exists(&id).await.unwrap());
+        files.finish(new).await.unwrap();
         eventually(|| count() == 1).await;
         assert_eq!(files.read(&id, 3, 100).await.unwrap().unwrap(), "lo world");
         assert_eq!(files.read(&id, 0, 5).await.unwrap().unwrap(), "hello");
-        let again = files.create(&id).await.unwrap();
-        assert_eq!(again.finish().await.unwrap_err().kind(), ErrorKind::AlreadyExists);
+        let again = files.create(&id, 3).await.unwrap();
+        assert_eq!(files.finish(again).await.unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(files.read(&id, 0, 5).await.unwrap().unwrap(), "hello", "the first one stays");
         files.delete(&id).await;
         assert!(files.read(&id, 0, 5).await.unwrap().is_none());
@@ -222,7 +263,7 @@ mod tests {
     async fn only_files_of_the_server_are_listed() {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::new(directory.path().to_owned());
-        let (done, begun) = ("ab".repeat(16), format!("{}.part", "cd".repeat(16)));
+        let (done, begun) = ("ab".repeat(16), format!("{}.07.part", "cd".repeat(16)));
         for name in [&done, &begun, "notes.txt"] {
             std::fs::write(directory.path().join(name), "x").unwrap();
         }

@@ -11,7 +11,8 @@ use percent_encoding::utf8_percent_encode;
 
 use althing_proto::time::Timestamp;
 
-use super::slot::{ESCAPED, UNKNOWN_TYPE, essence, id_text};
+use super::media_type::{self, is_shown};
+use super::slot::{ESCAPED, id_text};
 use crate::storage::{Upload, UploadId};
 
 /// Nothing in a file may run or load anything else ("Security Considerations"). Browsers can still show a picture or a film.
@@ -24,16 +25,6 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 
 /// How long others may keep a copy. After that, they ask whether the file still exists.
 const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// Whether a browser can show a file of this type without running anything. SVG pictures can contain scripts.
-fn is_shown(media_type: &str) -> bool {
-    let media_type = essence(media_type).to_ascii_lowercase();
-    match media_type.split_once('/') {
-        Some(("audio" | "video", _)) => true,
-        Some(("image", kind)) => !kind.contains("svg") && !kind.contains("xml"),
-        _ => false,
-    }
-}
 
 /// The entity tag. The content of a file never changes, so it consists of the id.
 pub(super) fn etag(id: &UploadId) -> String {
@@ -54,8 +45,10 @@ pub(super) fn disposition(file: &Upload) -> String {
 /// The headers of a file.
 pub(super) fn of_file(id: &UploadId, file: &Upload, now: Timestamp) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let text = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(UNKNOWN_TYPE));
-    headers.insert(CONTENT_TYPE, text(&file.media_type));
+    let text =
+        |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(media_type::UNKNOWN));
+    // A record can have the type as the client has named it.
+    headers.insert(CONTENT_TYPE, text(&media_type::served(&file.media_type)));
     headers.insert(CONTENT_DISPOSITION, text(&disposition(file)));
     headers.insert(CONTENT_SECURITY_POLICY, POLICY);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -92,6 +85,8 @@ mod tests {
             ("video/mp4; codecs=\"avc1\"", "inline"),
             ("audio/ogg", "inline"),
             ("image/svg+xml", "attachment"),
+            ("video/x+xml", "attachment"),
+            ("audio/X+XML", "attachment"),
             ("text/html", "attachment"),
             ("application/pdf", "attachment"),
             ("text/html; x=image/png", "attachment"),
@@ -102,6 +97,11 @@ mod tests {
             assert_eq!(headers[X_CONTENT_TYPE_OPTIONS], "nosniff");
             assert!(headers[CONTENT_SECURITY_POLICY].to_str().unwrap().starts_with("default-src 'none';"));
         }
+    }
+
+    #[test]
+    fn a_stored_list_of_types_is_not_sent() {
+        assert_eq!(headers("image/gif;a=b,text/html", None)[CONTENT_TYPE], "image/gif");
     }
 
     #[test]

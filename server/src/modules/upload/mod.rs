@@ -1,51 +1,59 @@
 //! XEP-0363: HTTP File Upload. Users send files to each other through this server.
 //!
-//! | file         | content                                                            |
-//! |--------------|--------------------------------------------------------------------|
-//! | `slot.rs`    | PURE: requests for slots, their signatures, names and paths        |
-//! | `service.rs` | the component `upload.DOMAIN`, which grants slots                  |
-//! | `http.rs`    | answers to HTTP requests: uploads and downloads                    |
-//! | `headers.rs` | PURE: the headers of downloads                                     |
-//! | `range.rs`   | PURE: which part of a file is wanted                               |
-//! | `files.rs`   | the directory with the files of this node                          |
-//! | `bucket.rs`  | files in a bucket (S3) instead of a directory                      |
-//! | `check.rs`   | slots for `althing check`                                          |
-//! | `remote.rs`  | reads files from the other nodes of a cluster                      |
-//! | `cleanup.rs` | deletes files that have expired or whose account was deleted       |
+//! | file            | content                                                         |
+//! |-----------------|-----------------------------------------------------------------|
+//! | `slot.rs`       | PURE: requests for slots, their signatures, names and paths     |
+//! | `media_type.rs` | PURE: which types are valid, and which a browser may show       |
+//! | `service.rs`    | the component `upload.DOMAIN`, which grants slots               |
+//! | `quota.rs`      | the limits of users and components, and the records of files    |
+//! | `http.rs`       | answers to HTTP requests: refusals and downloads                |
+//! | `receive.rs`    | uploads                                                         |
+//! | `admission.rs`  | which uploads run and wait, and their room on the disk          |
+//! | `headers.rs`    | PURE: the headers of downloads                                  |
+//! | `range.rs`      | PURE: which part of a file is wanted                            |
+//! | `content.rs`    | reads a file in pieces, wherever it is                          |
+//! | `files.rs`      | the directory with the files of this node                       |
+//! | `remote.rs`     | files on the other nodes of a cluster                           |
+//! | `bucket.rs`     | files in a bucket (S3) instead of a directory                   |
+//! | `check.rs`      | slots for `althing check`                                       |
+//! | `cleanup.rs`    | deletes old files, and gives back the quota of unused slots     |
 //!
 //! The store records each complete file with its owner and its node (`server/storage/src/concerns/uploads.rs`). A file without
 //! this record does not exist for clients. So the deletion of an account needs no further steps.
 
+mod admission;
 mod bucket;
 mod check;
 mod cleanup;
+mod content;
 mod files;
 mod headers;
 mod http;
+mod media_type;
+mod quota;
 mod range;
+mod receive;
 mod remote;
 mod service;
 mod slot;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
-use althing_proto::jid::BareJid;
-
 use super::{Module, Spec};
-use crate::config::{Backend, Config};
+use crate::config::Config;
 use crate::core::context::{NodeContext, State};
 use crate::core::module::Apply;
+use crate::core::web_body::{NODE_SEND_BYTES, SendBudget};
 use crate::routing::components::host;
+use admission::Admission;
 use bucket::Bucket;
 pub use check::test_slot;
 use files::Files;
@@ -63,12 +71,6 @@ const SPEC: Spec = Spec { name: "upload", document: "XEP-0363", version: "1.2.0"
 /// Pause before a service that has ended starts again, for example with a changed configuration.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-/// Maximum number of files that a user uploads to a node at the same time.
-const MAX_UPLOADS_PER_USER: usize = 8;
-
-/// Maximum number of files that a node receives at the same time.
-const MAX_UPLOADS: usize = 1_000;
-
 pub(super) struct Upload;
 
 impl Module for Upload {
@@ -77,12 +79,7 @@ impl Module for Upload {
     }
 
     fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
-        let bucket = Bucket::read(&config.upload)?.map(Arc::new);
-        state.add(Uploads {
-            files: Files::new(config.upload_directory()),
-            running: Arc::default(),
-            bucket: bucket.into(),
-        });
+        state.add(Uploads::new(Files::new(config.upload_directory()), Bucket::read(&config.upload)?));
         Ok(())
     }
 
@@ -95,50 +92,20 @@ impl Module for Upload {
 /// The state of the module.
 struct Uploads {
     files: Files,
-    running: Arc<Mutex<Running>>,
+    admission: Admission,
+    /// The memory for the downloads of all connections.
+    send_budget: SendBudget,
     /// Where new files are stored, instead of the directory.
     bucket: ArcSwapOption<Bucket>,
 }
 
-/// The uploads that this node receives now.
-#[derive(Default)]
-struct Running {
-    all: usize,
-    by_user: HashMap<BareJid, usize>,
-}
-
-/// Counts an upload until it is dropped.
-struct RunningUpload {
-    running: Arc<Mutex<Running>>,
-    user: BareJid,
-}
-
 impl Uploads {
-    /// Counts an upload. `None` if too many are running.
-    fn admit(&self, user: &BareJid) -> Option<RunningUpload> {
-        let mut running = self.running.lock();
-        if running.all >= MAX_UPLOADS {
-            return None;
-        }
-        let own = running.by_user.entry(user.clone()).or_default();
-        if *own >= MAX_UPLOADS_PER_USER {
-            return None;
-        }
-        *own += 1;
-        running.all += 1;
-        Some(RunningUpload { running: Arc::clone(&self.running), user: user.clone() })
-    }
-}
-
-impl Drop for RunningUpload {
-    fn drop(&mut self) {
-        let mut running = self.running.lock();
-        running.all = running.all.saturating_sub(1);
-        if let Some(own) = running.by_user.get_mut(&self.user) {
-            *own = own.saturating_sub(1);
-            if *own == 0 {
-                running.by_user.remove(&self.user);
-            }
+    fn new(files: Files, bucket: Option<Bucket>) -> Self {
+        Uploads {
+            files,
+            admission: Admission::default(),
+            send_budget: SendBudget::new(NODE_SEND_BYTES),
+            bucket: bucket.map(Arc::new).into(),
         }
     }
 }
@@ -155,8 +122,8 @@ async fn serve(node: &Arc<NodeContext>, domain: &str) {
     let address = format!("upload.{domain}");
     let mut is_warned = false;
     loop {
-        let service = is_possible(&node.config(), &address).then(|| Service::new(&node.config(), domain));
-        if let Some(service) = service.flatten() {
+        let service = Service::new(&node.config(), domain);
+        if let Some(service) = service.filter(|_| node.config().upload_obstacle(domain).is_none()) {
             let files = &node.state::<Uploads>().files;
             match files.prepare().await {
                 Ok(()) => match host::start(node, &address, service).await {
@@ -173,12 +140,4 @@ async fn serve(node: &Arc<NodeContext>, domain: &str) {
         }
         sleep(RESTART_DELAY).await;
     }
-}
-
-/// Whether this server can have the component at `address`. Another upload service may have the address already. A store in memory
-/// comes without a data directory.
-fn is_possible(config: &Config, address: &str) -> bool {
-    let is_taken = config.components.external.iter().any(|external| external.domain == address)
-        || config.xmpp.domains.iter().any(|domain| domain == address);
-    !is_taken && (config.storage.backend != Backend::Memory || config.upload.directory.is_some())
 }

@@ -1,13 +1,9 @@
 //! Files on other nodes of the cluster. A file is on the node that has received it, and the others read it from there in pieces.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _};
-use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::Frame;
 
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::NodeState;
@@ -15,15 +11,9 @@ use althing_cluster::task::{ReadUpload, TaskReply};
 
 use super::Uploads;
 use crate::core::context::NodeContext;
-use crate::core::web_body::WebBody;
-use crate::metrics::Direction;
-use crate::storage::UploadId;
 
 /// Size of a piece in bytes. Stanzas to the same node wait while a piece is sent.
-const PIECE: u32 = 128 * 1024;
-
-/// Number of pieces that are requested in advance.
-const IN_ADVANCE: usize = 3;
+pub(super) const PIECE_BYTES: u32 = 128 * 1024;
 
 /// The timeout for a piece. The link to the other node may have to be opened again.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -51,66 +41,26 @@ pub(super) fn holder(node: &NodeContext, holder: u64) -> Holder {
     }
 }
 
-/// Reads a piece of a file on this node, for another node. `None` if the file is not here.
+/// Reads a piece of a file on this node. `None` if the file is not here.
 ///
 /// # Errors
 /// An error of the file system.
 pub async fn read_here(node: &NodeContext, piece: &ReadUpload) -> io::Result<Option<Bytes>> {
-    let length = piece.length.min(PIECE) as usize;
+    let length = piece.length.min(PIECE_BYTES) as usize;
     node.state::<Uploads>().files.read(&piece.id, piece.from, length).await
 }
 
-/// Reads `length` bytes of a file on another node.
-async fn fetch(node: Arc<NodeContext>, holder: NodeId, piece: ReadUpload) -> io::Result<Bytes> {
-    let length = piece.length as usize;
-    match node.links.ask(holder, piece.into(), TIMEOUT).await {
-        Ok(TaskReply::ReadUpload(Some(bytes))) if bytes.len() == length => Ok(bytes),
-        Ok(TaskReply::ReadUpload(None)) => Err(io::ErrorKind::NotFound.into()),
-        Ok(_) => Err(io::ErrorKind::UnexpectedEof.into()),
-        Err(error) => Err(io::Error::other(error)),
-    }
-}
-
-/// As [`send`], for a file that is not on its node any more. An operator may have copied it to another one, for example after a
-/// restore.
-pub(super) async fn search(
-    node: &Arc<NodeContext>,
-    id: UploadId,
-    first: u64,
-    length: u64,
-) -> Option<WebBody> {
-    for other in node.nodes_up().into_iter().filter(|other| *other != node.node_id) {
-        if let Ok(found) = send(node, other, id, first, length).await {
-            return Some(found);
-        }
-    }
-    None
-}
-
-/// The `length` bytes from `first` of a file on another node. Returns when the first piece has arrived.
+/// Reads a piece of a file on another node. `None` if the file is not there.
 ///
 /// # Errors
-/// [`io::ErrorKind::NotFound`] if the node does not have the file; other errors if it does not answer.
-pub(super) async fn send(
-    node: &Arc<NodeContext>,
+/// The node does not answer, or cannot read the file.
+pub(super) async fn read_there(
+    node: &NodeContext,
     holder: NodeId,
-    id: UploadId,
-    first: u64,
-    length: u64,
-) -> io::Result<WebBody> {
-    let end = first.saturating_add(length);
-    let node = Arc::clone(node);
-    let counted = Arc::clone(&node);
-    let pieces = stream::iter((first..end).step_by(PIECE as usize)).map(move |from| {
-        let length = u32::try_from(end - from).unwrap_or(PIECE).min(PIECE);
-        fetch(Arc::clone(&node), holder, ReadUpload { id, from, length })
-    });
-    let mut pieces = pieces.buffered(IN_ADVANCE);
-    let Some(begin) = pieces.next().await.transpose()? else { return Err(io::ErrorKind::NotFound.into()) };
-    let frames = stream::iter([Ok(begin)]).chain(pieces).map(move |piece| {
-        let piece = piece?;
-        counted.metrics.files.transferred(Direction::Out, piece.len());
-        Ok(Frame::data(piece))
-    });
-    Ok(StreamBody::new(frames).boxed_unsync())
+    piece: ReadUpload,
+) -> io::Result<Option<Bytes>> {
+    match node.links.ask(holder, piece.into(), TIMEOUT).await.map_err(io::Error::other)? {
+        TaskReply::ReadUpload(bytes) => Ok(bytes),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
 }

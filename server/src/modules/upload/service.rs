@@ -16,16 +16,15 @@ use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::name;
 
-use super::Uploads;
-use super::bucket::IN_BUCKET;
 use super::slot::{self, SlotKey, SlotRequest};
+use super::{Uploads, quota};
 use crate::auth::anonymous::is_anonymous;
 use crate::config::{Config, Upload as Settings};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
 use crate::routing::components::{Component, Ending, QueuedStanza};
-use crate::storage::{CheckUploadRoom, StorageError, UploadLimit, UploadRoom};
+use crate::storage::{IN_BUCKET, StorageError};
 
 /// The first version of the protocol between nodes that knows uploaded files.
 const SINCE: u16 = 2;
@@ -58,10 +57,10 @@ impl Service {
         let Some(request) = payload.filter(|payload| payload.has_ns(ns::UPLOAD)) else {
             return stanza.error(StanzaCondition::ServiceUnavailable);
         };
-        let granted = match user(stanza.from(), node) {
-            Some(user) => self.grant(request, user, node).await,
+        let granted = match owner(stanza.from(), node) {
+            Some(owner) => self.grant(request, owner, node).await,
             None => {
-                let text = "only users with an account on this server can upload files";
+                let text = "only users with an account on this server, and components with upload = true, can upload files";
                 Err(StanzaError::new(StanzaCondition::Forbidden, text))
             }
         };
@@ -71,14 +70,14 @@ impl Service {
         }
     }
 
-    /// Checks the request of `user`, and returns the slot.
+    /// Checks the request of `owner`, and returns the slot.
     ///
     /// # Errors
-    /// The error for the client (§5).
+    /// The error for the client (§6).
     pub(super) async fn grant(
         &self,
         request: &Element,
-        user: BareJid,
+        owner: BareJid,
         node: &Arc<NodeContext>,
     ) -> Result<Granted, StanzaError> {
         let now = node.now();
@@ -87,32 +86,27 @@ impl Service {
         let (Some(secret), Some(id)) = (node.stream_secret.get(), node.random()) else {
             return Err(busy("the server has just started: try again soon"));
         };
-        if node.links.spoken() < SINCE {
+        let since = if owner.node().is_some() { SINCE } else { quota::RECORD_SINCE };
+        if node.links.spoken() < since {
             return Err(busy("files can be uploaded when all nodes run the same release"));
         }
         let unavailable = |error: &StorageError| {
             tracing::debug!(%error, "no upload slot: the store does not answer");
             busy("the server cannot check your quota now: try again soon")
         };
-        let limit = limit(&self.settings, request.is_lasting, now);
-        if let Some(limit) = limit {
-            let (size, is_lasting) = (request.size, request.is_lasting);
-            let room = CheckUploadRoom { user: user.clone(), size, is_lasting, limit };
-            match node.storage.ask(room).await.map_err(|error| unavailable(&error))? {
-                UploadRoom::Now => {}
-                UploadRoom::At(time) => return Err(slot::quota_reached(limit.bytes, Some(time))),
-                UploadRoom::Never => return Err(slot::quota_reached(limit.bytes, None)),
-            }
+        let exceeded = quota::check(node, &owner, request.size, request.is_lasting).await;
+        if let Some(limit) = exceeded.map_err(|error| unavailable(&error))? {
+            return Err(slot::quota_reached(limit.bytes, limit.retry_at));
         }
-        let slot = request.grant(id, user, now);
+        let slot = request.grant(id, owner, now);
         let get = format!("{}{}", self.url, slot::path(&slot.id, &slot.name));
         let Some(bucket) = node.state::<Uploads>().bucket.load_full() else {
             let authorization = Some(SlotKey::new(secret).sign(&slot));
             return Ok(Granted { put: get.clone(), authorization, get });
         };
-        // The server does not see the upload, so the file counts from now on.
+        // The server does not see the upload, so the file counts until the cleanup finds that it is missing.
         let put = bucket.upload_url(&slot, now);
-        match node.storage.run(slot.record(IN_BUCKET, limit, now)).await {
+        match quota::record(node, &slot, IN_BUCKET).await {
             Ok(_) => Ok(Granted { put, authorization: None, get }),
             Err(StorageError::Full { limit, .. }) => Err(slot::quota_reached(limit, None)),
             Err(error) => Err(unavailable(&error)),
@@ -145,20 +139,15 @@ impl Granted {
     }
 }
 
-/// The account that asks, if it is one of this server.
-fn user(from: Option<&Jid>, node: &NodeContext) -> Option<BareJid> {
-    let user = from.filter(|from| node.serves(from.domain().as_str()))?.to_bare();
-    (user.node().is_some() && !is_anonymous(&user)).then_some(user)
-}
-
-/// The limit for the files of a user. `None` if there is none.
-pub(super) fn limit(
-    settings: &Settings,
-    is_lasting: bool,
-    now: althing_proto::time::Timestamp,
-) -> Option<UploadLimit> {
-    let bytes = if is_lasting { settings.lasting_bytes_per_user } else { settings.max_bytes_per_user };
-    (bytes > 0).then_some(UploadLimit { bytes, now })
+/// To whom the files of a sender belong: to an account of this server, or to a component, whichever of its addresses asks. `None`
+/// if the sender gets no slots.
+fn owner(from: Option<&Jid>, node: &NodeContext) -> Option<BareJid> {
+    let domain = from?.domain().as_str();
+    if node.config().is_uploading_component(domain) {
+        return BareJid::new(domain).ok();
+    }
+    let user = from?.to_bare();
+    (node.serves(domain) && user.node().is_some() && !is_anonymous(&user)).then_some(user)
 }
 
 #[async_trait]

@@ -17,13 +17,14 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::name;
 
+use super::media_type;
 use crate::config::Upload as Settings;
-use crate::storage::{MAX_UPLOAD_TEXT, StoreUpload, Upload, UploadId, UploadLimit};
+use crate::storage::{MAX_UPLOAD_TEXT, Upload, UploadId};
 
 /// The beginning of the path of all files.
 pub const PATH: &str = "/upload/";
 
-/// The time in which the upload has to begin. §7 recommends 300 s.
+/// The time in which the upload has to begin. §8 recommends 300 s.
 const VALIDITY: Duration = Duration::from_secs(300);
 
 /// The purpose of the key. The number changes with the fields of [`Slot`].
@@ -34,9 +35,6 @@ pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.'
 
 /// Maximum length of a file's ending that stays if the name is cut off.
 const MAX_ENDING: usize = 16;
-
-/// The media type of a file whose sender has named none (§6).
-pub(super) const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// The request for a slot (§4).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +51,7 @@ pub(super) struct SlotRequest {
 pub(super) struct Slot {
     /// The id of the file.
     pub(super) id: UploadId,
-    /// The owner.
+    /// The owner: a user, or the domain of a component.
     pub(super) user: BareJid,
     /// The name of the file.
     pub(super) name: String,
@@ -73,7 +71,7 @@ impl SlotRequest {
     /// Reads a request.
     ///
     /// # Errors
-    /// The error for the client (§5).
+    /// The error for the client (§6).
     pub(super) fn read(request: &Element, settings: &Settings, now: Timestamp) -> Result<Self, StanzaError> {
         let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
         if !request.is("request", ns::UPLOAD) {
@@ -84,7 +82,7 @@ impl SlotRequest {
         let size = request.attr("size").and_then(|size| size.parse().ok()).filter(|size| *size > 0);
         let size = size.ok_or_else(|| bad("the attribute size has to be a number of bytes above 0"))?;
         let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(str::to_owned);
-        if media_type.as_deref().is_some_and(|kind| !is_media_type(kind)) {
+        if media_type.as_deref().is_some_and(|kind| !media_type::is_valid(kind)) {
             return Err(bad("the attribute content-type has no media type"));
         }
         if size > settings.max_file_bytes {
@@ -135,7 +133,7 @@ pub(super) fn purposes(settings: &Settings) -> impl Iterator<Item = String> {
     all.map(|purpose| format!("{}#{purpose}", ns::UPLOAD_PURPOSE))
 }
 
-/// §5: the file is larger than allowed.
+/// §6: the file is larger than allowed.
 fn too_large(limit: u64) -> StanzaError {
     let text = format!("File too large. The maximum file size is {limit} bytes");
     let limit = Element::builder("max-file-size", ns::UPLOAD).append(limit.to_string());
@@ -146,7 +144,7 @@ fn too_large(limit: u64) -> StanzaError {
     }
 }
 
-/// §5: the user has used up the quota. `at` is the time from which the file fits.
+/// §6: the user has used up the quota. `at` is the time from which the file may fit.
 pub(super) fn quota_reached(limit: u64, at: Option<Timestamp>) -> StanzaError {
     let text = format!("Quota reached. Your files can have {limit} bytes together");
     let retry = |at: Timestamp| {
@@ -169,22 +167,6 @@ fn file_name(text: &str) -> String {
     let ending = name.rfind('.').map_or("", |dot| &name[dot..]);
     let ending = if ending.len() <= MAX_ENDING { ending } else { "" };
     format!("{}{ending}", super::super::truncate_to_bytes(&name, MAX_UPLOAD_TEXT - ending.len()))
-}
-
-/// Whether `text` can be the value of the header `Content-Type` (RFC 9110 §8.3.1).
-fn is_media_type(text: &str) -> bool {
-    let is_token = |part: &str| {
-        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c))
-    };
-    let parts = essence(text).split_once('/');
-    text.len() <= MAX_UPLOAD_TEXT
-        && text.chars().all(|c| (' '..='~').contains(&c))
-        && parts.is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype))
-}
-
-/// A media type without its parameters.
-pub(super) fn essence(media_type: &str) -> &str {
-    media_type.split(';').next().unwrap_or_default().trim()
 }
 
 /// The path of a file.
@@ -212,11 +194,10 @@ pub(super) fn read_id(text: &str) -> Option<UploadId> {
 
 impl Slot {
     /// The record of the file, which is at `node`.
-    pub(super) fn record(self, node: u64, limit: Option<UploadLimit>, now: Timestamp) -> StoreUpload {
-        let Slot { id, user, name, size, media_type, expires, is_lasting, .. } = self;
-        let media_type = media_type.unwrap_or_else(|| UNKNOWN_TYPE.to_owned());
-        let upload = Upload { size, name, media_type, node, stored: now, expires, is_lasting };
-        StoreUpload { user, id, upload, limit }
+    pub(super) fn file(&self, node: u64, now: Timestamp) -> Upload {
+        let Slot { size, expires, is_lasting, .. } = *self;
+        let media_type = media_type::served(self.media_type.as_deref().unwrap_or(media_type::UNKNOWN));
+        Upload { size, name: self.name.clone(), media_type, node, stored: now, expires, is_lasting }
     }
 }
 

@@ -1,29 +1,37 @@
 //! Tests of slots, uploads and downloads, over HTTP but without sockets.
 
-use std::io::{BufRead as _, ErrorKind, Write as _};
+mod bucket;
+
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::{FutureExt as _, stream};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::Request;
-use hyper::body::Incoming;
+use hyper::body::{Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use minidom::Element;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza::{Stanza, StanzaCondition};
 
-use super::bucket::tests::bucket;
+use super::admission::MAX_UPLOADS_PER_USER;
 use super::files::Files;
 use super::service::Service;
-use super::{MAX_UPLOADS_PER_USER, Uploads, answer, cleanup};
-use crate::config::Config;
+use super::{Uploads, answer, cleanup, slot};
+use crate::config::{Config, External};
 use crate::core::context::NodeContext;
-use crate::storage::DeleteAccount;
+use crate::core::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget};
+use crate::storage::{DeleteAccount, DropUploads};
 
 /// A node with the account `juliet@localhost`.
 struct Site {
@@ -50,6 +58,31 @@ impl Answer {
     }
 }
 
+/// An upload whose body the test sends piece by piece.
+struct Sending {
+    body: mpsc::Sender<Bytes>,
+    status: JoinHandle<u16>,
+}
+
+impl Sending {
+    /// Sends a piece, and returns when the server has read it or has refused the upload.
+    async fn send(&self, piece: &'static [u8]) {
+        if self.body.send(Bytes::from_static(piece)).await.is_ok() {
+            let _read_or_refused = self.body.reserve().await;
+        }
+    }
+
+    async fn finish(self, piece: &'static [u8]) -> u16 {
+        self.send(piece).await;
+        drop(self.body);
+        self.status.await.unwrap()
+    }
+}
+
+fn budget() -> SendBudget {
+    SendBudget::new(CONNECTION_SEND_BYTES)
+}
+
 fn juliet() -> BareJid {
     BareJid::new("juliet@localhost").unwrap()
 }
@@ -59,7 +92,7 @@ impl Site {
         let directory = tempfile::tempdir().unwrap();
         let mut node = NodeContext::for_tests();
         let files = Files::new(directory.path().to_owned());
-        node.state.add(Uploads { files, running: Arc::default(), bucket: None.into() });
+        node.state.add(Uploads::new(files, None));
         node.stream_secret.set([1; 32]).unwrap();
         node.has_account(&juliet()).await;
         node.configure(|config| {
@@ -80,10 +113,14 @@ impl Site {
     }
 
     async fn slot(&self, name: &str, size: usize, media_type: &str) -> Granted {
+        self.slot_of("juliet@localhost/balcony", name, size, media_type).await
+    }
+
+    async fn slot_of(&self, from: &str, name: &str, size: usize, media_type: &str) -> Granted {
         let request = format!(
             "<request xmlns='urn:xmpp:http:upload:0' filename='{name}' size='{size}' content-type='{media_type}'/>"
         );
-        let answer = self.ask("juliet@localhost/balcony", &request).await;
+        let answer = self.ask(from, &request).await;
         let slot = answer.payload().unwrap();
         let child = |name| slot.get_child(name, ns::UPLOAD).unwrap();
         let (put, get) = (child("put"), child("get"));
@@ -99,7 +136,11 @@ impl Site {
         let node = Arc::clone(&self.node);
         let service = service_fn(move |request: Request<Incoming>| {
             let node = Arc::clone(&node);
-            async move { Ok::<_, std::convert::Infallible>(answer(&node, [127, 0, 0, 1].into(), request).await) }
+            async move {
+                Ok::<_, std::convert::Infallible>(
+                    answer(&node, [127, 0, 0, 1].into(), &budget(), request).await,
+                )
+            }
         });
         let serving = tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(server), service));
         let (mut reader, mut writer) = split(client);
@@ -136,8 +177,22 @@ impl Site {
         self.http(&format!("GET {} HTTP/1.1{more}", slot.path), b"").await
     }
 
+    fn begin_put(&self, slot: &Granted, size: usize) -> Sending {
+        let (body, mut pieces) = mpsc::channel::<Bytes>(1);
+        let frames = stream::poll_fn(move |cx| {
+            pieces.poll_recv(cx).map(|piece| piece.map(|piece| Ok::<_, std::io::Error>(Frame::data(piece))))
+        });
+        let request = Request::put(&slot.path).header("authorization", &slot.authorization);
+        let request = request.header("content-length", size).body(StreamBody::new(frames)).unwrap();
+        let node = Arc::clone(&self.node);
+        let status = async move { answer(&node, [127, 0, 0, 1].into(), &budget(), request).await.status() };
+        Sending { body, status: tokio::spawn(status.map(|status| status.as_u16())) }
+    }
+
+    /// Number of complete files.
     fn files(&self) -> usize {
-        std::fs::read_dir(self.directory.path()).unwrap().count()
+        let entries = std::fs::read_dir(self.directory.path()).unwrap();
+        entries.filter(|entry| entry.as_ref().unwrap().path().extension().is_none()).count()
     }
 }
 
@@ -218,11 +273,11 @@ async fn a_file_that_does_not_arrive_leaves_nothing() {
         .uri(&slot.path)
         .header("authorization", &slot.authorization)
         .header("content-length", "100")
-        .body(http_body_util::Full::new(bytes::Bytes::from_static(b"the beginning")))
+        .body(http_body_util::Full::new(Bytes::from_static(b"the beginning")))
         .unwrap();
-    let refused = answer(&site.node, [127, 0, 0, 1].into(), request).await;
+    let refused = answer(&site.node, [127, 0, 0, 1].into(), &budget(), request).await;
     assert_eq!(refused.status(), 400);
-    while site.files() > 0 {
+    while std::fs::read_dir(site.directory.path()).unwrap().count() > 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(site.put(&slot, "", &[b'a'; 100]).await, 201, "the client can try again");
@@ -265,72 +320,140 @@ async fn files_go_with_their_account() {
     let site = Site::new(|_| ()).await;
     let slot = site.slot("a", 5, "a/b").await;
     assert_eq!(site.put(&slot, "", b"hello").await, 201);
-    assert_eq!(cleanup::round(&site.node, Duration::ZERO).await.unwrap(), 0);
+    assert_eq!(cleanup::round(&site.node, site.node.now(), Duration::ZERO).await.unwrap(), 0);
     site.node.storage.run(DeleteAccount { user: juliet() }).await.unwrap();
     assert_eq!(site.get(&slot, "").await.status, 404);
-    assert_eq!(cleanup::round(&site.node, Duration::from_secs(60)).await.unwrap(), 0);
-    assert_eq!(cleanup::round(&site.node, Duration::ZERO).await.unwrap(), 1);
+    assert_eq!(cleanup::round(&site.node, site.node.now(), Duration::from_secs(60)).await.unwrap(), 0);
+    assert_eq!(cleanup::round(&site.node, site.node.now(), Duration::ZERO).await.unwrap(), 1);
     assert_eq!(site.files(), 0);
     let unused = site.slot("b", 5, "a/b").await;
     assert_eq!(site.put(&unused, "", b"hello").await, 403, "the account is gone");
 }
 
 #[tokio::test]
-async fn a_user_uploads_some_files_at_a_time() {
+async fn many_files_at_once_all_arrive() {
     let site = Site::new(|_| ()).await;
-    let uploads = site.node.state::<Uploads>();
-    let running: Vec<_> = (0..MAX_UPLOADS_PER_USER).map(|_| uploads.admit(&juliet()).unwrap()).collect();
-    assert!(uploads.admit(&juliet()).is_none());
-    assert!(uploads.admit(&BareJid::new("romeo@localhost").unwrap()).is_some());
-    let slot = site.slot("a", 5, "a/b").await;
-    assert_eq!(site.put(&slot, "", b"hello").await, 503);
-    drop(running);
-    assert_eq!(site.put(&slot, "", b"hello").await, 201);
-}
-
-/// A bucket that accepts everything, and reports the first line of each request.
-fn fake_bucket() -> (String, std::sync::mpsc::Receiver<String>) {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}/files", listener.local_addr().unwrap());
-    let (sender, requests) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        while let Ok((mut socket, _)) = listener.accept() {
-            let mut head = String::new();
-            let mut reader = std::io::BufReader::new(socket.try_clone().unwrap());
-            while !head.ends_with("\r\n\r\n") && reader.read_line(&mut head).unwrap() > 0 {}
-            socket.write_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n").unwrap();
-            if sender.send(head.lines().next().unwrap_or_default().to_owned()).is_err() {
-                return;
-            }
-        }
-    });
-    (url, requests)
+    let mut running = Vec::new();
+    for _ in 0..MAX_UPLOADS_PER_USER {
+        let upload = site.begin_put(&site.slot("a", 5, "a/b").await, 5);
+        upload.send(b"he").await;
+        running.push(upload);
+    }
+    let mut waiting = Vec::new();
+    for _ in 0..MAX_UPLOADS_PER_USER {
+        waiting.push(site.begin_put(&site.slot("a", 5, "a/b").await, 5));
+    }
+    let too_many = site.begin_put(&site.slot("a", 5, "a/b").await, 5);
+    assert_eq!(too_many.finish(b"hello").await, 503);
+    site.node.has_account(&BareJid::new("romeo@localhost").unwrap()).await;
+    let of_another = site.slot_of("romeo@localhost/orchard", "a", 5, "a/b").await;
+    assert_eq!(site.put(&of_another, "", b"hello").await, 201);
+    for upload in running {
+        assert_eq!(upload.finish(b"llo").await, 201);
+    }
+    for upload in waiting {
+        assert_eq!(upload.finish(b"hello").await, 201);
+    }
 }
 
 #[tokio::test]
-async fn a_bucket_has_the_files_and_the_server_signs_their_urls() {
+async fn a_repeated_request_replaces_a_silent_one() {
+    // The quota has room for one of the two.
+    let site = Site::new(|config| config.upload.max_bytes_per_user = 100_000).await;
+    let slot = site.slot("a", 5, "a/b").await;
+    let silent = site.begin_put(&slot, 5);
+    silent.send(b"xx").await;
+    assert_eq!(site.put(&slot, "", b"hello").await, 201);
+    assert_eq!(silent.finish(b"xxx").await, 409);
+    assert_eq!(site.get(&slot, "").await.body, b"hello");
+}
+
+#[tokio::test]
+async fn a_request_whose_answer_was_lost_can_be_repeated() {
     let site = Site::new(|_| ()).await;
-    let (url, requests) = fake_bucket();
-    site.node.state::<Uploads>().bucket.store(Some(Arc::new(bucket(&url))));
-    let request =
-        "<request xmlns='urn:xmpp:http:upload:0' filename='a.png' size='5' content-type='image/png'/>";
-    let answer = site.ask("juliet@localhost/balcony", request).await;
-    let slot = answer.payload().unwrap();
-    let address = |name| slot.get_child(name, ns::UPLOAD).unwrap().attr("url").unwrap();
-    let (put, get) = (address("put"), address("get"));
-    assert!(
-        put.starts_with(&url) && put.contains("SignedHeaders=content-length%3Bcontent-type%3Bhost"),
-        "{put}"
-    );
-    assert_eq!(slot.get_child("put", ns::UPLOAD).unwrap().children().count(), 0);
-    let path = get.strip_prefix("https://localhost:5281").unwrap();
-    let found = site.http(&format!("GET {path} HTTP/1.1"), b"").await;
-    assert_eq!(found.status, 302);
-    assert!(found.head.contains(&format!("location: {url}/")), "{}", found.head);
-    assert!(found.head.contains("response-content-type=image%2Fpng"), "{}", found.head);
-    site.node.storage.run(DeleteAccount { user: juliet() }).await.unwrap();
-    cleanup::round(&site.node, Duration::ZERO).await.unwrap();
-    let deleted = requests.recv_timeout(Duration::from_secs(60)).unwrap();
-    let id = path.split('/').nth(2).unwrap();
-    assert!(deleted.starts_with(&format!("DELETE /files/{id}?")), "{deleted}");
+    let mut content: Vec<u8> = (0..50_000_u32).flat_map(u32::to_be_bytes).collect();
+    let slot = site.slot("a", content.len(), "a/b").await;
+    for _ in 0..2 {
+        assert_eq!(site.put(&slot, "", &content).await, 201);
+    }
+    // As if the store had not answered the first time.
+    let (id, _) = slot::read_path(&slot.path).unwrap();
+    site.node.storage.run(DropUploads { ids: vec![id] }).await.unwrap();
+    assert_eq!(site.put(&slot, "", &content).await, 201);
+    assert_eq!(site.get(&slot, "").await.body, content);
+    *content.last_mut().unwrap() ^= 1;
+    assert_eq!(site.put(&slot, "", &content).await, 409);
+}
+
+#[tokio::test]
+async fn running_uploads_share_the_disk() {
+    let site = Site::new(|config| {
+        (config.upload.max_file_bytes, config.upload.max_bytes_per_user) = (u64::MAX, 0);
+    })
+    .await;
+    // Only announced, so the test needs no small disk.
+    let size = usize::try_from(site.node.state::<Uploads>().files.free().await.unwrap() / 3 * 2).unwrap();
+    let (one, other) = (site.slot("a", size, "a/b").await, site.slot("b", size, "a/b").await);
+    let first = site.begin_put(&one, size);
+    first.send(b"x").await;
+    assert_eq!(site.begin_put(&other, size).finish(b"x").await, 507);
+    assert_eq!(first.finish(b"x").await, 400);
+    assert_eq!(site.begin_put(&other, size).finish(b"x").await, 400, "it is admitted, and ends early");
+}
+
+#[tokio::test]
+async fn running_uploads_share_the_quota() {
+    let site = Site::new(|config| config.upload.max_bytes_per_user = 200_000).await;
+    let (one, other) = (site.slot("a", 150_000, "a/b").await, site.slot("b", 150_000, "a/b").await);
+    let first = site.begin_put(&one, 150_000);
+    first.send(b"x").await;
+    assert_eq!(site.begin_put(&other, 150_000).finish(b"x").await, 507);
+}
+
+#[tokio::test]
+async fn paused_downloads_take_little_memory_and_do_not_stop_the_others() {
+    let site = Site::new(|_| ()).await;
+    let content: Vec<u8> = (0..100_000_u32).flat_map(u32::to_be_bytes).collect();
+    let slot = site.slot("a", content.len(), "a/b").await;
+    assert_eq!(site.put(&slot, "", &content).await, 201);
+    let budget = budget();
+    let download = async || {
+        let request = Request::get(&slot.path).body(http_body_util::Empty::<Bytes>::new()).unwrap();
+        answer(&site.node, [127, 0, 0, 1].into(), &budget, request).await.into_body()
+    };
+    let first_piece = async || download().await.frame().await.unwrap().unwrap().into_data().unwrap();
+    let mut unsent = Vec::new();
+    for _ in 0..32 {
+        unsent.push(first_piece().await);
+    }
+    let small = SMALL_PIECE_BYTES as usize;
+    assert!(unsent.iter().map(Bytes::len).sum::<usize>() <= CONNECTION_SEND_BYTES + 32 * small);
+    assert_eq!(download().await.collect().await.unwrap().to_bytes(), content);
+    drop(unsent);
+    assert!(first_piece().await.len() > small);
+}
+
+#[tokio::test]
+async fn a_named_component_has_one_quota_for_all_its_addresses() {
+    let site = Site::new(|config| {
+        let component =
+            |domain: &str, upload| External { domain: domain.into(), upload, ..External::default() };
+        config.components.external =
+            vec![component("irc.localhost", true), component("bot.localhost", false)];
+        config.upload.max_bytes_per_component = 150_000;
+    })
+    .await;
+    for from in ["irc.localhost", "nick@irc.localhost/x"] {
+        let slot = site.slot_of(from, "a", 5, "a/b").await;
+        assert_eq!(site.put(&slot, "", b"hello").await, 201);
+        cleanup::round(&site.node, site.node.now(), Duration::ZERO).await.unwrap();
+        assert_eq!(site.get(&slot, "").await.body, b"hello");
+    }
+    let request = "<request xmlns='urn:xmpp:http:upload:0' filename='a' size='1'/>";
+    let refusal = async |from| site.ask(from, request).await.error_condition();
+    assert_eq!(refusal("other@irc.localhost").await, Some(StanzaCondition::ResourceConstraint));
+    assert_eq!(refusal("bot.localhost").await, Some(StanzaCondition::Forbidden));
+    let expired = site.node.config().upload.expires(site.node.now()).unwrap();
+    assert_eq!(cleanup::round(&site.node, expired, Duration::ZERO).await.unwrap(), 2);
+    assert_eq!(refusal("other@irc.localhost").await, None);
 }

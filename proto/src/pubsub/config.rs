@@ -1,8 +1,11 @@
 //! PURE: the configuration of a pubsub node and its form (XEP-0060 §16.4.4).
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::form::{Field, Form, FormError, FormKind};
+use crate::form::{FORM_TYPE, Field, Form, FormError, FormKind};
+use crate::time::Timestamp;
 
 /// The `FORM_TYPE` of the configuration form.
 pub const NODE_CONFIG: &str = "http://jabber.org/protocol/pubsub#node_config";
@@ -11,6 +14,16 @@ pub const PUBLISH_OPTIONS: &str = "http://jabber.org/protocol/pubsub#publish-opt
 
 /// The number of items that means "as many as the service allows" (`max` in forms).
 pub const MAX_ITEMS: u32 = u32::MAX;
+
+/// Registered options that are the same for all nodes, each with the spellings of its value. A precondition may name them.
+const FIXED: &[(&str, &[&str])] = &[
+    ("pubsub#node_type", &["leaf"]),
+    ("pubsub#notification_type", &["headline"]),
+    ("pubsub#publish_node_full", &["discard-oldest"]),
+    ("pubsub#purge_offline", &["0", "false"]),
+    ("pubsub#subscribe", &["1", "true"]),
+    ("pubsub#tempsub", &["0", "false"]),
+];
 
 /// Declares an enum whose values have fixed names in forms.
 macro_rules! choices {
@@ -104,6 +117,43 @@ choices! {
     }
 }
 
+choices! {
+    /// Whom replies to an item are for (XEP-0060, "Associating Events and Payloads with the Generating Entity").
+    ItemReply {
+        /// Nobody in particular.
+        None = "none",
+        /// The owners of the node, whom its metadata names. Items name nobody.
+        Owner = "owner",
+        /// The publisher, whom each item names.
+        Publisher = "publisher",
+    }
+}
+
+/// The part of a configuration that the store keeps in a row of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeOptions {
+    /// After how many seconds an item is deleted. `None`: never.
+    pub item_expire_s: Option<u64>,
+    /// Whom replies to an item are for.
+    pub reply: ItemReply,
+    /// Whether the owners are notified when a subscription begins or ends.
+    pub notifies_subscriptions: bool,
+}
+
+impl Default for NodeOptions {
+    fn default() -> Self {
+        NodeOptions { item_expire_s: None, reply: ItemReply::None, notifies_subscriptions: false }
+    }
+}
+
+impl NodeOptions {
+    /// Whether an item that was published at `stamp` has expired.
+    #[must_use]
+    pub fn has_expired(&self, stamp: Timestamp, now: Timestamp) -> bool {
+        self.item_expire_s.is_some_and(|seconds| now.since(stamp) >= Duration::from_secs(seconds))
+    }
+}
+
 /// The configuration of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeConfig {
@@ -135,10 +185,13 @@ pub struct NodeConfig {
     pub notifies_retract: bool,
     /// When a subscriber gets the last item without asking.
     pub send_last: SendLast,
+    /// Further options. They are not encoded with the rest, because the encoding of stored nodes is permanent.
+    #[serde(skip)]
+    pub options: NodeOptions,
 }
 
 impl Default for NodeConfig {
-    /// The configuration of a node that is created by publishing to it (XEP-0163 §3).
+    /// What XEP-0163 §3 demands of a node that is created by publishing to it.
     fn default() -> Self {
         NodeConfig {
             title: String::new(),
@@ -155,6 +208,7 @@ impl Default for NodeConfig {
             notifies_delete: false,
             notifies_retract: true,
             send_last: SendLast::OnSubscriptionAndPresence,
+            options: NodeOptions::default(),
         }
     }
 }
@@ -163,6 +217,13 @@ impl Default for NodeConfig {
 const SERVICE_ACCESS: &[AccessModel] = &[AccessModel::Open, AccessModel::Authorize, AccessModel::Whitelist];
 
 impl NodeConfig {
+    /// The configuration of a new node of an account. Contacts learn of its deletion (XEP-0060 §8.4.2), or they would go on showing
+    /// its last item.
+    #[must_use]
+    pub fn of_account() -> Self {
+        NodeConfig { notifies_delete: true, ..NodeConfig::default() }
+    }
+
     /// The configuration of a new node of a pubsub service (XEP-0060 §4.5).
     #[must_use]
     pub fn of_service() -> Self {
@@ -218,6 +279,9 @@ impl NodeConfig {
             MAX_ITEMS => "max".to_owned(),
             number => number.to_string(),
         };
+        let options = self.options;
+        let expire = options.item_expire_s.map_or_else(|| "max".to_owned(), |seconds| seconds.to_string());
+        let replies = ItemReply::ALL.iter().map(|choice| choice.name()).collect();
         let groups = Field::new(crate::form::FieldKind::ListMulti, "pubsub#roster_groups_allowed")
             .labelled("Roster groups that may read")
             .all(self.groups.iter().map(String::as_str));
@@ -230,12 +294,15 @@ impl NodeConfig {
             .with(groups)
             .with(choice("pubsub#publish_model", publish, self.publish.name(), "Who may publish"))
             .with(text("pubsub#max_items", &max_items, "Number of items that are kept"))
+            .with(text("pubsub#item_expire", &expire, "Seconds after which an item is deleted"))
+            .with(choice("pubsub#itemreply", replies, options.reply.name(), "Who gets replies to an item"))
             .with(flag("pubsub#persist_items", self.persists, "Keep items"))
             .with(flag("pubsub#deliver_payloads", self.has_payloads, "Notify with the payload"))
             .with(flag("pubsub#deliver_notifications", self.notifies, "Notify of new items"))
             .with(flag("pubsub#notify_config", self.notifies_config, "Notify of a new configuration"))
             .with(flag("pubsub#notify_delete", self.notifies_delete, "Notify when the node is deleted"))
             .with(flag("pubsub#notify_retract", self.notifies_retract, "Notify of deleted items"))
+            .with(flag("pubsub#notify_sub", options.notifies_subscriptions, "Notify owners of subscriptions"))
             .with(choice(
                 "pubsub#send_last_published_item",
                 send_last,
@@ -273,6 +340,7 @@ impl NodeConfig {
             ("pubsub#notify_config", &mut config.notifies_config),
             ("pubsub#notify_delete", &mut config.notifies_delete),
             ("pubsub#notify_retract", &mut config.notifies_retract),
+            ("pubsub#notify_sub", &mut config.options.notifies_subscriptions),
         ] {
             if given(var) {
                 *flag = answers.flag(var);
@@ -297,8 +365,34 @@ impl NodeConfig {
                 config.max_items = number.map_err(|_| FormError::Value("pubsub#max_items".to_owned()))?;
             }
         }
+        config.options.reply =
+            choice("pubsub#itemreply").and_then(ItemReply::from_name).unwrap_or(config.options.reply);
+        match answers.get("pubsub#item_expire") {
+            None => {}
+            Some("max") => config.options.item_expire_s = None,
+            Some(seconds) => {
+                // Items that expire at once would be accepted and lost.
+                let seconds = seconds.trim().parse().ok().filter(|seconds| *seconds > 0);
+                let seconds = seconds.ok_or_else(|| FormError::Value("pubsub#item_expire".to_owned()))?;
+                config.options.item_expire_s = Some(seconds);
+            }
+        }
         Ok(config)
     }
+}
+
+/// The first of the publish options that no node can meet: an unknown field (XEP-0060 §7.1.5), or another value for an option that is
+/// the same for all nodes.
+#[must_use]
+pub fn unsupported_precondition(options: &Form) -> Option<&str> {
+    let known = NodeConfig::default().form(FormKind::Form);
+    options.fields.iter().find_map(|field| {
+        let var = field.var.as_deref().filter(|var| *var != FORM_TYPE && known.field(var).is_none())?;
+        let is_met = FIXED.iter().any(|(name, values)| {
+            *name == var && field.values.iter().all(|value| values.contains(&value.trim()))
+        });
+        (!is_met).then_some(var)
+    })
 }
 
 #[cfg(test)]
@@ -314,6 +408,11 @@ mod tests {
             max_items: MAX_ITEMS,
             notifies_delete: true,
             send_last: SendLast::Never,
+            options: NodeOptions {
+                item_expire_s: Some(86_400),
+                reply: ItemReply::Publisher,
+                notifies_subscriptions: true,
+            },
             ..NodeConfig::default()
         };
         let mut submission = config.form(FormKind::Submit);
@@ -348,6 +447,36 @@ mod tests {
         let config = NodeConfig::default().with(&options).unwrap();
         assert_eq!((config.access, config.max_items), (AccessModel::Whitelist, MAX_ITEMS));
         assert_eq!(config.send_last, SendLast::Never);
+        assert_eq!(unsupported_precondition(&options), Some("pubsub#unheard_of"));
+    }
+
+    /// The fields that Conversations, Converse, Dino, Gajim, Monal and Movim use, in publish options or in a configuration.
+    #[test]
+    fn the_options_of_common_clients_are_supported() {
+        let options = |var: &str, value: &str| {
+            Form::submit().typed(PUBLISH_OPTIONS).with(Field::text(format!("pubsub#{var}")).value(value))
+        };
+        for (var, value) in [
+            ("access_model", "open"),
+            ("deliver_payloads", "false"),
+            ("item_expire", "86400"),
+            ("itemreply", "publisher"),
+            ("max_items", "max"),
+            ("notify_config", "true"),
+            ("notify_delete", "true"),
+            ("notify_retract", "true"),
+            ("notify_sub", "true"),
+            ("persist_items", "true"),
+            ("publish_model", "open"),
+            ("purge_offline", "false"),
+            ("send_last_published_item", "never"),
+            ("title", "News"),
+            ("type", "urn:example"),
+        ] {
+            assert_eq!(unsupported_precondition(&options(var, value)), None);
+            assert!(NodeConfig::default().with(&options(var, value)).is_ok(), "{var}");
+        }
+        assert_eq!(unsupported_precondition(&options("purge_offline", "true")), Some("pubsub#purge_offline"));
     }
 
     #[test]
@@ -356,6 +485,9 @@ mod tests {
             ("pubsub#access_model", "nobody"),
             ("pubsub#max_items", "many"),
             ("pubsub#max_items", "-1"),
+            ("pubsub#item_expire", "0"),
+            ("pubsub#item_expire", "soon"),
+            ("pubsub#itemreply", "room"),
             ("pubsub#persist_items", "perhaps"),
         ] {
             let form = Form::submit().with(Field::text(var).value(value));

@@ -16,7 +16,11 @@ pub enum Event {
         id: String,
         /// Its payload, if notifications contain it.
         payload: Option<Element>,
+        /// The account that has published it, if the items of the node name it (§7.1.2.3).
+        publisher: Option<BareJid>,
     },
+    /// Something was published to a node that has neither items nor payloads (§4.3).
+    PublishedWithoutItem,
     /// Items were deleted.
     Retracted(Vec<String>),
     /// All items were deleted.
@@ -31,7 +35,7 @@ pub enum Event {
         /// The form with the new configuration, if notifications contain payloads.
         form: Option<Element>,
     },
-    /// The receiver's own subscription was changed (§8.6, §8.8.4).
+    /// A subscription was changed: the receiver's own (§8.6, §8.8.4), or one to the receiver's node.
     Subscription {
         /// The address that is or was subscribed.
         jid: Jid,
@@ -47,9 +51,14 @@ impl Event {
         let element = |name: &str| Element::builder(name, ns::PUBSUB_EVENT).set(name!("node"), node);
         let with_id = |name: &str, id: String| Element::builder(name, ns::PUBSUB_EVENT).set(name!("id"), id);
         let event = match self {
-            Event::Published { id, payload } => {
-                element("items").append(with_id("item", id).append_all(payload).build())
+            Event::Published { id, payload, publisher } => {
+                let mut item = with_id("item", id);
+                if let Some(publisher) = publisher {
+                    item = item.set(name!("publisher"), publisher.as_str());
+                }
+                element("items").append(item.append_all(payload).build())
             }
+            Event::PublishedWithoutItem => element("items"),
             Event::Retracted(ids) => {
                 element("items").append_all(ids.into_iter().map(|id| with_id("retract", id).build()))
             }
@@ -89,7 +98,8 @@ mod tests {
     fn a_notification_names_its_node() {
         let owner = BareJid::new("juliet@capulet.lit").unwrap();
         let payload = Some(Element::bare("tune", "http://jabber.org/protocol/tune"));
-        let message = Event::Published { id: "1".to_owned(), payload }.message(&owner, "tune");
+        let message =
+            Event::Published { id: "1".to_owned(), payload, publisher: None }.message(&owner, "tune");
         assert_eq!(
             String::from_utf8(message.to_standalone()).unwrap(),
             "<message xmlns='jabber:client' from='juliet@capulet.lit' type='headline'>\

@@ -4,7 +4,7 @@ mod config;
 mod event;
 
 pub use config::{
-    AccessModel, Affiliation, MAX_ITEMS, NODE_CONFIG, NodeConfig, PUBLISH_OPTIONS, PublishModel, SendLast,
-    SubscriptionState,
+    AccessModel, Affiliation, ItemReply, MAX_ITEMS, NODE_CONFIG, NodeConfig, NodeOptions, PUBLISH_OPTIONS,
+    PublishModel, SendLast, SubscriptionState, unsupported_precondition,
 };
 pub use event::{Event, notified_node};

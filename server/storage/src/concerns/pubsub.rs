@@ -5,6 +5,11 @@
 
 mod large_items;
 pub(super) mod memberships;
+mod oldest;
+mod options;
+mod positions;
+#[cfg(test)]
+mod tests;
 
 use althing_cluster::disk::Room;
 use althing_proto::jid::{BareJid, Jid};
@@ -19,6 +24,11 @@ use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Keyspace, push_user};
 pub use large_items::{DropItemParts, ItemUpload, PutItemPart};
+pub use oldest::{ITEMS_PER_STEP, TrimItems};
+pub use options::{
+    ConfigureNode, ExpiredNodes, FindExpiredItems, GetConfiguredNode, GetNodeOptions, NodeName,
+};
+pub use positions::{ChangeItems, GetPubsubPosition, ItemsChanged, PubsubChange};
 
 /// `v` owner node: the [`PubsubNode`].
 const NODES: Keyspace = Keyspace::of_users(b'v');
@@ -28,7 +38,16 @@ const ITEMS: Keyspace = Keyspace::of_users(b'y');
 const ITEM_NUMBERS: Keyspace = Keyspace::of_users(b'j');
 /// `C` owner creator: what the creator's nodes [use](Used).
 const USED: Keyspace = Keyspace::of_users(b'C');
-pub(crate) const ROWS: &[Keyspace] = &[NODES, ITEMS, ITEM_NUMBERS, USED, memberships::MEMBERSHIPS];
+pub(crate) const ROWS: &[Keyspace] = &[
+    NODES,
+    ITEMS,
+    ITEM_NUMBERS,
+    USED,
+    memberships::MEMBERSHIPS,
+    oldest::OLDEST,
+    options::OPTIONS,
+    positions::POSITION,
+];
 
 /// Maximum size of the name of a node or item, in bytes.
 pub const MAX_NODE_NAME_BYTES: usize = 1 << 10;
@@ -38,8 +57,10 @@ pub const MAX_ITEM_BYTES: usize = 48 << 10;
 const ROW_BYTES: usize = 64;
 /// Maximum number of affiliations of a node.
 pub const MAX_NODE_USERS: usize = 500;
-/// Maximum size of the payloads of one answer, in bytes. One item is always returned.
+/// Maximum size of the ids and payloads of one answer, in bytes. One item is always returned.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
+/// An answer of at most this size has room for any item, so nothing was left out of it.
+const COMPLETE_ANSWER_BYTES: usize = MAX_ANSWER_BYTES - MAX_ITEM_BYTES - MAX_NODE_NAME_BYTES;
 /// Maximum number of nodes in one answer.
 const NODES_PER_PAGE: usize = 100;
 
@@ -101,6 +122,11 @@ impl PubsubItem {
     pub fn document(node: &str, id: &str) -> String {
         // XML has no NUL, so no other node and id have the same name.
         format!("pubsub\0{node}\0{id}")
+    }
+
+    /// What the item counts as in an answer.
+    fn answer_bytes(&self) -> usize {
+        self.id.len() + self.payload.len()
     }
 
     /// What the item uses in the node `name`. It has two rows, both with its id.
@@ -223,6 +249,13 @@ impl Change for PutPubsubNode {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        self.put(rows, oldest::Step::UNLIMITED)
+    }
+}
+
+impl PutPubsubNode {
+    /// Makes the change, and deletes as many items beyond the new limit as `step` permits.
+    fn put(self, rows: &mut Tx<'_, '_>, step: oldest::Step) -> Result<bool, Refusal> {
         need_owner(rows, &self.owner)?;
         let before: Option<PubsubNode> = rows.read(&node_key(&self.owner, &self.node))?;
         if before.as_ref().map(|node| node.revision) != self.seen {
@@ -232,13 +265,13 @@ impl Change for PutPubsubNode {
         let before = before.unwrap_or(PubsubNode { creator: self.creator, ..PubsubNode::default() });
         let place = (&self.owner, self.node.as_str());
         memberships::change_affiliations(rows, place, &before.affiliations, &self.affiliations)?;
-        let node = PubsubNode {
+        let mut node = PubsubNode {
             config: self.config,
             affiliations: self.affiliations,
             revision: before.revision + 1,
             ..before
         };
-        let node = delete_oldest(rows, (&self.owner, &self.node), node, self.most_items)?;
+        oldest::delete_excess(rows, place, &mut node, self.most_items, step)?;
         let used = write_node(rows, (&self.owner, &self.node), node.creator.as_ref(), used, Some(&node))?;
         match is_new && used.nodes > self.limit {
             true => Err(StorageError::Full { what: "rows", limit: u64::from(self.limit) }.into()),
@@ -253,26 +286,6 @@ fn need_owner(rows: &Tx<'_, '_>, owner: &BareJid) -> Result<(), Refusal> {
         Some(_) => rows.need_account(owner),
         None => Ok(()),
     }
-}
-
-/// Deletes the oldest items until the node has no more than `most` and its configuration permit.
-fn delete_oldest(
-    rows: &mut Tx<'_, '_>,
-    (owner, name): (&BareJid, &str),
-    mut node: PubsubNode,
-    most: u32,
-) -> Result<PubsubNode, Refusal> {
-    let prefix = within(&ITEMS, owner, name);
-    while node.items > node.config.max_items.min(most)
-        && let Some((key, value)) = rows.next(&prefix, &prefix)?
-    {
-        let item: PubsubItem = decode(&key, &value)?;
-        rows.remove(key);
-        rows.remove(number_key(owner, name, &item.id));
-        delete_payload(rows, (owner, name), &item)?;
-        node.subtract(name, &item);
-    }
-    Ok(node)
 }
 
 /// Publishes an item, in place of an older one with the same id. Returns `false` if the node is not as the caller has seen
@@ -305,7 +318,14 @@ impl Change for PublishItem {
         ])
     }
 
-    fn apply(mut self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        self.publish(rows, oldest::Step::UNLIMITED)
+    }
+}
+
+impl PublishItem {
+    /// Makes the change, and deletes as many items beyond the limit as `step` permits.
+    fn publish(mut self, rows: &mut Tx<'_, '_>, step: oldest::Step) -> Result<bool, Refusal> {
         let place = (&self.owner, self.node.as_str());
         let found = rows.read::<PubsubNode>(&node_key(&self.owner, &self.node))?;
         let Some(mut node) = found.filter(|node| node.revision == self.seen) else { return Ok(false) };
@@ -323,7 +343,7 @@ impl Change for PublishItem {
         self.item.number = node.last;
         rows.put(number_key(&self.owner, &self.node, &self.item.id), &node.last)?;
         rows.put(item_key(&self.owner, &self.node, node.last), &self.item)?;
-        let node = delete_oldest(rows, place, node, self.most_items)?;
+        oldest::delete_excess(rows, place, &mut node, self.most_items, step)?;
         let used = write_node(rows, place, node.creator.as_ref(), used, Some(&node))?;
         match used.bytes > self.limit {
             true => Err(StorageError::Full { what: "bytes", limit: self.limit }.into()),
@@ -392,8 +412,7 @@ impl Change for RetractItems {
         let (used, mut found) = (Used::by(Some(&node)), Vec::new());
         match &self.ids {
             None => {
-                delete_items(rows, &self.owner, &self.node)?;
-                (node.items, node.bytes) = (0, 0);
+                delete_items(rows, (&self.owner, &self.node), &mut node)?;
             }
             Some(ids) => {
                 for (index, id) in (0..).zip(ids) {
@@ -424,14 +443,10 @@ fn is_published_by(
     Ok(item.is_some_and(|item| item.publisher.to_bare() == *publisher))
 }
 
-fn delete_items(rows: &mut Tx<'_, '_>, owner: &BareJid, node: &str) -> Result<(), Fault> {
-    for (key, value) in rows.rows(&within(&ITEMS, owner, node))? {
-        delete_payload(rows, (owner, node), &decode(&key, &value)?)?;
-    }
-    for kind in [&ITEMS, &ITEM_NUMBERS] {
-        let keys = rows.keys(&within(kind, owner, node), usize::MAX)?;
-        keys.into_iter().for_each(|key| rows.remove(key));
-    }
+/// Deletes all items of a node. The caller writes the node.
+fn delete_items(rows: &mut Tx<'_, '_>, place: (&BareJid, &str), node: &mut PubsubNode) -> Result<(), Fault> {
+    oldest::delete_while(rows, place, node, oldest::Step::UNLIMITED, 0, |_| true)?;
+    (node.items, node.bytes) = (0, 0);
     Ok(())
 }
 
@@ -464,14 +479,19 @@ fn delete_node(
     (owner, name): (&BareJid, &str),
     node: &PubsubNode,
 ) -> Result<(), Fault> {
-    delete_items(rows, owner, name)?;
-    subscriptions::delete_all(rows, owner, name)?;
+    delete_items(rows, (owner, name), &mut node.clone())?;
+    if node.subscriptions > 0 {
+        subscriptions::delete_all(rows, owner, name)?;
+    }
+    for kind in [&oldest::OLDEST, &options::OPTIONS] {
+        rows.take(within(kind, owner, name))?;
+    }
     memberships::change_affiliations(rows, (owner, name), &node.affiliations, &[])?;
     write_node(rows, (owner, name), node.creator.as_ref(), Used::by(Some(node)), None)?;
     Ok(())
 }
 
-/// A node.
+/// A node, without its [options](NodeConfig::options).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetPubsubNode {
     /// The owner.
@@ -488,7 +508,7 @@ impl Question for GetPubsubNode {
     }
 }
 
-/// The nodes of an owner, sorted by name.
+/// The nodes of an owner, sorted by name and without their [options](NodeConfig::options).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPubsubNodes {
     /// The owner.
@@ -566,7 +586,15 @@ pub struct ReadItems {
     pub choice: ItemChoice,
 }
 
-/// Takes items until their payloads exceed the limit of an answer.
+impl ReadItems {
+    /// Whether items may have been left out of this answer because of its size.
+    #[must_use]
+    pub fn may_be_incomplete(found: &[PubsubItem]) -> bool {
+        found.iter().map(PubsubItem::answer_bytes).sum::<usize>() > COMPLETE_ANSWER_BYTES
+    }
+}
+
+/// Takes items until they exceed the limit of an answer.
 fn take_items(
     items: impl Iterator<Item = Result<PubsubItem, Fault>>,
     limit: usize,
@@ -574,7 +602,7 @@ fn take_items(
     let (mut taken, mut bytes) = (Vec::new(), 0);
     for item in items.take(limit) {
         let item = item?;
-        bytes += item.payload.len();
+        bytes += item.answer_bytes();
         if bytes > MAX_ANSWER_BYTES && !taken.is_empty() {
             break;
         }
@@ -595,7 +623,10 @@ impl Question for ReadItems {
                 let (key, value) = row?;
                 decode(&key, &value)
             };
-            let most = |limit: u32| usize::try_from(limit).unwrap_or(usize::MAX);
+            // The search begins at the oldest item and ends with the last one, not among the deleted rows around them.
+            let state = tree.read::<PubsubNode>(&node_key(owner, node))?.unwrap_or_default();
+            let oldest = oldest::lower_bound(tree, (owner, node))?;
+            let most = |limit: u32| usize::try_from(limit.min(state.items)).unwrap_or(usize::MAX);
             match choice {
                 ItemChoice::Ids(ids) => {
                     let items = ids.iter().filter_map(|id| match number(id) {
@@ -605,12 +636,13 @@ impl Question for ReadItems {
                     take_items(items, usize::MAX)
                 }
                 ItemChoice::First { after, limit } => {
-                    let first = after.unwrap_or(0).saturating_add(1);
+                    let first = after.unwrap_or(0).saturating_add(1).max(oldest);
                     let rows = tree.range(key(first)..=key(u64::MAX));
                     take_items(rows.map(item), most(*limit))
                 }
                 ItemChoice::Last { before, limit } => {
-                    let rows = tree.range(key(0)..key(before.unwrap_or(u64::MAX))).rev();
+                    let end = before.unwrap_or(u64::MAX);
+                    let rows = tree.range(key(oldest.min(end))..key(end)).rev();
                     let mut items = take_items(rows.map(item), most(*limit))?;
                     items.reverse();
                     Ok(items)
@@ -620,7 +652,8 @@ impl Question for ReadItems {
     }
 }
 
-/// The last items of several nodes of several owners, for a client that has come online.
+/// The last items of several nodes of several owners, in the order of the owners and then of the names. A large answer is incomplete:
+/// [`ReadLastItems::rest`] continues it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLastItems {
     /// The owners.
@@ -636,10 +669,33 @@ pub struct LastItem {
     pub owner: BareJid,
     /// The name of the node.
     pub name: String,
-    /// The node.
+    /// The node, without its [options](NodeConfig::options).
     pub node: PubsubNode,
     /// The item.
     pub item: PubsubItem,
+}
+
+impl LastItem {
+    /// What it counts as in an answer.
+    fn answer_bytes(&self) -> usize {
+        let users: usize = self.node.affiliations.iter().map(|(user, _)| user.as_str().len()).sum();
+        self.item.answer_bytes() + self.name.len() + users
+    }
+}
+
+impl ReadLastItems {
+    /// The queries for what may have been left out of the answer `found`, in order.
+    #[must_use]
+    pub fn rest(self, found: &[LastItem]) -> Vec<ReadLastItems> {
+        let is_large = found.iter().map(LastItem::answer_bytes).sum::<usize>() > COMPLETE_ANSWER_BYTES;
+        let Some(last) = found.last().filter(|_| is_large) else { return Vec::new() };
+        let nodes = self.nodes.iter().filter(|name| **name > last.name).cloned().collect();
+        let of_last = ReadLastItems { owners: vec![last.owner.clone()], nodes };
+        let owners = self.owners.into_iter().skip_while(|owner| *owner != last.owner);
+        let owners = owners.filter(|owner| *owner != last.owner).collect();
+        let rest = [of_last, ReadLastItems { owners, nodes: self.nodes }];
+        rest.into_iter().filter(|query| !query.owners.is_empty() && !query.nodes.is_empty()).collect()
+    }
 }
 
 impl Question for ReadLastItems {
@@ -657,344 +713,27 @@ impl Question for ReadLastItems {
                     if !self.nodes.iter().any(|node| *node == name) {
                         continue;
                     }
-                    let items = item_key(owner, &name, 0)..=item_key(owner, &name, u64::MAX);
+                    let node: PubsubNode = decode(&key, &value)?;
+                    if node.items == 0 {
+                        continue;
+                    }
+                    let items = item_key(owner, &name, 0)..=item_key(owner, &name, node.last);
                     let Some(row) = tree.range(items).next_back() else { continue };
                     let (item_key, item) = row?;
-                    let item: PubsubItem = decode(&item_key, &item)?;
-                    bytes += item.payload.len();
-                    if bytes <= MAX_ANSWER_BYTES {
-                        let (node, name) = (decode(&key, &value)?, name.into_owned());
-                        found.push(LastItem { owner: owner.clone(), name, node, item });
+                    let item = decode(&item_key, &item)?;
+                    let last = LastItem { owner: owner.clone(), name: name.into_owned(), node, item };
+                    bytes += last.answer_bytes();
+                    found.push(last);
+                    if bytes > COMPLETE_ANSWER_BYTES {
+                        break;
                     }
                 }
                 Ok(())
             })?;
-        }
-        Ok(found)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use althing_proto::pubsub::MAX_ITEMS;
-
-    use super::*;
-    use crate::conformance::{on_every_place, with_users};
-    use crate::tagged::assert_golden;
-    use crate::{Answer, Command, LoadDocument, MeasureAccount, Query, Storage};
-
-    const NODE: &str = "urn:xmpp:bookmarks:1";
-
-    fn juliet() -> BareJid {
-        BareJid::new("juliet@example.com").unwrap()
-    }
-
-    fn put(owner: BareJid, node: &str, seen: Option<u64>, max_items: u32) -> PutPubsubNode {
-        let config = NodeConfig { max_items, ..NodeConfig::default() };
-        let (affiliations, creator) = (Vec::new(), None);
-        let node = node.to_owned();
-        PutPubsubNode { owner, node, seen, config, affiliations, creator, limit: 3, most_items: 200 }
-    }
-
-    fn item(id: &str) -> PubsubItem {
-        let payload = Bytes::from(format!("<x xmlns='urn:x'>{id}</x>"));
-        let publisher = Jid::new("juliet@example.com/balcony").unwrap();
-        PubsubItem {
-            id: id.to_owned(),
-            publisher,
-            stamp: Timestamp::from_millis(5),
-            payload,
-            document_bytes: 0,
-            number: 0,
-        }
-    }
-
-    fn published(owner: BareJid, seen: u64, item: PubsubItem, limit: u64) -> PublishItem {
-        let node = NODE.to_owned();
-        PublishItem { owner, node, seen, item, upload: None, limit, most_items: 200 }
-    }
-
-    async fn publish(storage: &Storage, seen: u64, id: &str) -> bool {
-        storage.publish(published(juliet(), seen, item(id), 2_000)).await.unwrap()
-    }
-
-    async fn ids(storage: &Storage, choice: ItemChoice) -> Vec<String> {
-        let read = ReadItems { owner: juliet(), node: NODE.to_owned(), choice };
-        storage.ask(read).await.unwrap().into_iter().map(|item| item.id).collect()
-    }
-
-    on_every_place!(
-        items_are_read_in_the_order_of_publication,
-        a_change_applies_only_to_the_node_that_was_seen,
-        a_node_keeps_as_many_items_as_it_may,
-        large_payloads_are_published_completely_or_not_at_all,
-        simultaneous_uploads_of_an_item_leave_one_of_them,
-        a_service_counts_what_each_creator_uses,
-        last_items_are_found_for_several_owners,
-        names_that_are_too_long_for_a_row_stop_nothing,
-    );
-
-    /// A client chooses the names in a request. With 64 KiB, an attribute is as long as it can be.
-    async fn names_that_are_too_long_for_a_row_stop_nothing(storage: Storage) {
-        with_users(&storage).await;
-        assert!(storage.run(put(juliet(), NODE, None, 3)).await.unwrap());
-        assert!(publish(&storage, 1, "a").await);
-        let long = "x".repeat(65_530);
-        let ids = Some(vec![long.clone()]);
-        let retract = RetractItems { owner: juliet(), node: NODE.to_owned(), ids, publisher: None };
-        assert_eq!(storage.run(retract).await, Ok(vec![]));
-        assert_eq!(storage.run(DeletePubsubNode { owner: juliet(), node: long.clone() }).await, Ok(false));
-        assert_eq!(storage.ask(GetPubsubNode { owner: juliet(), node: long.clone() }).await, Ok(None));
-        let read =
-            ReadItems { owner: juliet(), node: long, choice: ItemChoice::First { after: None, limit: 9 } };
-        assert_eq!(storage.ask(read).await, Ok(vec![]));
-        assert!(publish(&storage, 1, "b").await, "the store still works");
-    }
-
-    async fn items_are_read_in_the_order_of_publication(storage: Storage) {
-        with_users(&storage).await;
-        assert!(storage.run(put(juliet(), NODE, None, MAX_ITEMS)).await.unwrap());
-        // A node whose name begins with that of the other.
-        assert!(storage.run(put(juliet(), "urn:xmpp:bookmarks:10", None, 1)).await.unwrap());
-        for id in ["a", "b", "c", "d", "b"] {
-            assert!(publish(&storage, 1, id).await);
-        }
-        let first = |after, limit| ItemChoice::First { after, limit };
-        let last = |before, limit| ItemChoice::Last { before, limit };
-        assert_eq!(ids(&storage, first(None, 9)).await, ["a", "c", "d", "b"]);
-        assert_eq!(ids(&storage, first(Some(1), 2)).await, ["c", "d"]);
-        // The second item has been published again.
-        assert_eq!(ids(&storage, first(Some(2), 2)).await, ["c", "d"]);
-        assert!(ids(&storage, first(Some(u64::MAX), 2)).await.is_empty());
-        assert_eq!(ids(&storage, last(None, 2)).await, ["d", "b"]);
-        assert_eq!(ids(&storage, last(Some(4), 9)).await, ["a", "c"]);
-        assert!(ids(&storage, last(Some(0), 9)).await.is_empty());
-        let some = ["d", "gone", "a"].map(str::to_owned).to_vec();
-        assert_eq!(ids(&storage, ItemChoice::Ids(some.clone())).await, ["d", "a"]);
-        let retract = |ids| RetractItems { owner: juliet(), node: NODE.to_owned(), ids, publisher: None };
-        let by = |user: BareJid| RetractItems { publisher: Some(user), ..retract(Some(some.clone())) };
-        assert_eq!(storage.run(by(BareJid::new("romeo@example.net").unwrap())).await, Ok(vec![]));
-        assert_eq!(storage.run(by(juliet())).await, Ok(vec![0, 2]));
-        assert_eq!(ids(&storage, first(None, 9)).await, ["c", "b"]);
-        assert_eq!(storage.run(retract(None)).await, Ok(vec![]));
-        assert!(ids(&storage, first(None, 9)).await.is_empty());
-    }
-
-    async fn a_change_applies_only_to_the_node_that_was_seen(storage: Storage) {
-        with_users(&storage).await;
-        assert!(!publish(&storage, 1, "a").await, "there is no node");
-        assert!(storage.run(put(juliet(), NODE, None, 1)).await.unwrap());
-        assert!(!storage.run(put(juliet(), NODE, None, 1)).await.unwrap());
-        assert!(storage.run(put(juliet(), NODE, Some(1), 2)).await.unwrap());
-        assert!(!publish(&storage, 1, "a").await && publish(&storage, 2, "a").await);
-        let get = GetPubsubNode { owner: juliet(), node: NODE.to_owned() };
-        let node = storage.ask(get.clone()).await.unwrap().unwrap();
-        assert_eq!((node.revision, node.items, node.last, node.config.max_items), (2, 1, 1, 2));
-        for name in ["b", "c"] {
-            assert!(storage.run(put(juliet(), name, None, 1)).await.unwrap());
-        }
-        let full = storage.run(put(juliet(), "d", None, 1)).await;
-        assert_eq!(full, Err(StorageError::Full { what: "rows", limit: 3 }));
-        let nobody = BareJid::new("nobody@example.com").unwrap();
-        let unknown = storage.run(put(nobody.clone(), "d", None, 1)).await;
-        assert_eq!(unknown, Err(StorageError::UnknownUser { user: nobody }));
-        let nodes = storage.list(ListPubsubNodes::of(&juliet())).await.unwrap();
-        assert_eq!(nodes.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["b", "c", NODE]);
-        let delete = DeletePubsubNode { owner: juliet(), node: NODE.to_owned() };
-        assert_eq!(storage.run(delete.clone()).await, Ok(true));
-        assert_eq!((storage.run(delete).await, storage.ask(get).await), (Ok(false), Ok(None)));
-    }
-
-    async fn a_node_keeps_as_many_items_as_it_may(storage: Storage) {
-        with_users(&storage).await;
-        assert!(storage.run(put(juliet(), NODE, None, 3)).await.unwrap());
-        for id in ["a", "b", "c", "d"] {
-            assert!(publish(&storage, 1, id).await);
-        }
-        for id in ["b", "c", "d"] {
-            assert!(publish(&storage, 1, id).await);
-        }
-        let all = || ItemChoice::First { after: None, limit: 9 };
-        assert_eq!(ids(&storage, all()).await, ["b", "c", "d"]);
-        // The limit of the server applies, too, and does not change the configuration.
-        assert!(storage.run(put(juliet(), NODE, Some(1), MAX_ITEMS)).await.unwrap());
-        let limited = PublishItem { most_items: 2, ..published(juliet(), 2, item("e"), 20_000) };
-        assert!(storage.run(limited).await.unwrap());
-        assert_eq!(ids(&storage, all()).await, ["d", "e"]);
-        let node = GetPubsubNode { owner: juliet(), node: NODE.to_owned() };
-        assert_eq!(storage.ask(node).await.unwrap().unwrap().config.max_items, MAX_ITEMS);
-        let limited = PutPubsubNode { most_items: 1, ..put(juliet(), NODE, Some(2), 2) };
-        assert!(storage.run(limited).await.unwrap());
-        assert_eq!(ids(&storage, all()).await, ["e"]);
-    }
-
-    /// A payload that needs several changes replaces the old one only together with its item.
-    async fn large_payloads_are_published_completely_or_not_at_all(storage: Storage) {
-        with_users(&storage).await;
-        assert!(storage.run(put(juliet(), NODE, None, 3)).await.unwrap());
-        let large = |letter: u8, size| PubsubItem { payload: vec![letter; size].into(), ..item("large") };
-        let load = LoadDocument { user: juliet(), document: PubsubItem::document(NODE, "large") };
-        let full = StorageError::Full { what: "bytes", limit: 150_000 };
-        let refused = storage.publish(published(juliet(), 1, large(b'a', 160_000), 150_000)).await;
-        assert_eq!((refused, storage.ask(load.clone()).await), (Err(full.clone()), Ok(None)));
-        for size in [130_000, 140_000] {
-            let new = published(juliet(), 1, large(b'b', size), 150_000);
-            assert_eq!(storage.publish(new).await, Ok(true));
-        }
-        let refused = storage.publish(published(juliet(), 1, large(b'c', 160_000), 150_000)).await;
-        assert_eq!(refused, Err(full));
-        assert_eq!(storage.publish(published(juliet(), 7, large(b'c', 60_000), 150_000)).await, Ok(false));
-        let kept = storage.ask(load.clone()).await.unwrap().unwrap();
-        assert_eq!(kept.content, vec![b'b'; 140_000]);
-        let usage = MeasureAccount { user: juliet() };
-        let before = storage.ask(usage.clone()).await.unwrap();
-        assert!(storage.publish(published(juliet(), 1, large(b'd', 300_000), 150_000)).await.is_err());
-        assert_eq!(storage.ask(usage).await.unwrap(), before, "nothing is left of what was refused");
-        let retract = RetractItems { owner: juliet(), node: NODE.to_owned(), ids: None, publisher: None };
-        assert_eq!(storage.run(retract).await, Ok(vec![]));
-        assert_eq!(storage.ask(load).await, Ok(None));
-    }
-
-    async fn simultaneous_uploads_of_an_item_leave_one_of_them(storage: Storage) {
-        with_users(&storage).await;
-        assert!(storage.run(put(juliet(), NODE, None, 3)).await.unwrap());
-        let (owner, node, id) = (juliet, || NODE.to_owned(), || "large".to_owned());
-        let part = |upload, part| PutItemPart {
-            owner: owner(),
-            node: node(),
-            item: id(),
-            upload,
-            part,
-            bytes: vec![b'0' + upload as u8; 9].into(),
-        };
-        for upload in [1, 2, 3] {
-            assert_eq!(storage.run(part(upload, 0)).await, Ok(true));
-        }
-        let drop = |upload| DropItemParts { owner: owner(), node: node(), item: id(), upload };
-        assert_eq!(storage.run(drop(2)).await, Ok(true));
-        assert_eq!(storage.run(part(2, 1)).await, Ok(false));
-        let last = PubsubItem { payload: Bytes::from_static(b"1"), document_bytes: 10, ..item("large") };
-        let upload = Some(ItemUpload { number: 1, parts: 1 });
-        let complete = PublishItem { upload, ..published(juliet(), 1, last, 1_000) };
-        assert_eq!(storage.run(complete).await, Ok(true));
-        assert_eq!(storage.run(part(3, 1)).await, Ok(false), "the complete upload cancels others");
-        for upload in [1, 3] {
-            assert_eq!(storage.run(drop(upload)).await, Ok(true));
-        }
-        let load = LoadDocument { user: juliet(), document: PubsubItem::document(NODE, "large") };
-        assert_eq!(storage.ask(load).await.unwrap().unwrap().content, "1111111111");
-    }
-
-    async fn a_service_counts_what_each_creator_uses(storage: Storage) {
-        let service = || BareJid::new("pubsub.example.com").unwrap();
-        let of = |creator: &str, node: &str| PutPubsubNode {
-            creator: Some(BareJid::new(creator).unwrap()),
-            limit: 1,
-            ..put(service(), node, None, 1)
-        };
-        assert_eq!(storage.run(of("a@b", NODE)).await, Ok(true));
-        let full = Err(StorageError::Full { what: "rows", limit: 1 });
-        assert_eq!(storage.run(of("a@b", "second")).await, full);
-        assert_eq!(storage.run(of("c@d", "other")).await, Ok(true));
-        assert_eq!(storage.run(published(service(), 1, item("a"), 400)).await, Ok(true));
-        let full = Err(StorageError::Full { what: "bytes", limit: 400 });
-        let large = PubsubItem { payload: vec![b'x'; 400].into(), ..item("a") };
-        assert_eq!(storage.run(published(service(), 1, large, 400)).await, full);
-        // An item without a payload uses space too.
-        let named = PubsubItem { payload: Bytes::new(), ..item(&"x".repeat(200)) };
-        assert_eq!(storage.run(published(service(), 1, named, 400)).await, full);
-        let delete = DeletePubsubNode { owner: service(), node: NODE.to_owned() };
-        assert_eq!(storage.run(delete).await, Ok(true));
-        assert_eq!(storage.run(of("a@b", "second")).await, Ok(true));
-    }
-
-    async fn last_items_are_found_for_several_owners(storage: Storage) {
-        with_users(&storage).await;
-        let service = BareJid::new("pubsub.example.com").unwrap();
-        for owner in [juliet(), service.clone()] {
-            assert!(storage.run(put(owner.clone(), NODE, None, 2)).await.unwrap());
-            for id in ["a", "b"] {
-                assert!(storage.run(published(owner.clone(), 1, item(id), 2_000)).await.unwrap());
+            if bytes > COMPLETE_ANSWER_BYTES {
+                break;
             }
         }
-        let (owners, nodes) = (vec![service.clone(), juliet()], vec!["other".to_owned(), NODE.to_owned()]);
-        let found = storage.ask(ReadLastItems { owners, nodes }).await.unwrap();
-        let found: Vec<_> = found.into_iter().map(|last| (last.owner, last.item.id)).collect();
-        assert_eq!(found, [(service, "b".to_owned()), (juliet(), "b".to_owned())]);
-    }
-
-    #[test]
-    fn golden_bytes() {
-        let owner = || BareJid::new("j@d").unwrap();
-        let node = || "n".to_owned();
-        let small = PubsubItem { id: "i".to_owned(), payload: Bytes::from_static(b"x"), ..item("i") };
-        let commands = [
-            (
-                "00aa036a4064016e01010000000100000201010100000102000003c8",
-                Command::PutPubsubNode(put(owner(), "n", Some(1), 2)),
-            ),
-            (
-                "00ab036a4064016e0101691a6a756c696574406578616d706c652e636f6d2f62616c636f6e79050178000001050209c8",
-                Command::PublishItem(PublishItem {
-                    owner: owner(),
-                    node: node(),
-                    seen: 1,
-                    item: small,
-                    upload: Some(ItemUpload { number: 5, parts: 2 }),
-                    limit: 9,
-                    most_items: 200,
-                }),
-            ),
-            (
-                "00ac036a4064016e0000",
-                Command::RetractItems(RetractItems {
-                    owner: owner(),
-                    node: node(),
-                    ids: None,
-                    publisher: None,
-                }),
-            ),
-            (
-                "00ad036a4064016e",
-                Command::DeletePubsubNode(DeletePubsubNode { owner: owner(), node: node() }),
-            ),
-            (
-                "00ae036a4064016e016905010178",
-                Command::PutItemPart(PutItemPart {
-                    owner: owner(),
-                    node: node(),
-                    item: "i".to_owned(),
-                    upload: 5,
-                    part: 1,
-                    bytes: Bytes::from_static(b"x"),
-                }),
-            ),
-            (
-                "00af036a4064016e016905",
-                Command::DropItemParts(DropItemParts {
-                    owner: owner(),
-                    node: node(),
-                    item: "i".to_owned(),
-                    upload: 5,
-                }),
-            ),
-        ];
-        assert_golden!(Command, commands);
-        let choice = ItemChoice::Last { before: None, limit: 1 };
-        let questions = [
-            ("00aa036a4064016e", Query::GetPubsubNode(GetPubsubNode { owner: owner(), node: node() })),
-            ("00ab036a406400fdffffffffffffffff", Query::ListPubsubNodes(ListPubsubNodes::of(&owner()))),
-            ("00ac036a4064016e010001", Query::ReadItems(ReadItems { owner: owner(), node: node(), choice })),
-            (
-                "00ad01036a406401016e",
-                Query::ReadLastItems(ReadLastItems { owners: vec![owner()], nodes: vec![node()] }),
-            ),
-        ];
-        assert_golden!(Query, questions);
-        let answers = [(
-            "00aa0100000001000001010101000001020000000000000000",
-            Answer::GetPubsubNode(Some(PubsubNode::default())),
-        )];
-        assert_golden!(Answer, answers);
+        Ok(found)
     }
 }

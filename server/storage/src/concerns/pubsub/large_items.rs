@@ -5,7 +5,9 @@ use althing_proto::jid::BareJid;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{MAX_ITEM_BYTES, PublishItem, PubsubItem, Room, check_sizes, need_owner};
+use super::{
+    ItemsChanged, MAX_ITEM_BYTES, PublishItem, PubsubChange, PubsubItem, Room, check_sizes, need_owner,
+};
 use crate::concern::{Change, Fault, Refusal, Tx};
 use crate::concerns::documents::{
     MAX_DOCUMENT_BYTES, PART_BYTES, SealDocument, cancel_upload, new_upload, put_part, seal,
@@ -107,13 +109,14 @@ impl Change for DropItemParts {
 
 impl Storage {
     /// Runs a [`PublishItem`] whose payload may have any size up to [`MAX_DOCUMENT_BYTES`].
-    ///
-    /// # Errors
-    /// As for the change.
-    pub async fn publish(&self, mut change: PublishItem) -> Result<bool, StorageError> {
+    pub(super) async fn publish_in_parts(
+        &self,
+        mut change: PublishItem,
+        has_position: bool,
+    ) -> Result<ItemsChanged, StorageError> {
         let mut left = change.item.payload.clone();
         if left.len() <= MAX_ITEM_BYTES {
-            return self.run(change).await;
+            return self.run_item_change(PubsubChange::Publish(change), has_position).await;
         }
         check_sizes(&[("document", left.len(), MAX_DOCUMENT_BYTES)])?;
         change.item.document_bytes = u32::try_from(left.len()).unwrap_or(u32::MAX);
@@ -124,15 +127,15 @@ impl Storage {
                 let (owner, node, item) = (owner.clone(), node.clone(), item.clone());
                 let (number, part, bytes) = (upload.number, upload.parts, left.split_to(PART_BYTES));
                 if !self.run(PutItemPart { owner, node, item, upload: number, part, bytes }).await? {
-                    return Ok(false);
+                    return Ok(ItemsChanged::default());
                 }
                 upload.parts += 1;
             }
             (change.item.payload, change.upload) = (left, Some(upload));
-            self.run(change).await
+            self.run_item_change(PubsubChange::Publish(change), has_position).await
         };
         let published = published.await;
-        if !matches!(published, Ok(true)) {
+        if !matches!(published, Ok(ItemsChanged { is_done: true, .. })) {
             // If this fails too, the next complete upload for the item deletes them.
             let _ = self.run(DropItemParts { owner, node, item, upload: upload.number }).await;
         }

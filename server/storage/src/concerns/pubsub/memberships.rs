@@ -68,7 +68,9 @@ pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Res
         if let Some(node) = rows.read::<PubsubNode>(key)? {
             // The rows of subscriptions are still there: those of nodes are deleted first.
             change_affiliations(rows, (user, &name), &node.affiliations, &[])?;
-            subscriptions::delete_all(rows, user, &name)?;
+            if node.subscriptions > 0 {
+                subscriptions::delete_all(rows, user, &name)?;
+            }
         }
     } else if MEMBERSHIPS.has(key) {
         if let Some(membership) = rows.read::<Membership>(key)?.filter(|of| of.owner != *user) {

@@ -1,0 +1,146 @@
+//! Changes of items that get a position in the order of the store. Their notifications take different ways through the cluster, and
+//! the position tells a receiver which one is the later.
+//!
+//! One counter serves all nodes. A counter of the node or its owner would begin again when these are deleted and created anew.
+
+use althing_cluster::disk::Room;
+use althing_proto::jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use super::oldest::{self, Step};
+use super::{DeletePubsubNode, PublishItem, PubsubNode, RetractItems, node_key};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
+use crate::keyspace::{Keyspace, left_out};
+use crate::{Storage, StorageError};
+
+/// `3`: the position of the last change. Only sessions compare positions, so a backup does not need it.
+pub(super) const POSITION: Keyspace = Keyspace::of_nobody(b'3').restored(left_out);
+const KEY: [u8; 1] = [POSITION.kind()];
+
+/// A change that subscribers are notified of.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PubsubChange {
+    /// Publishes an item.
+    Publish(PublishItem),
+    /// Deletes items.
+    Retract(RetractItems),
+    /// Deletes a node with its items.
+    Delete(DeletePubsubNode),
+}
+
+impl PubsubChange {
+    fn place(&self) -> (&BareJid, &str) {
+        match self {
+            PubsubChange::Publish(PublishItem { owner, node, .. })
+            | PubsubChange::Retract(RetractItems { owner, node, .. })
+            | PubsubChange::Delete(DeletePubsubNode { owner, node }) => (owner, node),
+        }
+    }
+}
+
+/// The result of a [`PubsubChange`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ItemsChanged {
+    /// `false` if a publication or a deletion has not found the node as its caller has seen it.
+    pub is_done: bool,
+    /// The position of the change, if it has one.
+    pub position: Option<u64>,
+    /// Of a retraction: the indexes of those ids that existed.
+    pub retracted: Vec<u32>,
+    /// The number of subscriptions right after a change that has a position.
+    pub subscriptions: u32,
+}
+
+/// Makes a change and gives it the next position. Of the items beyond the limit of the node, a publication deletes one step:
+/// [`TrimItems`](super::TrimItems) deletes the rest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeItems {
+    /// The change.
+    pub change: PubsubChange,
+}
+
+impl Change for ChangeItems {
+    type Outcome = ItemsChanged;
+
+    fn check(&self) -> Result<(), StorageError> {
+        match &self.change {
+            PubsubChange::Publish(change) => change.check(),
+            PubsubChange::Retract(change) => change.check(),
+            PubsubChange::Delete(change) => change.check(),
+        }
+    }
+
+    fn room(&self) -> Room {
+        match &self.change {
+            PubsubChange::Publish(change) => change.room(),
+            PubsubChange::Retract(change) => change.room(),
+            PubsubChange::Delete(change) => change.room(),
+        }
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<ItemsChanged, Refusal> {
+        let (owner, name) = self.change.place();
+        let (owner, name) = (owner.clone(), name.to_owned());
+        let (is_done, retracted) = match self.change {
+            PubsubChange::Publish(change) => (change.publish(rows, Step::SHORT)?, Vec::new()),
+            PubsubChange::Retract(change) => (true, change.apply(rows)?),
+            PubsubChange::Delete(change) => (change.apply(rows)?, Vec::new()),
+        };
+        if !is_done {
+            return Ok(ItemsChanged::default());
+        }
+        let node: Option<PubsubNode> = rows.read(&node_key(&owner, &name))?;
+        if let Some(node) = &node {
+            oldest::record(rows, (&owner, &name), node)?;
+        }
+        let position = rows.read::<u64>(&KEY)?.unwrap_or(0) + 1;
+        rows.put(KEY.to_vec(), &position)?;
+        let subscriptions = node.map_or(0, |node| node.subscriptions);
+        Ok(ItemsChanged { is_done, position: Some(position), retracted, subscriptions })
+    }
+}
+
+/// The position of the last change. Later queries see at least the changes up to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetPubsubPosition {}
+
+impl Question for GetPubsubPosition {
+    type Answer = u64;
+
+    fn read(&self, rows: &Rows) -> Result<u64, Fault> {
+        Ok(rows.read(&KEY)?.unwrap_or(0))
+    }
+}
+
+impl Storage {
+    /// Makes a change of items. A payload may have any size up to [`MAX_DOCUMENT_BYTES`](crate::MAX_DOCUMENT_BYTES). The change gets
+    /// a position if `has_position`, which needs protocol version 4 on all nodes.
+    ///
+    /// # Errors
+    /// As for the change.
+    pub async fn change_items(
+        &self,
+        change: PubsubChange,
+        has_position: bool,
+    ) -> Result<ItemsChanged, StorageError> {
+        match change {
+            PubsubChange::Publish(change) => self.publish_in_parts(change, has_position).await,
+            change => self.run_item_change(change, has_position).await,
+        }
+    }
+
+    /// Runs a change that fits into one entry of the log.
+    pub(super) async fn run_item_change(
+        &self,
+        change: PubsubChange,
+        has_position: bool,
+    ) -> Result<ItemsChanged, StorageError> {
+        let (is_done, retracted) = match change {
+            change if has_position => return self.run(ChangeItems { change }).await,
+            PubsubChange::Publish(change) => (self.run(change).await?, Vec::new()),
+            PubsubChange::Retract(change) => (true, self.run(change).await?),
+            PubsubChange::Delete(change) => (self.run(change).await?, Vec::new()),
+        };
+        Ok(ItemsChanged { is_done, retracted, ..ItemsChanged::default() })
+    }
+}

@@ -163,8 +163,11 @@ concerns! {
     usage since 2 {} { 160 MeasureAccount }
     pubsub since 2 {
         170 PutPubsubNode, 171 PublishItem, 172 RetractItems, 173 DeletePubsubNode, 174 PutItemPart, 175 DropItemParts,
+        176 ChangeItems since 4, 177 ConfigureNode since 4, 178 TrimItems since 4,
+    } {
+        170 GetPubsubNode, 171 ListPubsubNodes, 172 ReadItems, 173 ReadLastItems, 176 GetConfiguredNode since 4,
+        177 GetNodeOptions since 4, 178 GetPubsubPosition since 4, 179 FindExpiredItems since 4,
     }
-        { 170 GetPubsubNode, 171 ListPubsubNodes, 172 ReadItems, 173 ReadLastItems }
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads }
         { 190 GetUploads, 191 CheckUploadRoom, 192 FindDueUploads }

@@ -9,7 +9,7 @@ use super::StorageError;
 use super::concerns::rosters::Changed;
 use super::embedded::backup::RestoreRefusal;
 use super::tagged::tagged;
-use crate::{DrainedRows, OwnerOutcome, Purged, Swept};
+use crate::{DrainedRows, ItemsChanged, OwnerOutcome, Purged, Swept};
 
 /// The values of `what` in [`StorageError::TooLarge`]. A reply from another node is mapped to one of them.
 const SIZED: [&str; 9] =
@@ -78,6 +78,8 @@ tagged! {
         90 Indexes(Vec<u32>), since 1;
         /// Nothing was done, because of a backup that is being restored.
         130 NotRestored(RestoreRefusal), since 1;
+        /// The outcome of a change of pubsub items.
+        176 ItemsChanged(ItemsChanged), since 4;
     }
 }
 
@@ -119,6 +121,7 @@ outcomes! {
     Swept(Swept),
     Secret([u8; 32]),
     Indexes(Vec<u32>),
+    ItemsChanged(ItemsChanged),
 }
 
 /// The outcomes that are boxed because they are large. Each may also be the reason why the change is not allowed.

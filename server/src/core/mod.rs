@@ -10,6 +10,7 @@ pub mod context;
 pub mod copies;
 pub mod delivery_rules;
 pub mod effect;
+pub mod event_order;
 pub mod faults;
 pub mod handover;
 pub mod http_client;

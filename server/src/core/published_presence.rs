@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use serde::{Deserialize, Serialize};
 
 use althing_proto::jid::{BareJid, FullJid, Jid};
@@ -16,6 +16,7 @@ use althing_proto::stanza::{Broadcast, Stanza};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 
+use super::event_order::EventOrder;
 use super::privacy_rules::{Decision, Rules};
 use crate::storage::DocumentHead;
 
@@ -104,12 +105,15 @@ pub struct PublishedPresence {
     unwatched: AtomicBool,
     detached: AtomicBool,
     interests: RwLock<Arc<Interests>>,
+    /// The capabilities in the client's latest presence. The interests follow when their meaning is known.
+    latest_capabilities: Mutex<String>,
+    event_order: Mutex<EventOrder>,
 }
 
 /// What a client wants to be notified of (XEP-0163 §4.2).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Interests {
-    /// The capabilities that the client has sent last (XEP-0115). They decide about the rest.
+    /// The capabilities of the client (XEP-0115) that the nodes are taken from.
     pub capabilities: String,
     /// The names of the pubsub nodes.
     pub nodes: Vec<String>,
@@ -164,6 +168,16 @@ impl PublishedPresence {
     /// Sets what the client wants to be notified of.
     pub fn set_interests(&self, interests: Interests) {
         *self.interests.write() = Arc::new(interests);
+    }
+
+    /// The capabilities in the client's latest presence. They cannot change while the guard exists.
+    pub fn latest_capabilities(&self) -> MutexGuard<'_, String> {
+        self.latest_capabilities.lock()
+    }
+
+    /// The latest pubsub notifications that the client has got.
+    pub fn event_order(&self) -> MutexGuard<'_, EventOrder> {
+        self.event_order.lock()
     }
 
     /// What the client wants to be notified of.

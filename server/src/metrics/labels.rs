@@ -216,6 +216,8 @@ Refused = "refused",
         MailboxFull = "mailbox_full",
         /// The session already had the message, because it arrived in two ways.
         Twice = "twice",
+        /// A pubsub notification was overtaken by a later one about the same item or node.
+        Outdated = "outdated",
         /// The acknowledgement of a stored message was discarded, because too many were waiting. The message is delivered again.
         AcksFull = "settles_full",
         /// A presence was discarded, because the queue of the component was full.

@@ -40,9 +40,13 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
     let mut elsewhere: BTreeMap<NodeId, Recipients> = BTreeMap::new();
     let (mut here, mut told) = (Vec::new(), EndNotices::of(broadcast.stanza()));
     // RFC 6121 §8.5.2.1.1: a headline for an account is for sessions with a priority that is not negative. Notifications of
-    // contacts are for each client that wants them.
-    let is_headline = matches!(broadcast.stanza().kind(), Kind::Message(_)) && told.pubsub_node.is_none();
-    let least_priority = if is_headline { 0 } else { i8::MIN };
+    // contacts are for each client that wants them, which its own node knows. This node's route table may not show yet that it is
+    // available, although it has already got the last items.
+    let least_priority = match broadcast.stanza().kind() {
+        _ if told.pubsub_node.is_some() => None,
+        Kind::Message(_) => Some(0),
+        _ => Some(i8::MIN),
+    };
     for (at, account) in to.iter().enumerate() {
         if !node.serves(account.domain().as_str()) {
             let copy = broadcast.stanza().with_to(account.clone());
@@ -51,7 +55,7 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
         }
         here.clear();
         node.routes.visit_account(account, &mut |jid, route| {
-            if route.priority < Some(least_priority) || hidden.is_some_and(|hidden| hidden.is_from(at, jid)) {
+            if route.priority < least_priority || hidden.is_some_and(|hidden| hidden.is_from(at, jid)) {
             } else if route.node == node.node_id {
                 here.push(route.index);
             } else {

@@ -4,7 +4,7 @@
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::xml::Element;
 
-use super::pubsub::{Request, items};
+use super::pubsub::{Request, publish};
 use super::{Feature, Module, Spec, Stage};
 use crate::core::effect::{Effect, Later, Resumed};
 use crate::core::pipeline::{At, Packet, Pass, Verdict, View};
@@ -52,7 +52,7 @@ impl Module for Displayed {
             let chat = chat.as_str().to_owned();
             // Later messages of the client wait, so that the state of a chat only moves forward.
             effects.push(Effect::Later(Later(Box::pin(async move {
-                items::publish_privately(&request, DISPLAYED, chat, &displayed).await
+                publish::publish_privately(&request, DISPLAYED, chat, &displayed).await
             }))));
         }
         Verdict::Block(effects)

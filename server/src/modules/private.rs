@@ -83,9 +83,10 @@ fn namespace(query: &Element, get: bool) -> Result<String, StanzaError> {
 }
 
 fn load(packet: &Packet, owner: &BareJid, namespace: String, view: &View<'_>) -> Outcome {
-    let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
+    let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
     Outcome::background(async move {
-        match storage
+        match node
+            .storage
             .ask(GetPrivate {
                 user: owner.clone(),
                 namespace: ns::PRIVATE.to_owned(),
@@ -100,7 +101,7 @@ fn load(packet: &Packet, owner: &BareJid, namespace: String, view: &View<'_>) ->
                     Err(error) => return storage_failed(&packet, &error),
                 };
                 if namespace == bookmarks::STORAGE {
-                    query = match bookmarks::for_old_client(&storage, &owner, query).await {
+                    query = match bookmarks::for_old_client(&node, &owner, query).await {
                         Ok(query) => query,
                         Err(error) => return storage_failed(&packet, &error),
                     };

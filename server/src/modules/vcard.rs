@@ -8,7 +8,8 @@ use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
 use althing_proto::vcard::Photo;
 use althing_proto::xml::{Element, writer};
 
-use super::pubsub::avatars;
+use super::pubsub::Request;
+use super::pubsub::avatars::{self, PhotoChange};
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec, search};
 use crate::core::context::NodeContext;
@@ -87,21 +88,42 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
         let text = format!("a vCard has at most {limit} bytes, this one has {}", content.len());
         return Outcome::refuse(packet, StanzaError::new(StanzaCondition::PolicyViolation, text));
     }
-    let published = Photo::find(vcard).map(|photo| avatars::from_vcard(packet, owner, photo, view));
+    let request = Request::new(packet, owner, view);
     let (node, owner) = (Arc::clone(view.node), owner.clone());
     let (vcard, packet) = (vcard.clone(), packet.clone());
     Outcome::background(async move {
+        let change = match photo_change(&node.storage, &owner, &vcard).await {
+            Ok(change) => change,
+            Err(error) => return storage_failed(&packet, &error),
+        };
         match store(&node, &owner, &vcard).await {
             Ok(mut effects) => {
                 effects.insert(0, Effect::Route(packet.stanza.result(None)));
-                if let Some(published) = published {
-                    effects.extend(published.await);
+                if let Some(change) = change {
+                    effects.extend(avatars::from_vcard(&request, change).await);
                 }
                 effects
             }
             Err(error) => storage_failed(&packet, &error),
         }
     })
+}
+
+/// What the new `vcard` of an account does with the photo. `None` if neither it nor the stored one has a photo.
+async fn photo_change(
+    storage: &Storage,
+    owner: &BareJid,
+    vcard: &Element,
+) -> Result<Option<PhotoChange>, StorageError> {
+    if let Some(photo) = Photo::find(vcard) {
+        return Ok(Some(PhotoChange::Set(photo)));
+    }
+    match load(storage, owner).await {
+        Ok(before) => Ok(before.as_ref().and_then(Photo::find).map(PhotoChange::Removed)),
+        // It is reported, and the user must be able to replace it.
+        Err(StorageError::UnreadableXml) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Stores the vCard of an account. The returned effect notifies its sessions: their presence then contains the new photo (XEP-0398).

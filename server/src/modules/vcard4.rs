@@ -3,7 +3,7 @@
 
 use althing_proto::pubsub::{AccessModel, NodeConfig};
 
-use super::pubsub::items;
+use super::pubsub::publish;
 use super::{Feature, Module, Spec};
 use crate::core::pipeline::{At, View};
 
@@ -36,8 +36,10 @@ impl Module for Vcard4 {
 pub(super) fn node_config(name: &str) -> Option<NodeConfig> {
     match name {
         // Everybody can read the vCard (§9). Notifications do not contain it, because it can be large (§4.2.2).
-        OWN => Some(NodeConfig { access: AccessModel::Open, has_payloads: false, ..NodeConfig::default() }),
-        CONTACTS => Some(items::private_node()),
+        OWN => {
+            Some(NodeConfig { access: AccessModel::Open, has_payloads: false, ..NodeConfig::of_account() })
+        }
+        CONTACTS => Some(publish::private_node()),
         _ => None,
     }
 }

@@ -6,11 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use tracing::debug;
+use tracing::warn;
 
-use althing_proto::form::Form;
-use althing_proto::jid;
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::pubsub::{AccessModel, Event, MAX_ITEMS, NodeConfig, PublishModel};
 use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
@@ -18,16 +16,17 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
 use super::access::error;
-use super::items::{
-    new_item, not_acceptable, payload_of, private_node, publish_item, published, read_items_of,
-};
-use super::{Answer, Refused, Request, is_of_client};
+use super::bookmark_forms::{by_room, conferences, from_item, from_stored, room_of, to_item, to_stored};
+use super::items::{Retraction, payload_of, read_all, retract_items};
+use super::order::{Order, with_order};
+use super::publish::{new_item, precondition_not_met, preconditions, private_node, publish_item, published};
+use super::store::{self, StoredNode};
+use super::{Answer, Refused, Request, avatars, is_of_client};
+use crate::core::context::NodeContext;
 use crate::core::own_xml;
 use crate::core::pipeline::Effects;
 use crate::modules::private;
-use crate::storage::{
-    GetPrivate, GetPubsubNode, ItemChoice, PubsubNode, RetractItems, Storage, StorageError,
-};
+use crate::storage::{GetPrivate, PubsubNode, Storage, StorageError};
 
 /// XEP-0402 §3: the node; the id of an item is the address of the room.
 pub(super) const NODE: &str = "urn:xmpp:bookmarks:1";
@@ -41,78 +40,42 @@ pub(in crate::modules) const STORAGE: &str = "storage:bookmarks";
 /// XEP-0048 1.1 §3: the id of the item with the list.
 const CURRENT: &str = "current";
 
-/// The bookmarks by the address of the room.
-type Rooms = BTreeMap<String, Element>;
+/// A published bookmark.
+struct Bookmark {
+    /// The id of its item.
+    id: String,
+    payload: Element,
+}
 
-/// PURE: a bookmark of an old client as the payload of an item. `known` is the payload until now, whose extensions stay.
-fn to_item(conference: &Element, known: Option<&Element>) -> Element {
-    let mut builder = Element::builder("conference", NODE);
-    if let Some(title) = conference.attr("name") {
-        builder = builder.set(name!("name"), title);
+/// The published bookmarks by the address of the room. Old clients neither see nor delete items that are no bookmark of a room.
+async fn rooms(context: &NodeContext, owner: &BareJid) -> Result<BTreeMap<String, Bookmark>, StorageError> {
+    let mut rooms = BTreeMap::new();
+    for item in read_all(StoredNode { context, owner, name: NODE }).await? {
+        let payload = payload_of(&item)?.filter(|payload| payload.is("conference", NODE));
+        if let Some((room, payload)) = room_of(&item.id).zip(payload) {
+            rooms.insert(room, Bookmark { id: item.id, payload });
+        }
     }
-    if matches!(conference.attr("autojoin"), Some("1" | "true")) {
-        builder = builder.set(name!("autojoin"), "true");
-    }
-    let text = |name: &str| {
-        let child = conference.get_child(name, STORAGE)?;
-        Some(Element::builder(name, NODE).append(child.text()).build())
-    };
-    let extensions = known.and_then(|known| known.get_child("extensions", NODE)).cloned();
-    builder.append_all(["nick", "password"].into_iter().filter_map(text)).append_all(extensions).build()
-}
-
-/// PURE: the payload of an item as a bookmark for old clients.
-fn from_item(room: &str, item: &Element) -> Element {
-    let mut builder = Element::builder("conference", STORAGE).set(name!("jid"), room);
-    if let Some(title) = item.attr("name") {
-        builder = builder.set(name!("name"), title);
-    }
-    if let Some(joins) = item.attr("autojoin") {
-        builder = builder.set(name!("autojoin"), joins);
-    }
-    let text = |name: &str| {
-        let child = item.get_child(name, NODE)?;
-        Some(Element::builder(name, STORAGE).append(child.text()).build())
-    };
-    builder.append_all(["nick", "password"].into_iter().filter_map(text)).build()
-}
-
-/// The bookmarks in the list of an old client.
-fn conferences(list: &Element) -> impl Iterator<Item = &Element> {
-    list.children().filter(|child| child.is("conference", STORAGE))
-}
-
-/// PURE: what is stored for old clients: all of `list` but the bookmarks, and then `rooms`.
-fn to_stored(list: Option<&Element>, rooms: impl IntoIterator<Item = Element>) -> Element {
-    let others = list.into_iter().flat_map(Element::children).filter(|child| child.name() != "conference");
-    let storage = Element::builder("storage", STORAGE).append_all(others.cloned()).append_all(rooms);
-    Element::builder("query", ns::PRIVATE).append(storage.build()).build()
-}
-
-async fn find_node(storage: &Storage, owner: &BareJid) -> Result<Option<PubsubNode>, StorageError> {
-    storage.ask(GetPubsubNode { owner: owner.clone(), node: NODE.to_owned() }).await
-}
-
-async fn rooms(storage: &Storage, owner: &BareJid) -> Result<Rooms, StorageError> {
-    let all = ItemChoice::First { after: None, limit: MAX_ITEMS };
-    let items = read_items_of(storage, (owner, NODE), all).await?;
-    Ok(items.into_iter().filter_map(|item| Some((item.id.clone(), payload_of(&item)?))).collect())
+    Ok(rooms)
 }
 
 /// The list for an old client. `stored` is the content of its private storage.
 pub(in crate::modules) async fn for_old_client(
-    storage: &Storage,
+    context: &NodeContext,
     owner: &BareJid,
     stored: Option<Element>,
 ) -> Result<Option<Element>, StorageError> {
     let list = stored.as_ref().and_then(|query| query.get_child("storage", STORAGE));
     // Bookmarks that are not all published yet are the newest list.
-    let is_newest = list.is_some_and(|list| conferences(list).next().is_some());
-    if is_newest || find_node(storage, owner).await?.is_none() {
+    if list.is_some_and(|list| conferences(list).next().is_some()) {
         return Ok(stored);
     }
-    let rooms = rooms(storage, owner).await?;
-    Ok(Some(to_stored(list, rooms.iter().map(|(room, item)| from_item(room, item)))))
+    let node = StoredNode { context, owner, name: NODE };
+    if list.is_none() && node.find().await?.is_none() {
+        return Ok(stored);
+    }
+    let rooms = rooms(context, owner).await?;
+    Ok(Some(from_stored(stored.as_ref(), rooms.values().flat_map(|room| from_item(&room.id, &room.payload)))))
 }
 
 /// Publishes the bookmarks that an old client has just stored, and deletes those that it has left out.
@@ -125,7 +88,7 @@ pub(in crate::modules) async fn from_old_client(request: &Request) -> Effects {
         Ok::<_, Refused>(effects)
     };
     published.await.unwrap_or_else(|error| {
-        debug!(jid = %request.owner, ?error, "new clients do not see the bookmarks of old ones yet");
+        warn!(jid = %request.owner, ?error, "new clients do not see the bookmarks of old ones yet");
         Effects::new()
     })
 }
@@ -138,7 +101,7 @@ async fn publish_stored(request: &Request, stored: &Element) -> Result<Effects, 
     if conferences(list).next().is_some()
         && stored_list(&request.node.storage, &request.owner).await?.as_ref() == Some(stored)
     {
-        private::put(&request.node, &request.owner, STORAGE, &to_stored(Some(list), [])).await?;
+        private::put(&request.node, &request.owner, STORAGE, &to_stored(stored)).await?;
     }
     Ok(effects)
 }
@@ -150,28 +113,43 @@ async fn stored_list(storage: &Storage, owner: &BareJid) -> Result<Option<Elemen
 }
 
 /// The list as the payload of an item. `None` if the user has never had bookmarks.
-async fn list(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
-    let stored = stored_list(storage, owner).await?;
-    let query = for_old_client(storage, owner, stored).await?;
+async fn list(node: &NodeContext, owner: &BareJid) -> Result<Option<Element>, StorageError> {
+    let stored = stored_list(&node.storage, owner).await?;
+    let query = for_old_client(node, owner, stored).await?;
     Ok(query.and_then(|query| query.get_child("storage", STORAGE).cloned()))
 }
 
-/// The notification with the list, for a client that has come online and wants it (XEP-0163 §4.3.4).
-pub(super) async fn last_list(storage: &Storage, owner: &BareJid) -> Option<Stanza> {
-    let list = list(storage, owner).await.ok()??;
-    Some(Event::Published { id: CURRENT.to_owned(), payload: Some(list) }.message(owner, STORAGE))
+/// The configuration that the node with the list behaves by. The node is not stored. Only its owner may read it.
+fn list_config() -> NodeConfig {
+    NodeConfig { max_items: 1, ..private_node() }
+}
+
+fn list_event(list: Option<Element>) -> Event {
+    Event::Published { id: CURRENT.to_owned(), payload: list, publisher: None }
+}
+
+/// The notification with the list, for a client that has come online and wants it (XEP-0163 §4.3.4). `position` is read before.
+pub(super) async fn last_list(
+    node: &NodeContext,
+    client: &FullJid,
+    position: Option<u64>,
+) -> Result<Option<Stanza>, StorageError> {
+    let owner = client.to_bare();
+    let message = list(node, &owner).await?.map(|list| list_event(Some(list)).message(&owner, STORAGE));
+    Ok(message
+        .map(|message| with_order(&message, Order::of(position, &list_config())).with_to(client.clone())))
 }
 
 /// Announces a change to clients that want the list (XEP-0411 §3).
 async fn announce_list(request: &Request) -> Effects {
     let announced = async {
-        let payload = list(&request.node.storage, &request.owner).await?;
-        // The node is not stored. Only its owner may read it.
-        let node = PubsubNode { config: private_node(), ..PubsubNode::default() };
-        request.announce(STORAGE, &node, Event::Published { id: CURRENT.to_owned(), payload }).await
+        let position = store::position(&request.node).await?;
+        let event = list_event(list(&request.node, &request.owner).await?);
+        let node = PubsubNode { config: list_config(), ..PubsubNode::default() };
+        request.announce(STORAGE, &node, event, position).await
     };
     announced.await.unwrap_or_else(|error| {
-        debug!(jid = %request.owner, ?error, "clients are not notified of the list of bookmarks");
+        warn!(jid = %request.owner, ?error, "clients are not notified of the list of bookmarks");
         Effects::new()
     })
 }
@@ -198,15 +176,16 @@ pub(super) async fn answer(request: &Request) -> Result<Answer, Refused> {
         true => match take_over(request).await {
             // The client still sees those that are published. A change is refused, because it would be lost later.
             Err(Refused::Storage(error)) if is_read && is_of_client(&error) => {
-                debug!(jid = %request.owner, %error, "new clients do not see all bookmarks of old ones");
+                warn!(jid = %request.owner, %error, "new clients do not see all bookmarks of old ones");
                 Effects::new()
             }
             taken_over => taken_over?,
         },
         false => Effects::new(),
     };
-    let mut answer = request.answer().await?;
-    answer.effects.extend(taken_over);
+    let mut answer = avatars::answer(request).await?;
+    // The changes of the old client were made first, so their notifications come first.
+    answer.effects.splice(0..0, taken_over);
     if is_change {
         answer.effects.extend(announce_list(request).await);
     }
@@ -214,7 +193,7 @@ pub(super) async fn answer(request: &Request) -> Result<Answer, Refused> {
 }
 
 async fn read_list(request: &Request) -> Result<Answer, Refused> {
-    let list = list(&request.node.storage, &request.owner).await?.ok_or(StanzaCondition::ItemNotFound)?;
+    let list = list(&request.node, &request.owner).await?.ok_or(StanzaCondition::ItemNotFound)?;
     let item = Element::builder("item", ns::PUBSUB).set(name!("id"), CURRENT).append(list).build();
     let items = Element::builder("items", ns::PUBSUB).set(name!("node"), STORAGE).append(item).build();
     Ok(Element::builder("pubsub", ns::PUBSUB).append(items).build().into())
@@ -227,15 +206,15 @@ async fn publish_list(request: &Request, pubsub: &Element, publish: &Element) ->
     let list = item.get_child("storage", STORAGE);
     let list = list.ok_or_else(|| error(StanzaCondition::BadRequest, "invalid-payload"))?;
     // XEP-0060 §7.1.5: a client that wants others to see the list has to know that they do not.
-    let options = pubsub.get_child("publish-options", ns::PUBSUB).map(Form::find);
-    let options = options.transpose().map_err(not_acceptable)?.flatten();
+    let options = preconditions(pubsub)?;
     let access = options.as_ref().and_then(|options| options.value("pubsub#access_model"));
     if access.is_some_and(|access| access != AccessModel::Whitelist.name()) {
-        return Err(error(StanzaCondition::Conflict, "precondition-not-met").into());
+        return Err(precondition_not_met().into());
     }
     // The bookmarks become items, and the rest is stored, in place of all that old clients have stored.
     let mut effects = publish_all(request, list).await?;
-    private::put(&request.node, &request.owner, STORAGE, &to_stored(Some(list), [])).await?;
+    let query = Element::builder("query", ns::PRIVATE).append(list.clone()).build();
+    private::put(&request.node, &request.owner, STORAGE, &to_stored(&query)).await?;
     effects.extend(announce_list(request).await);
     let id = item.attr("id").unwrap_or(CURRENT);
     Ok(Answer { payload: Some(published(STORAGE, id)), effects })
@@ -243,45 +222,43 @@ async fn publish_list(request: &Request, pubsub: &Element, publish: &Element) ->
 
 /// Makes the published bookmarks those of `list`.
 async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refused> {
-    // The node would delete the first ones.
+    let listed = by_room(list);
+    // The node would not keep them all.
     let limit = u64::from(request.most_items());
-    if conferences(list).count() as u64 > limit {
+    if listed.len() as u64 > limit {
         return Err(StorageError::Full { what: "items", limit }.into());
     }
-    let known = rooms(&request.node.storage, &request.owner).await?;
-    let (mut known, mut changed, mut effects) = (known, Vec::new(), Effects::new());
-    for conference in conferences(list) {
-        let Some(room) = conference.attr("jid").and_then(|room| jid::parse(room).ok()) else { continue };
-        let room = room.to_bare().as_str().to_owned();
-        let before = known.remove(&room);
-        let item = to_item(conference, before.as_ref());
+    let mut known = rooms(&request.node, &request.owner).await?;
+    let (mut changed, mut effects) = (Vec::new(), Effects::new());
+    for (room, bookmarks) in listed {
+        let (id, before) = known.remove(&room).map_or((room, None), |known| (known.id, Some(known.payload)));
+        let item = to_item(&id, &bookmarks, before.as_ref());
         // An old client sees only a part of a bookmark, so the visible parts are compared.
-        let is_same = |before: &Element| to_item(&from_item(&room, before), Some(before)) == item;
+        let is_same = |before: &Element| {
+            to_item(&id, &from_item(&id, before).iter().collect::<Vec<_>>(), Some(before)) == item
+        };
         if !before.as_ref().is_some_and(is_same) {
-            changed.push(new_item(request, room, &item));
+            changed.push(new_item(request, id, Some(&item)));
         }
     }
     // First, because this makes room for the others.
     if !known.is_empty() {
-        let gone: Vec<String> = known.into_keys().collect();
-        let ids = Some(gone.clone());
-        let change =
-            RetractItems { owner: request.owner.clone(), node: NODE.to_owned(), ids, publisher: None };
-        let _indexes: Vec<u32> = request.node.storage.run(change).await?;
-        effects.extend(request.announce(NODE, &request.find(NODE).await?, Event::Retracted(gone)).await?);
+        let gone: Vec<String> = known.into_values().map(|room| room.id).collect();
+        let (state, how) = (request.find(NODE).await?, Retraction { publisher: None, notifies: true });
+        effects.extend(retract_items(request, (NODE, &state), &gone, how).await?.unwrap_or_default());
     }
     if !changed.is_empty() {
         make_private(request).await?;
     }
     for item in &changed {
-        effects.extend(publish_item(request, NODE, item, None, &private_node()).await?);
+        effects.extend(publish_item(request, NODE, Some(item), None, &private_node()).await?);
     }
     Ok(effects)
 }
 
 /// XEP-0411 §5: only the user may read what is copied from the private storage. The node also has to keep all of it.
 async fn make_private(request: &Request) -> Result<(), Refused> {
-    let Some(before) = find_node(&request.node.storage, &request.owner).await? else { return Ok(()) };
+    let Some(before) = request.stored(NODE).find().await? else { return Ok(()) };
     let change = |state: &mut PubsubNode| {
         let (access, publish) = (AccessModel::Whitelist, PublishModel::Publishers);
         let config = state.config.clone();

@@ -1,5 +1,7 @@
 //! Service discovery of nodes and items (XEP-0060 §5.1 to §5.5).
 
+use tracing::warn;
+
 use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::form::{Field, FieldKind, Form};
 use althing_proto::jid::BareJid;
@@ -12,9 +14,9 @@ use althing_proto::xml::Element;
 use althing_proto::xml::build::ElementExt;
 
 use super::items::{MAX_PAGE, page_element, page_of};
-use super::{Refused, Request, peer};
+use super::{Refused, Request, expiry, peer};
 use crate::core::pipeline::{Packet, Pass, View};
-use crate::storage::{PubsubNode, ReadItems};
+use crate::storage::{ListPubsubNodes, PubsubNode, ReadItems, StorageError};
 
 /// The name of a service.
 pub(super) const SERVICE_NAME: &str = "Publish-Subscribe";
@@ -83,6 +85,7 @@ fn page(query: &Element) -> Result<PageRequest, Refused> {
 async fn items(request: &Request, name: &str, query: &Element) -> Result<Element, Refused> {
     let (asker, state) = request.look(name).await?;
     asker.check_read(&state)?;
+    let state = expiry::before_reading(request.stored(name), state).await?;
     let page = page(query)?;
     let limit = page.max.unwrap_or(MAX_PAGE).min(MAX_PAGE);
     let (owner, node) = (request.owner.clone(), name.to_owned());
@@ -135,14 +138,14 @@ async fn nodes(request: &Request, query: &Element) -> Result<Element, Refused> {
 
 /// The nodes of an account that the sender may know (XEP-0163 §5.2). Empty if the store does not answer.
 pub(super) async fn nodes_of_account(request: &Request) -> Vec<Item> {
-    let Ok(asker) = peer(&request.node, &request.owner, &request.from).await else { return Vec::new() };
-    let (mut found, mut after) = (Vec::new(), None);
-    while let Ok(nodes) = request.nodes_after(after).await
-        && let Some((last, _)) = nodes.last()
-    {
-        after = Some(last.clone());
+    let found = async {
+        let asker = peer(&request.node, &request.owner, &request.from).await?;
+        let nodes = request.node.storage.list(ListPubsubNodes::of(&request.owner)).await?;
         let known = nodes.iter().filter(|(_, state)| asker.may_discover(state));
-        found.extend(known.map(|(name, state)| node_item(&request.owner, name, state)));
-    }
-    found
+        Ok(known.map(|(name, state)| node_item(&request.owner, name, state)).collect())
+    };
+    found.await.unwrap_or_else(|error: StorageError| {
+        warn!(jid = %request.owner, %error, "the nodes of an account are missing in its list of items");
+        Vec::new()
+    })
 }

@@ -1,4 +1,4 @@
-//! Which nodes a client wants to be notified of, and their last items (XEP-0163 §4).
+//! Which nodes a client wants to be notified of (XEP-0163 §4).
 //!
 //! The capabilities of the client contain `NODE+notify` for each. Its presence only contains their hash (XEP-0115, XEP-0390). So the
 //! server asks the client once, checks the hash, and stores the list for all clients with this hash and for all nodes of the cluster.
@@ -8,29 +8,29 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::disco::{ClientCapabilities, Info};
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
-use althing_proto::pubsub::{Event, NodeConfig, SendLast};
+use althing_proto::pubsub::NodeConfig;
 use althing_proto::stanza::{IqType, Stanza};
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, writer};
 
-use super::bookmarks;
 use super::items::payload_of;
+use super::{last_items, store};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later};
 use crate::core::pipeline::Effects;
 use crate::core::published_presence::Interests;
 use crate::core::session::SessionState;
-use crate::routing::inbox;
+use crate::core::session_handle::SessionHandle;
 use crate::storage::{
-    ItemChoice, LastItem, PublishItem, PubsubItem, PutPubsubNode, ReadItems, ReadLastItems, StorageError,
+    ItemChoice, PublishItem, PubsubChange, PubsubItem, PutPubsubNode, ReadItems, StorageError,
 };
 
 /// The node of the server's own domain with the capabilities of clients. The id of an item is the hash.
@@ -41,7 +41,7 @@ const STORED: &str = "urn:althing:capabilities";
 const MAX_STORED: u32 = 5_000;
 const MAX_REMEMBERED: usize = 1_000;
 
-/// Maximum number of nodes that a client can ask for, and of bytes in their names. Further ones are ignored.
+/// Maximum number of nodes that a client can ask for, and of bytes in their names. Further ones are ignored, with a warning.
 const MAX_NODES: usize = 100;
 const MAX_NODE_BYTES: usize = 8 << 10;
 
@@ -75,14 +75,18 @@ impl KnownClients {
 }
 
 /// The nodes that a client with these features wants to hear of.
-fn wanted_nodes(info: &Info) -> Arc<[String]> {
+fn wanted_nodes(jid: &FullJid, info: &Info) -> Arc<[String]> {
     let mut bytes = 0;
     let nodes = info.features.iter().filter_map(|feature| feature.strip_suffix(NOTIFY));
-    let fits = nodes.take(MAX_NODES).take_while(|node| {
+    let fits = nodes.clone().take(MAX_NODES).take_while(|node| {
         bytes += node.len();
         bytes <= MAX_NODE_BYTES
     });
-    fits.map(str::to_owned).collect()
+    let wanted: Arc<[String]> = fits.map(str::to_owned).collect();
+    if wanted.len() < nodes.count() {
+        warn!(%jid, "a client asks for notifications of too many nodes: it gets only those of the first ones");
+    }
+    wanted
 }
 
 /// A session whose client has just sent its capabilities.
@@ -104,8 +108,12 @@ pub(in crate::modules) fn learn(
 ) -> Option<BoxFuture<'static, Effects>> {
     let capabilities = ClientCapabilities::find(presence.element())?;
     let handle = node.sessions.get(session.index())?;
-    if handle.shown().interests().capabilities == capabilities.node {
-        return None;
+    {
+        let mut latest = handle.shown().latest_capabilities();
+        latest.clone_from(&capabilities.node);
+        if handle.shown().interests().capabilities == *latest {
+            return None;
+        }
     }
     // The user's own items come first.
     let own = session.account();
@@ -117,13 +125,25 @@ pub(in crate::modules) fn learn(
 }
 
 impl Client {
+    /// Whether these are the capabilities of the client's latest presence, and not yet in force.
+    fn is_pending(&self, session: &SessionHandle, latest: &str) -> bool {
+        self.capabilities.node == latest && session.shown().interests().capabilities != latest
+    }
+
     async fn learn(self, node: Arc<NodeContext>) -> Effects {
+        let session = node.sessions.get(self.index);
+        if !session.is_some_and(|session| self.is_pending(&session, &session.shown().latest_capabilities())) {
+            return Effects::new();
+        }
         let known = match &self.capabilities.hash {
             Some(hash) => find(&node, &self.jid, hash.text()).await,
             None => None,
         };
         match known {
-            Some(nodes) => self.use_nodes(&node, nodes).await,
+            Some(nodes) => {
+                self.use_nodes(&node, nodes).await;
+                Effects::new()
+            }
             None => self.ask(&node),
         }
     }
@@ -149,79 +169,61 @@ impl Client {
         answer.then(node, move |outcome| {
             let later = own.state::<KnownClients>().asked.lock().remove(&self.index).flatten();
             vec![Effect::Later(Later(Box::pin(async move {
-                match (later, outcome) {
-                    (Some(later), _) => Box::pin(later.learn(own)).await,
-                    (None, Ok(answer)) => self.answered(&own, &answer).await,
-                    (None, Err(_)) => Effects::new(),
+                if let Ok(answer) = outcome {
+                    self.answered(&own, &answer).await;
+                }
+                match later {
+                    Some(later) => Box::pin(later.learn(own)).await,
+                    None => Effects::new(),
                 }
             })))]
         });
         vec![Effect::Route(iq)]
     }
 
-    async fn answered(self, node: &Arc<NodeContext>, answer: &Stanza) -> Effects {
-        let Some(query) = answer.payload() else { return Effects::new() };
-        let Some(info) = Info::parse(query) else { return Effects::new() };
-        let nodes = wanted_nodes(&info);
+    async fn answered(self, node: &Arc<NodeContext>, answer: &Stanza) {
+        let Some(query) = answer.payload() else { return };
+        let Some(info) = Info::parse(query) else { return };
+        let nodes = wanted_nodes(&self.jid, &info);
         if let Some(hash) = &self.capabilities.hash {
             // XEP-0115 §5.4: a client must not decide what others with the same hash seem to support.
             if hash.is_of(query, answer.element().lang()) {
                 let hash = hash.text();
                 node.state::<KnownClients>().add(hash, Arc::clone(&nodes));
-                if let Err(error) = store(node, &self.jid, hash, &nodes).await {
+                if let Err(error) = save(node, &self.jid, hash, &nodes).await {
                     debug!(%error, "capabilities are not stored: clients are asked again");
                 }
             } else {
                 debug!(jid = %self.jid, "the capabilities of a client do not match their hash");
             }
         }
-        self.use_nodes(node, nodes).await
+        self.use_nodes(node, nodes).await;
     }
 
-    /// From now on, the client is notified. It gets the last items of all who permit it.
-    async fn use_nodes(self, node: &Arc<NodeContext>, nodes: Arc<[String]>) -> Effects {
-        let Some(session) = node.sessions.get(self.index) else { return Effects::new() };
-        let capabilities = self.capabilities.node;
-        session.shown().set_interests(Interests { capabilities, nodes: nodes.to_vec() });
-        if nodes.is_empty() {
-            return Effects::new();
-        }
-        let mut effects = Effects::new();
-        if nodes.iter().any(|name| name == bookmarks::STORAGE) {
-            let list = bookmarks::last_list(&node.storage, &self.jid.to_bare()).await;
-            effects.extend(list.map(|list| Effect::Route(list.with_to(self.jid.clone()))));
-        }
-        let query = ReadLastItems { owners: self.contacts, nodes: nodes.to_vec() };
-        let found = match node.storage.ask(query).await {
-            Ok(found) => found,
-            Err(error) => {
-                debug!(jid = %self.jid, %error, "the last items of contacts are not sent");
-                return effects;
+    /// From now on, the client is notified of these nodes, unless it has sent other capabilities meanwhile (XEP-0163 §4.2). It gets
+    /// the last items of those that it has not asked for before.
+    async fn use_nodes(self, node: &Arc<NodeContext>, nodes: Arc<[String]>) {
+        let Some(session) = node.sessions.get(self.index) else { return };
+        let new: Vec<String> = {
+            let latest = session.shown().latest_capabilities();
+            if !self.is_pending(&session, &latest) {
+                return;
             }
+            let before = session.shown().interests();
+            session.shown().set_interests(Interests { capabilities: latest.clone(), nodes: nodes.to_vec() });
+            nodes.iter().filter(|name| !before.nodes.contains(name)).cloned().collect()
         };
-        let is_sent = |last: &LastItem| {
-            last.node.config.send_last == SendLast::OnSubscriptionAndPresence && last.node.config.notifies
-        };
-        let to = Jid::from(self.jid);
-        let found = found.into_iter().filter(is_sent).map(|last| {
-            let to = to.clone();
-            async move {
-                let asker = super::asker(node, &last.owner, &to, (&last.name, &last.node)).await.ok()?;
-                asker.check_read(&last.node).ok()?;
-                let payload = last.node.config.has_payloads.then(|| payload_of(&last.item)).flatten();
-                let event = Event::Published { id: last.item.id, payload };
-                let message = event.message(&last.owner, &last.name).with_to(to);
-                Some(Effect::Route(inbox::delayed(&message, &last.owner, last.item.stamp)))
-            }
-        });
-        effects.extend(join_all(found).await.into_iter().flatten());
-        effects
+        if !new.is_empty() {
+            last_items::send_to_session(node, session, self.contacts, new).await;
+        }
     }
 }
 
 /// Called when a client becomes unavailable. The next time, it gets the last items again.
 pub(in crate::modules) fn forget(node: &NodeContext, session: &SessionState) {
     if let Some(handle) = node.sessions.get(session.index()) {
+        let mut latest = handle.shown().latest_capabilities();
+        latest.clear();
         handle.shown().set_interests(Interests::default());
     }
 }
@@ -238,13 +240,17 @@ async fn find(node: &NodeContext, jid: &FullJid, hash: &str) -> Option<Arc<[Stri
     }
     let choice = ItemChoice::Ids(vec![hash.to_owned()]);
     let query = ReadItems { owner: own_domain(jid), node: STORED.to_owned(), choice };
-    let item = node.storage.ask(query).await.ok()?.pop()?;
-    let nodes = wanted_nodes(&Info::parse(&payload_of(&item)?)?);
+    let found = node.storage.ask(query).await.and_then(|items| items.first().map_or(Ok(None), payload_of));
+    let payload = found.unwrap_or_else(|error| {
+        debug!(%jid, %error, "stored capabilities are not read: the client is asked");
+        None
+    });
+    let nodes = wanted_nodes(jid, &Info::parse(&payload?)?);
     known.add(hash, Arc::clone(&nodes));
     Some(nodes)
 }
 
-async fn store(node: &NodeContext, jid: &FullJid, hash: &str, nodes: &[String]) -> Result<(), StorageError> {
+async fn save(node: &NodeContext, jid: &FullJid, hash: &str, nodes: &[String]) -> Result<(), StorageError> {
     let owner = own_domain(jid);
     let create = PutPubsubNode {
         owner: owner.clone(),
@@ -271,9 +277,10 @@ async fn store(node: &NodeContext, jid: &FullJid, hash: &str, nodes: &[String]) 
         limit: u64::MAX,
         most_items: u32::MAX,
     };
-    if !node.storage.run(publish.clone()).await? {
+    let publish = PubsubChange::Publish(publish);
+    if !store::change(node, publish.clone()).await?.is_done {
         node.storage.run(create).await?;
-        node.storage.run(publish).await?;
+        store::change(node, publish).await?;
     }
     Ok(())
 }

@@ -1,30 +1,42 @@
 //! XEP-0163: Personal Eventing Protocol, and the publish-subscribe service of each domain. Both answer the requests of XEP-0060: to
 //! the nodes of an account, and to those of the service.
 //!
-//! | file            | content                                                       |
-//! |-----------------|---------------------------------------------------------------|
-//! | `access`        | what a user may do with a node                                |
-//! | `avatars`       | copies avatars from and to vCards                             |
-//! | `bookmarks`     | one list of bookmarks for old and new clients                 |
-//! | `discovery`     | which nodes and items there are                               |
-//! | `items`         | publish, read and delete items                                |
-//! | `nodes`         | create, configure and delete nodes, and their affiliations    |
-//! | `notify`        | whom changes are announced to                                 |
-//! | `interests`     | which nodes a client wants to hear of, and their last items   |
-//! | `removal`       | the end of a user's account                                   |
-//! | `request`       | who sends a request, and what all kinds of requests share     |
-//! | `subscriptions` | subscribe and unsubscribe, and the approval by owners         |
+//! | file             | content                                                              |
+//! |------------------|----------------------------------------------------------------------|
+//! | `access`         | what a user may do with a node                                       |
+//! | `avatars`        | copies avatars from and to vCards                                    |
+//! | `bookmarks`      | one list of bookmarks for old and new clients                        |
+//! | `bookmark_forms` | converts bookmarks between their old and new form                    |
+//! | `discovery`      | which nodes and items there are                                      |
+//! | `expiry`         | deletes items that have expired                                      |
+//! | `items`          | read and delete items                                                |
+//! | `last_items`     | the last items, for a client that comes online and for a new contact |
+//! | `nodes`          | create, configure and delete nodes, and their affiliations           |
+//! | `notify`         | whom changes are announced to                                        |
+//! | `interests`      | which nodes a client wants to hear of                                |
+//! | `order`          | keeps notifications in the order of the store                        |
+//! | `publish`        | publish items                                                        |
+//! | `removal`        | the end of a user's account                                          |
+//! | `request`        | who sends a request, and what all kinds of requests share            |
+//! | `store`          | changes of the store: in steps, and also beside older nodes          |
+//! | `subscriptions`  | subscribe and unsubscribe, and the approval by owners                |
 
 mod access;
 pub(super) mod avatars;
+mod bookmark_forms;
 pub(super) mod bookmarks;
 mod discovery;
+pub mod expiry;
 pub(super) mod interests;
-pub(super) mod items;
+mod items;
+mod last_items;
 mod nodes;
 mod notify;
+mod order;
+pub(super) mod publish;
 mod removal;
 mod request;
+mod store;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -42,7 +54,7 @@ use crate::config::Config;
 use crate::core::context::State;
 use crate::core::effect::Effect;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, Pass, View, refusal};
-pub(super) use notify::last_items_for;
+pub(super) use last_items::last_items_for;
 pub(super) use removal::remove_user;
 pub(super) use request::Request;
 use request::{
@@ -125,7 +137,7 @@ impl Module for Pubsub {
                 Interest::iq_set(ns::PUBSUB_OWNER, at),
                 Interest::iq_get(ns::DISCO_INFO, At::SERVICE),
                 Interest::iq_get(ns::DISCO_ITEMS, At::SERVICE),
-                Interest::message(At::SERVICE),
+                Interest::message(At::SERVICE.or(At::INBOUND)),
             ]
         }
     }
@@ -163,10 +175,14 @@ impl Module for Pubsub {
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
         state.add(interests::KnownClients::default());
+        state.add(last_items::Feeds::default());
         Ok(())
     }
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        if packet.pass == Pass::Inbound {
+            return order::deliver(&packet.stanza, view);
+        }
         let (Pass::Account(owner) | Pass::Service(owner)) = &packet.pass else { return Outcome::Pass };
         let payload = packet.stanza.payload();
         if payload.is_some_and(|query| query.is_ns(ns::DISCO_INFO) && query.attr("node").is_none()) {
@@ -174,7 +190,7 @@ impl Module for Pubsub {
         }
         let request = Request::new(packet, owner, view);
         Outcome::background(async move {
-            match bookmarks::answer(&request).await {
+            match Box::pin(bookmarks::answer(&request)).await {
                 Ok(Answer { payload, effects }) => {
                     let is_iq = matches!(request.packet.stanza.kind(), Kind::Iq(_));
                     let result = is_iq.then(|| Effect::Route(request.packet.stanza.result(payload)));

@@ -8,8 +8,9 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
-use super::{Answer, Refused, Request, name_of, notify};
-use crate::storage::{DeletePubsubNode, PubsubNode};
+use super::order::Order;
+use super::{Answer, Refused, Request, avatars, name_of, notify};
+use crate::storage::PubsubNode;
 
 /// The answer with one element for the node.
 pub(super) fn answer(namespace: &str, child: Element) -> Answer {
@@ -78,7 +79,7 @@ pub(super) async fn configure(request: &Request, wanted: &Element) -> Result<Ans
         return Ok(Answer::default());
     }
     let form = state.config.has_payloads.then(|| request.form(&state.config, FormKind::Result));
-    Ok(request.announce(name, &state, Event::Configured { form }).await?.into())
+    Ok(request.announce(name, &state, Event::Configured { form }, None).await?.into())
 }
 
 /// §8.4: deletes a node with its items.
@@ -88,14 +89,16 @@ pub(super) async fn delete(request: &Request, wanted: &Element) -> Result<Answer
     let redirect = wanted.get_child("redirect", ns::PUBSUB_OWNER).and_then(|to| to.attr("uri"));
     // The subscriptions are deleted with the node.
     let receivers = notify::receivers(request, name, &state, true).await?;
-    let change = DeletePubsubNode { owner: request.owner.clone(), node: name.to_owned() };
-    if !request.node.storage.run(change).await? {
+    let deleted = request.stored(name).delete(&state).await?;
+    if !deleted.is_done {
         return Err(StanzaCondition::ItemNotFound.into());
     }
-    match state.config.notifies_delete {
+    // Contacts would go on showing an avatar whose removal they do not learn of.
+    match state.config.notifies_delete || name == avatars::METADATA && !request.is_for_service() {
         true => {
             let event = Event::Deleted { redirect: redirect.map(str::to_owned) };
-            Ok(receivers.notify(&event.message(&request.owner, name)).into())
+            let order = Order::of(deleted.position, &state.config);
+            Ok(receivers.notify(&request.node, &event.message(&request.owner, name), order).into())
         }
         false => Ok(Answer::default()),
     }

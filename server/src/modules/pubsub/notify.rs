@@ -7,22 +7,18 @@ use std::sync::Arc;
 
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
-use althing_proto::pubsub::{AccessModel, Event, SendLast, SubscriptionState};
+use althing_proto::pubsub::{AccessModel, SubscriptionState};
 use althing_proto::roster::RosterItem;
 use althing_proto::stanza::Stanza;
 
 use super::access::Asker;
-use super::items::payload_of;
-use super::{Refused, Request, asker};
+use super::order::{Order, with_order};
+use super::{Refused, Request};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Hidden};
 use crate::core::pipeline::{Effects, Packet, View};
 use crate::core::privacy_rules::{Decision, Rules};
-use crate::routing::inbox;
-use crate::storage::{
-    ListPubsubNodes, ListSubscriptions, LoadPrivacy, LoadRoster, PubsubNode, ReadLastItems, StorageError,
-    WhichList,
-};
+use crate::storage::{ListSubscriptions, LoadPrivacy, LoadRoster, PubsubNode, StorageError, WhichList};
 
 /// The accounts that see the owner's presence, the owner's own among them.
 #[derive(Debug, Clone)]
@@ -129,13 +125,23 @@ pub(super) struct Receivers {
 }
 
 impl Receivers {
-    /// The effects that send `message` to all receivers.
-    pub(super) fn notify(self, message: &Stanza) -> Effects {
-        let mut effects: Effects =
-            self.others.into_iter().map(|jid| Effect::Route(message.with_to(jid))).collect();
-        let Audience { to, hidden } = self.accounts;
-        if !to.is_empty() {
-            effects.push(Effect::FanOut { stanza: message.clone(), to, hidden });
+    /// The effects that send `message` to all receivers. Only users of this server get its `order`.
+    pub(super) fn notify(self, node: &NodeContext, message: &Stanza, order: Option<Order>) -> Effects {
+        let ordered = with_order(message, order);
+        let route = |jid: Jid| {
+            let message = if node.serves(jid.domain().as_str()) { &ordered } else { message };
+            Effect::Route(message.with_to(jid))
+        };
+        let mut effects: Effects = self.others.into_iter().map(route).collect();
+        let is_local = |user: &BareJid| node.serves(user.domain().as_str());
+        let mut local = self.accounts;
+        let foreign: Vec<BareJid> = local.to.iter().filter(|user| !is_local(user)).cloned().collect();
+        if !foreign.is_empty() {
+            local.retain(is_local);
+            effects.push(Effect::FanOut { stanza: message.clone(), to: foreign, hidden: None });
+        }
+        if !local.to.is_empty() {
+            effects.push(Effect::FanOut { stanza: ordered, to: local.to, hidden: local.hidden });
         }
         effects
     }
@@ -198,46 +204,4 @@ pub(super) async fn receivers(
     let known: HashSet<&str> = others.iter().map(Jid::as_str).collect();
     audience.retain(|user| !known.contains(user.as_str()));
     Ok(Receivers { accounts: audience, others })
-}
-
-/// The last items of an account for a contact who may see its presence from now on (XEP-0163 §4.3.4). Each node of the cluster
-/// passes them to those of the contact's clients that want them.
-pub(in crate::modules) async fn last_items_for(
-    node: &NodeContext,
-    owner: &BareJid,
-    contact: &BareJid,
-) -> Effects {
-    last_items(node, owner, contact).await.unwrap_or_else(|error| {
-        tracing::debug!(jid = %owner, ?error, "a new contact does not get the last items");
-        Effects::new()
-    })
-}
-
-async fn last_items(node: &NodeContext, owner: &BareJid, contact: &BareJid) -> Result<Effects, Refused> {
-    if !node.serves(contact.domain().as_str()) {
-        // Another server knows what its clients want, and asks for it.
-        return Ok(Effects::new());
-    }
-    let nodes = node.storage.list(ListPubsubNodes::of(owner)).await?;
-    let is_sent = |state: &PubsubNode| {
-        state.items > 0
-            && state.config.notifies
-            && state.config.send_last == SendLast::OnSubscriptionAndPresence
-    };
-    let nodes: Vec<String> =
-        nodes.into_iter().filter(|(_, state)| is_sent(state)).map(|(name, _)| name).collect();
-    if nodes.is_empty() {
-        return Ok(Effects::new());
-    }
-    let (mut effects, to) = (Effects::new(), Jid::from(contact.clone()));
-    for last in node.storage.ask(ReadLastItems { owners: vec![owner.clone()], nodes }).await? {
-        if asker(node, owner, &to, (&last.name, &last.node)).await?.check_read(&last.node).is_err() {
-            continue;
-        }
-        let payload = last.node.config.has_payloads.then(|| payload_of(&last.item)).flatten();
-        let message = Event::Published { id: last.item.id, payload }.message(owner, &last.name);
-        let stanza = inbox::delayed(&message, owner, last.item.stamp);
-        effects.push(Effect::FanOut { stanza, to: vec![contact.clone()], hidden: None });
-    }
-    Ok(effects)
 }

@@ -7,12 +7,14 @@ use althing_proto::jid::BareJid;
 use althing_proto::pubsub::{Affiliation, Event};
 
 use super::notify::subscribers;
+use super::order::Order;
+use super::store::StoredNode;
 use super::{ATTEMPTS, is_anonymous};
 use crate::core::context::NodeContext;
 use crate::core::pipeline::Effects;
 use crate::storage::{
-    ChangeSubscriptions, DeletePubsubNode, FindSubscriptions, GetPubsubNode, ListPubsubNodes, PubsubNode,
-    PutPubsubNode, StorageError,
+    ChangeSubscriptions, FindSubscriptions, GetPubsubNode, ListPubsubNodes, PubsubNode, PutPubsubNode,
+    StorageError,
 };
 
 /// Deletes the nodes that only this user owns, and ends the user's other affiliations and subscriptions. Returns the notifications.
@@ -27,6 +29,10 @@ pub(in crate::modules) async fn remove_user(
     if is_anonymous(node, &user.clone().into()) {
         // Such a user can have nothing there.
         return Ok(effects);
+    }
+    // The deletion of the account would end all subscriptions to one of its nodes in a single change.
+    for (name, state) in node.storage.list(ListPubsubNodes::of(user)).await? {
+        StoredNode { context: node, owner: user, name: &name }.end_many_subscriptions(&state).await?;
     }
     let config = Arc::clone(&node.config());
     let services = config.xmpp.domains.iter().filter_map(|host| config.pubsub_service(host));
@@ -58,8 +64,9 @@ async fn leave_node(
         let is_owned = state.affiliations.iter().any(|(_, affiliation)| *affiliation == Affiliation::Owner);
         if !is_owned {
             let receivers = subscribers(node, (service, name), &state, true).await?;
-            node.storage.run(DeletePubsubNode { owner, node: of_node }).await?;
-            return Ok(receivers.notify(&Event::Deleted { redirect: None }.message(service, name)));
+            let deleted = StoredNode { context: node, owner: service, name }.delete(&state).await?;
+            let message = Event::Deleted { redirect: None }.message(service, name);
+            return Ok(receivers.notify(node, &message, Order::of(deleted.position, &state.config)));
         }
         let change = PutPubsubNode {
             owner: owner.clone(),

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tracing::warn;
+
 use althing_proto::form::{Form, FormError, FormKind};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
@@ -13,13 +15,15 @@ use althing_proto::xml::build::ElementExt;
 
 use super::access::{Asker, error};
 use super::notify::Audience;
-use super::{access, bookmarks, discovery, items, nodes, notify, subscriptions};
+use super::order::Order;
+use super::store::{self, StoredNode};
+use super::{access, bookmarks, discovery, items, nodes, notify, publish, subscriptions};
 use crate::config::Creators;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::{Effects, Packet, View, is_of_account};
 use crate::modules::vcard4;
 use crate::storage::{
-    CheckPeer, FindSubscriptions, GetPubsubNode, ListPubsubNodes, PubsubNode, PutPubsubNode, StorageError,
+    CheckPeer, FindSubscriptions, ListPubsubNodes, PubsubNode, PutPubsubNode, StorageError,
 };
 
 /// How often a change is tried if others change the same node at the same time.
@@ -126,7 +130,7 @@ impl Request {
         let is_get = self.packet.stanza.kind() == Kind::Iq(IqType::Get);
         match (is_get, pubsub.is_ns(ns::PUBSUB_OWNER), wanted.name()) {
             (true, false, "items") => items::read(self, pubsub, wanted).await,
-            (false, false, "publish") => items::publish(self, pubsub, wanted).await,
+            (false, false, "publish") => publish::publish(self, pubsub, wanted).await,
             (false, false, "retract") => items::retract(self, wanted).await,
             (false, false, "create") => nodes::create(self, pubsub, wanted).await,
             (false, false, "subscribe") => subscriptions::subscribe(self, wanted).await,
@@ -171,10 +175,14 @@ impl Request {
         }
     }
 
+    /// The node with this name in the store.
+    pub(super) fn stored<'a>(&'a self, name: &'a str) -> StoredNode<'a> {
+        StoredNode { context: &self.node, owner: &self.owner, name }
+    }
+
     /// A node that exists.
     pub(super) async fn find(&self, name: &str) -> Result<PubsubNode, Refused> {
-        let query = GetPubsubNode { owner: self.owner.clone(), node: name.to_owned() };
-        Ok(self.node.storage.ask(query).await?.ok_or(StanzaCondition::ItemNotFound)?)
+        Ok(self.stored(name).find().await?.ok_or(StanzaCondition::ItemNotFound)?)
     }
 
     /// The sender as the owner of the node sees this user.
@@ -218,8 +226,8 @@ impl Request {
         match name {
             _ if self.is_for_service() => NodeConfig::of_service(),
             // XEP-0402 §3: not all clients say that others must not read them.
-            Some(bookmarks::NODE) => items::private_node(),
-            _ => name.and_then(vcard4::node_config).unwrap_or_default(),
+            Some(bookmarks::NODE) => publish::private_node(),
+            _ => name.and_then(vcard4::node_config).unwrap_or_else(NodeConfig::of_account),
         }
     }
 
@@ -247,7 +255,7 @@ impl Request {
             limit: u32::try_from(self.node.config().limits.pubsub_nodes).unwrap_or(u32::MAX),
             most_items: self.most_items(),
         };
-        Ok(self.node.storage.run(change).await?)
+        Ok(store::put(&self.node, change).await?)
     }
 
     /// Changes a node that the sender may configure, also if others change it at the same time.
@@ -260,6 +268,8 @@ impl Request {
             let mut state = self.find_own(name).await?;
             change(&mut state)?;
             if self.put(name, Some(state.revision), state.clone()).await? {
+                state.revision += 1;
+                self.stored(name).delete_excess(&state, self.most_items()).await;
                 return Ok(state);
             }
         }
@@ -279,6 +289,11 @@ impl Request {
         if self.is_for_service() {
             config = config.for_service().map_err(refuse)?;
         }
+        if config.options != before.options && !store::is_upgraded(&self.node) {
+            // The older nodes accept and ignore these options. A refusal would stop clients that work with them.
+            warn!(jid = %self.owner, "options of a pubsub node are ignored until all nodes of the cluster are upgraded");
+            config.options = before.options;
+        }
         Ok(config)
     }
 
@@ -290,14 +305,20 @@ impl Request {
         }
     }
 
+    /// The effects that notify all who want it of a change, which has this `position` in the order of the store.
     pub(super) async fn announce(
         &self,
         name: &str,
         state: &PubsubNode,
         event: Event,
+        position: Option<u64>,
     ) -> Result<Effects, Refused> {
         let receivers = notify::receivers(self, name, state, false).await?;
-        Ok(receivers.notify(&event.message(&self.owner, name)))
+        Ok(receivers.notify(
+            &self.node,
+            &event.message(&self.owner, name),
+            Order::of(position, &state.config),
+        ))
     }
 }
 

@@ -10,15 +10,15 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
 use super::access::error;
-use super::items::{payload_of, read_items};
 use super::nodes::{answer, for_node};
-use super::{ATTEMPTS, Answer, Refused, Request, changes_too_often, is_anonymous, name_of};
+use super::{
+    ATTEMPTS, Answer, Refused, Request, changes_too_often, is_anonymous, last_items, name_of, store,
+};
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
-use crate::routing::inbox;
 use crate::storage::{
-    ChangeSubscriptions, FindSubscriptions, ItemChoice, ListSubscriptions, PubsubNode, StorageError,
-    Subscription,
+    ChangeSubscriptions, FindSubscriptions, ItemChoice, ListSubscriptions, PubsubNode, ReadItems,
+    StorageError, Subscription,
 };
 
 /// The `FORM_TYPE` of a request to approve a subscription (§8.6).
@@ -67,16 +67,34 @@ impl Request {
 
     /// The last item of a node for a new subscriber (§6.1.7).
     async fn last_item(&self, name: &str, state: &PubsubNode, to: &Jid) -> Result<Effects, Refused> {
-        if state.config.send_last == SendLast::Never || state.items == 0 {
+        if state.config.send_last == SendLast::Never || !state.config.persists {
             return Ok(Effects::new());
         }
-        let last = read_items(self, name, ItemChoice::Last { before: None, limit: 1 }).await?;
-        let messages = last.into_iter().map(|item| {
-            let payload = state.config.has_payloads.then(|| payload_of(&item)).flatten();
-            let message = Event::Published { payload, id: item.id }.message(&self.owner, name);
-            Effect::Route(inbox::delayed(&message.with_to(to.clone()), &self.owner, item.stamp))
-        });
-        Ok(messages.collect())
+        let position = store::position(&self.node).await?;
+        let choice = ItemChoice::Last { before: None, limit: 1 };
+        let read = ReadItems { owner: self.owner.clone(), node: name.to_owned(), choice };
+        let Some(item) = self.node.storage.ask(read).await?.pop() else { return Ok(Effects::new()) };
+        let message = last_items::notification(self.stored(name), &state.config, item, position, to).await?;
+        Ok(message.map(Effect::Route).into_iter().collect())
+    }
+
+    /// Notifies the owners of a new state of another user's subscription, if the node has `pubsub#notify_sub` (§16.4.4).
+    fn notify_owners(
+        &self,
+        name: &str,
+        state: &PubsubNode,
+        jid: &Jid,
+        subscription: Option<SubscriptionState>,
+    ) -> Effects {
+        if !state.config.options.notifies_subscriptions {
+            return Effects::new();
+        }
+        let message =
+            Event::Subscription { jid: jid.clone(), state: subscription }.message(&self.owner, name);
+        let owners = state.affiliations.iter().filter(|(_, affiliation)| *affiliation == Affiliation::Owner);
+        let owners = owners.map(|(user, _)| user).chain((!self.is_for_service()).then_some(&self.owner));
+        let others = owners.filter(|owner| **owner != jid.to_bare());
+        others.map(|owner| Effect::Route(message.with_to(owner.clone()))).collect()
     }
 
     /// Notifies a user of a new state of the user's own subscription (§12.13). A new subscriber gets the last item too.
@@ -88,6 +106,7 @@ impl Request {
     ) -> Result<Effects, Refused> {
         let event = Event::Subscription { jid: jid.clone(), state: subscription };
         let mut effects = vec![Effect::Route(event.message(&self.owner, name).with_to(jid.clone()))];
+        effects.extend(self.notify_owners(name, state, &jid, subscription));
         if subscription == Some(SubscriptionState::Subscribed) {
             effects.extend(self.last_item(name, state, &jid).await?);
         }
@@ -137,10 +156,11 @@ pub(super) async fn subscribe(request: &Request, wanted: &Element) -> Result<Ans
             _ => {}
         }
         if request.change_subscriptions(name, &state, vec![(jid.clone(), Some(subscribed))]).await? {
-            let effects = match subscribed {
+            let mut effects = match subscribed {
                 SubscriptionState::Subscribed => request.last_item(name, &state, &jid).await?,
                 SubscriptionState::Pending => ask_owners(request, name, &state, &jid)?,
             };
+            effects.extend(request.notify_owners(name, &state, &jid, Some(subscribed)));
             return Ok(Answer { effects, ..answer() });
         }
     }
@@ -160,7 +180,7 @@ pub(super) async fn unsubscribe(request: &Request, wanted: &Element) -> Result<A
             return Err(error(StanzaCondition::UnexpectedRequest, "not-subscribed").into());
         }
         if request.change_subscriptions(name, &state, vec![(jid.clone(), None)]).await? {
-            return Ok(Answer::default());
+            return Ok(request.notify_owners(name, &state, &jid, None).into());
         }
     }
     Err(changes_too_often())

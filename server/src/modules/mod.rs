@@ -39,7 +39,7 @@ modules! {
     push,
     register,
     private,
-    pubsub,
+    pub pubsub,
     pub rooms,
     pub upload,
     vcard,

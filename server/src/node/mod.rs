@@ -197,6 +197,7 @@ impl Node {
         tasks.push(actix_rt::spawn(ticks::watch_free_space(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::core::clock::now)));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(crate::modules::pubsub::expiry::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), crate::core::clock::now)));
         let reloader = source

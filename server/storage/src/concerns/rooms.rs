@@ -5,6 +5,7 @@
 //! they are in the server's own encoding.
 
 mod archive;
+mod lifecycle;
 
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
@@ -17,10 +18,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, push_user};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
+pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 
 /// `H` room: the [`RoomHead`].
 const HEADS: Keyspace = Keyspace::of_nobody(b'H');
@@ -42,8 +44,27 @@ const DIRECTORY: Keyspace = Keyspace::of_nobody(b'P');
 const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'J');
 /// `K` user room: empty. The user has created the room.
 const CREATED: Keyspace = Keyspace::of_users(b'K');
-pub(crate) const ROWS: &[Keyspace] =
-    &[HEADS, SETTINGS, VCARDS, AFFILIATIONS, OCCUPANTS, EVENTS, MESSAGES, DIRECTORY, MEMBERSHIPS, CREATED];
+/// `7` user: how many rooms the user has created, and the tombstones of earlier ones.
+const CREATORS: Keyspace = Keyspace::of_users(b'7');
+/// `8` room: the number of a [`RoomTombstone`], and the tombstone.
+const TOMBSTONES: Keyspace = Keyspace::of_nobody(b'8');
+/// `9` number: the room that has got the tombstone with this number. `9` alone: the range of these numbers.
+const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9');
+pub(crate) const ROWS: &[Keyspace] = &[
+    HEADS,
+    SETTINGS,
+    VCARDS,
+    AFFILIATIONS,
+    OCCUPANTS,
+    EVENTS,
+    MESSAGES,
+    DIRECTORY,
+    MEMBERSHIPS,
+    CREATED,
+    CREATORS,
+    TOMBSTONES,
+    TOMBSTONE_ORDER,
+];
 
 /// Maximum number of rooms in a page.
 const MAX_PAGE_ROOMS: usize = 250;
@@ -157,6 +178,17 @@ impl Change for CommitRoom {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        if !self.replace_head(rows)? {
+            return Ok(false);
+        }
+        self.changes.into_iter().try_for_each(|change| change.apply(&self.room, rows))?;
+        Ok(true)
+    }
+}
+
+impl CommitRoom {
+    /// Writes the new head. Returns `false` if the room has another revision.
+    fn replace_head(&self, rows: &mut Tx<'_, '_>) -> Result<bool, Fault> {
         let key = HEADS.of(&self.room);
         if rows.read::<RoomHead>(&key)?.map(|head| head.revision) != self.based_on {
             return Ok(false);
@@ -165,7 +197,6 @@ impl Change for CommitRoom {
             Some(head) => rows.put(key, head)?,
             None => rows.remove(key),
         }
-        self.changes.into_iter().try_for_each(|change| change.apply(&self.room, rows))?;
         Ok(true)
     }
 }
@@ -331,6 +362,12 @@ impl Paged for ReadRoomRows {
     }
 }
 
+/// The rows for a list of rooms. Each ended room leaves a deleted row, so a walk can take long, and must not keep the writer
+/// waiting. It may see a part of a batch, which does no harm, since each entry of a list is one row.
+fn unlocked(rows: &Rows) -> &Tree {
+    rows.tree()
+}
+
 /// A page of the heads of all rooms, sorted by service and name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRooms {
@@ -342,11 +379,14 @@ impl Question for ListRooms {
     type Answer = Page<(BareJid, RoomHead)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
-        let after = self.after.as_ref().map(|room| HEADS.of(room));
+        let start = self.after.as_ref().map_or(vec![HEADS.kind()], |room| HEADS.of(room));
+        let entry = |row: Result<(Bytes, Bytes), Fault>| {
+            let (key, value) = row?;
+            Ok((HEADS.user(&key)?, decode(&key, &value)?))
+        };
         Page::read(u64::MAX, MAX_PAGE_ROOMS, |limit| {
-            rows.scan(&[HEADS.kind()], after.as_deref(), limit, |key, value| {
-                Ok((HEADS.user(&key)?, decode(&key, &value)?))
-            })
+            let heads = unlocked(rows).range((Excluded(start), Excluded(vec![HEADS.kind() + 1])));
+            heads.take(limit).map(entry).collect()
         })
     }
 }
@@ -369,7 +409,7 @@ pub struct ListPublicRooms {
 pub struct PublicRooms {
     /// The rooms with their names, sorted by address.
     pub rooms: Vec<(BareJid, String)>,
-    /// The number of all public rooms, unless there are very many.
+    /// The number of all public rooms, unless there are very many, or the page continues another one.
     pub count: Option<u64>,
 }
 
@@ -384,18 +424,19 @@ impl Question for ListPublicRooms {
             let (key, name) = row?;
             Ok((DIRECTORY.user(&key)?, String::from_utf8_lossy(&name).into_owned()))
         };
-        rows.between_batches(|tree| {
-            let (first, end) = (prefix.clone(), end_of(&prefix));
-            let rooms = if self.backwards {
-                let page = tree.range(first..from.unwrap_or(end)).rev().take(limit);
-                page.map(entry).collect::<Result<Vec<_>, Fault>>()?.into_iter().rev().collect()
-            } else {
-                let page = tree.range((Excluded(from.unwrap_or(first)), Excluded(end))).take(limit);
-                page.map(entry).collect::<Result<_, Fault>>()?
-            };
-            let count = tree.scan_prefix(&prefix).keys().take(MAX_COUNTED_ROOMS).count();
-            Ok(PublicRooms { rooms, count: (count < MAX_COUNTED_ROOMS).then_some(count as u64) })
-        })
+        let (tree, first, end) = (unlocked(rows), prefix.clone(), end_of(&prefix));
+        let rooms = if self.backwards {
+            let page = tree.range(first..from.unwrap_or(end)).rev().take(limit);
+            page.map(entry).collect::<Result<Vec<_>, Fault>>()?.into_iter().rev().collect()
+        } else {
+            let page = tree.range((Excluded(from.unwrap_or(first)), Excluded(end))).take(limit);
+            page.map(entry).collect::<Result<_, Fault>>()?
+        };
+        // A count for each page would walk through the whole list again and again.
+        let count =
+            self.from.is_none().then(|| tree.scan_prefix(&prefix).keys().take(MAX_COUNTED_ROOMS).count());
+        let count = count.filter(|count| *count < MAX_COUNTED_ROOMS).map(|count| count as u64);
+        Ok(PublicRooms { rooms, count })
     }
 }
 

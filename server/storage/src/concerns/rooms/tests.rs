@@ -36,6 +36,8 @@ on_every_place!(
     only_a_commit_on_the_current_revision_changes_a_room,
     rows_are_read_in_pages_and_only_of_their_room,
     a_user_creates_a_limited_number_of_rooms,
+    the_count_of_rooms_includes_those_of_an_older_release,
+    tombstones_are_limited_and_end_with_a_new_room_or_their_time,
     an_affiliation_ends_with_its_account_and_a_ban_does_not,
     the_archive_is_searched_by_id_time_and_author,
     public_rooms_are_listed_in_both_directions,
@@ -69,6 +71,59 @@ async fn a_user_creates_a_limited_number_of_rooms(storage: Storage) {
     assert_eq!(storage.ask(GetRoomHead { room: jid("b@c") }).await, Ok(None));
     storage.run(commit("a@c", Some(1), vec![RoomChange::Destroyed(jid("u@d"))])).await.unwrap();
     assert_eq!(storage.run(create("b@c")).await, Ok(true));
+}
+
+async fn the_count_of_rooms_includes_those_of_an_older_release(storage: Storage) {
+    let created = || vec![RoomChange::Created { by: jid("u@d"), limit: Some(2) }];
+    let run = async |commit| storage.run(CreateOrEndRoom { commit, tombstone: None }).await;
+    assert_eq!(storage.run(commit("old@c", None, created())).await, Ok(true));
+    assert_eq!(run(commit("a@c", None, created())).await, Ok(true));
+    assert_eq!(run(commit("a@c", None, created())).await, Ok(false), "a repeated commit");
+    assert_eq!(run(commit("b@c", None, created())).await, Err(StorageError::Full { what: "rows", limit: 2 }));
+    for revision in [1, 2] {
+        let destroyed = vec![RoomChange::Destroyed(jid("u@d"))];
+        assert_eq!(run(commit("old@c", Some(revision), destroyed)).await, Ok(true));
+    }
+    assert_eq!(run(commit("b@c", None, created())).await, Ok(true));
+    assert!(run(commit("c@c", None, created())).await.is_err(), "a room is subtracted only once");
+}
+
+fn tombstone(creator: &str, since: u64) -> RoomTombstone {
+    RoomTombstone {
+        since: Timestamp::from_millis(since),
+        until: Timestamp::from_millis(since + 10),
+        creator: Some(jid(creator)),
+        destroyer: None,
+        alternative: None,
+        reason: Some("r".to_owned()),
+    }
+}
+
+async fn tombstones_are_limited_and_end_with_a_new_room_or_their_time(storage: Storage) {
+    with_users(&storage).await;
+    let destroy = async |room: &str, creator, since| {
+        let commit = CommitRoom { head: None, ..commit(room, None, Vec::new()) };
+        assert!(
+            storage
+                .run(CreateOrEndRoom { commit, tombstone: Some(tombstone(creator, since)) })
+                .await
+                .unwrap()
+        );
+    };
+    let stored = async |room| storage.ask(GetRoomTombstone { room: jid(room) }).await.unwrap();
+    destroy("other@c", "u@d", 1).await;
+    for number in 0..=lifecycle::MAX_TOMBSTONES_PER_CREATOR {
+        destroy(&format!("r{number}@c"), "juliet@example.com", 5).await;
+    }
+    assert_eq!(stored("other@c").await, Some(tombstone("u@d", 1)));
+    assert!(stored("r0@c").await.is_none() && stored("r1@c").await.is_some());
+
+    let commit = commit("r1@c", None, vec![RoomChange::Created { by: jid("u@d"), limit: None }]);
+    assert!(storage.run(CreateOrEndRoom { commit, tombstone: None }).await.unwrap());
+    assert_eq!(stored("r1@c").await, None);
+
+    destroy("late@c", "u@d", 12).await;
+    assert!(stored("other@c").await.is_none() && stored("r2@c").await.is_some());
 }
 
 async fn an_affiliation_ends_with_its_account_and_a_ban_does_not(storage: Storage) {
@@ -138,7 +193,7 @@ async fn public_rooms_are_listed_in_both_directions(storage: Storage) {
         let question = ListPublicRooms { service: "c".to_owned(), from: from.map(jid), backwards, limit: 2 };
         let PublicRooms { rooms, count } = storage.ask(question).await.unwrap();
         let names: Vec<_> = rooms.into_iter().map(|(_, name)| name).collect();
-        assert_eq!((names.join(" ").as_str(), count), (expected, Some(3)));
+        assert_eq!((names.join(" ").as_str(), count), (expected, from.is_none().then_some(3)));
     }
 }
 
@@ -193,7 +248,11 @@ fn golden_bytes() {
         Command,
         [(golden, Command::from(CommitRoom { room: room(), based_on: Some(5), head: Some(head), changes }))]
     );
-    let queries: [(_, Query); 6] = [
+    let commit = CommitRoom { room: room(), based_on: None, head: None, changes: Vec::new() };
+    let end = CreateOrEndRoom { commit, tombstone: Some(tombstone("u@d", 1)) };
+    assert_golden!(Command, [("00ce0372406300000001010b01037540640000010172", Command::from(end))]);
+    let queries: [(_, Query); 7] = [
+        ("00ce03724063", GetRoomTombstone { room: room() }.into()),
         ("00c803724063", GetRoomHead { room: room() }.into()),
         ("00c903724063040700", ReadRoomRows::new(&room(), RoomPart::EventsAfter(7)).into()),
         (

@@ -168,8 +168,10 @@ concerns! {
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads }
         { 190 GetUploads, 191 CheckUploadRoom, 192 FindDueUploads }
-    rooms since 3 { 200 CommitRoom }
-        { 200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser }
+    rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4 } {
+        200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
+        206 GetRoomTombstone since 4,
+    }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -60,7 +60,7 @@
 //! - `IssueToken` stores the same token again.
 //! - `UseToken` finds that the count was used and returns `false`. The device has to log in by other means.
 //! - `DropTokens` finds no tokens.
-//! - `CommitRoom` finds another revision and returns `false`.
+//! - `CommitRoom` and `CreateOrEndRoom` find another revision and return `false`.
 //!
 //! [`PrivacyError::UnknownList`]: althing_proto::privacy::PrivacyError::UnknownList
 //! [`RosterError::UnknownItem`]: althing_proto::roster::RosterError::UnknownItem

@@ -56,7 +56,10 @@ impl ObservedStore {
 #[async_trait]
 impl StorageBackend for ObservedStore {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        let fault = self.fault.lock().take_if(|_| matches!(command, Command::CommitRoom(_)));
+        let fault = self
+            .fault
+            .lock()
+            .take_if(|_| matches!(command, Command::CommitRoom(_) | Command::CreateOrEndRoom(_)));
         let Some((fault, report)) = fault else { return self.backend.run(command).await };
         if fault != CommitFault::UnknownAndNotMade {
             self.backend.run(command).await?;

@@ -24,7 +24,8 @@ section! {
         /// Maximum number of owners, admins, members and bans of a room together.
         affiliations: usize = 10_000, in 1..=100000;
         /// Messages, invitations and presence changes that a user can send to a room in a minute; 0 for no limit. A stanza counts once for
-        /// each 4 KiB. Further ones are refused with `resource-constraint`.
+        /// each 4 KiB. A faster client is slowed down for 10 s, and then refused with `resource-constraint`. Markers, receipts and
+        /// chat states have a limit of their own, ten times as high, and so have requests to occupants.
         messages_per_minute: u32 = 300, in 0..=60000;
         /// How many of them a user can send at once.
         message_burst: u32 = 100, in 20..=100000;
@@ -32,6 +33,8 @@ section! {
         history: usize = 20, in 0..=250;
         /// Maximum number of messages in the archive of a room. `archive.enabled` and `archive.retention_days` apply too.
         archive_messages: u64 = 1_000_000, in 250..=1000000000;
+        /// Days for which a destroyed room answers with `gone`, so that clients with a bookmark do not create it again; 0 for none.
+        tombstone_days: u32 = 30, in 0..=3650;
     }
 }
 

@@ -23,11 +23,11 @@ use althing_cluster::task::{AskRoom, TaskKind, TaskReply};
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 
-use super::host_of;
+use super::{failed_answer, host_of};
 use crate::core::acknowledgements::{AckGuard, without_delay};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
@@ -160,10 +160,15 @@ pub fn send_stanza(
     session: Option<&SessionState>,
     ack_guard: Option<&AckGuard>,
 ) -> Result<(), StanzaError> {
-    let shared = SharedStanza::from(stanza.clone());
+    let mut shared = SharedStanza::from(stanza.clone());
     if shared.xml().len() > MAX_STANZA_BYTES {
         let text = format!("a stanza to a room has at most {MAX_STANZA_BYTES} bytes");
-        return Err(StanzaError::new(StanzaCondition::PolicyViolation, text));
+        let error = StanzaError::new(StanzaCondition::PolicyViolation, text);
+        match stanza.kind() {
+            // An answer gets no error (RFC 6120 §8.2.3).
+            Kind::Iq(IqType::Result | IqType::Error) => shared = failed_answer(stanza, &error).into(),
+            _ => return Err(error),
+        }
     }
     let counter = session.map(|session| session.room_stanza_counter().clone());
     let waiters = Waiters {
@@ -178,7 +183,10 @@ pub fn send_stanza(
 
 /// Identifies a message across the sessions of its client: by its origin-id (XEP-0359), or else by its place in a resumable stream.
 fn fingerprint(node: &NodeContext, session: &SessionState, message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
-    if message.kind() != Kind::Message(MessageType::Groupchat) {
+    if !matches!(
+        message.kind(),
+        Kind::Message(MessageType::Groupchat | MessageType::Chat | MessageType::Normal)
+    ) {
         return None;
     }
     if !message.element().has_child("origin-id", ns::STANZA_ID) {

@@ -102,6 +102,15 @@ impl RoutingAttempt<'_> {
     }
 
     fn to_room(&self, room: BareJid, mut routable: RoutableStanza) -> Next {
+        if let Origin::Client(session) = self.origin
+            && let Some(pause) = rooms::pace(self.node, session.account(), &room, &routable.stanza)
+        {
+            let stanza = routable.stanza;
+            return Next::Wait(Box::pin(async move {
+                sleep(pause).await;
+                vec![Effect::Route(stanza)]
+            }));
+        }
         // The archive of the sender stores a private message.
         let plan = match routable.is_stored.then(|| self.plan(&mut routable, None)).transpose() {
             Ok(plan) => plan,

@@ -7,12 +7,12 @@ use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use futures_util::future::{BoxFuture, FutureExt};
 use minidom::Element;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tracing::info;
+use tracing::{info, warn};
 
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::Stanza;
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
 
 use super::Session;
 use super::background::IncomingStanza;
@@ -22,7 +22,7 @@ use crate::core::pipeline::Effects;
 use crate::core::room_events::{self, Event, Notice, Occupancy, Publication, StoredEvents};
 use crate::core::session_handle::RoomEvents;
 use crate::metrics::Delivery;
-use crate::routing::rooms::{is_room, requests};
+use crate::routing::rooms::{failed_answer, is_from_occupant, is_room, requests};
 use crate::storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
 
 /// How long a session tries to read missing events. After that, it leaves the room.
@@ -33,6 +33,8 @@ pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A message on a resumable stream waits longer by `cluster.down_ms` and this time, until another node has the room. Its commit
 /// could not count it as handled before (XEP-0198), so its client might send it twice.
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
+/// An answer of an occupant with up to this many bytes is hardly larger than an error in its place.
+const SMALL_ANSWER_BYTES: usize = 2 << 10;
 
 impl Handler<RoomEvents> for Session {
     type Result = ();
@@ -40,6 +42,15 @@ impl Handler<RoomEvents> for Session {
     fn handle(&mut self, RoomEvents(publication): RoomEvents, ctx: &mut Self::Context) {
         if self.over().is_none() {
             return self.when_serving(ctx, |session, ctx| session.receive_room_events(publication, ctx));
+        }
+        let own = publication.events.iter().filter_map(|event| match event {
+            Event::Direct { to, notice, .. } if to == self.state.jid() => Some(notice.stanzas()),
+            _ => None,
+        });
+        let is_pending = |stanza: &Stanza| self.inbox_id(stanza).is_some();
+        if !self.resumption.moved && own.flatten().any(|shared| shared.stanza().is_some_and(is_pending)) {
+            // Another session of the account takes the private message from the store.
+            self.outbox.pressure().set_missed_message();
         }
         // If the session has moved, it reads the stored events itself, and asks the room whether it has entered.
         let mut answers = Publication::clone(&publication);
@@ -139,8 +150,54 @@ impl Session {
         }
         self.node.metrics.deliveries(Delivery::Delivered, stanzas.len() as u64);
         let incoming = |stanza| IncomingStanza { stanza, share: OtherReceivers::Broadcast };
+        if !self.outbox.is_open() && self.outbox.is_crowded() {
+            stanzas.retain(|stanza| !self.hold_back_private_message(stanza, ctx));
+        }
         let effects = stanzas.into_iter().flat_map(|stanza| self.receive(incoming(stanza))).collect();
         self.perform_then(effects, ctx, |_, _| ());
+    }
+
+    /// Keeps a private message out of the crowded outbox of a client that has no connection, as any other chat message: it stays
+    /// in the store, or its sender gets an error. Returns `false` for other stanzas.
+    fn hold_back_private_message(&mut self, stanza: &Stanza, ctx: &mut Context<Self>) -> bool {
+        let is_private = matches!(
+            stanza.kind(),
+            Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline)
+        );
+        if !is_private || !is_from_occupant(&self.node, stanza) {
+            return false;
+        }
+        let incoming = IncomingStanza { stanza: stanza.clone(), share: OtherReceivers::Alone };
+        if self.inbox_id(stanza).is_some() && self.receives_pending_messages() {
+            self.push_if_allowed(stanza);
+            self.schedule_drain();
+            self.leave_in_store(incoming, ctx);
+        } else {
+            self.congested(&incoming);
+        }
+        true
+    }
+
+    /// Keeps the requests and large answers of occupants out of a crowded outbox, since every visitor of a room could otherwise
+    /// end the session (XEP-0045 §14.6). Returns the stanza for the client.
+    pub(super) fn limit_occupant_traffic(&mut self, incoming: IncomingStanza) -> Option<IncomingStanza> {
+        let Kind::Iq(kind) = incoming.stanza.kind() else { return Some(incoming) };
+        if !self.outbox.is_crowded() || !is_from_occupant(&self.node, &incoming.stanza) {
+            return Some(incoming);
+        }
+        if matches!(kind, IqType::Get | IqType::Set) {
+            self.congested(&incoming);
+            return None;
+        }
+        if incoming.stanza.to_bytes().len() <= SMALL_ANSWER_BYTES {
+            return Some(incoming);
+        }
+        self.node.metrics.mailbox_full();
+        let error = StanzaError::new(
+            StanzaCondition::ResourceConstraint,
+            "earlier stanzas are not read yet: ask again",
+        );
+        Some(IncomingStanza { stanza: failed_answer(&incoming.stanza, &error), ..incoming })
     }
 }
 
@@ -155,7 +212,14 @@ async fn read_missed(node: Arc<NodeContext>, room: BareJid, position: u64) -> Op
     let attempts = async {
         loop {
             match read().await {
-                Ok(rows) => return rows?.iter().map(|row| wire::decode(&row.value).ok()).collect(),
+                Ok(rows) => {
+                    let events: Result<_, _> = rows?.iter().map(|row| wire::decode(&row.value)).collect();
+                    return events
+                        .inspect_err(
+                            |error| warn!(jid = %room, %error, "stored events of a room are damaged"),
+                        )
+                        .ok();
+                }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }

@@ -223,6 +223,8 @@ fn weight(child: &Element) -> ContentKind {
         // XEP-0424 §5: clients that have already received the message learn from the archive that it was retracted.
         ("received", ns::RECEIPTS) | ("retract", ns::RETRACTION) => ContentKind::Lasting,
         (name, ns::CHAT_MARKERS) if MARKERS.contains(&name) => ContentKind::Lasting,
+        // XEP-0045 §7.5: the mark of a private message in a room.
+        ("x", ns::MUC_USER) if child.children().next().is_none() => ContentKind::None,
         // These elements request something or describe how to process the rest.
         (_, ns::RECEIPTS | ns::CHAT_MARKERS | ns::CHAT_STATES | ns::HINTS | ns::STANZA_ID | ns::DELAY)
         | ("occupant-id", ns::OCCUPANT_ID)

@@ -65,6 +65,7 @@ impl Handler<Deliver> for Session {
             return;
         }
         self.when_serving(ctx, |session, ctx| {
+            let Some(incoming) = session.limit_occupant_traffic(incoming) else { return };
             let Some(incoming) = session.queue_behind_messages(incoming, ctx) else { return };
             let effects = session.receive(incoming);
             session.perform_then(effects, ctx, |_, _| ());

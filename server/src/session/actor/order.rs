@@ -24,7 +24,7 @@ use crate::core::pipeline::Effects;
 use crate::core::session_handle::NewMessage;
 use crate::core::{delivery_rules, message_entry};
 use crate::metrics::Dropped;
-use crate::routing::{inbox, notifications};
+use crate::routing::{inbox, notifications, rooms};
 use crate::session::reorder_buffer::{Item, ReorderBuffer};
 use crate::storage::{GetLastNumber, InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
 
@@ -404,6 +404,8 @@ impl Session {
                 is_pending: owed.is_some(),
                 owed: match owed {
                     Some(owed) => owed,
+                    // The room itself sends a private message to each session of the occupant.
+                    None if rooms::is_from_occupant(&self.node, &stanza) => Vec::new(),
                     // Another device has acknowledged the message, so the store no longer knows which sessions were chosen.
                     None if !sent && self.is_chosen_for(&stanza) => vec![self.state.index()],
                     None => Vec::new(),

@@ -10,7 +10,7 @@ use althing_proto::form::FieldKind;
 use althing_proto::jid::BareJid;
 use althing_proto::muc::{Affiliation, Role};
 
-use super::options::{Options, PREFIX};
+use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, Options, PREFIX};
 use super::room::Settings;
 pub use super::room::{Hat, Member};
 use super::stored;
@@ -128,14 +128,14 @@ impl RoomOption {
     fn check(&self) -> Result<(), String> {
         let RoomOption { name, value } = self;
         check_text(name, value)?;
-        let form = Options::default().form();
+        let form = Options::default().accepted_form();
         let Some(field) = form.field(&format!("{PREFIX}{name}")) else { return Ok(()) };
         let choices: Vec<_> = field.options.iter().map(|(_, choice)| choice.as_str()).collect();
         let allowed = match field.kind {
             Some(FieldKind::Boolean) if !matches!(value.as_str(), "true" | "false" | "1" | "0") => {
                 "true or false".to_owned()
             }
-            Some(FieldKind::ListSingle) if !choices.contains(&value.as_str()) => {
+            Some(FieldKind::ListSingle) if !choices.is_empty() && !choices.contains(&value.as_str()) => {
                 format!("one of {}", choices.join(", "))
             }
             Some(FieldKind::ListMulti)
@@ -258,7 +258,11 @@ pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, 
         if field.kind == Some(FieldKind::Boolean) {
             value = matches!(value.as_str(), "1" | "true").to_string();
         }
-        Some(RoomOption { name: field.var?.strip_prefix(PREFIX)?.to_owned(), value })
+        let name = field.var?.strip_prefix(PREFIX)?.to_owned();
+        if name == MAX_OCCUPANTS_OPTION && value == NO_LIMIT {
+            value.clear();
+        }
+        Some(RoomOption { name, value })
     });
     let occupants = rows.occupants.iter().map(|occupant| OccupantDetails {
         nick: occupant.nick().to_owned(),

@@ -1,5 +1,7 @@
 //! PURE: the configuration of a room, and the form by which its owners change it (XEP-0045 §10.1.3).
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use althing_proto::form::{Field, FieldKind, Form};
@@ -21,6 +23,13 @@ const PRIVATE_MESSAGES: [(&str, Option<Role>); 4] = [
     ("moderators", Some(Role::Moderator)),
     ("none", None),
 ];
+
+/// The field with the maximum number of occupants, without the prefix.
+pub(super) const MAX_OCCUPANTS_OPTION: &str = "maxusers";
+/// Its value if only the limit of the server applies (§10.1.3).
+pub(super) const NO_LIMIT: &str = "none";
+/// The numbers that it offers besides the current one.
+const OCCUPANT_LIMITS: [usize; 9] = [2, 10, 20, 30, 50, 100, 200, 500, 1_000];
 
 const ROLES: [Role; 3] = [Role::Moderator, Role::Participant, Role::Visitor];
 
@@ -117,12 +126,30 @@ impl Options {
                 )
                 .all(self.broadcast_roles.iter().map(|role| role.name())),
             )
-            .with(text("maxusers", "Maximum number of occupants", &number(self.max_occupants)))
+            .with(self.max_occupants_field())
             .with(text(
                 "historylength",
                 "Maximum number of earlier messages for new occupants",
                 &number(self.max_history),
             ))
+    }
+
+    /// §16.5.3 registers this field as a list, and libraries that know the registry discard a form with another type.
+    fn max_occupants_field(&self) -> Field {
+        let limits: BTreeSet<usize> = OCCUPANT_LIMITS.into_iter().chain(self.max_occupants).collect();
+        let choices = limits.iter().map(ToString::to_string).chain([NO_LIMIT.to_owned()]);
+        let field =
+            Field::list(format!("{PREFIX}{MAX_OCCUPANTS_OPTION}")).labelled("Maximum number of occupants");
+        choices
+            .fold(field, |field, choice| field.option(Some(&choice), &choice))
+            .value(self.max_occupants.map_or(NO_LIMIT.to_owned(), |limit| limit.to_string()))
+    }
+
+    /// The form against which a submission is checked. It accepts any number of occupants.
+    pub(super) fn accepted_form(&self) -> Form {
+        let (mut form, var) = (self.form(), Some(format!("{PREFIX}{MAX_OCCUPANTS_OPTION}")));
+        form.fields.iter_mut().filter(|field| field.var == var).for_each(|field| field.options.clear());
+        form
     }
 
     /// The value of the field `allowpm`.
@@ -134,7 +161,7 @@ impl Options {
     /// The configuration after a submitted form. Fields that it does not contain keep their values.
     pub(super) fn changed_by(&self, submission: &Form) -> Result<Options, StanzaError> {
         let refuse = |text: String| StanzaError::new(StanzaCondition::NotAcceptable, text);
-        let answers = self.form().read(submission).map_err(|error| refuse(error.to_string()))?;
+        let answers = self.accepted_form().read(submission).map_err(|error| refuse(error.to_string()))?;
         let (mut new, mut wants_password) = (self.clone(), None);
         for var in submission.fields.iter().filter_map(|field| field.var.as_deref()) {
             let (text, flag) = (answers.text(var), answers.flag(var));
@@ -142,7 +169,7 @@ impl Options {
                 return Err(refuse(format!("the field {var} has more than {MAX_TEXT_BYTES} bytes")));
             }
             let number = || match text.trim() {
-                "" | "none" => Ok(None),
+                "" | NO_LIMIT => Ok(None),
                 digits => {
                     digits.parse().map(Some).map_err(|_| refuse(format!("the field {var} is no number")))
                 }
@@ -169,7 +196,7 @@ impl Options {
                     new.broadcast_roles =
                         ROLES.into_iter().filter(|role| text.contains(role.name())).collect();
                 }
-                "maxusers" => new.max_occupants = number()?.filter(|most| *most > 0),
+                MAX_OCCUPANTS_OPTION => new.max_occupants = number()?.filter(|most| *most > 0),
                 "historylength" => new.max_history = number()?,
                 _ => {}
             }

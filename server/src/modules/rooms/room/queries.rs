@@ -86,12 +86,12 @@ impl Room {
         if let Some(wanted) = self.wanted_from_store(sender, payload, is_get)? {
             self.draft.reads.push(Read { request: (*stanza).clone(), wanted });
         } else if is_get {
-            self.answer(incoming, stanza.result(self.answer_query(sender, payload)?));
+            self.answer(incoming.stanza, stanza.result(self.answer_query(sender, payload)?));
         } else if !incoming.is_repeated {
             self.change(incoming, payload)?;
             // The occupants are notified before the sender (§10.9), as far as they fit into the step.
             self.continue_work();
-            self.answer(incoming, stanza.result(None));
+            self.answer(incoming.stanza, stanza.result(None));
         }
         Ok(())
     }
@@ -128,7 +128,7 @@ impl Room {
             ns::MUC_ADMIN => self.change_rights(&incoming.sender, payload),
             ns::MUC_OWNER => {
                 self.check_owner(&incoming.sender)?;
-                self.receive_owner_request(payload)
+                self.receive_owner_request(&incoming.sender, payload)
             }
             ns::REGISTER => self.register(incoming, payload),
             ns::MODERATION | FASTENING => self.moderate(incoming, payload),
@@ -223,7 +223,7 @@ impl Room {
                     .value(self.occupants.len().to_string()),
             )
             .with(Field::text("muc#maxhistoryfetch").value(self.history_limit().to_string()))
-            .with(Field::text("muc#roomconfig_allowpm").value(options.private_message_senders()))
+            .with(Field::list("muc#roomconfig_allowpm").value(options.private_message_senders()))
             .with(Field::flag("muc#roomconfig_changesubject", options.participants_change_subject))
             .with(Field::flag(
                 "muc#roomconfig_allowinvites",

@@ -27,9 +27,9 @@ const LEGACY_DELAY: &str = "jabber:x:delay";
 /// Maximum size of the subject in bytes.
 const MAX_SUBJECT_BYTES: usize = 8 << 10;
 /// Maximum size of the history in bytes.
-const MAX_HISTORY_BYTES: usize = 256 << 10;
+pub(crate) const MAX_HISTORY_BYTES: usize = 256 << 10;
 /// Maximum number of old messages that one step deletes.
-const DELETIONS_PER_STEP: u64 = 500;
+pub(super) const DELETIONS_PER_STEP: u64 = 500;
 /// Expired messages are deleted when the oldest has been expired for this long, so that a room is not started for each of them.
 pub(crate) const EXPIRY_SLACK: Duration = Duration::from_secs(24 * 3_600);
 
@@ -101,22 +101,18 @@ impl Room {
 
     /// Handles a message of the type `groupchat`.
     pub(super) fn receive_groupchat(&mut self, incoming: &Incoming<'_>) -> Handled {
-        let sender = &incoming.sender;
-        let fingerprint = incoming.fingerprint.zip(sender.session);
-        if let Some((fingerprint, session)) = fingerprint {
-            let in_step = self.draft.fingerprints.iter().find(|(other, _)| *other == fingerprint);
-            let first = in_step.map(|(_, session)| *session).or_else(|| self.journal.sender_of(fingerprint));
-            if first.is_some_and(|first| first != session) {
-                // The client has lost its connection before the acknowledgement, and repeats the message.
-                return Ok(());
-            }
+        if self.is_sent_again(incoming) {
+            return Ok(());
         }
+        let sender = &incoming.sender;
         let occupant = self.sending_occupant(sender)?;
         let (address, role) = (occupant.address.clone(), occupant.role);
+        // First, since a message that is refused can have caused a search as well.
+        self.limit_rate(incoming)?;
         require(role >= Role::Participant, StanzaCondition::Forbidden, "you have no voice in this room")?;
         let element = self.reflected_message(incoming)?;
         self.check_disk()?;
-        self.limit_rate(incoming)?;
+        let mut has_lost_subject = false;
         if let Some(subject) = new_subject(&element) {
             let is_allowed = role == Role::Moderator || self.settings.options.participants_change_subject;
             require(is_allowed, StanzaCondition::Forbidden, "only moderators can change the subject")?;
@@ -128,11 +124,37 @@ impl Room {
                 Some(Subject { text, address: address.clone(), user, stamp: self.facts.now });
             self.draft.has_new_settings = true;
         } else {
-            self.retract_own(incoming)?;
+            has_lost_subject = self.retract_own(incoming)?;
         }
         self.publish_message(address.into(), Some(sender), element);
-        self.draft.fingerprints.extend(fingerprint);
+        if has_lost_subject {
+            self.broadcast(self.subject_message());
+        }
+        self.record_fingerprint(incoming);
         Ok(())
+    }
+
+    /// Whether the client has lost its connection before the acknowledgement, and repeats the message.
+    pub(super) fn is_sent_again(&self, incoming: &Incoming<'_>) -> bool {
+        let Some((fingerprint, session)) = incoming.fingerprint.zip(incoming.sender.session) else {
+            return false;
+        };
+        let in_step = self.draft.fingerprints.iter().find(|(other, _)| *other == fingerprint);
+        let first = in_step.map(|(_, session)| *session).or_else(|| self.journal.sender_of(fingerprint));
+        first.is_some_and(|first| first != session)
+    }
+
+    pub(super) fn record_fingerprint(&mut self, incoming: &Incoming<'_>) {
+        self.draft.fingerprints.extend(incoming.fingerprint.zip(incoming.sender.session));
+    }
+
+    /// Removes the subject if it is the one that `author` has set with this message. Returns whether it is.
+    pub(super) fn retract_subject(&mut self, message: &Element, author: Option<&BareJid>) -> bool {
+        let Some(text) = new_subject(message).map(Element::text) else { return false };
+        let is_current = |subject: &mut Subject| subject.text == text && Some(&subject.user) == author;
+        let is_removed = self.settings.subject.take_if(is_current).is_some();
+        self.draft.has_new_settings |= is_removed;
+        is_removed
     }
 
     /// Whether the room has an archive (XEP-0313). Without one, it stores only its history.
@@ -203,7 +225,8 @@ impl Room {
         self.history.extend(Some(message).filter(|message| message.is_history));
         let bytes =
             |room: &Room| room.history.iter().map(|message| message.archived.xml.len()).sum::<usize>();
-        while self.history.len() > self.history_limit() || bytes(self) > MAX_HISTORY_BYTES {
+        // Not the limit of the room, which its owner can raise again.
+        while self.history.len() > self.facts.config.rooms.history || bytes(self) > MAX_HISTORY_BYTES {
             self.history.pop_front();
         }
     }
@@ -250,11 +273,19 @@ impl Room {
     /// Removes the oldest messages if there are more than the room keeps.
     pub(super) fn limit_archive(&mut self) {
         // Not `is_archived`: an operator who turns archives off for a while does not delete them.
-        let limit = match self.settings.options.is_archived {
-            true => self.facts.config.rooms.archive_messages,
-            false => self.history_limit() as u64,
+        let end = self.head.messages.end;
+        let first = match self.settings.options.is_archived {
+            true => end.saturating_sub(self.facts.config.rooms.archive_messages),
+            // By the history and not by a count, which would include the markers between its messages.
+            false => self
+                .history
+                .iter()
+                .rev()
+                .take(self.history_limit())
+                .next_back()
+                .map_or(end, RoomMessage::number),
         };
-        self.remove_messages_before(self.head.messages.end.saturating_sub(limit));
+        self.remove_messages_before(first);
     }
 
     /// Removes messages from the archive. Their rows are deleted in the following steps.

@@ -4,15 +4,17 @@
 //! do directly.
 
 use althing_proto::form::{Field, Form, FormKind};
-use althing_proto::jid::Jid;
+use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::{Affiliation, Role};
 use althing_proto::ns;
 use althing_proto::stanza::{MessageType, StanzaCondition};
 use althing_proto::xml::Element;
 
-use super::occupants::{Cause, Occupant};
-use super::rights::AffiliationChange;
+use super::occupants::{Cause, Occupant, Review};
+use super::rights::{AffiliationChange, Member, UNAPPROVED};
 use super::{Handled, Incoming, Room, Sender, bad_request, require, text_element};
+use crate::core::room_events::Notice;
+use crate::core::shared_stanza::SharedStanza;
 
 /// The `FORM_TYPE` of a request for voice.
 const VOICE: &str = "http://jabber.org/protocol/muc#request";
@@ -60,7 +62,8 @@ impl Room {
             StanzaCondition::RecipientUnavailable,
             "nobody who can approve this is in the room now",
         )?;
-        self.send_to_each(&clients, self.own_message(MessageType::Normal, [form.to_element()]));
+        let message = SharedStanza::from(self.own_message(MessageType::Normal, [form.to_element()]));
+        clients.iter().for_each(|client| self.notify(client, Notice::Stanzas(vec![message.clone()])));
         Ok(())
     }
 
@@ -135,7 +138,11 @@ impl Room {
         // Strangers must not fill the list, because the admins need it for bans.
         let has_room = self.members.len() < self.facts.config.rooms.affiliations / 2;
         if self.affiliation(&sender.user) >= Affiliation::Member || is_open && has_room && !is_muted() {
-            return self.add_registration(&sender.jid, &nick, None);
+            let reason = match self.members.get(&sender.user) {
+                Some(member) => member.reason.clone(),
+                None => Some(UNAPPROVED.to_owned()),
+            };
+            return self.add_registration(&sender.jid, &nick, reason, None);
         }
         let address = self.address_for(&nick)?;
         let is_free = !self.reserved.contains_key(address.resource().as_str());
@@ -159,12 +166,34 @@ impl Room {
         let is_applicant = self.affiliation(&user.to_bare()) <= Affiliation::Member;
         require(is_applicant, StanzaCondition::NotAllowed, "this user is an admin or owner already")?;
         let actor = self.nicks.get(&sender.jid).cloned();
-        self.add_registration(&user, form.value(NICK).unwrap_or_default(), actor.as_deref())
+        self.add_registration(&user, form.value(NICK).unwrap_or_default(), None, actor.as_deref())
     }
 
-    fn add_registration(&mut self, user: &Jid, nick: &str, actor: Option<&str>) -> Handled {
+    fn add_registration(
+        &mut self,
+        user: &Jid,
+        nick: &str,
+        reason: Option<String>,
+        actor: Option<&str>,
+    ) -> Handled {
         let (user, nick) = (user.to_bare(), Some(self.address_for(nick)?.resource().as_str().to_owned()));
         let affiliation = self.affiliation(&user).max(Affiliation::Member);
-        self.change_affiliations(&[AffiliationChange { user, affiliation, nick, reason: None }], actor)
+        self.change_affiliations(&[AffiliationChange { user, affiliation, nick, reason }], actor)
+    }
+
+    /// Ends the registrations that no admin has approved, if the room is members-only. Otherwise everybody could secure a place in
+    /// a private room while it is still open.
+    pub(super) fn review_registrations(&mut self) {
+        if self.settings.options.is_members_only {
+            let unapproved = self.members.values().filter(|member| member.is_unapproved());
+            self.reviews.extend(unapproved.map(|member| Review::Registration(member.user.clone())));
+        }
+    }
+
+    pub(super) fn end_unapproved_registration(&mut self, user: BareJid) {
+        if self.settings.options.is_members_only && self.members.get(&user).is_some_and(Member::is_unapproved)
+        {
+            self.change_affiliation(&AffiliationChange::new(user, Affiliation::None), None);
+        }
     }
 }

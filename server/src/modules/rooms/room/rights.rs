@@ -11,7 +11,7 @@ use althing_proto::stanza::{MessageType, StanzaCondition};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
-use super::occupants::Cause;
+use super::occupants::{Cause, Review};
 use super::{Handled, Room, Sender, bad_request, limit_size, require, text_element};
 
 /// Maximum number of changes in one request.
@@ -20,6 +20,10 @@ pub(super) const MAX_ITEMS: usize = 100;
 const MAX_REASON_BYTES: usize = 1_024;
 /// Maximum size of the hats of a user in bytes.
 const MAX_HATS_BYTES: usize = 1_024;
+
+/// The reason of a membership that its user has obtained alone, by registering with an open room. Admins see it in the list, and
+/// replace it by confirming the membership. Stored members have this text, so it never changes.
+pub(super) const UNAPPROVED: &str = "Registered without approval";
 
 /// The affiliation of a user. The store has it in this form, so the fields never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +56,11 @@ impl Member {
 
     pub(super) fn is_banned(&self) -> bool {
         self.affiliation == Affiliation::Outcast
+    }
+
+    /// Whether the user is a member only by its own registration. That brings no rights that an admin would have to grant.
+    pub(super) fn is_unapproved(&self) -> bool {
+        self.affiliation == Affiliation::Member && self.reason.as_deref() == Some(UNAPPROVED)
     }
 
     /// XEP-0317 §3.1.
@@ -140,7 +149,13 @@ impl Room {
         let ban = || {
             self.members.get(&BareJid::from_parts(None, user.domain())).filter(|domain| domain.is_banned())
         };
-        self.members.get(user).or_else(ban).map_or(Affiliation::None, |member| member.affiliation)
+        // Such a registration has ended with the change of the room, even if its row is still to be deleted.
+        let is_void = |member: &Member| self.settings.options.is_members_only && member.is_unapproved();
+        self.members
+            .get(user)
+            .filter(|member| !is_void(member))
+            .or_else(ban)
+            .map_or(Affiliation::None, |member| member.affiliation)
     }
 
     /// The affiliation whose rights a sender has for requests.
@@ -155,13 +170,18 @@ impl Room {
     }
 
     /// §5.1.2.
-    pub(super) fn default_role(&self, affiliation: Affiliation) -> Role {
+    pub(super) fn default_role(&self, user: &BareJid) -> Role {
         let options = &self.settings.options;
-        match affiliation {
+        match self.affiliation(user) {
             Affiliation::Owner | Affiliation::Admin => Role::Moderator,
             Affiliation::Outcast => Role::None,
             Affiliation::None if options.is_members_only => Role::None,
             Affiliation::None if options.is_moderated => Role::Visitor,
+            Affiliation::Member
+                if options.is_moderated && self.members.get(user).is_some_and(Member::is_unapproved) =>
+            {
+                Role::Visitor
+            }
             Affiliation::Member | Affiliation::None => Role::Participant,
         }
     }
@@ -358,22 +378,23 @@ impl Room {
         Ok(())
     }
 
-    fn change_affiliation(&mut self, change: &AffiliationChange, actor: Option<&str>) {
+    pub(super) fn change_affiliation(&mut self, change: &AffiliationChange, actor: Option<&str>) {
         let AffiliationChange { user, affiliation, nick, reason } = change;
+        let old_role = self.default_role(user);
         let old = self.take_member(user).unwrap_or_else(|| Member::new(user.clone(), Affiliation::None));
         let mut member = Member { reason: reason.clone(), ..Member::new(user.clone(), *affiliation) };
         if *affiliation >= Affiliation::Member {
             member.nick = nick.clone().or(old.nick).filter(|nick| !nick.is_empty());
             member.hats = old.hats;
         }
-        let item = member.item(ns::MUC_USER, false);
         if *affiliation != Affiliation::None {
-            self.put_member(member);
+            self.put_member(member.clone());
         }
-        if old.affiliation == *affiliation {
+        // The approval of a registration changes only the role.
+        let role = self.default_role(user);
+        if old.affiliation == *affiliation && role <= old_role {
             return;
         }
-        let role = self.default_role(self.affiliation(user));
         let cause = Cause { actor, reason: reason.as_deref(), ..Cause::default() };
         let cause = match role {
             Role::None if self.affiliation(user) == Affiliation::Outcast => cause.with(Status::Banned),
@@ -386,20 +407,45 @@ impl Room {
             // A promotion takes no rights away, and a demotion gives none.
             self.set_role(
                 nick,
-                if *affiliation > old.affiliation { role.max(*current) } else { role.min(*current) },
+                if *affiliation >= old.affiliation { role.max(*current) } else { role.min(*current) },
                 &cause,
             );
         }
-        let concerns_member = old.affiliation.max(*affiliation) >= Affiliation::Member;
-        if !is_shown && concerns_member && self.settings.options.is_non_anonymous {
-            // §10.3: clients learn whom they have to encrypt for.
-            self.broadcast(self.own_message(MessageType::Normal, [muc::user_element([item.clone()], &[])]));
+        if !is_shown && old.affiliation.max(*affiliation) >= Affiliation::Member {
+            self.announce_affiliation(&member);
         }
         if present.is_empty() && old.affiliation >= Affiliation::Member {
             // §18.1. Without the reason, so that nobody can write to strangers in this way.
-            let notice = muc::user_element([item], &[Status::AffiliationChanged]);
+            let notice = muc::user_element([member.item(ns::MUC_USER, false)], &[Status::AffiliationChanged]);
             self.draft.routed.push(self.own_message(MessageType::Headline, [notice]).with_to(user.clone()));
         }
+    }
+
+    /// §10.3: tells the clients in a non-anonymous room whom they have to encrypt for.
+    pub(super) fn announce_affiliation(&mut self, member: &Member) {
+        if self.settings.options.is_non_anonymous {
+            let notice = muc::user_element([member.item(ns::MUC_USER, false)], &[]);
+            self.broadcast(self.own_message(MessageType::Normal, [notice]));
+        }
+    }
+
+    /// The users that the occupants know as members.
+    pub(crate) fn known_members(&self) -> impl Iterator<Item = &BareJid> {
+        let are_known = self.settings.options.is_non_anonymous && !self.occupants.is_empty();
+        self.members
+            .values()
+            .filter(move |member| are_known && !member.is_banned())
+            .map(|member| &member.user)
+    }
+
+    /// Whether a user has an affiliation or a ban of its own.
+    pub(crate) fn has_affiliation(&self, user: &BareJid) -> bool {
+        self.members.contains_key(user)
+    }
+
+    /// Tells the occupants of a member whose affiliation has ended with its account.
+    pub(crate) fn announce_deleted_member(&mut self, user: BareJid) {
+        self.reviews.push_back(Review::Deleted(user));
     }
 
     /// The nicknames of a user in the room, each with its role.

@@ -80,7 +80,8 @@ function administer(node, command, ...more) {
 function findHost() {
   administer(nodes[0], "create", "--owner", owner.jid);
   const name = administer(nodes[0], "show").summary.node;
-  administer(nodes[0], "destroy");
+  // Ends the empty room without a tombstone, so that a client can create it.
+  administer(nodes[0], "set", "persistentroom=false");
   return nodes.find((node) => node.name === name);
 }
 

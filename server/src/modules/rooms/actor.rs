@@ -19,8 +19,9 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
 use super::publisher::Publisher;
-use super::room::{Facts, Incoming, Room, Sender, Step, retracted_id};
+use super::room::{Facts, Found, Incoming, Room, Sender, Step};
 use super::stored::{self, Interruption};
+use super::{private_copies, search};
 use crate::auth::anonymous::is_anonymous;
 use crate::config::Creators;
 use crate::core::context::NodeContext;
@@ -29,13 +30,13 @@ use crate::core::room_events::Publication;
 use crate::routing::rooms::host_of;
 use crate::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, Refusals, Request};
 use crate::routing::{drive, spawn_effects};
-use crate::storage::{CommitRoom, GetRoomHead, RoomRequestId, StorageError};
+use crate::storage::{GetRoomHead, RoomRequestId, StorageError};
 
 /// Interval at which a room compares its occupants with the route table, and deletes expired events.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before a room is read again after a failure of the store, and before undelivered events are announced again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a room waits until its private messages and invitations are stored.
+/// How long a room waits until its invitations are stored.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a broadcast, a large room pauses this long for each occupant. Under load its steps then get larger, instead of following
 /// each other faster than the sessions can process them.
@@ -83,11 +84,21 @@ struct Actor<'a> {
     refusal: Option<StorageError>,
     /// The number of occupants that the metrics include.
     counted: usize,
+    /// The members that the occupants knew when the room was interrupted. The deletion of an account removes its row without the room.
+    former_members: BTreeSet<BareJid>,
 }
 
 /// Runs the room `jid` until it has nothing to do, or until it belongs to another node.
 pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::Receiver<Envelope>) {
-    let mut actor = Actor { node, jid, mailbox, envelopes: VecDeque::new(), refusal: None, counted: 0 };
+    let mut actor = Actor {
+        node,
+        jid,
+        mailbox,
+        envelopes: VecDeque::new(),
+        refusal: None,
+        counted: 0,
+        former_members: BTreeSet::new(),
+    };
     while let Err(interruption) = Box::pin(actor.serve()).await {
         debug!(%jid, reason = %interruption, "a room is interrupted");
         match interruption {
@@ -110,8 +121,20 @@ impl Actor<'_> {
     /// Reads the room, and handles requests until it has nothing to do.
     async fn serve(&mut self) -> Result<(), Interruption> {
         self.check_host().await?;
-        let mut node_changes = self.node.routes.losses();
-        let (mut room, mut publisher) = self.take_over().await?;
+        let node_changes = self.node.routes.losses();
+        let (mut room, publisher) = self.take_over().await?;
+        let result = self.run_steps(&mut room, publisher, node_changes).await;
+        self.former_members.extend(room.known_members().filter(|_| result.is_err()).cloned());
+        result
+    }
+
+    /// `node_changes` is the number of lost nodes before the room was read.
+    async fn run_steps(
+        &mut self,
+        room: &mut Room,
+        mut publisher: Publisher,
+        mut node_changes: u64,
+    ) -> Result<(), Interruption> {
         let mut is_taken_over = room.occupant_count() > 0;
         let mut next_upkeep = Instant::now() + UPKEEP_INTERVAL;
         loop {
@@ -120,16 +143,16 @@ impl Actor<'_> {
             if node_changes != self.node.routes.losses() {
                 // Another node may have had the room in between.
                 node_changes = self.node.routes.losses();
-                self.check_revision(&room).await?;
+                self.check_revision(room).await?;
                 next_upkeep = Instant::now();
             }
             let is_upkeep = Instant::now() >= next_upkeep;
             if is_upkeep {
                 next_upkeep = Instant::now() + UPKEEP_INTERVAL;
-                self.check_occupants(&mut room, &mut publisher);
+                self.check_occupants(room, &mut publisher);
             }
-            self.decide(&mut room).await?;
-            self.complete_step(&mut room, &mut publisher).await?;
+            self.decide(room).await?;
+            self.complete_step(room, &mut publisher).await?;
             if is_upkeep && std::mem::take(&mut is_taken_over) {
                 // A session that the previous node has let in can have learned this only after the first events of this node.
                 publisher
@@ -156,8 +179,14 @@ impl Actor<'_> {
             // The store can be ahead of the route table, which would lack the latest occupants, or the room's new node.
             self.update_routes().await?;
             self.check_host().await?;
-            self.commit(claim).await?;
+            stored::commit(self.node, claim, None).await?;
             self.node.metrics.rooms.loads.inc();
+        }
+        for user in self.former_members.iter().filter(|user| self.node.serves(user.domain().as_str())) {
+            // Others are missing because the step that has added them was not committed.
+            if !room.has_affiliation(user) && !search::has_account(self.node, user).await? {
+                room.announce_deleted_member(user.clone());
+            }
         }
         let mut publisher = Publisher::new(self.node, &room);
         self.check_occupants(&mut room, &mut publisher);
@@ -186,10 +215,6 @@ impl Actor<'_> {
     async fn check_revision(&self, room: &Room) -> Result<(), Interruption> {
         let head = self.node.storage.ask(GetRoomHead { room: self.jid.clone() }).await?;
         if head.map(|head| head.revision) == room.revision() { Ok(()) } else { Err(Interruption::Outdated) }
-    }
-
-    async fn commit(&self, commit: CommitRoom) -> Result<(), Interruption> {
-        if self.node.storage.run(commit).await? { Ok(()) } else { Err(Interruption::Outdated) }
     }
 
     fn facts(&self) -> Facts {
@@ -228,7 +253,8 @@ impl Actor<'_> {
             while let Envelope { batch, decided, .. } = &self.envelopes[at]
                 && let Some((number, request)) = batch.requests.get(*decided)
             {
-                if room.is_step_full() {
+                let needs_commit = matches!(request, Request::Stanza { stanza, .. } if stanza.stanza().is_some_and(|it| room.needs_commit_before(it)));
+                if room.is_step_full() || needs_commit {
                     return Ok(());
                 }
                 let id = RoomRequestId { node: batch.node, started: batch.started, number: *number };
@@ -257,13 +283,17 @@ impl Actor<'_> {
                 if self.is_outdated_presence(room, jid, *session, stanza) {
                     return Ok(None);
                 }
-                let retracted = match retracted_id(stanza) {
-                    Some(id) => stored::message(self.node, self.jid, id).await?,
-                    None => None,
+                let mut incoming = Incoming {
+                    stanza,
+                    sender: self.sender(jid, *session),
+                    bytes: shared.xml().len(),
+                    request: id,
+                    fingerprint: *fingerprint,
+                    is_repeated,
+                    found: Found::default(),
                 };
-                let (bytes, fingerprint) = (shared.xml().len(), *fingerprint);
-                let sender = self.sender(jid, *session);
-                room.receive(&Incoming { stanza, sender, bytes, fingerprint, is_repeated, retracted });
+                incoming.found = search::find(self.node, self.jid, room, &incoming).await?;
+                room.receive(&incoming);
             }
             Request::Attendance { jid, session, attendance } => {
                 // The answer has to go to the node to which the session has just moved.
@@ -333,11 +363,13 @@ impl Actor<'_> {
         publisher: &mut Publisher,
     ) -> Result<(), Interruption> {
         let node = self.node;
-        let Step { commit, publication, routed, reads, messages } = room.finish_step()?;
+        private_copies::store(node, self.jid, room).await?;
+        let Step { commit, tombstone, publication, routed, reads, messages } = room.finish_step()?;
         if let Some(commit) = commit {
-            self.commit(commit).await?;
+            stored::commit(node, commit, tombstone).await?;
         }
         self.refusal = None;
+        self.former_members.clear();
         self.count_occupants(room.occupant_count());
         node.metrics.rooms.messages.inc_by(messages);
         let is_broadcast = publication.is_for_all();

@@ -5,7 +5,9 @@
 //! | `mod.rs` | the service: its description, and the list of public rooms |
 //! | `host.rs` | the rooms that this node runs |
 //! | `actor.rs` | runs one room: takes requests, commits their effects, then publishes them |
-//! | `stored.rs` | reads a room, its archive and its vCard from the store |
+//! | `stored.rs` | reads a room, its archive and its vCard from the store, and commits its steps |
+//! | `search.rs` | looks up the message that a stanza retracts, and the users that it invites |
+//! | `private_copies.rs` | stores private messages in the accounts of their receivers |
 //! | `publisher.rs` | sends the events of a room to the nodes of its occupants |
 //! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
 //! | `options.rs` | PURE: the configuration of a room, and its form |
@@ -17,8 +19,10 @@ mod commands;
 mod host;
 pub mod operator;
 mod options;
+mod private_copies;
 mod publisher;
 mod room;
+mod search;
 mod stored;
 
 use std::sync::Arc;
@@ -40,9 +44,9 @@ use crate::core::context::{NodeContext, State};
 use crate::core::effect::Effect;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};
 use crate::core::session::SessionState;
-use crate::routing::rooms::is_room;
 use crate::routing::rooms::listeners::RoomListeners;
 use crate::routing::rooms::requests::{self, LocalRooms, Request, RoomQueues};
+use crate::routing::rooms::{ClientRates, is_room};
 use crate::storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms};
 
 pub use host::{submit, supervise};
@@ -82,6 +86,7 @@ impl Module for Rooms {
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
         state.add(RoomQueues::default());
         state.add(RoomListeners::default());
+        state.add(ClientRates::default());
         state.add(host::RunningRooms::default());
         state.add(LocalRooms(submit));
         Ok(())

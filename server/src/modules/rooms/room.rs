@@ -7,7 +7,10 @@
 //! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
 //! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
 //! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
-//! | `forwarding.rs` | private messages, invitations and requests to occupants (§7.5, §7.8) |
+//! | `corrections.rs` | which messages are versions of the same one (XEP-0308) |
+//! | `private.rs` | private messages (§7.5) |
+//! | `invitations.rs` | invitations and their refusals (§7.8.2) |
+//! | `forwarding.rs` | requests to occupants, their answers, and errors (§17.4) |
 //! | `rights.rs` | roles and affiliations (§8 to §10) |
 //! | `applications.rs` | requests for voice and registration (§7.10, §7.13) |
 //! | `lifecycle.rs` | creation, configuration and destruction (§10) |
@@ -15,12 +18,15 @@
 //! | `journal.rs` | the stored events of the last minutes |
 
 mod applications;
+mod corrections;
 mod forwarding;
+mod invitations;
 mod journal;
 mod lifecycle;
 mod messages;
 mod occupants;
 mod presence;
+mod private;
 mod queries;
 mod retraction;
 mod rights;
@@ -40,17 +46,20 @@ use althing_proto::xml::{Element, name};
 
 use super::stored::Interruption;
 use crate::config::Config;
-use crate::core::rate_limit::RateLimit;
 use crate::core::room_events::{Event, Notice, Publication, StoredEvents};
 use crate::core::shared_stanza::SharedStanza;
-use crate::storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId};
+use crate::routing::rooms::rates::{Cost, Rates};
+use crate::storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
+pub(super) use corrections::{Version, versions_of};
+pub(super) use invitations::invitees;
 use journal::Journal;
 use lifecycle::Phase;
 pub(super) use lifecycle::Settings;
-pub(super) use messages::EXPIRY_SLACK;
+pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES};
 use occupants::{Occupant, Review};
+pub(super) use private::PrivateCopy;
 pub(super) use queries::{Read, Wanted};
-pub(super) use retraction::retracted_id;
+pub(super) use retraction::{Retracted, retracted_id, tombstone_of};
 pub use rights::{Hat, Member};
 
 /// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, or reads.
@@ -60,10 +69,10 @@ const STEP_ROWS: usize = 256;
 const STEP_READS: usize = 16;
 /// Maximum size of one answer in bytes. With the rest of its step, it has to fit into a task for another node.
 const MAX_ANSWER_BYTES: usize = 2 << 20;
+/// Maximum size in bytes of an id that the room copies into other stanzas.
+const MAX_ID_BYTES: usize = 1_024;
 /// Maximum number of nodes whose last request is remembered.
 const MAX_REQUESTING_NODES: usize = 256;
-/// A stanza counts for the rate limit once for each of this many bytes.
-const RATE_UNIT_BYTES: usize = 4 << 10;
 
 /// The result of a request: the error is for its sender.
 type Handled<T = ()> = Result<T, StanzaError>;
@@ -97,12 +106,22 @@ pub(super) struct Incoming<'a> {
     pub(super) stanza: &'a Stanza,
     pub(super) sender: Sender,
     pub(super) bytes: usize,
+    /// Stays the same if the sender's node repeats the stanza.
+    pub(super) request: RoomRequestId,
     /// Stays the same if the client sends the message again.
     pub(super) fingerprint: Option<StanzaId>,
     /// Whether the room has committed the effects of the stanza before. Its answers may be lost.
     pub(super) is_repeated: bool,
+    pub(super) found: Found,
+}
+
+/// What the store and the route table say about the messages and users that a stanza names.
+#[derive(Default)]
+pub(super) struct Found {
     /// The stored message with the [`retracted_id`] of the stanza.
-    pub(super) retracted: Option<RoomMessage>,
+    pub(super) retracted: Option<Retracted>,
+    /// For each of its [`invitees`], the address that gets the invitation, or the reason why none does.
+    pub(super) invitees: HashMap<Jid, Result<Jid, StanzaCondition>>,
 }
 
 impl Incoming<'_> {
@@ -120,13 +139,16 @@ pub(super) struct Rows {
     pub(super) members: Vec<Member>,
     pub(super) occupants: Vec<Occupant>,
     pub(super) events: Vec<StoredEvents>,
-    /// The latest messages.
+    /// The messages for the history, and the last one.
     pub(super) messages: Vec<RoomMessage>,
+    pub(super) tombstone: Option<RoomTombstone>,
 }
 
 /// The results of a step. Nothing else may happen before the commit has succeeded.
 pub(super) struct Step {
     pub(super) commit: Option<CommitRoom>,
+    /// The tombstone to commit with it, if the step has destroyed the room.
+    pub(super) tombstone: Option<RoomTombstone>,
     pub(super) publication: Publication,
     /// Stanzas for the router.
     pub(super) routed: Vec<Stanza>,
@@ -141,6 +163,10 @@ pub(super) struct Step {
 struct Draft {
     changes: Vec<RoomChange>,
     has_new_settings: bool,
+    has_new_tombstone: bool,
+    /// Whether the events are stored even if no other row changes.
+    has_private_messages: bool,
+    private_copies: Vec<PrivateCopy>,
     changed_members: BTreeSet<BareJid>,
     changed_occupants: BTreeSet<String>,
     events: Vec<Event>,
@@ -160,6 +186,10 @@ pub(super) struct Room {
     /// Whether the store has the head.
     is_stored: bool,
     settings: Settings,
+    /// The name that the store has in its list of public rooms.
+    listing: Option<String>,
+    /// What remains of the destroyed room with this address.
+    tombstone: Option<RoomTombstone>,
     members: BTreeMap<BareJid, Member>,
     /// The owner of each reserved nickname.
     reserved: HashMap<String, BareJid>,
@@ -171,13 +201,19 @@ pub(super) struct Room {
     shown: BTreeSet<String>,
     /// Occupants to examine before the next request. There can be more than fit into a step.
     reviews: VecDeque<Review>,
+    /// Whether the room may have become small enough to show occupants that it has hidden.
+    may_show_more: bool,
     history: VecDeque<RoomMessage>,
+    /// The tombstones of retracted messages that are still to be stored. There can be more than fit into a step.
+    retracted: VecDeque<RoomMessage>,
+    /// The tags of the latest forwarded requests that are answered.
+    answered: VecDeque<StanzaId>,
     /// The time of the last stored message.
     last_stamp: Option<Timestamp>,
     journal: Journal,
     /// See [`Publication::required`].
     required: u64,
-    rates: RateLimit<BareJid>,
+    rates: Rates<BareJid>,
     draft: Draft,
 }
 
@@ -194,18 +230,23 @@ impl Room {
             facts,
             is_stored,
             settings: rows.settings.unwrap_or_default(),
+            listing: None,
+            tombstone: rows.tombstone,
             members: BTreeMap::new(),
             reserved: HashMap::new(),
             occupants: BTreeMap::new(),
             nicks: HashMap::new(),
             shown: BTreeSet::new(),
             reviews: VecDeque::new(),
+            may_show_more: false,
             history: VecDeque::new(),
+            retracted: VecDeque::new(),
+            answered: VecDeque::new(),
             last_stamp: rows.messages.last().map(|message| message.archived.stamp),
             journal: Journal::default(),
             required: head.last_events,
             head,
-            rates: RateLimit::new(1, 1),
+            rates: Rates::default(),
             draft: Draft::default(),
         };
         rows.members.into_iter().for_each(|member| room.put_member(member));
@@ -213,8 +254,10 @@ impl Room {
         rows.messages.into_iter().for_each(|message| room.add_to_history(message));
         rows.events.iter().for_each(|events| room.journal.add(events));
         room.draft = Draft::default();
+        room.listing = room.public_name();
         // The previous node may have ended in the middle of a review.
         room.review_all();
+        room.review_registrations();
         room
     }
 
@@ -237,8 +280,7 @@ impl Room {
 
     pub(super) fn begin_step(&mut self, facts: Facts) {
         self.facts = facts;
-        let limits = &self.facts.config.rooms;
-        self.rates.set(limits.message_burst, limits.messages_per_minute * 60);
+        self.tombstone.take_if(|tombstone| tombstone.until <= self.facts.now);
         self.unlock_if_overdue();
     }
 
@@ -261,7 +303,7 @@ impl Room {
     pub(super) fn receive(&mut self, incoming: &Incoming<'_>) {
         let handled = match (incoming.stanza.kind(), incoming.nick()) {
             (Kind::Presence(PresenceType::Available), _) => self.receive_presence(incoming),
-            // Forwarded stanzas and the answers to queries are not committed, so these are handled again.
+            // Invitations, forwarded requests and the answers to queries are not committed, so these are handled again.
             (Kind::Presence(_) | Kind::Message(MessageType::Groupchat), _) if incoming.is_repeated => Ok(()),
             (Kind::Presence(PresenceType::Unavailable), _) => return self.exit(incoming),
             (Kind::Presence(PresenceType::Error) | Kind::Message(MessageType::Error), _) => {
@@ -269,9 +311,10 @@ impl Room {
             }
             // Probes and subscriptions neither enter nor leave a room (§17.3).
             (Kind::Presence(_), _) => Ok(()),
+            (Kind::Message(_), Some(_)) if incoming.is_repeated => Ok(()),
             (Kind::Iq(IqType::Result | IqType::Error), _) => return self.forward_answer(incoming),
             (Kind::Iq(_), Some(nick)) => self.forward_request(incoming, nick),
-            _ if !self.exists_for(&incoming.sender) => Err(not_found()),
+            _ if !self.exists_for(&incoming.sender) => Err(self.absence()),
             (Kind::Iq(_), None) => self.receive_request(incoming),
             (Kind::Message(_), Some(nick)) => self.forward_private_message(incoming, nick),
             (Kind::Message(MessageType::Groupchat), None) => self.receive_groupchat(incoming),
@@ -281,31 +324,40 @@ impl Room {
             (Kind::Message(_), None) => self.forward_invitations(incoming),
         };
         if let Err(error) = handled {
-            self.refuse(incoming, error);
+            self.refuse(incoming.stanza, error);
         }
     }
 
-    fn refuse(&mut self, incoming: &Incoming<'_>, error: StanzaError) {
-        let Some(answer) = incoming.stanza.error(error) else { return };
+    fn refuse(&mut self, request: &Stanza, error: StanzaError) {
+        let Some(answer) = request.error(error) else { return };
         let mut element = answer.element().clone();
         // Tells clients that the room has refused the stanza, and not an occupant or a server on the way (XEP-0410 §3.2).
-        element.children_mut().for_each(|error| error.set(name!("by"), self.jid.as_str()));
+        for error in element.children_mut() {
+            error.set(name!("by"), self.jid.as_str());
+            // RFC 6120 §8.3.3.5.
+            if let Some((gone, uri)) =
+                error.get_child_mut("gone", ns::STANZA_ERRORS).zip(self.alternative_uri())
+            {
+                gone.append_text_node(uri);
+            }
+        }
         if matches!(answer.kind(), Kind::Presence(_)) {
             element.append_child(Element::bare("x", ns::MUC));
         }
-        self.answer(incoming, Stanza::from_parts(answer.kind(), answer.from().cloned(), None, element));
+        self.answer(request, Stanza::from_parts(answer.kind(), answer.from().cloned(), None, element));
     }
 
     /// Sends an answer. It is committed with the step, unless the request can simply be handled again.
-    fn answer(&mut self, incoming: &Incoming<'_>, answer: Stanza) {
+    fn answer(&mut self, request: &Stanza, answer: Stanza) {
         let answer = SharedStanza::from(answer);
         if answer.xml().len() > MAX_ANSWER_BYTES {
             return self.refuse(
-                incoming,
+                request,
                 StanzaError::new(StanzaCondition::ResourceConstraint, "the answer is too large"),
             );
         }
-        let (to, is_stored) = (incoming.sender.jid.clone(), incoming.stanza.kind() != Kind::Iq(IqType::Get));
+        let Some(to) = request.from().cloned() else { return };
+        let is_stored = request.kind() != Kind::Iq(IqType::Get);
         self.emit(Event::Direct { to, notice: Notice::Stanzas(vec![answer]), is_stored });
     }
 
@@ -329,17 +381,26 @@ impl Room {
 
     /// Counts a stanza against `rooms.messages_per_minute`.
     fn limit_rate(&mut self, incoming: &Incoming<'_>) -> Handled {
-        let limits = &self.facts.config.rooms;
-        let (limit, mut units) = (
-            limits.messages_per_minute,
-            0..incoming.bytes.div_ceil(RATE_UNIT_BYTES).min(limits.message_burst as usize),
-        );
-        if limit == 0 || units.all(|_| self.rates.admit_as(incoming.sender.user.clone(), self.facts.now)) {
+        let (limits, cost) = (&self.facts.config.rooms, Cost::of(incoming.stanza, incoming.bytes));
+        if self.rates.admit(incoming.sender.user.clone(), cost, limits, self.facts.now) {
             return Ok(());
         }
-        let text =
-            format!("you are sending too fast: this room accepts {limit} stanzas a minute from each user");
+        let limit = cost.traffic.per_minute(limits);
+        let text = format!(
+            "you are sending too fast: this room accepts {limit} such stanzas a minute from each user"
+        );
         Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
+    }
+
+    /// Whether the store is to be searched for a stanza. All others wait meanwhile, so strangers cause no search, and occupants
+    /// only within their rate.
+    pub(super) fn deserves_search(&self, incoming: &Incoming<'_>) -> bool {
+        let Incoming { stanza, sender, bytes, .. } = incoming;
+        let (limits, now) = (&self.facts.config.rooms, self.facts.now);
+        self.is_moderator(sender)
+            || matches!(stanza.kind(), Kind::Message(_))
+                && self.nicks.contains_key(&sender.jid)
+                && self.rates.has_credit(sender.user.clone(), Cost::of(stanza, *bytes), limits, now)
     }
 
     fn check_disk(&self) -> Handled {
@@ -371,8 +432,13 @@ impl Room {
     /// Does the work that earlier requests have left, until it is done or the step is full.
     pub(super) fn continue_work(&mut self) {
         while !self.is_step_full() {
+            if let Some(tombstone) = self.retracted.pop_front() {
+                self.store_tombstone(tombstone);
+                continue;
+            }
             match self.reviews.pop_front() {
                 Some(review) => self.review(review),
+                None if self.may_show_more => self.review_hidden(),
                 None if self.is_abandoned() => self.delete_next_row(),
                 None => return,
             }
@@ -382,8 +448,11 @@ impl Room {
     /// Whether another step is necessary, even without a request.
     pub(super) fn has_work(&self) -> bool {
         !self.reviews.is_empty()
+            || !self.retracted.is_empty()
+            || self.may_show_more
             || self.is_abandoned()
             || self.head.deleted_messages < self.head.messages.start
+            || self.journal.is_expired(self.facts.now, self.settings.phase != Phase::Absent)
     }
 
     /// Whether the room has to keep running.
@@ -396,7 +465,7 @@ impl Room {
         let mut draft = std::mem::take(&mut self.draft);
         let mut changes = self.encode_changes(&mut draft)?;
         let mut publication = self.unnumbered(draft.events);
-        if publication.is_for_all() || !changes.is_empty() {
+        if publication.is_for_all() || draft.has_private_messages || !changes.is_empty() {
             changes.extend(self.store_events(&mut publication, draft.fingerprints)?);
         } else {
             // A step that has changed nothing needs no commit: another node would give the same answers.
@@ -415,16 +484,27 @@ impl Room {
         );
         let is_changed = !changes.is_empty() || self.head.is_active != self.is_active();
         let commit = is_changed.then(|| self.commit(changes));
-        Ok(Step { commit, publication, routed: draft.routed, reads: draft.reads, messages: draft.messages })
+        let tombstone = self.tombstone.as_ref().filter(|_| draft.has_new_tombstone).cloned();
+        Ok(Step {
+            commit,
+            tombstone,
+            publication,
+            routed: draft.routed,
+            reads: draft.reads,
+            messages: draft.messages,
+        })
     }
 
-    fn encode_changes(&self, draft: &mut Draft) -> Result<Vec<RoomChange>, Interruption> {
+    fn encode_changes(&mut self, draft: &mut Draft) -> Result<Vec<RoomChange>, Interruption> {
         let mut changes = std::mem::take(&mut draft.changes);
         if draft.has_new_settings {
             let settings = (self.settings.phase != Phase::Absent).then(|| serde_json::to_vec(&self.settings));
-            let is_listed = self.settings.phase == Phase::Open && self.settings.options.is_public;
             changes.push(RoomChange::Settings(settings.transpose()?.map(Into::into)));
-            changes.push(RoomChange::Listing(is_listed.then(|| self.name().to_owned())));
+            // Even the deletion of a row that does not exist would slow down each walk through the list.
+            if self.listing != self.public_name() {
+                self.listing = self.public_name();
+                changes.push(RoomChange::Listing(self.listing.clone()));
+            }
         }
         for user in std::mem::take(&mut draft.changed_members) {
             let member = self.members.get(&user);

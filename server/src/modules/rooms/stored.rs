@@ -1,4 +1,6 @@
-//! Reads a room, its archive and its vCard from the store.
+//! Reads a room, its archive and its vCard from the store, and commits its steps.
+
+use std::ops::ControlFlow;
 
 use futures_util::future::{try_join, try_join5};
 use serde::de::DeserializeOwned;
@@ -11,18 +13,20 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
 
-use super::room::{Read, Rows, Settings, Wanted};
+use super::room::{MAX_HISTORY_BYTES, Read, Rows, Settings, Wanted};
 use crate::core::context::NodeContext;
 use crate::core::own_xml;
 use crate::core::room_events::{Event, Notice};
 use crate::modules::archive::{described, results};
 use crate::storage::{
-    ArchiveEnds, ArchiveQuery, GetRoomHead, ReadRoomArchive, ReadRoomRows, RoomMessage, RoomPart,
-    StorageError,
+    ArchiveEnds, ArchiveQuery, CommitRoom, CreateOrEndRoom, GetRoomHead, GetRoomTombstone, MAX_PAGE,
+    ReadRoomArchive, ReadRoomRows, RoomChange, RoomMessage, RoomPart, RoomTombstone, StorageError,
 };
 
-/// The history is searched for among this many times as many messages. The others are reactions, read marks and the like.
-const HISTORY_SEARCH_FACTOR: usize = 5;
+/// The history is searched for in this many pages of up to 500 messages. The others are reactions, markers and the like.
+const MAX_HISTORY_PAGES: usize = 40;
+/// The first version of the protocol between nodes that has [`CreateOrEndRoom`] and tombstones.
+const TOMBSTONES_VERSION: u16 = 4;
 
 /// Why a room cannot continue with the state in its memory.
 #[derive(Debug, thiserror::Error)]
@@ -52,19 +56,96 @@ impl From<serde_json::Error> for Interruption {
 /// Reads all that a running room keeps in memory. The rows are of one moment only if the revision stays the same.
 pub(super) async fn load(node: &NodeContext, room: &BareJid) -> Result<Rows, Interruption> {
     let Some(head) = node.storage.ask(GetRoomHead { room: room.clone() }).await? else {
-        return Ok(Rows::default());
+        return Ok(Rows { tombstone: tombstone(node, room).await?, ..Rows::default() });
     };
-    let limit = u32::try_from(node.config().rooms.history * HISTORY_SEARCH_FACTOR).unwrap_or(u32::MAX);
-    let latest = ArchiveQuery { limit: limit.max(1), backwards: true, ..ArchiveQuery::default() };
     let (settings, members, occupants, events, messages) = try_join5(
         settings(node, room),
         decoded(node, room, RoomPart::Affiliations),
         decoded(node, room, RoomPart::Occupants),
-        decoded(node, room, RoomPart::EventsAfter(0)),
-        async { Ok(messages(node, room, latest).await?) },
+        // A search from the first number would walk over all deleted rows.
+        decoded(node, room, RoomPart::EventsAfter(head.expired_events)),
+        async { Ok(history(node, room).await?) },
     )
     .await?;
-    Ok(Rows { head: Some(head), settings, members, occupants, events, messages })
+    let tombstone = match settings.as_ref().is_some_and(Settings::is_in_use) {
+        true => None,
+        false => tombstone(node, room).await?,
+    };
+    Ok(Rows { head: Some(head), settings, members, occupants, events, messages, tombstone })
+}
+
+async fn tombstone(node: &NodeContext, room: &BareJid) -> Result<Option<RoomTombstone>, StorageError> {
+    match node.links.spoken() >= TOMBSTONES_VERSION {
+        true => node.storage.ask(GetRoomTombstone { room: room.clone() }).await,
+        false => Ok(None),
+    }
+}
+
+/// Commits a step. While a node runs an older release, a destroyed room leaves no tombstone.
+pub(super) async fn commit(
+    node: &NodeContext,
+    commit: CommitRoom,
+    tombstone: Option<RoomTombstone>,
+) -> Result<(), Interruption> {
+    let is_counted =
+        |change: &RoomChange| matches!(change, RoomChange::Created { .. } | RoomChange::Destroyed(_));
+    let creates_or_ends = tombstone.is_some() || commit.changes.iter().any(is_counted);
+    let is_made = match creates_or_ends && node.links.spoken() >= TOMBSTONES_VERSION {
+        true => node.storage.run(CreateOrEndRoom { commit, tombstone }).await?,
+        false => node.storage.run(commit).await?,
+    };
+    if is_made { Ok(()) } else { Err(Interruption::Outdated) }
+}
+
+/// The messages for the history and the last one, oldest first.
+async fn history(node: &NodeContext, room: &BareJid) -> Result<Vec<RoomMessage>, StorageError> {
+    let wanted = node.config().rooms.history;
+    let (mut messages, mut texts, mut bytes) = (Vec::new(), 0, 0);
+    let latest =
+        ArchiveQuery { limit: wanted.clamp(1, MAX_PAGE) as u32, backwards: true, ..ArchiveQuery::default() };
+    read_pages(node, room, latest, MAX_HISTORY_PAGES, |message| {
+        if message.is_history {
+            (texts, bytes) = (texts + 1, bytes + message.archived.xml.len());
+        }
+        if message.is_history || messages.is_empty() {
+            messages.push(message);
+        }
+        if texts >= wanted || bytes >= MAX_HISTORY_BYTES {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    })
+    .await?;
+    messages.reverse();
+    Ok(messages)
+}
+
+/// Passes the results of a query to `visit`, in the direction of the query. Its limit applies to the first page only.
+pub(super) async fn read_pages(
+    node: &NodeContext,
+    room: &BareJid,
+    mut query: ArchiveQuery,
+    max_pages: usize,
+    mut visit: impl FnMut(RoomMessage) -> ControlFlow<()>,
+) -> Result<(), StorageError> {
+    for _ in 0..max_pages {
+        // An unknown id belongs to a message that was deleted meanwhile, together with all earlier ones.
+        let Ok(mut page) =
+            node.storage.ask(ReadRoomArchive { room: room.clone(), query: query.clone() }).await?
+        else {
+            break;
+        };
+        if query.backwards {
+            page.messages.reverse();
+        }
+        let last = page.looked.or(page.messages.last().map(|message| message.archived.id));
+        let is_done = page.messages.into_iter().try_for_each(&mut visit).is_break() || page.complete;
+        let Some(last) = last.filter(|_| !is_done) else { break };
+        *(if query.backwards { &mut query.before } else { &mut query.after }) = vec![last];
+        query.limit = MAX_PAGE as u32;
+    }
+    Ok(())
 }
 
 /// The settings of a room, if it exists.

@@ -34,6 +34,12 @@ struct Entry {
     fingerprints: Vec<StanzaId>,
 }
 
+impl Entry {
+    fn is_expired(&self, now: Timestamp, exists: bool) -> bool {
+        now.since(self.stamp) >= if exists { RETENTION } else { RETENTION_AFTER_END }
+    }
+}
+
 impl Journal {
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -57,6 +63,11 @@ impl Journal {
         self.senders.get(&fingerprint).copied()
     }
 
+    /// Whether there are events, and all have expired.
+    pub(super) fn is_expired(&self, now: Timestamp, exists: bool) -> bool {
+        self.entries.back().is_some_and(|entry| entry.is_expired(now, exists))
+    }
+
     /// Adds the deletion of expired events to `changes`. It causes a commit of its own only when all have expired.
     pub(super) fn expire(
         &mut self,
@@ -65,9 +76,8 @@ impl Journal {
         head: &mut RoomHead,
         changes: &mut Vec<RoomChange>,
     ) {
-        let is_expired =
-            |entry: &Entry| now.since(entry.stamp) >= if exists { RETENTION } else { RETENTION_AFTER_END };
-        if changes.is_empty() && !self.entries.back().is_some_and(is_expired) {
+        let is_expired = |entry: &Entry| entry.is_expired(now, exists);
+        if changes.is_empty() && !self.is_expired(now, exists) {
             return;
         }
         for _ in 0..STEP_ROWS {

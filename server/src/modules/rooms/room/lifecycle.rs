@@ -19,10 +19,11 @@ use super::rights::{AffiliationChange, Member, check_reason, reason_in};
 use super::{Handled, Room, Sender, bad_request, not_found, require, text_element};
 use crate::modules::rooms::operator::{Change, RoomOption};
 use crate::modules::rooms::options::{FORM_TYPE, Options, PREFIX};
-use crate::storage::RoomChange;
+use crate::storage::{RoomChange, RoomTombstone};
 
 /// A new room that its owner has not configured opens with the default configuration after this time (§10.1.1).
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// The part of a room that rarely changes. It is stored as JSON, so fields can be added.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -37,6 +38,13 @@ pub(crate) struct Settings {
     creator: Option<BareJid>,
     /// The ids of messages and occupants are derived from it.
     pub(super) secret: [u8; 32],
+}
+
+impl Settings {
+    /// Whether the room exists and is not being destroyed.
+    pub(crate) fn is_in_use(&self) -> bool {
+        matches!(self.phase, Phase::Locked(_) | Phase::Open)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +99,38 @@ fn with_options(current: &Options, options: Vec<RoomOption>) -> Handled<Options>
     current.changed_by(&submission)
 }
 
+/// A part of an XMPP URI (RFC 5122 §2.2).
+fn percent_encoded(text: &str) -> String {
+    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encoded).collect()
+}
+
 impl Room {
+    /// The error for a sender for whom the room does not exist.
+    pub(super) fn absence(&self) -> StanzaError {
+        let Some(tombstone) = &self.tombstone else { return not_found() };
+        StanzaError::new(
+            StanzaCondition::Gone,
+            tombstone.reason.as_deref().unwrap_or("the room was destroyed"),
+        )
+    }
+
+    /// The room that replaces this destroyed one, as a URI (§16.7.1).
+    pub(super) fn alternative_uri(&self) -> Option<String> {
+        let room = self.tombstone.as_ref()?.alternative.as_ref()?;
+        let node = room.node().map(|node| percent_encoded(node.as_str()) + "@").unwrap_or_default();
+        Some(format!("xmpp:{node}{}?join", percent_encoded(room.domain().as_str())))
+    }
+
+    /// The name in the list of public rooms, if the room belongs there.
+    pub(super) fn public_name(&self) -> Option<String> {
+        (self.settings.phase == Phase::Open && self.settings.options.is_public)
+            .then(|| self.name().to_owned())
+    }
+
     /// Whether the room exists for a sender. A locked one does only for its owners (§7.2.10).
     pub(super) fn exists_for(&self, sender: &Sender) -> bool {
         match self.settings.phase {
@@ -119,6 +158,7 @@ impl Room {
         let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
         let (phase, creator) = (Phase::Locked(self.facts.now), Some(owner.clone()));
         self.settings = Settings { phase, creator, secret, ..Settings::default() };
+        self.tombstone = None;
         self.draft.has_new_settings = true;
         self.draft
             .changes
@@ -150,14 +190,15 @@ impl Room {
     }
 
     /// Handles an owner's request to configure or destroy the room.
-    pub(super) fn receive_owner_request(&mut self, query: &Element) -> Handled {
+    pub(super) fn receive_owner_request(&mut self, sender: &Sender, query: &Element) -> Handled {
         if let Some(request) = query.get_child("destroy", ns::MUC_OWNER) {
             let alternative = request.attr("jid").filter(|jid| !jid.is_empty()).map(Jid::new).transpose();
-            self.destroy(Destruction {
+            let destruction = Destruction {
                 alternative: alternative.map_err(|_| StanzaCondition::JidMalformed)?.map(Jid::into_bare),
                 password: check_reason(request.get_child("password", ns::MUC_OWNER).map(Element::text))?,
                 reason: reason_in(request)?,
-            });
+            };
+            self.destroy_on_request(destruction, Some(&sender.user));
             return Ok(());
         }
         let form = form_in(query)?;
@@ -191,10 +232,29 @@ impl Room {
         }
         self.limit_archive();
         self.review_all();
+        self.review_registrations();
     }
 
     pub(super) fn announce_change(&mut self, codes: &[Status]) {
         self.broadcast(self.own_message(MessageType::Groupchat, [muc::user_element([], codes)]));
+    }
+
+    /// Destroys the room, and leaves a tombstone if it was open. Otherwise the first client that was offline and has a bookmark
+    /// would create the room again, and its user would own it.
+    fn destroy_on_request(&mut self, destruction: Destruction, destroyer: Option<&BareJid>) {
+        let (now, days) = (self.facts.now, self.facts.config.rooms.tombstone_days);
+        if self.settings.phase == Phase::Open && days > 0 {
+            self.tombstone = Some(RoomTombstone {
+                since: now,
+                until: now.after(DAY * days),
+                creator: self.settings.creator.clone(),
+                destroyer: destroyer.cloned(),
+                alternative: destruction.alternative.clone(),
+                reason: destruction.reason.clone(),
+            });
+            self.draft.has_new_tombstone = true;
+        }
+        self.destroy(destruction);
     }
 
     fn destroy(&mut self, destruction: Destruction) {
@@ -243,7 +303,7 @@ impl Room {
                 self.create(&owner, false)?;
                 self.configure(options);
             }
-            _ if !exists => return Err(not_found()),
+            _ if !self.settings.is_in_use() => return Err(not_found()),
             Change::Configure(options) => self.configure(with_options(&self.settings.options, options)?),
             Change::Affiliate { user, affiliation, reason } => {
                 let change =
@@ -261,7 +321,8 @@ impl Room {
                 );
             }
             Change::Destroy { alternative, reason } => {
-                self.destroy(Destruction { alternative, password: None, reason: check_reason(reason)? });
+                let reason = check_reason(reason)?;
+                self.destroy_on_request(Destruction { alternative, password: None, reason }, None);
             }
         }
         Ok(())

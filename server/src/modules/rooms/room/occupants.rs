@@ -17,6 +17,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
+use super::rights::Member;
 use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
 use crate::core::own_xml;
 use crate::core::room_events::{Attendance, Event, Notice, Occupancy, OccupantIdentity};
@@ -103,6 +104,10 @@ pub(super) enum Review {
     Replaced(Jid),
     /// This client has become a moderator, and gets the real addresses of the others.
     Promoted(Jid),
+    /// The room is members-only, and no admin may have approved the registration of this user.
+    Registration(BareJid),
+    /// The account of this member was deleted.
+    Deleted(BareJid),
     /// This change of a role did not fit into the step of its request.
     Role { nick: String, role: Role, codes: Vec<Status>, actor: Option<String>, reason: Option<String> },
 }
@@ -234,7 +239,8 @@ impl Room {
 
     /// Whether the others are to see an occupant. In a large room, only moderators are added to those that they see already.
     fn is_to_be_shown(&self, occupant: &Occupant) -> bool {
-        let is_small = self.occupants.len() < self.facts.config.rooms.broadcast_occupants;
+        let others = self.occupants.len() - usize::from(self.occupants.contains_key(occupant.nick()));
+        let is_small = others < self.facts.config.rooms.broadcast_occupants;
         self.settings.options.broadcast_roles.contains(&occupant.role)
             && (is_small || occupant.is_shown || occupant.role == Role::Moderator)
     }
@@ -278,6 +284,7 @@ impl Room {
     /// Sends the unavailable presence of an occupant that was taken out of the room.
     fn dismiss(&mut self, mut occupant: Occupant, cause: &Cause<'_>) {
         occupant.role = Role::None;
+        self.may_show_more = true;
         let presence = self.own_presence(&occupant, cause);
         for client in occupant.clients() {
             self.emit(Event::Direct {
@@ -310,6 +317,19 @@ impl Room {
         self.reviews.extend(self.occupants.keys().cloned().map(Review::Occupant));
     }
 
+    /// §7.2.2: shows those who entered while the room was large, once it is small again.
+    pub(super) fn review_hidden(&mut self) {
+        self.may_show_more = false;
+        if (self.shown.len() + 1..=self.facts.config.rooms.broadcast_occupants)
+            .contains(&self.occupants.len())
+        {
+            let hidden = self.occupants.values().filter(|it| !it.is_shown && self.is_to_be_shown(it));
+            let reviews: Vec<_> =
+                hidden.map(|occupant| Review::Occupant(occupant.nick().to_owned())).collect();
+            self.reviews.extend(reviews);
+        }
+    }
+
     /// Compares the clients with the sessions that have their addresses now.
     pub(crate) fn check_sessions(&mut self, mut current_session: impl FnMut(&Jid) -> Option<BindIndex>) {
         let devices = self.occupants.values().flat_map(|occupant| &occupant.devices);
@@ -325,6 +345,8 @@ impl Room {
         if !self.is_served() {
             self.review_all();
         }
+        // The operator may have raised `rooms.broadcast_occupants`.
+        self.may_show_more = true;
     }
 
     fn is_served(&self) -> bool {
@@ -337,6 +359,8 @@ impl Room {
             // §11.1.
             Review::Ended(client) => self.remove_client(&client, &Cause::default().with(Status::Failure)),
             Review::Replaced(client) => self.notify(&client, Notice::Check),
+            Review::Registration(user) => self.end_unapproved_registration(user),
+            Review::Deleted(user) => self.announce_affiliation(&Member::new(user, Affiliation::None)),
             Review::Role { nick, role, codes, actor, reason } => {
                 let (actor, reason) = (actor.as_deref(), reason.as_deref());
                 self.set_role(&nick, role, &Cause { codes, actor, reason, ..Cause::default() });

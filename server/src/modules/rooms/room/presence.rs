@@ -10,7 +10,7 @@ use althing_proto::xml::{Element, name};
 
 use super::lifecycle::Phase;
 use super::occupants::{Cause, Device, Occupant};
-use super::{Handled, Incoming, Room, Sender, filtered, limit_size, not_found, require};
+use super::{Handled, Incoming, Room, Sender, filtered, limit_size, require};
 use crate::core::room_events::{Event, Notice};
 
 /// Maximum size of a presence in bytes. Each new occupant gets those of all others at once.
@@ -53,7 +53,7 @@ impl Room {
         let device = Device { jid: sender.jid.clone(), session: sender.session, presence: presence.into() };
         let Some(current) = self.occupant_of(&sender.jid) else {
             let Some(request) = request else {
-                self.answer(incoming, muc::not_in_room(&address));
+                self.answer(incoming.stanza, muc::not_in_room(&address));
                 return Ok(());
             };
             return self.enter(incoming, request, address, device, &cause);
@@ -124,6 +124,9 @@ impl Room {
         // Before the password is checked, so that it limits guesses too.
         self.limit_rate(incoming)?;
         if self.settings.phase == Phase::Absent {
+            if self.tombstone.as_ref().is_some_and(|it| it.destroyer.as_ref() != Some(&sender.user)) {
+                return Err(self.absence());
+            }
             require(
                 sender.may_create,
                 StanzaCondition::NotAllowed,
@@ -132,7 +135,7 @@ impl Room {
             self.create(&sender.user, !sender.is_operator)?;
         }
         self.check_admission(sender, request, nick)?;
-        let role = self.default_role(self.affiliation(&sender.user));
+        let role = self.default_role(&sender.user);
         let occupant = self.take_occupant(nick);
         let mut occupant = occupant.unwrap_or_else(|| Occupant::new(address, sender.user.clone(), role));
         occupant.devices.push(device);
@@ -144,7 +147,7 @@ impl Room {
     /// §7.2.5 to §7.2.10.
     fn check_admission(&self, sender: &Sender, request: &Element, nick: &str) -> Handled {
         if !self.exists_for(sender) {
-            return Err(not_found());
+            return Err(self.absence());
         }
         let (affiliation, options) = (self.affiliation(&sender.user), &self.settings.options);
         require(
@@ -227,6 +230,7 @@ impl Room {
             self.announce(old, &Cause::default(), None);
         }
         let existing = self.take_occupant(new_nick);
+        self.may_show_more |= existing.is_some();
         moved.address = address;
         existing.unwrap_or(moved)
     }

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_proto::form::{FieldKind, Form};
 
 use super::*;
 use crate::core::context::NodeContext;
 use crate::core::room_events::{self, Attendance, Occupancy};
-use crate::modules::rooms::operator::Change;
-use crate::modules::rooms::stored;
+use crate::modules::rooms::operator::{Change, RoomOption};
+use crate::modules::rooms::{search, stored};
 use crate::routing::rooms::requests::{Batch, Request};
 use crate::storage::{GetRoomHead, ReadRoomRows, RoomPart};
 
 const ENTER: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";
+const MARKER: &str = "<displayed xmlns='urn:xmpp:chat-markers:0' id='1'/>";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// A room, and the clients that have written to it.
@@ -72,7 +74,15 @@ impl Scene {
         self.room.continue_work();
         let step = self.room.finish_step().unwrap();
         if let Some(commit) = step.commit {
-            assert!(self.node.storage.run(commit).await.unwrap());
+            let deleted = commit.changes.iter().map(|change| match change {
+                RoomChange::DeleteMessages(numbers) => numbers.end - numbers.start,
+                _ => 1,
+            });
+            assert!(
+                deleted.sum::<u64>() <= 2 * messages::DELETIONS_PER_STEP,
+                "a commit would hold the writer for long"
+            );
+            stored::commit(&self.node, commit, step.tombstone).await.unwrap();
         }
         for (jid, (state, read)) in &mut self.clients {
             for stanza in room_events::apply(state, jid, &step.publication) {
@@ -107,14 +117,16 @@ impl Scene {
         let session = Some(BindIndex(1));
         let sender =
             Sender { jid: jid.clone(), user: jid.to_bare(), session, is_operator: false, may_create: true };
-        let incoming = Incoming {
+        let mut incoming = Incoming {
             stanza,
             sender,
             bytes: xml.len(),
+            request: RoomRequestId { node: NodeId::new(1), started: self.now, number: 1 },
             fingerprint: None,
             is_repeated: false,
-            retracted: None,
+            found: Found::default(),
         };
+        incoming.found = search::find(&self.node, &address(), &self.room, &incoming).await.unwrap();
         self.step(|room| room.receive(&incoming)).await;
         self.clients[&jid].1.clone()
     }
@@ -131,6 +143,35 @@ impl Scene {
         .await
     }
 
+    async fn post(&mut self, user: &str, id: &str, content: &str) -> String {
+        self.send(
+            user,
+            &format!("<message type='groupchat' to='{}' id='{id}'>{content}</message>", address()),
+        )
+        .await
+    }
+
+    async fn ask(&mut self, user: &str, kind: &str, payload: &str) -> String {
+        self.send(user, &format!("<iq type='{kind}' to='{}' id='q'>{payload}</iq>", address())).await
+    }
+
+    async fn configure(&mut self, name: &str, value: &str) {
+        let option = RoomOption { name: name.to_owned(), value: value.to_owned() };
+        self.step(|room| room.apply_change(Change::Configure(vec![option])).unwrap()).await;
+    }
+
+    /// All stored messages.
+    async fn archive(&self) -> String {
+        let mut xml = String::new();
+        let visit = |message: RoomMessage| {
+            xml.push_str(std::str::from_utf8(&message.archived.xml).unwrap());
+            std::ops::ControlFlow::Continue(())
+        };
+        let query = crate::storage::ArchiveQuery { limit: 1, ..Default::default() };
+        stored::read_pages(&self.node, &address(), query, 100, visit).await.unwrap();
+        xml
+    }
+
     async fn head(&self) -> Option<RoomHead> {
         self.node.storage.ask(GetRoomHead { room: address() }).await.unwrap()
     }
@@ -145,7 +186,8 @@ async fn a_user_who_sends_too_fast_is_refused_for_a_while_and_others_are_not() {
     let mut scene =
         Scene::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (60, 20)).await;
     scene.enter("other").await;
-    for _ in 1..20 {
+    // The join has taken one stanza of the burst, and the room tolerates one that is a second early.
+    for _ in 0..20 {
         assert!(scene.say("owner", "hello").await.contains("hello"));
     }
     assert!(scene.say("owner", "hello").await.contains("<resource-constraint"));
@@ -234,6 +276,176 @@ async fn a_full_disk_refuses_messages_but_lets_occupants_leave() {
     assert!(scene.say("owner", "hello").await.contains("no free disk space"));
     let exit = format!("<presence to='{}/owner' type='unavailable'/>", address());
     assert!(scene.send("owner", &exit).await.contains("code='110'"));
+}
+
+#[tokio::test]
+async fn markers_and_requests_have_limits_of_their_own() {
+    let mut scene =
+        Scene::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (1, 20)).await;
+    scene.enter("other").await;
+    let request =
+        format!("<iq type='get' id='v' to='{}/other'><query xmlns='jabber:iq:version'/></iq>", address());
+    for _ in 0..200 {
+        assert!(scene.post("owner", "m", MARKER).await.contains("<displayed"));
+        assert_eq!(scene.send("owner", &request).await, "");
+    }
+    assert!(scene.post("owner", "m", MARKER).await.contains("<resource-constraint"));
+    assert!(scene.send("owner", &request).await.contains("<resource-constraint"));
+    assert!(scene.say("owner", "hello").await.contains("hello"));
+}
+
+#[tokio::test]
+async fn the_history_outlasts_markers_a_move_a_lower_limit_and_the_end_of_the_archive() {
+    let mut scene = Scene::open(|config| config.rooms.messages_per_minute = 0).await;
+    for text in ["first", "second"] {
+        scene.say("owner", text).await;
+        for _ in 0..600 {
+            scene.post("owner", "m", MARKER).await;
+        }
+    }
+    scene.configure("historylength", "1").await;
+    scene.reload().await;
+    assert!(!scene.enter("a").await.contains("first"));
+    scene.configure("historylength", "").await;
+    scene.configure("enablearchiving", "false").await;
+    for guest in ["b", "c"] {
+        let history = scene.enter(guest).await;
+        assert!(history.contains("first") && history.contains("second"), "{history}");
+        scene.reload().await;
+    }
+}
+
+#[tokio::test]
+async fn a_retraction_of_any_version_removes_all_versions_and_nothing_else() {
+    let correction = |text: &str, id: &str| {
+        format!("<body>{text}</body><replace xmlns='urn:xmpp:message-correct:0' id='{id}'/>")
+    };
+    for retracted in ["b", "c", "d"] {
+        let mut scene = Scene::open(|config| config.rooms.messages_per_minute = 0).await;
+        scene.enter("other").await;
+        scene.post("owner", "a", "<body>kept earlier use of the id</body>").await;
+        scene.post("owner", "a", "<body>secret</body><origin-id xmlns='urn:xmpp:sid:0' id='b'/>").await;
+        scene.post("other", "x", &correction("kept text of another user", "a")).await;
+        scene.post("owner", "c", &correction("secret", "a")).await;
+        // More tombstones than one step has room for.
+        for number in 0..300 {
+            scene.post("owner", &format!("n{number}"), &correction("secret", "a")).await;
+        }
+        scene.post("owner", "d", &correction("secret", "c")).await;
+        scene.post("owner", "a", "<body>kept later use of the id</body>").await;
+        scene.post("owner", "e", &correction("kept correction of it", "a")).await;
+        scene
+            .post("owner", "r", &format!("<retract xmlns='urn:xmpp:message-retract:1' id='{retracted}'/>"))
+            .await;
+        assert!(!scene.enter("guest").await.contains("secret"), "{retracted}");
+        scene.wait(Duration::ZERO).await;
+        let archive = scene.archive().await;
+        assert_eq!(
+            (archive.matches("secret").count(), archive.matches("kept").count()),
+            (0, 4),
+            "{retracted}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn hidden_occupants_are_shown_when_the_room_is_small_again() {
+    let mut scene = Scene::open(|config| config.rooms.broadcast_occupants = 2).await;
+    let sees =
+        |scene: &Scene, nick| scene.clients[&client("owner")].1.contains(&format!("{}/{nick}'", address()));
+    for user in ["early", "late", "later"] {
+        scene.enter(user).await;
+    }
+    let exit = |nick| format!("<presence to='{}/{nick}' type='unavailable'/>", address());
+    scene.send("later", &exit("later")).await;
+    assert!(!sees(&scene, "late"));
+    scene.send("early", &exit("early")).await;
+    assert!(sees(&scene, "late"));
+
+    scene.enter("last").await;
+    assert!(!sees(&scene, "last"));
+    scene.node.configure(|config| config.rooms.broadcast_occupants = 3);
+    scene.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
+    assert!(sees(&scene, "last"));
+}
+
+#[tokio::test]
+async fn a_tombstone_outlasts_the_rows_of_its_room_and_then_expires() {
+    let mut scene = Scene::open(|config| config.rooms.messages_per_minute = 0).await;
+    for _ in 0..3 * messages::DELETIONS_PER_STEP {
+        scene.say("owner", "hello").await;
+    }
+    let alternative = Some(BareJid::new("#new@conference.localhost").unwrap());
+    scene.step(|room| room.apply_change(Change::Destroy { alternative, reason: None }).unwrap()).await;
+    scene.wait(DAY).await;
+    scene.wait(28 * DAY).await;
+    assert_eq!(scene.head().await, None);
+    scene.reload().await;
+    assert!(scene.enter("owner").await.contains(">xmpp:%23new@conference.localhost?join</gone>"));
+    scene.wait(DAY).await;
+    assert!(scene.enter("guest").await.contains("code='201'"));
+}
+
+/// XEP-0045 §16.5, XEP-0313 §4.1 and XEP-0486. Libraries discard a form in which a field has another type than they know.
+#[tokio::test]
+async fn all_fields_of_all_forms_have_their_registered_types() {
+    const TYPES: [(&str, &str); 8] = [
+        ("hidden", "FORM_TYPE"),
+        (
+            "boolean",
+            "allowinvites changesubject membersonly moderatedroom passwordprotectedroom persistentroom publicroom \
+                     muc#register_allow muc#request_allow enablearchiving include-groupchat",
+        ),
+        (
+            "text-single",
+            "roomname roomdesc lang historylength muc#maxhistoryfetch muc#roominfo_description muc#roominfo_lang \
+                         muc#roominfo_occupants muc#roominfo_subject muc#register_roomnick muc#roomnick start end before-id after-id",
+        ),
+        ("text-multi", "muc#roominfo_avatarhash"),
+        ("text-private", "roomsecret"),
+        ("list-single", "maxusers whois allowpm muc#role"),
+        ("list-multi", "presencebroadcast ids"),
+        ("jid-single", "muc#jid with"),
+    ];
+    let mut scene = Scene::open(|_| ()).await;
+    scene.configure("moderatedroom", "true").await;
+    scene.configure("maxusers", "77").await;
+    scene.post("owner", "s", "<subject>s</subject>").await;
+    scene
+        .ask(
+            "owner",
+            "set",
+            "<vCard xmlns='vcard-temp'><PHOTO><TYPE>image/png</TYPE><BINVAL>AAAA</BINVAL></PHOTO></vCard>",
+        )
+        .await;
+    let mut read = scene.enter("guest").await;
+    for namespace in [ns::MUC_OWNER, ns::DISCO_INFO, ns::REGISTER, ns::MAM] {
+        read += &scene.ask("owner", "get", &format!("<query xmlns='{namespace}'/>")).await;
+    }
+    let form = |kind: &str, field: &str| {
+        format!(
+            "<x xmlns='jabber:x:data' type='submit'><field var='FORM_TYPE'><value>{}#{kind}</value></field>{field}</x>",
+            ns::MUC
+        )
+    };
+    scene.clients.get_mut(&client("owner")).unwrap().1.clear();
+    scene.send("guest", &format!("<message to='{}'>{}</message>", address(), form("request", ""))).await;
+    let registration = form("register", "<field var='muc#register_roomnick'><value>g</value></field>");
+    scene.ask("guest", "set", &format!("<query xmlns='{}'>{registration}</query>", ns::REGISTER)).await;
+    read += &scene.clients[&client("owner")].1;
+
+    let stanzas: Element = format!("<all xmlns='jabber:client'>{read}</all>").parse().unwrap();
+    let parents = stanzas.children().flat_map(|stanza| stanza.children().chain([stanza]));
+    let forms: Vec<Form> = parents.filter_map(|parent| Form::find(parent).unwrap()).collect();
+    assert_eq!(forms.len(), 6, "{read}");
+    for field in forms.iter().flat_map(|form| &form.fields) {
+        let var = field.var.as_deref().unwrap();
+        let name = var.strip_prefix("muc#roomconfig_").unwrap_or(var);
+        let registered = TYPES.iter().find(|(_, names)| names.split_whitespace().any(|other| other == name));
+        assert_eq!(field.kind.map(FieldKind::name), registered.map(|(kind, _)| *kind), "{var}");
+        let is_offered = |value| field.options.iter().any(|(_, option)| option == value);
+        assert!(field.options.is_empty() || field.values.iter().all(is_offered), "{var}");
+    }
 }
 
 /// Stored rooms and nodes of other releases depend on these encodings.

@@ -316,3 +316,77 @@ async fn a_late_exit_from_the_rooms_previous_node_does_not_stop_the_events_for_a
     client.send(&message(&room, "groupchat", 1)).await;
     client.until("id='n1'", 1).await;
 }
+
+#[actix_rt::test]
+async fn a_private_message_arrives_once_and_in_order_if_the_rooms_node_dies_between_commit_and_publication() {
+    let (log, mut nodes) = cluster(3).await;
+    let room = room_on(&nodes[2]);
+    let sender = occupant(&nodes[0], "a", &room).await;
+    let mut clients = [occupant(&nodes[1], "b", &room).await, nodes[0].bind("b", "second").await];
+    enter(&mut clients[1], &room).await;
+    let committed = nodes[2].store.disturb_next_commit(CommitFault::NeverAnswered);
+    sender.send(&message(&format!("{room}/b"), "chat", 1)).await;
+    committed.await.unwrap();
+    kill_last(&log, &mut nodes);
+    sender.send(&message(&room, "groupchat", 2)).await;
+    sender.send(&message(&format!("{room}/b"), "chat", 3)).await;
+    sender.send(&message("b@localhost/second", "chat", 4)).await;
+    sender.send(&message(&room, "groupchat", 5)).await;
+    clients[1].until("id='n4'", 1).await;
+    for client in &mut clients {
+        client.until("id='n5'", 1).await;
+        assert_eq!(Vec::from_iter(client.ids().into_iter().filter(|id| *id != 4)), [1, 2, 3, 5]);
+    }
+}
+
+#[actix_rt::test]
+async fn a_burst_above_the_rate_is_slowed_down_and_arrives_completely() {
+    let (_log, nodes) = cluster(2).await;
+    configure(&nodes, |rooms| (rooms.messages_per_minute, rooms.message_burst) = (3_000, 20));
+    let room = room_on(&nodes[1]);
+    let mut client = occupant(&nodes[0], "a", &room).await;
+    for number in 0..150 {
+        client.send(&message(&room, "groupchat", number)).await;
+    }
+    client.until("id='n149'", 1).await;
+    assert_eq!(client.ids(), Vec::from_iter(0..150));
+    assert!(!client.read.contains("type='error'"), "{}", client.read);
+}
+
+#[actix_rt::test]
+async fn the_requests_of_an_occupant_do_not_end_the_session_of_one_that_does_not_read() {
+    let (_log, nodes) = cluster(1).await;
+    let room = room_on(&nodes[0]);
+    let mut sender = occupant(&nodes[0], "a", &room).await;
+    let mut slow = nodes[0].bind_with("b", "r", 64 << 10).await;
+    enter(&mut slow, &room).await;
+    let data = format!("<data xmlns='urn:example:data'>{}</data>", "x".repeat(20_000));
+    for number in 0..10 {
+        sender.send(&format!("<iq type='set' id='r{number}' to='{room}/b'>{data}</iq>")).await;
+    }
+    sender.until("<resource-constraint", 8).await;
+    sender.send(&message(&room, "groupchat", 1)).await;
+    slow.until("id='n1'", 1).await;
+}
+
+#[actix_rt::test]
+async fn private_messages_wait_in_the_store_for_a_client_without_a_connection() {
+    const MESSAGES: usize = 12;
+    let (_log, nodes) = cluster(1).await;
+    let room = room_on(&nodes[0]);
+    let mut sender = occupant(&nodes[0], "a", &room).await;
+    let mut phone = nodes[0].bind_with("b", "r", 64 << 10).await;
+    let stream = phone.enable(60).await;
+    phone.send("<presence id='online'/>").await;
+    enter(&mut phone, &room).await;
+    phone.outbox.hang_up();
+    for number in 0..MESSAGES {
+        let text = format!("<body>{}", "x".repeat(10_000));
+        sender.send(&message(&format!("{room}/b"), "chat", number).replace("<body>", &text)).await;
+    }
+    sender.send(&message(&room, "groupchat", 99)).await;
+    sender.until("id='n99'", 1).await;
+    let (mut phone, _) = nodes[0].resume("b", &stream, 0).await.unwrap();
+    phone.until(&format!("id='n{}'", MESSAGES - 1), 1).await;
+    assert_eq!(Vec::from_iter(phone.ids().into_iter().filter(|id| *id != 99)), Vec::from_iter(0..MESSAGES));
+}

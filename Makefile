@@ -129,7 +129,7 @@ clients: $(ALTHING) ## drive profanity, xmpp.js, Strophe.js, Converse (in Chromi
 ops: $(VENV)/.ops ## check deploy/ and k8s/: manifests, alerts, dashboard, compose file; installs what is missing
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q
 
-image: ## build the runtime image althing:dev around a static release binary
+image: ## build the runtime image althing:dev around a static binary (profile dist)
 	deploy/image/build
 
 image-test: $(VENV)/.ops ## build the image, run three containers as a cluster, let two clients talk (root, Docker)

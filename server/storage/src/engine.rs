@@ -70,6 +70,12 @@ impl Engine {
         tokio::task::spawn_blocking(move || space.look()).await.map_err(|_| StorageError::Closed)?.map(Some)
     }
 
+    /// The free bytes of the disk that compactions of the store can need. Other files have to leave them free.
+    #[must_use]
+    pub fn compaction_bytes(&self) -> u64 {
+        self.local().map_or(0, |local| local.space.compaction_bytes())
+    }
+
     /// Whether new data is refused for lack of space. In a cluster, other replicas store it if only this node's disk is full.
     #[must_use]
     pub fn is_full(&self) -> bool {

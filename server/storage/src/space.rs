@@ -49,13 +49,18 @@ impl DiskSpace {
         self.compaction.store(bytes, Ordering::Relaxed);
     }
 
+    /// The bytes that compactions of the store can need.
+    pub(crate) fn compaction_bytes(&self) -> u64 {
+        self.compaction.load(Ordering::Relaxed)
+    }
+
     /// The bytes that a compaction may use, as of the last check. The rest is for the logs of the cluster.
     pub(crate) fn free_for_compaction(&self) -> u64 {
         self.free.load(Ordering::Relaxed).saturating_sub(self.reserve / 4)
     }
 
     fn free(&self) -> Free {
-        Free { all: self.free.load(Ordering::Relaxed), compaction: self.compaction.load(Ordering::Relaxed) }
+        Free { all: self.free.load(Ordering::Relaxed), compaction: self.compaction_bytes() }
     }
 
     /// Asks the system for the free space, and logs when the level changes. Blocks briefly.

@@ -125,6 +125,7 @@ impl<B: Body<Data = Bytes, Error: Display>> Incoming<'_, B> {
         }
         // The store refuses new messages when only the reserve is left, so files leave as much again.
         let reserve_bytes = node.config().storage.reserve_bytes().saturating_mul(2);
+        let reserve_bytes = reserve_bytes.saturating_add(node.storage.engine.compaction_bytes());
         self.running.reserve_disk(files, reserve_bytes).await?;
         let attempt = node.random().map(u64::from_be_bytes).ok_or(Refusal::Unavailable)?;
         let mut file = files.create(&slot.id, attempt).await?;

@@ -10,6 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+/// A step of a scan that takes longer is worth a range. fjall does not tell how many tombstones it has passed; this is the
+/// time for about a thousand.
+pub(super) const SLOW_STEP: Duration = Duration::from_micros(500);
+
+/// Upper limit of the cost of a range, which would otherwise grow each time that it is split and merged.
+const MAX_COST: Duration = Duration::from_secs(1);
+
 /// Maximum memory of all ranges in bytes. Beyond it, the half that saves the least time is forgotten.
 const MAX_BYTES: usize = 4 << 20;
 
@@ -38,7 +45,7 @@ impl Gaps {
             return;
         }
         while let Some((first, gap)) = self.last_from(&end).filter(|(_, gap)| gap.end >= start) {
-            (cost, end) = (cost + gap.cost, end.max(gap.end.clone()));
+            (cost, end) = ((cost + gap.cost).min(MAX_COST), end.max(gap.end.clone()));
             let first = first.clone();
             self.remove(&first);
             start = start.min(first);
@@ -52,14 +59,15 @@ impl Gaps {
         }
     }
 
-    /// Ends the range that contains `key` before it, because a row is written there. The rest of the range is
-    /// forgotten: queues grow at their end, and would split it with each row.
+    /// Splits the range that contains `key`, because a row is written there. The part after it counts half as much, and is
+    /// forgotten after a few splits: queues grow at their end, and would leave a range for each row.
     pub(super) fn fill(&mut self, key: &[u8]) {
         let Some((start, gap)) = self.containing(key) else { return };
-        let (start, cost) = (start.clone(), gap.cost);
+        let (start, end, cost) = (start.clone(), gap.end.clone(), gap.cost);
         self.remove(&start);
-        if *start < *key {
-            self.insert(start, Gap { end: Bytes::copy_from_slice(key), cost });
+        self.add(start, Bytes::copy_from_slice(key), cost);
+        if cost >= SLOW_STEP {
+            self.add(successor(key), end, cost / 2);
         }
     }
 
@@ -107,6 +115,11 @@ impl Gaps {
     }
 }
 
+/// The lowest key after `key`.
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,7 +137,9 @@ mod tests {
         assert_eq!(gaps.first_part(&key(0), None), Some((key(1_000), None)));
         assert_eq!(gaps.last_part(&key(0), Some(&key(1_000))), None);
         gaps.fill(&key(500));
-        assert_eq!(gaps.first_part(&key(0), None), Some((key(500), None)));
+        assert_eq!(gaps.first_part(&key(0), None), Some((key(500), Some(successor(&key(500))))));
+        (501..900).for_each(|number| gaps.fill(&key(number)));
+        assert!(gaps.ranges.len() < 20, "appended rows leave no ranges between them");
     }
 
     #[test]

@@ -7,13 +7,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::gaps::Gaps;
+use super::gaps::{Gaps, SLOW_STEP, successor};
 use crate::embedded::fault::Fault;
 use crate::embedded::keys;
-
-/// A step of a scan that takes longer is recorded as a gap. fjall does not tell how many tombstones it has passed; this
-/// is the time for about a thousand.
-const SLOW_STEP: Duration = Duration::from_micros(500);
 
 /// A keyspace with its gaps. A clone refers to the same ones.
 #[derive(Clone)]
@@ -21,6 +17,7 @@ pub(crate) struct LsmTree {
     keyspace: fjall::Keyspace,
     /// Locked during each write.
     known: Arc<Mutex<Known>>,
+    /// A step of a scan that takes longer is recorded as a gap.
     pub(super) slow_step: Duration,
 }
 
@@ -186,9 +183,4 @@ fn first_key(start: &Bound<Bytes>) -> Bytes {
         Excluded(key) => successor(key),
         Included(_) | Unbounded => successor(b""),
     }
-}
-
-/// The lowest key after `key`.
-fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }

@@ -20,7 +20,7 @@ use crate::routing::stored_messages::{device, needs_durable_commit};
 use crate::routing::waiting_messages::find_next_recipient;
 use crate::storage::{
     ArchiveQuery, DeliverySession, InboxDelivery, MAX_PAGE, MessageOwner, OwnerOutcome, ReadArchive,
-    RetractMessage, StorageError, StoreMessage,
+    RetractMessage, StorageError, StoreMessage, StoreOptions,
 };
 
 /// Stores the private messages of the room's current step. The room takes back those that the store refuses.
@@ -38,7 +38,8 @@ pub(super) async fn store(
         let sessions = sessions_of(node, &copy.clients);
         let (has_sessions, message) = (!sessions.is_empty(), command(node, copy, sessions));
         let is_durable = needs_durable_commit(node, &copy.message, Some(&copy.account), false);
-        let stored = node.storage.store_stream_message(message, None, is_durable);
+        let options = StoreOptions { handled: None, is_durable, shares: node.config().offline.shares() };
+        let stored = node.storage.store_stream_message(message, options);
         async move { stored.await.map(|outcomes| (outcomes, has_sessions)) }
     });
     for (copy, result) in copies.iter().zip(join_all(storing).await) {

@@ -32,6 +32,8 @@ use crate::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, Refusals, Request}
 use crate::routing::{drive, spawn_effects};
 use crate::storage::{GetRoomHead, RoomRequestId, StorageError};
 
+/// The first version of the protocol between nodes whose rooms commit private messages.
+const PRIVATE_EVENTS_VERSION: u16 = 4;
 /// Interval at which a room compares its occupants with the route table, and deletes expired events.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before a room is read again after a failure of the store, and before undelivered events are announced again.
@@ -227,6 +229,7 @@ impl Actor<'_> {
             is_node_full: self.node.metrics.rooms.occupied.get() >= config.rooms.per_node as i64,
             is_disk_full: lacks_space || self.node.storage.engine.is_full(),
             is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
+            has_older_node: self.node.links.spoken() < PRIVATE_EVENTS_VERSION,
             config,
         }
     }

@@ -36,16 +36,19 @@ pub(super) async fn store(
     // Each message has its place in the order of the store when the call returns.
     let storing = copies.iter().map(|copy| {
         let sessions = sessions_of(node, &copy.clients);
-        let (has_sessions, message) = (!sessions.is_empty(), command(node, copy, sessions));
+        let message = command(node, copy, sessions.clone());
         let is_durable = needs_durable_commit(node, &copy.message, Some(&copy.account), false);
         let options = StoreOptions { handled: None, is_durable, shares: node.config().offline.shares() };
         let stored = node.storage.store_stream_message(message, options);
-        async move { stored.await.map(|outcomes| (outcomes, has_sessions)) }
+        async move { stored.await.map(|outcomes| (outcomes, sessions)) }
     });
     for (copy, result) in copies.iter().zip(join_all(storing).await) {
         match result {
-            Ok((outcomes, has_sessions)) => {
+            Ok((outcomes, sessions)) => {
                 if let [OwnerOutcome::At(number)] = outcomes[..] {
+                    // A session can have ended while the message was being stored.
+                    let has_sessions =
+                        sessions_of(node, &copy.clients).iter().any(|it| sessions.contains(it));
                     announce(node, copy, number, has_sessions);
                     retract_earlier(node, jid, copy).await?;
                 }

@@ -88,6 +88,8 @@ pub(super) struct Facts {
     pub(super) is_disk_full: bool,
     /// Whether the store has refused the creation of the room because of `rooms.created_per_user`.
     pub(super) is_creator_at_limit: bool,
+    /// Whether the cluster has a node of 0.2.0. Its commits count a private message as handled before it is forwarded.
+    pub(super) has_older_node: bool,
 }
 
 /// The sender of a stanza.
@@ -311,7 +313,7 @@ impl Room {
             }
             // Probes and subscriptions neither enter nor leave a room (§17.3).
             (Kind::Presence(_), _) => Ok(()),
-            (Kind::Message(_), Some(_)) if incoming.is_repeated => Ok(()),
+            (Kind::Message(_), Some(_)) if incoming.is_repeated && !self.facts.has_older_node => Ok(()),
             (Kind::Iq(IqType::Result | IqType::Error), _) => return self.forward_answer(incoming),
             (Kind::Iq(_), Some(nick)) => self.forward_request(incoming, nick),
             _ if !self.exists_for(&incoming.sender) => Err(self.absence()),

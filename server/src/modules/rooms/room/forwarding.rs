@@ -16,6 +16,15 @@ use crate::storage::MAX_MESSAGE_BYTES;
 
 /// XEP-0292.
 const VCARD4: &str = "urn:ietf:params:xml:ns:vcard-4.0";
+/// The beginnings of the names of nodes whose items do not name their account, or not after [`anonymized`]: avatar, nickname,
+/// vCard4 and the keys for OMEMO. Others can: the author of a blog post, the user ID of an OpenPGP key.
+const ANONYMOUS_NODES: [&str; 5] = [
+    "urn:xmpp:avatar:",
+    "http://jabber.org/protocol/nick",
+    "urn:xmpp:vcard4",
+    "urn:xmpp:omemo:",
+    "eu.siacs.conversations.axolotl.",
+];
 /// Maximum size of a forwarded request of the type `get`, in bytes. One of the type `set` can be as large as a message.
 const MAX_QUERY_BYTES: usize = 8 << 10;
 /// The room remembers for this many requests that they are answered.
@@ -70,12 +79,20 @@ fn remove_xmpp_uris(vcard: &mut Element) {
 }
 
 /// Whether a request is for data of the account and not of a client: its vCard, or the items of a node of personal eventing
-/// (XEP-0163 §2.1). The account sees only the occupant's address, so it gives out what is open to everybody.
-fn is_for_account(request: &Stanza) -> bool {
+/// (XEP-0163 §2.1). The account sees only the occupant's address, so it gives out what is open to everybody. Unless
+/// the room `shows_addresses`, requests for other nodes than [`ANONYMOUS_NODES`] go to a client, which knows whom it answers.
+fn is_for_account(request: &Stanza, shows_addresses: bool) -> bool {
+    let is_permitted = |items: &Element| {
+        let node = items.attr("node").unwrap_or_default();
+        items.is("items", ns::PUBSUB)
+            && (shows_addresses || ANONYMOUS_NODES.iter().any(|name| node.starts_with(name)))
+    };
     let is_account_data = |payload: &Element| {
         payload.has_ns(ns::VCARD)
             || payload.has_ns(VCARD4)
-            || payload.is("pubsub", ns::PUBSUB) && payload.has_child("items", ns::PUBSUB)
+            || payload.is("pubsub", ns::PUBSUB)
+                && payload.has_child("items", ns::PUBSUB)
+                && payload.children().all(|child| is_permitted(child) || child.is("set", ns::RSM))
     };
     request.kind() == Kind::Iq(IqType::Get) && request.payload().is_some_and(is_account_data)
 }
@@ -141,7 +158,7 @@ impl Room {
         }
         let (target, id) = (self.occupant_named(nick)?, stanza.id().unwrap_or_default());
         limit_size("the id of a request", id.len(), MAX_ID_BYTES)?;
-        let to = match is_for_account(stanza) {
+        let to = match is_for_account(stanza, self.settings.options.is_non_anonymous) {
             true => Some(target.user.clone().into()),
             false => target.clients().next_back().cloned(),
         };

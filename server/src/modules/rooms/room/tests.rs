@@ -43,6 +43,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         is_node_full: false,
         is_disk_full: false,
         is_creator_at_limit: false,
+        has_older_node: false,
     }
 }
 

@@ -78,8 +78,8 @@ async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
 }
 
 #[tokio::test]
-async fn only_messages_to_absent_strangers_have_a_rate() {
-    let node = TestNode::start("[offline]\nto_strangers_per_hour = 10\n").await.unwrap();
+async fn an_account_writes_to_few_strangers_whether_they_are_there_or_not() {
+    let node = TestNode::start("[offline]\nstrangers_per_hour = 1\n").await.unwrap();
     let mut clients = Vec::new();
     for name in ["sender", "contact", "present", "absent", "other"] {
         let mut client = newcomer(&node.endpoint(), name).await.unwrap();
@@ -96,7 +96,8 @@ async fn only_messages_to_absent_strangers_have_a_rate() {
     contact.close().await.unwrap();
 
     assert_eq!(accepted(&mut sender, absent.bare(), 6).await, 6);
-    assert_eq!(accepted(&mut sender, other.bare(), 6).await, 4);
-    assert_eq!(accepted(&mut sender, present.bare(), 20).await, 20);
+    assert_eq!(accepted(&mut sender, other.bare(), 1).await, 0);
+    assert_eq!(accepted(&mut sender, present.bare(), 1).await, 0);
     assert_eq!(accepted(&mut sender, &away, 20).await, 20);
+    assert_eq!(accepted(&mut sender, absent.bare(), 6).await, 6);
 }

@@ -155,9 +155,9 @@ section! {
         sender_percent: u32 = 50, in 1..=100;
         /// The part that all strangers together can fill, in percent. Strangers are senders that are not in the user's roster.
         strangers_percent: u32 = 40, in 1..=100;
-        /// Maximum number of messages in an hour from one account to absent users who have no subscription with it. Each node
-        /// counts by itself. Administrators and components have no limit. 0: no limit.
-        to_strangers_per_hour: u32 = 1_000, in 0..=1000000;
+        /// Maximum number of different users to whom an account can write in an hour without a subscription, whether they are
+        /// absent or not. Each node counts by itself. Administrators and components have no limit. 0: no limit.
+        strangers_per_hour: u32 = 1_000, in 0..=1000000;
         /// Days after which a pending message is deleted.
         expiry_days: u32 = 30, in 1..=3650;
         /// Whether clients can fetch pending messages in batches, in the namespace `http://jabber.org/protocol/offmsg`.

@@ -1,8 +1,12 @@
-//! XEP-0160: Best Practices for Handling Offline Messages. This module announces the feature, and limits how many
-//! messages an account leaves for strangers (XEP-0205 §4).
+//! XEP-0160: Best Practices for Handling Offline Messages. This module announces the feature, and limits to how many
+//! strangers an account writes (XEP-0205 §4).
 //!
 //! `server/src/routing/stored_messages.rs` stores the messages for absent users. When a session becomes available,
 //! `server/src/session/actor/offline_messages.rs` sends them.
+
+use std::collections::HashSet;
+use std::hash::BuildHasher as _;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -10,6 +14,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::roster::Subscription;
 use althing_proto::stanza::{Kind, StanzaCondition, StanzaError};
+use althing_proto::time::Timestamp;
 
 use super::{Feature, Module, Spec};
 use crate::config::Config;
@@ -32,8 +37,36 @@ const SPEC: Spec = Spec {
 
 pub(super) struct Offline;
 
-/// The messages that each account can still leave for strangers.
-struct Allowances(Mutex<RateLimit<BareJid>>);
+/// A conversation is remembered this long after its last message, and at most twice as long.
+const CONVERSATION_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Maximum number of conversations in each of the two sets of [`Conversations`].
+const MAX_CONVERSATIONS: usize = 100_000;
+
+/// The conversations of this node's users with strangers, by a hash of both addresses.
+struct Conversations {
+    /// How many more each account can begin.
+    allowances: RateLimit<BareJid>,
+    /// Those with a message since `since`, and those of the period before.
+    current: HashSet<u64>,
+    previous: HashSet<u64>,
+    since: Timestamp,
+}
+
+impl Conversations {
+    /// Whether `sender` may write in a conversation: it has begun, or the sender can begin another one.
+    fn admit(&mut self, conversation: u64, sender: &BareJid, per_hour: u32, now: Timestamp) -> bool {
+        if self.current.len() >= MAX_CONVERSATIONS || now.since(self.since) >= CONVERSATION_TIMEOUT {
+            (self.previous, self.since) = (std::mem::take(&mut self.current), now);
+        }
+        if self.current.contains(&conversation) {
+            return true;
+        }
+        self.allowances.set(per_hour, per_hour);
+        let is_admitted =
+            self.previous.remove(&conversation) || self.allowances.admit_as(sender.clone(), now);
+        is_admitted && self.current.insert(conversation)
+    }
+}
 
 impl Module for Offline {
     fn spec(&self) -> Spec {
@@ -51,41 +84,41 @@ impl Module for Offline {
     }
 
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
-        state.add(Allowances(Mutex::new(RateLimit::new(1, 1))));
+        let (allowances, since) = (RateLimit::new(1, 1), Timestamp::from_millis(0));
+        state.add(Mutex::new(Conversations {
+            allowances,
+            current: HashSet::new(),
+            previous: HashSet::new(),
+            since,
+        }));
         Ok(())
     }
 
     fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
-        let Some(sender) = sender_to_absent_stranger(packet, view) else { return Verdict::Pass };
-        let per_hour = view.node.config().offline.to_strangers_per_hour;
-        let mut allowances = view.node.state::<Allowances>().0.lock();
-        allowances.set(per_hour, per_hour);
-        if allowances.admit_as(sender.clone(), view.now) {
+        let (node, per_hour) = (view.node, view.node.config().offline.strangers_per_hour);
+        let Some((sender, receiver)) = to_stranger(packet, view).filter(|_| per_hour > 0) else {
+            return Verdict::Pass;
+        };
+        let conversation = node.seen_keys.hash_one((sender.as_str(), receiver.as_str()));
+        if node.state::<Mutex<Conversations>>().lock().admit(conversation, sender, per_hour, view.now) {
             return Verdict::Pass;
         }
-        let text = "too many messages to absent users who are not your contacts: try again later";
+        let text = "you have written to too many users who are not your contacts: try again later";
         let answer = packet.stanza.error(StanzaError::new(StanzaCondition::ResourceConstraint, text));
         Verdict::Block(answer.map(Effect::Route).into_iter().collect())
     }
 }
 
-/// The sender, if the packet is a message that counts towards `offline.to_strangers_per_hour`.
-fn sender_to_absent_stranger<'a>(packet: &Packet, view: &View<'a>) -> Option<&'a BareJid> {
+/// Sender and receiver, if the packet is a message that counts towards `offline.strangers_per_hour`. Whether the receiver has
+/// a session must not matter: a refusal would tell it.
+fn to_stranger<'a>(packet: &Packet, view: &View<'a>) -> Option<(&'a BareJid, BareJid)> {
     let (node, stanza) = (view.node, &packet.stanza);
     let session = view
         .session
         .filter(|_| matches!((&packet.pass, stanza.kind()), (Pass::Outbound, Kind::Message(_))))?;
-    let to = stanza.to().filter(|_| node.config().offline.to_strangers_per_hour > 0)?;
-    if to.node().is_none() || !node.serves(to.domain().as_str()) {
-        return None;
-    }
-    let receiver = to.to_bare();
-    if session.subscription(&receiver) != Subscription::None || receiver == *session.account() {
-        return None;
-    }
-    let mut is_present = false;
-    node.routes
-        .visit_account(&receiver, &mut |jid, route| is_present |= route.priority >= Some(0) || **jid == *to);
-    (!is_present && is_stored_offline(node, stanza) && !node.is_admin(session.jid()))
-        .then(|| session.account())
+    let receiver =
+        stanza.to().filter(|to| to.node().is_some() && node.serves(to.domain().as_str()))?.to_bare();
+    let is_stranger = session.subscription(&receiver) == Subscription::None && receiver != *session.account();
+    (is_stranger && is_stored_offline(node, stanza) && !node.is_admin(session.jid()))
+        .then(|| (session.account(), receiver))
 }

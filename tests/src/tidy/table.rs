@@ -100,6 +100,11 @@ const SLED_PLACES: &[&str] = &[
 
 /// Code that looks like a queue, but that others cannot fill: file, word in the line, reason.
 pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
+    (
+        "server/storage/src/embedded/store.rs",
+        "stopped",
+        "nothing is sent: the thread ends when the sender is dropped",
+    ),
     ("server/src/node/mod.rs", "hashing", "permits for cores: a login waits for one, and logins are bounded"),
     (
         "server/src/node/backup/making.rs",

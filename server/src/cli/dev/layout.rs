@@ -172,7 +172,7 @@ fn configuration(
     }
     // Test suites and load tests send faster than people.
     sections.push(("rooms", section(vec![("messages_per_minute", 0.into())])));
-    sections.push(("offline", section(vec![("to_strangers_per_hour", 0.into())])));
+    sections.push(("offline", section(vec![("strangers_per_hour", 0.into())])));
     if args.registration {
         let keys = vec![("enabled", true.into()), ("unlimited_on_loopback", true.into())];
         sections.push(("registration", section(keys)));

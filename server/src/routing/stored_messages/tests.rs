@@ -148,7 +148,7 @@ async fn r1_no_number_covers_a_message_that_was_refused_before_its_sender_was_to
     let received = ReceivedStanzas::new(Count(0), Arc::default());
     received.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
     let handled = async || node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap().handled;
-    for (to, most) in [(&full, 0), (&other, 9)] {
+    for (to, most) in [(&full, 0), (&other, 99)] {
         node.configure(|config| config.offline.messages = most);
         let own = received.begin();
         own.mark_last(true);

@@ -158,7 +158,8 @@ async fn r18_r21_nothing_for_a_session_overtakes_what_waits_for_its_account() {
 #[actix_rt::test]
 async fn r18_r19_who_writes_to_a_full_inbox_hears_so() {
     let node = Arc::new(NodeContext::for_tests());
-    node.configure(|config| config.offline.messages = 2);
+    // A stranger gets a fifth.
+    node.configure(|config| config.offline.messages = 10);
     node.has_account(&BareJid::new("b@localhost").unwrap()).await;
     let own = outbox();
     let sender = bind_as(&node, "a@localhost/x", &own).await;

@@ -164,6 +164,8 @@ struct Tally {
     /// The number of the last message that is counted.
     through: u64,
     counted: u64,
+    /// Whether the inbox has more messages than the changes so far could count.
+    is_partial: bool,
     strangers: Fill,
     senders: Vec<SenderFill>,
 }
@@ -206,6 +208,10 @@ impl Tally {
         if is_full {
             return InboxQuota::default();
         }
+        if self.is_partial && !is_stranger {
+            // The rest may be a flood, which must not count against a contact.
+            return InboxQuota { messages: u32::MAX, bytes: u64::MAX };
+        }
         let contacts = self.senders.iter().filter(|sender| !sender.is_stranger);
         let excess = contacts.map(|contact| contact.fill.beyond(limits.contact));
         let Fill { messages, bytes } =
@@ -223,10 +229,19 @@ fn count(
 ) -> Result<Tally, Fault> {
     let absent = head.next.saturating_sub(head.waiting.into());
     let before: Option<Tally> = rows.read(&TALLIES.of(user))?;
-    let empty =
-        Tally { began: now, absent, through: 0, counted: 0, strangers: Fill::default(), senders: Vec::new() };
+    let empty = Tally {
+        began: now,
+        absent,
+        through: 0,
+        counted: 0,
+        is_partial: false,
+        strangers: Fill::default(),
+        senders: Vec::new(),
+    };
     let mut tally = before.clone().filter(|tally| !tally.is_outdated(absent, now)).unwrap_or(empty);
-    for (seq, row) in waiting_after(rows, user, tally.through, MAX_EXAMINED_ROWS)? {
+    let uncounted = waiting_after(rows, user, tally.through, MAX_EXAMINED_ROWS)?;
+    tally.is_partial = uncounted.len() == MAX_EXAMINED_ROWS;
+    for (seq, row) in uncounted {
         let (sender, added) = (row.from.to_bare(), Fill { messages: 1, bytes: row.size.into() });
         tally.add(sender_id(&sender), is_stranger(rows, user, &sender)?, added);
         tally.through = seq;

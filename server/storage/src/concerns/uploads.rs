@@ -21,7 +21,7 @@ use slots::slot_key;
 pub use slots::{DueSlots, FindDueSlots, SettleUploadSlots, UploadSlot};
 
 /// `U` user id: the [`Upload`].
-const UPLOADS: Keyspace = Keyspace::of_users(b'U');
+pub(crate) const UPLOADS: Keyspace = Keyspace::of_users(b'U');
 /// `V` id: the user.
 const OWNERS: Keyspace = Keyspace::of_nobody(b'V');
 /// `T` user: the sums of the sizes, see `quota`.

@@ -50,7 +50,7 @@ impl Fault {
             }
             // No answered change is lost: the next process reads what is on disk.
             Fault::Fjall(fjall::Error::Poisoned) => {
-                StorageError::Io { path, what, error: "a write or a compaction has failed, see the log; a compaction needs free space of up to the size of the store"
+                StorageError::Io { path, what, error: "an earlier write failed, see the log; a compaction needs free space of up to the size of the store"
 .to_owned() }
             }
             Fault::Fjall(error) => StorageError::Corrupt { path, what: error.to_string() },

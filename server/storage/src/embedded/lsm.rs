@@ -16,12 +16,12 @@ mod space;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use fjall::{KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
+use fjall::{AbstractTree as _, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
 
 use super::fault::Fault;
 use super::keys;
 use super::view::Batch;
-use journal::{Copies, FlushedBatches};
+use journal::{Copies, FlushedBatches, Progress};
 
 pub(crate) use scan::{LsmTree, Scan};
 
@@ -46,7 +46,8 @@ impl Lsm {
     pub(super) fn open(path: &Path, cache_bytes: u64) -> Result<Lsm, Fault> {
         let copies = Copies::make(path)?;
         let opened = Lsm::recover(path, cache_bytes).and_then(|lsm| {
-            if lsm.batches.load(Ordering::SeqCst) < lsm.flushed.read()? || copies.is_older_journal_cut()? {
+            let found = lsm.progress(lsm.rows.keyspace().tree.get_highest_seqno());
+            if found.is_behind(lsm.flushed.read()?) || copies.is_older_journal_cut()? {
                 let loss =
                     "its journal (a file *.jnl, left as it was) lacks changes that were flushed and answered";
                 return Err(Fault::Row(loss.to_owned()));
@@ -106,9 +107,14 @@ impl Lsm {
 
     /// Returns when everything written before is on disk.
     pub(super) fn flush(&self) -> Result<(), Fault> {
-        let count = self.batches.load(Ordering::SeqCst);
+        // Rows that have left the memory are in tables, and need no journal.
+        let progress = self.progress(self.rows.keyspace().tree.get_highest_memtable_seqno());
         self.database.persist(PersistMode::SyncData)?;
-        Ok(self.flushed.record(count)?)
+        Ok(self.flushed.record(progress)?)
+    }
+
+    fn progress(&self, sequence: Option<u64>) -> Progress {
+        Progress { batches: self.batches.load(Ordering::SeqCst), sequence: sequence.unwrap_or(0) }
     }
 
     /// Fails if a background thread of fjall has failed. fjall itself reports this only to the next write.

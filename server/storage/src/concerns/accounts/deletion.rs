@@ -16,6 +16,7 @@ use crate::concerns::keyspaces;
 use crate::concerns::pubsub::{DeletePubsubNode, NODES, memberships};
 use crate::concerns::rooms;
 use crate::concerns::rosters::{self, ROSTERS};
+use crate::concerns::uploads::UPLOADS;
 use crate::embedded::view::{Batch, View};
 use crate::{Command, Storage, StorageError, take_messages};
 
@@ -74,7 +75,7 @@ impl Change for ContinueDeletion {
         if rows.get(&BEING_DELETED.of(&user))?.is_none() {
             return Ok(false);
         }
-        if take_messages(rows, &user)? || end_ties(rows, &user)? || delete_nodes(rows, &user)? {
+        if take_messages(rows, &user)? || delete_nodes(rows, &user)? || end_ties(rows, &user)? {
             return Ok(true);
         }
         delete(rows, user)?;
@@ -82,18 +83,22 @@ impl Change for ContinueDeletion {
     }
 }
 
-/// Deletes some of the roster items and room memberships of a user. Returns whether there may be more.
+/// Deletes some of the roster items, memberships and uploads of a user. Returns whether there may be more.
 fn end_ties(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
-    let roster = ROSTERS.of(user);
-    let mut keys = rows.keys(&roster, CONTACTS_PER_BATCH + 1)?;
-    keys.retain(|key| *key != roster);
-    keys.extend(rows.keys(&rooms::MEMBERSHIPS.of(user), CONTACTS_PER_BATCH.saturating_sub(keys.len()))?);
-    let has_more = keys.len() >= CONTACTS_PER_BATCH;
-    for key in keys {
-        end_tie(rows, user, &key)?;
-        rows.remove(key);
+    let mut ended = 0;
+    for kind in [&ROSTERS, &rooms::MEMBERSHIPS, &memberships::MEMBERSHIPS, &UPLOADS] {
+        let prefix = kind.of(user);
+        // The head of a roster has the prefix as its key, and stays.
+        for key in rows.keys(&prefix, CONTACTS_PER_BATCH + 2)?.into_iter().filter(|key| *key != prefix) {
+            if ended == CONTACTS_PER_BATCH || rows.writes() >= DELETIONS_PER_BATCH {
+                return Ok(true);
+            }
+            end_tie(rows, user, &key)?;
+            rows.remove(key);
+            ended += 1;
+        }
     }
-    Ok(has_more)
+    Ok(false)
 }
 
 /// Deletes some of the pubsub nodes of a user. Returns whether there may be more.

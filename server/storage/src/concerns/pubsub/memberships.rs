@@ -11,7 +11,7 @@ use crate::concerns::subscriptions;
 use crate::keyspace::{Keyspace, push_user};
 
 /// `R` user owner length(node, u16) node subscriber: the [`Membership`]. The subscriber is empty for an affiliation.
-pub(super) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'R');
+pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'R');
 
 /// An affiliation or a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -92,9 +92,12 @@ async fn large_messages_count_by_their_size(storage: Storage) {
 async fn messages_for_an_ended_session_do_not_count_against_others(storage: Storage) {
     let mut senders = Senders::new(storage).await;
     senders.sessions.push(DeliverySession { bind: BindIndex(1), device: None });
-    assert_eq!(senders.send("spam", 150).await, 150);
+    // More than one change counts.
+    for _ in 0..11 {
+        assert_eq!(senders.send("spam", 200).await, 200);
+    }
     senders.sessions.clear();
-    assert_eq!((senders.send("spam", 1).await, senders.send("nurse", 60).await), (0, 50));
+    assert_eq!((senders.send("nurse", 60).await, senders.send("spam", 1).await), (50, 0));
 }
 
 async fn a_sender_among_many_keeps_its_count(storage: Storage) {

@@ -19,7 +19,24 @@ const JOURNAL: &str = "jnl";
 const COPY: &str = "copy";
 const PARTIAL_COPY: &str = "partial";
 
-/// The number of batches that are known to be on disk.
+/// How far the rows are written.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Progress {
+    /// Number of batches.
+    pub(super) batches: u64,
+    /// fjall's sequence number of the last one. It cannot show a loss alone, because compactions drop such numbers.
+    pub(super) sequence: u64,
+}
+
+impl Progress {
+    /// Whether writes of `flushed` are missing. If only the count is lower, an older release has replaced the rows by a
+    /// snapshot, and the count with them.
+    pub(super) fn is_behind(self, flushed: Progress) -> bool {
+        self.batches < flushed.batches && self.sequence < flushed.sequence
+    }
+}
+
+/// The file with the progress that is known to be on disk.
 pub(super) struct FlushedBatches(File);
 
 impl FlushedBatches {
@@ -28,18 +45,20 @@ impl FlushedBatches {
         options.read(true).write(true).create(true).truncate(false).open(folder.join(FLUSHED_FILE)).map(Self)
     }
 
-    /// The recorded count; 0 for a new store, and for one of an older release.
-    pub(super) fn read(&self) -> io::Result<u64> {
-        let mut count = [0; 8];
-        match self.0.read_exact_at(&mut count, 0) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(0),
-            read => read.map(|()| u64::from_be_bytes(count)),
+    /// The recorded progress; none for a new store, and for one of an older release.
+    pub(super) fn read(&self) -> io::Result<Progress> {
+        let mut numbers = [[0; 8]; 2];
+        match self.0.read_exact_at(numbers.as_flattened_mut(), 0) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Progress::default()),
+            read => read?,
         }
+        let [batches, sequence] = numbers.map(u64::from_be_bytes);
+        Ok(Progress { batches, sequence })
     }
 
-    /// Records the count after a flush. The file is not synced: with an older count, only fewer losses are detected.
-    pub(super) fn record(&self, count: u64) -> io::Result<()> {
-        self.0.write_all_at(&count.to_be_bytes(), 0)
+    /// Records the progress after a flush. The file is not synced: with an older one, only fewer losses are detected.
+    pub(super) fn record(&self, Progress { batches, sequence }: Progress) -> io::Result<()> {
+        self.0.write_all_at([batches, sequence].map(u64::to_be_bytes).as_flattened(), 0)
     }
 }
 

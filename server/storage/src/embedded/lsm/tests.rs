@@ -124,6 +124,15 @@ fn a_journal_with_a_lost_sector_is_refused_and_kept() {
 }
 
 #[test]
+fn rows_that_an_older_release_has_replaced_are_no_loss() {
+    let (dir, _) = filled();
+    let database = fjall::Database::builder(dir.path()).open().unwrap();
+    database.keyspace(keys::TREE, KeyspaceCreateOptions::default).unwrap().remove(keys::BATCHES).unwrap();
+    drop(database);
+    assert_eq!(rows(&Lsm::open(dir.path(), CACHE_BYTES).unwrap()), 50);
+}
+
+#[test]
 fn a_loss_in_an_older_journal_is_refused_although_the_last_is_whole() {
     let (dir, older) = filled();
     std::fs::write(dir.path().join("1.jnl"), "").unwrap();

@@ -8,7 +8,7 @@ use crate::endpoint::Endpoint;
 use crate::login::{Account, authenticated};
 use crate::script::parser::Security;
 
-/// What a client needs to resume its stream.
+/// The state that a client needs to resume its stream.
 #[derive(Debug, Clone)]
 pub struct Resumable {
     account: Account,

@@ -62,7 +62,7 @@ async fn until_caught_up(cluster: &mut TestCluster) -> Result<()> {
     cluster.wait_until(step(), "replicas that have caught up", has_all).await.map(drop)
 }
 
-/// What the earlier release can do, according to its list of specifications.
+/// The features of the earlier release, according to its list of specifications.
 #[derive(Debug, Clone, Copy)]
 struct Features {
     rooms: bool,
@@ -193,7 +193,7 @@ impl LastItem {
     }
 }
 
-/// What the clients have stored so far.
+/// The data that the clients have stored so far.
 #[derive(Default)]
 struct Stored {
     /// Number of messages in each room.

@@ -120,7 +120,7 @@ choices! {
 choices! {
     /// Whom replies to an item are for (XEP-0060, "Associating Events and Payloads with the Generating Entity").
     ItemReply {
-        /// Nobody in particular.
+        /// Items name no publisher.
         None = "none",
         /// The owners of the node, whom its metadata names. Items name nobody.
         Owner = "owner",
@@ -191,7 +191,7 @@ pub struct NodeConfig {
 }
 
 impl Default for NodeConfig {
-    /// What XEP-0163 §3 demands of a node that is created by publishing to it.
+    /// The configuration that XEP-0163 §3 demands of a node that is created by publishing to it.
     fn default() -> Self {
         NodeConfig {
             title: String::new(),

@@ -109,7 +109,7 @@ fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Ou
     })
 }
 
-/// What the new `vcard` of an account does with the photo. `None` if neither it nor the stored one has a photo.
+/// The change of the photo by the new `vcard` of an account. `None` if neither it nor the stored one has a photo.
 async fn photo_change(
     storage: &Storage,
     owner: &BareJid,

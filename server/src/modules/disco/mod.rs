@@ -100,7 +100,7 @@ impl Module for Disco {
     }
 }
 
-/// What a user learns who may not see the presence of the account: the same as of an unknown account (§8), except for
+/// The answer to a user who may not see the presence of the account: the same as of an unknown account (§8), except for
 /// nodes, whose modules decide who may see them.
 fn for_stranger(packet: &Packet, found: Discovered) -> Discovered {
     let is_missing =

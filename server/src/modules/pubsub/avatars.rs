@@ -145,7 +145,7 @@ async fn to_vcard(
     Ok(())
 }
 
-/// What a new vCard does with the photo.
+/// The change of the photo by a new vCard.
 pub(in crate::modules) enum PhotoChange {
     /// It has this photo.
     Set(Photo),

@@ -135,7 +135,7 @@ fn with_list(query: Option<&Element>, change: impl FnOnce(Vec<Element>) -> Vec<E
     query
 }
 
-/// What stays in the private storage when the bookmarks of `query` are published: all that has not become an item.
+/// The rest that stays in the private storage when the bookmarks of `query` are published: all that has not become an item.
 pub(super) fn to_stored(query: &Element) -> Element {
     with_list(Some(query), |children| {
         let (bookmarks, mut kept): (Vec<_>, Vec<_>) =
@@ -147,7 +147,7 @@ pub(super) fn to_stored(query: &Element) -> Element {
     })
 }
 
-/// What an old client reads: the content of its private storage, and the `bookmarks` that are made of the items.
+/// The list for an old client: the content of its private storage, and the `bookmarks` that are made of the items.
 pub(super) fn from_stored(query: Option<&Element>, bookmarks: impl IntoIterator<Item = Element>) -> Element {
     with_list(query, |children| {
         let unwrap = |mut child: Element| match child.is(INVALID, WRAPPER) {

@@ -77,7 +77,7 @@ struct Reader {
     node: Arc<NodeContext>,
     to: Jid,
     position: Option<u64>,
-    /// What is still to be read, the next query last.
+    /// The remaining queries, the next one last.
     queries: Vec<ReadLastItems>,
     page: std::vec::IntoIter<LastItem>,
 }

@@ -117,7 +117,7 @@ pub(super) struct Incoming<'a> {
     pub(super) found: Found,
 }
 
-/// What the store and the route table say about the messages and users that a stanza names.
+/// Facts from the store and the route table about the messages and users that a stanza names.
 #[derive(Default)]
 pub(super) struct Found {
     /// The stored message with the [`retracted_id`] of the stanza.
@@ -190,7 +190,7 @@ pub(super) struct Room {
     settings: Settings,
     /// The name that the store has in its list of public rooms.
     listing: Option<String>,
-    /// What remains of the destroyed room with this address.
+    /// The tombstone of the destroyed room with this address.
     tombstone: Option<RoomTombstone>,
     members: BTreeMap<BareJid, Member>,
     /// The owner of each reserved nickname.

@@ -185,7 +185,7 @@ impl Running<'_> {
         let written_before = self.admission.ledger.lock().written_bytes;
         let free = files.free().await?;
         let mut ledger = self.admission.ledger.lock();
-        // What was written meanwhile is no longer promised, and may not show in `free` yet.
+        // Data that was written meanwhile is no longer promised, and may not show in `free` yet.
         let taken = ledger.promised_bytes + (ledger.written_bytes - written_before);
         if free.saturating_sub(taken) < reserve_bytes.saturating_add(self.slot.size) {
             return Err(Refusal::NoRoom);

@@ -52,7 +52,7 @@ impl Traffic {
     }
 }
 
-/// What a stanza counts for.
+/// The cost of a stanza, and the limit that it counts towards.
 #[derive(Debug, Clone, Copy)]
 pub struct Cost {
     /// The limit that applies.

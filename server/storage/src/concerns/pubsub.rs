@@ -124,7 +124,7 @@ impl PubsubItem {
         format!("pubsub\0{node}\0{id}")
     }
 
-    /// What the item counts as in an answer.
+    /// The size of the item in an answer.
     fn answer_bytes(&self) -> usize {
         self.id.len() + self.payload.len()
     }
@@ -676,7 +676,7 @@ pub struct LastItem {
 }
 
 impl LastItem {
-    /// What it counts as in an answer.
+    /// Its size in an answer.
     fn answer_bytes(&self) -> usize {
         let users: usize = self.node.affiliations.iter().map(|(user, _)| user.as_str().len()).sum();
         self.item.answer_bytes() + self.name.len() + users

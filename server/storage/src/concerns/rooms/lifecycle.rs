@@ -20,7 +20,7 @@ pub(super) const MAX_TOMBSTONES_PER_CREATOR: usize = 100;
 /// A new tombstone deletes up to this many expired ones.
 const DELETIONS_PER_TOMBSTONE: usize = 8;
 
-/// What remains of a destroyed room.
+/// The record of a destroyed room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomTombstone {
     /// The time of the destruction.

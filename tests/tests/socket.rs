@@ -97,8 +97,11 @@ async fn t10_what_waits_is_written_before_the_end() {
     while !matches!(deaf.event().await.unwrap(), Event::Element(message) if message.attr("id") == Some("first"))
     {
     }
+    // Headlines are not stored. Stored messages can still be on their way from the store when the stream ends, and stay there.
     for number in 0..MESSAGES {
-        bob.send(&format!("<message to='{jid}' id='{number}'><body>hello</body></message>")).await.unwrap();
+        let message =
+            format!("<message to='{jid}' id='{number}' type='headline'><body>hello</body></message>");
+        bob.send(&message).await.unwrap();
     }
     // The answer to the ping arrives after the messages were processed. They are now in the buffer for the other
     // client, which has not read yet.

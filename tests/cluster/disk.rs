@@ -39,7 +39,10 @@ struct Scene {
 impl Scene {
     /// `None` if mounting is not permitted.
     async fn start() -> Result<Option<Scene>> {
-        let overlay = format!("{SHORT_TIMES}[storage]\ncache_mib = 8\nreserve_mib = {RESERVE_MIB}\n");
+        // The writers are strangers to the receiver.
+        let offline = "[offline]\nsender_percent = 100\nstrangers_percent = 100\n";
+        let overlay =
+            format!("{SHORT_TIMES}{offline}[storage]\ncache_mib = 8\nreserve_mib = {RESERVE_MIB}\n");
         let mut cluster = TestCluster::prepare(3, &overlay).await?;
         let mut disks = Vec::new();
         for index in 0..3 {

@@ -57,7 +57,9 @@ enum Server {
 impl Server {
     /// Starts a server on an empty disk.
     async fn start(nodes: usize, engine: &str, disk: &PowerDisk) -> Result<Server> {
-        let storage = format!("[storage]\nengine = \"{engine}\"\ncache_mib = 8\n");
+        // The writers are strangers to their receivers.
+        let offline = "[offline]\nsender_percent = 100\nstrangers_percent = 100\n";
+        let storage = format!("{offline}[storage]\nengine = \"{engine}\"\ncache_mib = 8\n");
         if nodes == 1 {
             let overlay = format!("[node]\ndata_dir = \"{}/data\"\n{storage}", disk.path().display());
             return Ok(Server::One(Box::new(TestNode::start(&overlay).await?)));

@@ -19,6 +19,11 @@ use althing_server::storage::{
     StoreMessage, SweepRules,
 };
 
+/// The allocator of the program. Freeing a table in memory delays other threads much longer with that of glibc.
+#[cfg(feature = "mimalloc")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const SIZES: [u64; 2] = [10_000, 100_000];
 
 /// Time between two messages of the other users.

@@ -24,6 +24,7 @@ use super::view::Batch;
 use journal::{Copies, FlushedBatches, Progress};
 
 pub(crate) use scan::{LsmTree, Scan};
+pub(crate) use space::HeldMemoryTables;
 
 /// An open fjall database.
 pub(crate) struct Lsm {

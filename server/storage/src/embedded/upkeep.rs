@@ -1,5 +1,5 @@
 //! The thread that looks after a fjall database while no change arrives: it notices a failed compaction, and frees disk
-//! space.
+//! space and memory.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use althing_cluster::disk::Room;
 
 use super::fault::Fault;
-use super::lsm::Lsm;
+use super::lsm::{HeldMemoryTables, Lsm};
 use super::rows::Rows;
 use crate::space::DiskSpace;
 
@@ -20,8 +20,10 @@ const RECLAIM_PAUSE_FACTOR: u32 = 10;
 /// Runs until the sender of `stop` is dropped, or the database fails.
 pub(super) fn run(rows: &Rows, space: &DiskSpace, stop: &Receiver<()>) {
     let Some(lsm) = rows.lsm() else { return };
-    let mut next_reclaim = Instant::now();
+    let (mut next_reclaim, mut held) = (Instant::now(), HeldMemoryTables::default());
+    held.update(lsm);
     while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        held.update(lsm);
         if let Err(fault) = round(lsm, space, &mut next_reclaim) {
             let _remembered = rows.fail(fault);
             return;

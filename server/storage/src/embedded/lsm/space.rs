@@ -33,12 +33,15 @@ impl Lsm {
         largest_input(&levels).saturating_sub(taken)
     }
 
+    /// Whether fjall keeps tables that a flush or a compaction has replaced.
+    pub(crate) fn has_replaced_tables(&self) -> bool {
+        self.rows.keyspace().tree.version_free_list_len() > 0
+    }
+
     /// Deletes the tables that compactions have replaced. fjall does this only when the memory table of a keyspace is
     /// full, which never happens while writes are refused. So the smallest keyspace is flushed.
     pub(crate) fn delete_replaced_tables(&self) -> Result<(), Fault> {
-        if self.rows.keyspace().tree.version_free_list_len() > 0
-            && let Some(format) = self.format.get(keys::FORMAT)?
-        {
+        if let Some(format) = self.format.get(keys::FORMAT)? {
             self.format.insert(keys::FORMAT, format)?;
             self.format.rotate_memtable()?;
         }

@@ -23,6 +23,8 @@ const RESERVE_MIB: u64 = 64;
 const LOW_MIB: u64 = RESERVE_MIB * 3 / 4;
 /// Free space that is not enough for the store.
 const STORE_STOPS_MIB: u64 = RESERVE_MIB / 4;
+/// Free space that is not enough for the Raft logs.
+const LOGS_STOP_MIB: u64 = RESERVE_MIB / 16;
 const MESSAGES: usize = 40;
 const LATE: Duration = Duration::from_secs(60);
 /// Time between two checks.
@@ -174,7 +176,13 @@ async fn one_full_disk_of_three_stops_nobody_and_costs_nothing() {
     eprintln!("the leader of the routes, node-{full}, has no byte left");
     let other = (full + 1) % 3;
     let mut there = scene.newcomer(other).await.unwrap();
-    scene.disks[full].fill(0).unwrap();
+    // The node is still writing for the new client, and a write that the system refuses ends it. So it first gets the time to
+    // notice that its logs have to stop.
+    scene.disks[full].fill(LOGS_STOP_MIB).unwrap();
+    let has_noticed = |free: f64| free < (RESERVE_MIB << 20) as f64 / 8.0;
+    scene.until(full, "althing_storage_free_bytes", has_noticed).await.unwrap();
+    scene.write_at(&mut there).await.unwrap();
+    scene.disks[full].fill_rest().unwrap();
     scene.write_at(&mut there).await.unwrap();
     // The node cannot learn of new sessions now, so it must stop serving.
     let mut here = scene.newcomer(other).await.unwrap();

@@ -37,6 +37,18 @@ impl SmallDisk {
         run("fallocate", &["-l", &bytes.to_string(), filler.to_str().context("no text")?]).map(drop)
     }
 
+    /// Takes the space that [`fill`](Self::fill) has left, to the last byte.
+    ///
+    /// # Errors
+    /// The file cannot be written for another reason than a full disk.
+    pub fn fill_rest(&self) -> Result<()> {
+        let mut filler = std::fs::File::options().append(true).open(self.filler())?;
+        match std::io::copy(&mut std::io::repeat(0), &mut filler) {
+            Err(error) if error.kind() != std::io::ErrorKind::StorageFull => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Removes the file that fills the file system.
     ///
     /// # Errors

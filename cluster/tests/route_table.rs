@@ -96,6 +96,7 @@ impl Model {
             })),
             RouteCommand::NodeUp(NodeUp { node, incarnation }) => self.node(node, incarnation, true),
             RouteCommand::NodeDown(NodeDown { node, incarnation }) => self.node(node, incarnation, false),
+            RouteCommand::Amend(_) => RouteReply::Changed,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A version byte is followed by frames. Each frame has a length (big-endian u32) and a value: the metadata, the
 //! nodes, the last reply to each node, then the routes in the order of their binds, in parts. A part without routes
-//! marks the end. Tables with the same content have the same encoding.
+//! marks the end. In version 2 the roster follows. Tables with the same content have the same encoding.
 
 use std::io::{self, Read, Write};
 
@@ -12,11 +12,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::types::RouteGroup;
-use crate::routes::{Route, RouteTable};
+use crate::routes::{Roster, Route, RouteTable};
 use crate::wire;
 
 /// Version of the encoding.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
+/// Version of the encoding without a roster. It is written until the roster has begun, since older releases read it.
+const WITHOUT_ROSTER: u8 = 1;
 
 /// Number of routes in a part. Even with addresses of maximum length, it stays far below [`wire::MAX_VALUE`].
 const PART: usize = 1_024;
@@ -29,7 +31,8 @@ pub type RouteSnapshotMeta = SnapshotMetaOf<RouteGroup>;
 /// # Errors
 /// An error of `out`.
 pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable) -> io::Result<()> {
-    out.write_all(&[VERSION])?;
+    let has_roster = table.roster().has_begun();
+    out.write_all(&[if has_roster { VERSION } else { WITHOUT_ROSTER }])?;
     frame(out, meta)?;
     frame(out, table.nodes())?;
     frame(out, table.answered())?;
@@ -38,7 +41,8 @@ pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable)
     for part in routes.chunks(PART) {
         frame(out, &part)?;
     }
-    frame(out, &[(); 0].as_slice())
+    frame(out, &[(); 0].as_slice())?;
+    if has_roster { frame(out, table.roster()) } else { Ok(()) }
 }
 
 /// Reads a snapshot that takes all of `input`.
@@ -48,7 +52,7 @@ pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable)
 pub fn read(input: &mut impl Read) -> io::Result<(RouteSnapshotMeta, RouteTable)> {
     let mut version = [0];
     input.read_exact(&mut version)?;
-    if version != [VERSION] {
+    if version != [VERSION] && version != [WITHOUT_ROSTER] {
         return Err(invalid(format!("its version is {}, this release reads {VERSION}", version[0])));
     }
     let meta = unframe(input)?;
@@ -62,11 +66,13 @@ pub fn read(input: &mut impl Read) -> io::Result<(RouteSnapshotMeta, RouteTable)
         }
         routes.extend(part);
     }
+    let roster = if version == [VERSION] { unframe(input)? } else { Roster::default() };
     if input.read(&mut version)? > 0 {
         return Err(invalid("bytes are left over".to_owned()));
     }
-    let table = RouteTable::restore(nodes, answered, routes)
+    let mut table = RouteTable::restore(nodes, answered, routes)
         .map_err(|jid| invalid(format!("{jid} is there twice")))?;
+    table.roster = roster;
     Ok((meta, table))
 }
 
@@ -131,6 +137,14 @@ mod tests {
     }
 
     #[test]
+    fn the_roster_comes_back_and_only_it_needs_the_later_version() {
+        let mut table = filled(3);
+        assert_eq!(bytes_of(&table)[0], WITHOUT_ROSTER);
+        table.apply(BindIndex(9), crate::routes::Amend::Version { version: 4, replicas: 5 }.into());
+        assert_eq!(read(&mut bytes_of(&table).as_slice()).unwrap().1.roster(), table.roster());
+    }
+
+    #[test]
     fn damage_is_seen() {
         let bytes = bytes_of(&filled(3));
         for cut in 0..bytes.len() {
@@ -138,7 +152,7 @@ mod tests {
         }
         assert!(read(&mut [bytes.as_slice(), &[0]].concat().as_slice()).is_err());
         let mut other = bytes;
-        other[0] += 1;
+        other[0] = VERSION + 1;
         assert!(read(&mut other.as_slice()).is_err());
     }
 }

@@ -24,7 +24,7 @@ use super::spool::{Spool, SpoolFile};
 use super::types::RouteGroup;
 use crate::disk::Gate;
 use crate::node_id::NodeId;
-use crate::routes::{AppliedBatch, Ended, NodeState, Route, RouteEvent, RouteReplies, RouteTable};
+use crate::routes::{AppliedBatch, Ended, NodeState, Roster, Route, RouteEvent, RouteReplies, RouteTable};
 
 /// The file of the last snapshot, and the file that is being written.
 const FILE: &str = "routes.snapshot";
@@ -73,6 +73,25 @@ impl AppliedRoutes {
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<NodeState> {
         self.state.read().table.node(node)
+    }
+
+    /// The facts about the members, with the states of all nodes at the same index.
+    #[must_use]
+    pub fn roster(&self) -> (Roster, BTreeMap<NodeId, NodeState>) {
+        let state = self.state.read();
+        (state.table.roster().clone(), state.table.nodes().clone())
+    }
+
+    /// The nodes with a replica of the store; empty until the roster has begun.
+    #[must_use]
+    pub fn seats(&self) -> Vec<NodeId> {
+        self.state.read().table.roster().seats.iter().copied().collect()
+    }
+
+    /// Whether `node` is a member by the entries that are applied, and so committed.
+    #[must_use]
+    pub fn is_member(&self, node: NodeId) -> bool {
+        self.state.read().membership.membership().get_node(&node).is_some()
     }
 
     /// The node with the lowest ID among those that are up.

@@ -9,6 +9,7 @@ use std::fmt;
 use althing_proto::jid::FullJid;
 use serde::{Deserialize, Serialize};
 
+use super::roster::Amend;
 use super::table::{BindIndex, Route};
 use crate::node_id::{Incarnation, NodeId};
 use crate::origin::Origin;
@@ -190,6 +191,8 @@ commands! {
     /// An incarnation of a node is over for good. Its sessions end, except detached ones, which stay until they
     /// expire. Stale if the table knows this already, or knows a later incarnation. Reply: [`RouteReply::Ended`].
     8 NodeDown, since 1;
+    /// The [`Roster`](super::Roster) changes. Reply: [`RouteReply::Changed`].
+    9 Amend, since 4;
 }
 
 impl RouteCommand {
@@ -203,7 +206,7 @@ impl RouteCommand {
             | RouteCommand::Detach(Detach { jid, .. })
             | RouteCommand::Move(Move { jid, .. })
             | RouteCommand::Expire(Expire { jid, .. }) => Some(jid),
-            RouteCommand::NodeUp(_) | RouteCommand::NodeDown(_) => None,
+            RouteCommand::NodeUp(_) | RouteCommand::NodeDown(_) | RouteCommand::Amend(_) => None,
         }
     }
 }
@@ -345,6 +348,7 @@ mod tests {
             ("06056a40642f720709", Expire { jid, index, until: 9 }.into()),
             ("070502", NodeUp { node, incarnation }.into()),
             ("080502", NodeDown { node, incarnation }.into()),
+            ("090305", Amend::Retire(node).into()),
         ]
     }
 
@@ -374,7 +378,7 @@ mod tests {
 
     #[test]
     fn unknown_and_damaged_commands_are_refused() {
-        assert!(wire::decode::<RouteCommand>(&[9, 5, 2]).is_err());
+        assert!(wire::decode::<RouteCommand>(&[99, 5, 2]).is_err());
         for (_, command) in samples() {
             let bytes = wire::encode(&command).unwrap();
             assert!(wire::decode::<RouteCommand>(&bytes[..bytes.len() - 1]).is_err());

@@ -7,6 +7,7 @@
 pub mod batch;
 pub mod command;
 pub mod local;
+pub mod roster;
 pub mod table;
 
 use async_trait::async_trait;
@@ -18,6 +19,7 @@ use crate::node_id::{Incarnation, NodeId};
 pub use batch::AppliedBatch;
 pub use command::{RouteBatch, RouteCommand, RouteReplies, RouteReply};
 pub use local::LocalRoutes;
+pub use roster::{Amend, Roster};
 pub use table::{BindIndex, NodeState, Route, RouteTable, is_session};
 
 /// The result of a successful bind.

@@ -12,6 +12,7 @@ use super::command::{
     Bind, Detach, Expire, MAX_BATCH, Millis, Move, NodeDown, NodeUp, Priority, RouteCommand, RouteReplies,
     RouteReply, Unbind,
 };
+use super::roster::Roster;
 use crate::node_id::{Incarnation, NodeId};
 use crate::origin::Answered;
 
@@ -97,6 +98,7 @@ pub struct RouteTable {
     nodes: BTreeMap<NodeId, NodeState>,
     pub(super) answered: Answered<RouteReplies>,
     sessions: usize,
+    pub(crate) roster: Roster,
 }
 
 impl Default for RouteTable {
@@ -107,6 +109,7 @@ impl Default for RouteTable {
             nodes: BTreeMap::new(),
             answered: Answered::default(),
             sessions: 0,
+            roster: Roster::default(),
         }
     }
 }
@@ -176,7 +179,17 @@ impl RouteTable {
                     RouteReply::Ended(self.end(node))
                 }
             },
+            RouteCommand::Amend(amend) => {
+                self.roster.amend(amend);
+                RouteReply::Changed
+            }
         }
+    }
+
+    /// The facts about the members.
+    #[must_use]
+    pub fn roster(&self) -> &Roster {
+        &self.roster
     }
 
     fn is_up(&self, node: NodeId, incarnation: Incarnation) -> bool {

@@ -98,7 +98,7 @@ fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
 			-max_total_time=$(SECONDS) -max_len=65536) || exit 1; \
 	done
 
-nemesis: $(ALTHING) ## clients on three nodes under faults that SEED chooses, for SECONDS (default 60); then all they saw is checked
+nemesis: $(ALTHING) ## clients on five nodes under faults and changes of members that SEED chooses, for SECONDS (default 60); then all they saw is checked
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q -p althing-tests --test nemesis
 
 # Each must be found by what it breaks, in one of three runs: the faults do not always strike at the right moment.
@@ -113,7 +113,7 @@ nemesis-proof: ## make mistakes on purpose, in a build of its own, and see that 
 		fault=$${pair%%:*}; breach=$$(echo $${pair#*:} | tr _ ' '); log=target/faults/$$fault.log; echo "== $$fault"; \
 		for seed in $(SEED) $$(($(SEED) + 1)) $$(($(SEED) + 2)) none; do \
 			if [ $$seed = none ]; then echo "NOT found by $$breach: $$fault"; exit 1; fi; \
-			ALTHING_FAULT=$$fault ALTHING_BIN=$(CURDIR)/target/faults/althing ALTHING_NEMESIS_SEED=$$seed \
+			ALTHING_NEMESIS_SCENE=fixed ALTHING_FAULT=$$fault ALTHING_BIN=$(CURDIR)/target/faults/althing ALTHING_NEMESIS_SEED=$$seed \
 				ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q -p althing-tests --test nemesis > $$log 2>&1 || true; \
 			grep '^nemesis ' $$log; \
 			if grep '^breaches in all' $$log | grep "\"$$breach\""; then break; fi; \

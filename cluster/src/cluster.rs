@@ -2,6 +2,7 @@
 //! simultaneous logins do not delay heartbeats.
 
 mod assemble;
+mod membership;
 mod removed;
 mod store;
 mod view;
@@ -33,6 +34,7 @@ use crate::raft::{
 };
 use crate::routes::command::NodeDown;
 use crate::routes::{NodeState, Routes};
+use crate::steward::{Fate, MemberLimits, Steward};
 use crate::store_log::{Replica, StoreLog};
 
 pub use crate::raft::GroupNumbers;
@@ -68,6 +70,8 @@ pub struct ClusterConfig {
     pub groups: GroupTimes,
     /// Time settings of the lease.
     pub lease: LeaseTimes,
+    /// The limits for members.
+    pub limits: MemberLimits,
     /// A random number, which becomes the cluster ID if this node begins the cluster.
     pub fresh: ClusterId,
 }
@@ -95,6 +99,7 @@ impl ClusterError {
 pub struct Cluster {
     runtime: Mutex<Option<Runtime>>,
     parts: Parts,
+    steward: Arc<Steward>,
     routes: Arc<RaftRoutes>,
     events: Mutex<Option<RouteEvents>>,
     events_waiting: Arc<AtomicUsize>,
@@ -113,16 +118,6 @@ struct Parts {
     leaving: watch::Sender<bool>,
     /// The nodes with low disk space.
     low: Arc<LowNodes>,
-}
-
-/// Refuses all requests. For the group `store`, whose members exchange only messages of Raft.
-struct Silent;
-
-#[async_trait]
-impl LaneService for Silent {
-    async fn answer(&self, _: NodeId, _: Lane, _: Bytes) -> Result<Bytes, TaskRefusal> {
-        Err(TaskRefusal::Failed("nobody answers that here".to_owned()))
-    }
 }
 
 /// Answers on the lane `discovery`.
@@ -156,11 +151,11 @@ impl Cluster {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let builder = builder.worker_threads(WORKERS).thread_name("cluster").enable_all();
         let runtime = builder.build().map_err(ClusterError::of)?;
-        let assemble::Assembled { parts, routes, events, waiting, failure } =
+        let assemble::Assembled { parts, steward, routes, events, waiting, failure } =
             runtime.block_on(assemble::assemble(config, listener, executor, replica, hooks))?;
         let events_waiting = events.waiting();
         let (runtime, events) = (Mutex::new(Some(runtime)), Mutex::new(Some(events)));
-        Ok(Cluster { runtime, parts, routes, events, events_waiting, waiting, failure })
+        Ok(Cluster { runtime, parts, steward, routes, events, events_waiting, waiting, failure })
     }
 
     /// This node's ID.
@@ -226,10 +221,18 @@ impl Cluster {
     /// The reason why the node does not serve yet; `None` if it does.
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
+        if *self.steward.fate.borrow() >= Fate::Removed {
+            return Some(
+                "a restart: this node was removed from the cluster, and would join it again".to_owned(),
+            );
+        }
+        if *self.parts.leaving.borrow() {
+            return Some("a restart: this node is drained".to_owned());
+        }
         let waiting = self.waiting.borrow().clone();
         match (waiting.is_empty(), self.parts.lease.holds()) {
             (false, _) => Some(waiting),
-            (true, true) => None,
+            (true, true) => self.steward.waits_for_seat().then(|| "its copy of the store".to_owned()),
             (true, false) => Some(match self.parts.route_group.leader() {
                 None => "a leader of the route table".to_owned(),
                 Some(_) => "an answer from the leader".to_owned(),
@@ -278,6 +281,15 @@ impl std::fmt::Debug for Cluster {
 
 impl Parts {
     async fn leave(&self) {
+        self.retreat().await;
+        let (routes, store) = (&self.route_group.raft, &self.store_group.raft);
+        // An error means that the group has stopped already.
+        bounded("ending the routes", Box::pin(async { drop(routes.shutdown().await) })).await;
+        bounded("ending the store", Box::pin(async { drop(store.shutdown().await) })).await;
+    }
+
+    /// As [`Cluster::retreat`].
+    async fn retreat(&self) {
         tokio::select! {
             () = self.take_leave() => {}
             () = self.lost_majority() => {
@@ -286,17 +298,15 @@ impl Parts {
         }
         self.leaving.send_replace(true);
         self.lease.lose();
-        let (routes, store) = (&self.route_group.raft, &self.store_group.raft);
-        // An error means that the group has stopped already.
-        bounded("ending the routes", Box::pin(async { drop(routes.shutdown().await) })).await;
-        bounded("ending the store", Box::pin(async { drop(store.shutdown().await) })).await;
     }
 
     /// Transfers leadership, and informs the other nodes that this incarnation is over.
     async fn take_leave(&self) {
         bounded("handing on the store's leadership", Box::pin(self.store_group.hand_on())).await;
         bounded("handing on the routes' leadership", Box::pin(self.route_group.hand_on())).await;
-        self.leaving.send_replace(true);
+        if self.leaving.send_replace(true) {
+            return;
+        }
         let (node, incarnation) = (self.links.node(), self.links.incarnation());
         let down = NodeDown { node, incarnation };
         match self.route_group.proposer.propose(down.into(), FAREWELL).await {
@@ -307,9 +317,7 @@ impl Parts {
 
     /// As [`Cluster::lost_majority`]. Usually this happens because the whole cluster stops.
     async fn lost_majority(&self) {
-        let is_connected = |voter: &NodeId| {
-            *voter == self.links.node() || self.links.status(*voter).iter().any(|lane| lane.version.is_some())
-        };
+        let is_connected = |voter: &NodeId| *voter == self.links.node() || self.links.is_connected(*voter);
         let mut missed = 0;
         while missed < LOOKS {
             tokio::time::sleep(LOOK).await;

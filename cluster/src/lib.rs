@@ -15,6 +15,7 @@
 //! | [`origin`]      | lets a group apply a batch once, even if it is proposed several times       |
 //! | [`raft`]        | the Raft groups `routes` and `store`                                        |
 //! | [`routes`]      | the route table and its commands                                            |
+//! | [`steward`]     | keeps the members in order: seats, removals, permissions to stop            |
 //! | [`store_log`]   | the interface between the group `store` and the store of a node             |
 //! | [`task`]        | the table of all tasks that a node can send to another one                  |
 //! | [`wire`]        | encodes and decodes values                                                  |
@@ -31,6 +32,7 @@ pub mod node_id;
 pub mod origin;
 pub mod raft;
 pub mod routes;
+pub mod steward;
 pub mod store_log;
 pub mod task;
 mod upkeep;

@@ -173,7 +173,7 @@ async fn nodes_come_vote_move_and_are_replaced() {
     first.initialize(voters).await.unwrap();
     assert_eq!(first.is_initialized().await, Ok(true));
     let (_, view) = cluster.until(|view| view.progress.len() == 3).await;
-    assert_eq!((view.voters, view.joint), (ids(1..=3), false));
+    assert_eq!((view.voters.clone(), view.is_joint()), (ids(1..=3), false));
 
     // A learner is added, and the leader sees its progress.
     cluster.change(&Change::Put(id(4), member(4))).await;
@@ -203,7 +203,7 @@ async fn nodes_come_vote_move_and_are_replaced() {
         member: member(name),
     };
     cluster.change(&replace(4, 14, 4)).await;
-    let (_, view) = cluster.until(|view| !view.joint && view.members.contains_key(&id(14))).await;
+    let (_, view) = cluster.until(|view| !view.is_joint() && view.members.contains_key(&id(14))).await;
     assert_eq!(view.members.keys().copied().collect::<BTreeSet<_>>(), ids([1, 2, 3, 14]));
     assert_eq!(view.voters, ids(1..=3));
 
@@ -212,13 +212,13 @@ async fn nodes_come_vote_move_and_are_replaced() {
     cluster.kill(id(victim)).await;
     cluster.start(victim + 10).await;
     cluster.change(&replace(victim, victim + 10, victim)).await;
-    let (_, view) = cluster.until(|view| !view.joint && view.voters.contains(&id(victim + 10))).await;
+    let (_, view) = cluster.until(|view| !view.is_joint() && view.voters.contains(&id(victim + 10))).await;
     assert!(!view.members.contains_key(&id(victim)));
     assert_eq!(view.voters.len(), 3);
 
     // The number of voters is reduced, and the others stay as learners.
     let one = BTreeSet::from([view.leader.unwrap()]);
     cluster.change(&Change::Voters(one.clone())).await;
-    let (_, view) = cluster.until(|view| !view.joint && view.voters == one).await;
+    let (_, view) = cluster.until(|view| !view.is_joint() && view.voters == one).await;
     assert_eq!(view.members.len(), 4);
 }

@@ -43,7 +43,7 @@ groups:
       - alert: AlthingRaftQuorumLost
         expr: >-
           sum by (job, namespace) (up{job=~".*althing.*"}) < on (job, namespace)
-          floor(job:althing_raft_voters:max / 2) + 1
+          floor(job:althing_raft_voters:max / 2) + 1 or max by (job, namespace) (althing_cluster_replicas_may_fail) < 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -51,7 +51,8 @@ groups:
           runbook: deploy/alerts/README.md#althingraftquorumlost
       - alert: AlthingRaftNoFaultTolerance
         expr: >-
-          (sum by (job, namespace) (up{job=~".*althing.*"}) == on (job, namespace)
+          (max by (job, namespace) (althing_cluster_replicas_may_fail) == 0 or sum by (job, namespace)
+          (up{job=~".*althing.*"}) == on (job, namespace)
           floor(job:althing_raft_voters:max / 2) + 1) and on (job, namespace) job:althing_raft_voters:max > 1
         for: 10m
         labels: { severity: warning }

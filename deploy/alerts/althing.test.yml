@@ -88,6 +88,25 @@ tests:
               summary: "One more node of althing lost, and no majority is left"
               runbook: deploy/alerts/README.md#althingraftnofaulttolerance
 
+  - name: "AlthingRaftNoFaultTolerance: a replica is down, and spares do not count"
+    interval: 1m
+    input_series:
+      - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x60' }
+      - { series: 'althing_cluster_replicas_may_fail{job="althing",namespace="chat",instance="a"}', values: '1x5 0x55' }
+      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x60' }
+      - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x60' }
+      - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '1x5 0x55' }
+      - { series: 'up{job="althing",namespace="chat",instance="d"}', values: '1x60' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: AlthingRaftNoFaultTolerance, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: AlthingRaftNoFaultTolerance
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "One more node of althing lost, and no majority is left"
+              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
+
   - name: "AlthingRaftLeaderFlapping: a change of leader every two minutes"
     interval: 1m
     input_series:

@@ -8,6 +8,7 @@ mod disk;
 mod disk_full;
 mod down;
 mod leader;
+mod members;
 mod minority;
 mod offline;
 mod partition;

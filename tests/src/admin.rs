@@ -26,6 +26,10 @@ pub struct ClusterStatus {
     pub sessions: usize,
     /// The condition that must be met before the node serves clients; `None` if it serves.
     pub waiting_for: Option<String>,
+    /// The number of replicas that the cluster is to have, once it is fixed.
+    pub replicas: Option<usize>,
+    /// How many replicas may still fail.
+    pub may_fail: Option<isize>,
 }
 
 /// The node that has answered.
@@ -63,13 +67,18 @@ pub struct MemberStatus {
     pub state: String,
     /// Whether there is a connection to the node.
     pub connected: bool,
+    /// The id of the node.
+    pub id: String,
+    /// `replica`, `copying`, `spare` or `being_removed`.
+    pub role: Option<String>,
 }
 
 impl ClusterStatus {
-    /// Whether the node serves clients and knows the leader of each group.
+    /// Whether the node serves clients and knows the leader of each group to which it belongs.
     #[must_use]
     pub fn settled(&self) -> bool {
-        self.serves() && !self.groups.is_empty() && self.groups.iter().all(|group| group.leader.is_some())
+        let is_led = |group: &GroupStatus| group.leader.is_some() || group.applied.is_none();
+        self.serves() && !self.groups.is_empty() && self.groups.iter().all(is_led)
     }
 
     /// Whether the node has a valid lease.

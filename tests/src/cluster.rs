@@ -31,6 +31,14 @@ static TURN: Mutex<()> = Mutex::const_new(());
 /// The status that each node has reported, in the order of the nodes; `None` if it did not answer.
 pub type View = [Option<ClusterStatus>];
 
+/// Free addresses for this number of nodes.
+///
+/// # Errors
+/// No address is free.
+pub fn loopback_hosts(size: usize) -> Result<Vec<(IpAddr, Option<String>)>> {
+    (0..size).map(|_| Ok((free_address()?, None))).collect()
+}
+
 /// The nodes `node-0` and so on. If the cluster is dropped, all nodes are killed. If the test panics, it also prints
 /// the ends of their logs.
 pub struct TestCluster {
@@ -56,8 +64,7 @@ impl TestCluster {
     /// # Errors
     /// There is no binary or no free address, or the overlay is invalid.
     pub async fn prepare(size: usize, overlay: &str) -> Result<TestCluster> {
-        let hosts: Result<Vec<_>> = (0..size).map(|_| Ok((free_address()?, None))).collect();
-        TestCluster::on_hosts(&hosts?, overlay).await
+        TestCluster::on_hosts(&loopback_hosts(size)?, overlay).await
     }
 
     /// Like [`TestCluster::prepare`], but with given addresses and optional network namespaces.
@@ -65,6 +72,18 @@ impl TestCluster {
     /// # Errors
     /// There is no binary, or the overlay is invalid.
     pub async fn on_hosts(hosts: &[(IpAddr, Option<String>)], overlay: &str) -> Result<TestCluster> {
+        TestCluster::growing(hosts.len(), hosts, overlay).await
+    }
+
+    /// Like [`TestCluster::on_hosts`]. Only the first `founders` nodes are in `cluster.initial`; the others join when they are started.
+    ///
+    /// # Errors
+    /// There is no binary, or the overlay is invalid.
+    pub async fn growing(
+        founders: usize,
+        hosts: &[(IpAddr, Option<String>)],
+        overlay: &str,
+    ) -> Result<TestCluster> {
         let turn = TURN.lock().await;
         let directory = tempfile::Builder::new().prefix("althing-test-").tempdir()?;
         let place = |name: &str| directory.path().join(name);
@@ -72,7 +91,7 @@ impl TestCluster {
         client_certificates(&place("certs"))?;
         cluster_certificates(&place("peers"), &names)?;
         let addresses = hosts.iter().map(|(address, _)| *address);
-        let initial: Vec<_> = names.iter().cloned().zip(addresses).collect();
+        let initial: Vec<_> = names.iter().cloned().zip(addresses).take(founders).collect();
         let prepare = |(name, (address, namespace)): (&String, &(IpAddr, Option<String>))| {
             TestNode::prepare(Setup {
                 name: name.clone(),

@@ -5,6 +5,7 @@
 //! | `setup`    | configuration of a node: address, certificates, files                     |
 //! | `node`     | a node as a process: start, kill, pause, restart with the same data       |
 //! | `cluster`  | several nodes that form a cluster                                         |
+//! | `members`  | changes the members of a cluster with the command line                   |
 //! | `lab`      | network namespaces for the nodes, with a network that can be disturbed    |
 //! | `admin`    | requests to the admin socket of a node                                    |
 //! | `endpoint` | addresses of a node                                                       |
@@ -46,6 +47,7 @@ pub mod friends;
 pub mod history;
 pub mod lab;
 pub mod login;
+pub mod members;
 pub mod metrics_used;
 pub mod nemesis;
 pub mod node;

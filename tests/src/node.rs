@@ -285,9 +285,17 @@ impl TestNode {
     /// # Errors
     /// The command cannot be started, or does not end in time.
     pub async fn reload(&self) -> Result<(i32, String)> {
+        self.run(&["reload"]).await
+    }
+
+    /// Runs `althing` with these arguments and the configuration of the node. Returns its exit code and its output.
+    ///
+    /// # Errors
+    /// The command cannot be started, or does not end in time.
+    pub async fn run(&self, arguments: &[&str]) -> Result<(i32, String)> {
         let mut command = tokio::process::Command::new(binary()?);
-        command.arg("reload").arg("--config").arg(self.setup.file());
-        within_time(START, "reload", async {
+        command.args(arguments).arg("--config").arg(self.setup.file()).kill_on_drop(true);
+        within_time(START, &arguments.join(" "), async {
             let output = command.output().await?;
             let said = [output.stdout, output.stderr].concat();
             Ok((output.status.code().context("killed")?, String::from_utf8(said)?))

@@ -124,7 +124,9 @@ impl Membership {
             ("certificate", place(&format!("{name}.pem"))),
             ("key", place(&format!("{name}.key"))),
         ];
-        keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+        let is_initial = self.initial.iter().any(|(initial, _)| initial == name);
+        let advertise = (!is_initial).then(|| ("advertise", format!("{address}:{LINKS}").into()));
+        keys.into_iter().chain(advertise).map(|(key, value)| (key.to_owned(), value)).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 //! clients exchange messages. If the earlier release has chat rooms and personal eventing, clients use these too.
 //!
 //! `ALTHING_RELEASED=BINARY cargo test -p althing-tests --test upgrade` needs the binary of the earlier release.
-//! Without it, the test is skipped.
+//! Without it, the test is skipped. `ALTHING_UPGRADE_NODES=5` upgrades five nodes instead of three.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
@@ -17,7 +17,7 @@ use althing_tests::archive::catch_up_at;
 use althing_tests::client::Client;
 use althing_tests::cluster::TestCluster;
 use althing_tests::converse::{Speaker, round};
-use althing_tests::deadline::step;
+use althing_tests::deadline::{number, step};
 use althing_tests::login::newcomer;
 use althing_tests::rooms;
 use anyhow::{Context, Result, ensure};
@@ -39,6 +39,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Number of short conversations between an upgraded node and each other node.
 const NEW_SESSIONS: usize = 8;
+
+fn nodes() -> usize {
+    number("ALTHING_UPGRADE_NODES", 3)
+}
 
 async fn speakers(cluster: &TestCluster, first: usize, second: usize) -> Result<(Speaker, Speaker)> {
     let alice = newcomer(&cluster.endpoint(first), "alice").await?;
@@ -208,7 +212,7 @@ async fn upgrade_in_use(
     features: Features,
     stored: &mut Stored,
 ) -> Result<()> {
-    let others = [(node + 1) % 3, (node + 2) % 3];
+    let others = [(node + 1) % nodes(), (node + 2) % nodes()];
     let (mut alice, mut bob) = speakers(cluster, others[0], others[1]).await?;
     let mut occupants = if features.rooms { Some(Occupants::join(cluster, others).await?) } else { None };
     let mut feed = if features.eventing { Some(Feed::start(cluster, others).await?) } else { None };
@@ -295,28 +299,36 @@ async fn upgrade_all(cluster: &mut TestCluster, features: Features) -> Result<()
         }
     }
     let mut stored = Stored::default();
-    for node in 0..3 {
+    for node in 0..nodes() {
         let upgraded = Box::pin(upgrade_in_use(cluster, node, features, &mut stored)).await;
         upgraded.with_context(|| format!("during the upgrade of node {node}"))?;
-        for other in cluster.others(node) {
+        for other in [(node + 1) % nodes(), (node + nodes() - 1) % nodes()] {
             let checked = Box::pin(check_pair(cluster, [node, other], features, &mut stored)).await;
             checked.with_context(|| format!("after the upgrade of node {node}, with node {other}"))?;
         }
     }
-    Ok(())
+    // The cluster keeps the replicas that it had, and takes the commands of this release.
+    let all: Vec<usize> = (0..nodes()).collect();
+    cluster.until_members(&all, &all).await?;
+    cluster.operate(0, &["cluster", "replicas", "3"]).await?;
+    cluster.until_members(&all, &all[..3]).await?;
+    Box::pin(check_pair(cluster, [0, nodes() - 1], features, &mut stored))
+        .await
+        .context("with three replicas")
 }
 
 async fn run(released: PathBuf) -> Result<()> {
     let features = Features::of(&released)?;
     println!("upgrading from {}: {features:?}", released.display());
     // A release without rooms refuses their configuration.
-    let mut cluster = TestCluster::prepare(3, if features.rooms { rooms::UNLIMITED } else { "" }).await?;
+    let mut cluster =
+        TestCluster::prepare(nodes(), if features.rooms { rooms::UNLIMITED } else { "" }).await?;
     for node in cluster.nodes_mut() {
         node.set_binary(Some(released.clone()));
     }
     let result = Box::pin(upgrade_all(&mut cluster, features)).await;
     if result.is_err() {
-        (0..3).for_each(|node| {
+        (0..nodes()).for_each(|node| {
             println!("the end of the log of node {node}:\n{}", cluster.node(node).log_end())
         });
     }

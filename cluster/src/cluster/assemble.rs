@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{ClusterConfig, ClusterError, Doorman, Hooks, LOG_CACHE, Parts, Silent, removed};
+use super::{ClusterConfig, ClusterError, Doorman, Hooks, LOG_CACHE, Parts, membership, removed};
 use crate::disk::{Gate, Room};
 use crate::durable::create_private;
 use crate::executor::{LaneService, TaskExecutor};
@@ -14,8 +14,7 @@ use crate::lease::Lease;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, Links};
 use crate::members::group::{Group as MemberGroup, GroupName};
-use crate::members::voters::Rules;
-use crate::members::{Discovery, IdentityFile, NodeAddress, Seed, Settle, Settled, keeper};
+use crate::members::{Discovery, IdentityFile, NodeAddress, Seed, Settle, SettleError};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::fatal;
 use crate::raft::group::GroupParts;
@@ -25,6 +24,7 @@ use crate::raft::yielding::yield_when_low;
 use crate::raft::{
     GroupHandle, LogOptions, LogStore, RaftGroup, RaftRoutes, RouteStateMachine, StoreMachine, StoreSpool,
 };
+use crate::steward::{Fate, Reach, Steward};
 use crate::store_log::Replica;
 use crate::upkeep::granting::Granting;
 use crate::upkeep::holder::Holder;
@@ -34,6 +34,7 @@ use crate::upkeep::versions;
 /// A cluster whose groups and background tasks are running.
 pub(super) struct Assembled {
     pub(super) parts: Parts,
+    pub(super) steward: Arc<Steward>,
     pub(super) routes: Arc<RaftRoutes>,
     pub(super) events: RouteEvents,
     /// What the node is waiting for.
@@ -92,6 +93,7 @@ pub(super) async fn assemble(
         Box::new(move |commands: usize, took: Duration| hook(name, commands, took))
     };
     let granting = Arc::new(Late::<Arc<Granting>>::default());
+    let petitions = Arc::new(Late::<Arc<Steward>>::default());
     let word = DiskWord { disk: replica.disk(), low: Arc::default() };
     let gate = |least| Gate::new(word.disk.clone(), least);
     let (routes_gate, store_gate) = (gate(Room::Routes), gate(Room::Low));
@@ -137,7 +139,7 @@ pub(super) async fn assemble(
         applied: machine.applied(),
         machine,
         spool: StoreSpool(replica),
-        members: Arc::new(Silent),
+        members: petitions.clone(),
         on_batch: on_batch("store"),
         gate: store_gate,
     })
@@ -152,19 +154,35 @@ pub(super) async fn assemble(
         leaving: watch::Sender::new(false),
         low: word.low.clone(),
     };
-    let (waiting, failure) =
-        background(&config, &parts, (word, identity), incarnation, hooks.on_down, &granting, |doorman| {
+    let reach = Reach {
+        links: links.clone(),
+        table: table.clone(),
+        routes: parts.route_group.clone(),
+        store: parts.store_group.clone(),
+        lease: parts.lease.clone(),
+    };
+    let steward = Arc::new(Steward::new(reach, config.limits, config.groups.heartbeat));
+    petitions.set(steward.clone());
+    let (waiting, failure) = background(
+        &config,
+        (&parts, steward.clone()),
+        (word, identity),
+        incarnation,
+        hooks.on_down,
+        &granting,
+        |doorman| {
             late.set(Groups { routes: route_service, store: store_service, members: doorman });
-        });
+        },
+    );
     let (proposer, barrier) = (parts.route_group.proposer.clone(), parts.route_group.barrier.clone());
     let routes = Arc::new(RaftRoutes::new(links, table, proposer, barrier));
-    Ok(Assembled { parts, routes, events, waiting, failure })
+    Ok(Assembled { parts, steward, routes, events, waiting, failure })
 }
 
-/// Starts the background tasks: finding a cluster, leases, and changes of the voters.
+/// Starts the background tasks: finding a cluster, leases, and changes of the members.
 fn background(
     config: &ClusterConfig,
-    parts: &Parts,
+    (parts, steward): (&Parts, Arc<Steward>),
     (disk, identity): (DiskWord, Arc<IdentityFile>),
     incarnation: Incarnation,
     on_down: Box<dyn Fn(NodeId) + Send + Sync>,
@@ -187,6 +205,7 @@ fn background(
         groups: groups.clone(),
         removed: Arc::new(removed),
         silence: config.lease.down,
+        most: config.limits.most,
     })));
     let grants =
         Arc::new(Granting::new(route_group.clone(), table.clone(), links.clone(), config.lease, on_down));
@@ -217,7 +236,7 @@ fn background(
         incarnation,
         initial: config.initial.clone(),
         known: known.collect(),
-        groups: groups.clone(),
+        groups,
         identity: identity.clone(),
         asker: links.clone(),
         fresh: config.fresh,
@@ -235,20 +254,26 @@ fn background(
             }
         }
     });
-    let holder =
-        Holder { routes: route_group, table, links, lease, granting: grants.clone(), identity, disk };
+    let holder = Holder {
+        routes: route_group,
+        table,
+        links,
+        lease: lease.clone(),
+        granting: grants.clone(),
+        identity,
+        disk,
+    };
     tokio::spawn(async move {
         let settled = match settle.run().await {
             Ok(settled) => settled,
+            Err(SettleError::Removed) => return steward.meet(Fate::Returning),
             Err(error) => {
                 tracing::error!(%error, "this node cannot take part");
                 failed.send_replace(Some(error.to_string()));
                 return;
             }
         };
-        for group in groups {
-            tokio::spawn(keeper::maintain_voters(group, Rules::default()));
-        }
+        tokio::spawn(steward.clone().run());
         tokio::spawn(grants.run());
         let mut leaving = leaving.subscribe();
         tokio::spawn(async move {
@@ -257,9 +282,7 @@ fn background(
                 _ = leaving.wait_for(|leaving| *leaving) => {}
             }
         });
-        if let Settled::Started(cluster) = settled
-            && let Err(error) = settle.announce(cluster).await
-        {
+        if let Err(error) = membership::watch_membership(&settle, settled, (&steward, &lease)).await {
             tracing::error!(%error, "the cluster no longer wants this node");
             failed.send_replace(Some(error.to_string()));
         }

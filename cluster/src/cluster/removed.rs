@@ -1,17 +1,16 @@
-//! Removes node IDs for good: in the route table, they are down in the highest possible incarnation.
+//! Bans node IDs: in the route table, they are down in the highest possible incarnation.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 
 use crate::members::discovery::Removed;
-use crate::node_id::{Incarnation, NodeId};
+use crate::members::picture::LAST_INCARNATION;
+use crate::node_id::NodeId;
 use crate::raft::{AppliedRoutes, Proposer, RouteGroup};
 use crate::routes::NodeState;
 use crate::routes::command::NodeDown;
 
-/// The highest possible incarnation. A node cannot start again after it.
-const LAST: Incarnation = Incarnation(u64::MAX);
 /// Maximum time to wait for the entry.
 const DEADLINE: Duration = Duration::from_secs(4);
 
@@ -23,14 +22,22 @@ pub(super) struct RemovedNodes {
 #[async_trait]
 impl Removed for RemovedNodes {
     fn is_removed(&self, node: NodeId) -> bool {
-        self.table.node(node) == Some(NodeState::Down(LAST))
+        self.table.node(node) == Some(NodeState::Down(LAST_INCARNATION))
+    }
+
+    fn is_member(&self, node: NodeId) -> bool {
+        self.table.is_member(node)
+    }
+
+    fn version(&self) -> u16 {
+        self.table.roster().0.version
     }
 
     async fn remove(&self, node: NodeId) -> Result<(), String> {
         if self.is_removed(node) {
             return Ok(());
         }
-        let down = NodeDown { node, incarnation: LAST };
+        let down = NodeDown { node, incarnation: LAST_INCARNATION };
         self.proposer.propose(down.into(), DEADLINE).await.map(|_| ()).map_err(|error| error.to_string())
     }
 }

@@ -36,12 +36,18 @@ pub(super) struct ClusterStore {
 #[async_trait]
 impl StoreLog for ClusterStore {
     fn is_replica(&self) -> bool {
-        self.replicas().contains(&self.node)
+        // The log of `store` is outdated on a node that was down when it lost its seat.
+        let seats = self.table.seats();
+        self.group.metrics().membership_config.voter_ids().any(|voter| voter == self.node)
+            && (seats.is_empty() || seats.contains(&self.node))
     }
 
     fn replicas(&self) -> Vec<NodeId> {
         let metrics = self.group.metrics();
-        let mut voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
+        let mut voters = self.table.seats();
+        if voters.is_empty() {
+            voters.extend(metrics.membership_config.voter_ids());
+        }
         if voters.is_empty() {
             // A node without a replica knows nothing about the group. The voters of `routes` usually have replicas.
             // If one does not, it refuses the request, and the next one is asked.

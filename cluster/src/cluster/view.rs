@@ -7,6 +7,8 @@ use std::time::Duration;
 use super::Cluster;
 use crate::lease::Standing;
 use crate::link::LaneStatus;
+use crate::members::picture::Picture;
+use crate::members::{name, quorum};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::GroupNumbers;
 use crate::raft::state_machine::RouteEvents;
@@ -45,6 +47,10 @@ pub struct ClusterView {
     pub groups: Vec<GroupNumbers>,
     /// All members, sorted by name.
     pub members: Vec<MemberView>,
+    /// The roster, with the states of the members.
+    pub picture: Picture,
+    /// As [`Cluster::may_fail`].
+    pub may_fail: Option<isize>,
     /// The number of sessions on all nodes.
     pub sessions: usize,
     /// The reason why the node does not serve yet; `None` if it does.
@@ -70,6 +76,20 @@ impl Cluster {
         vec![self.parts.route_group.numbers(), self.parts.store_group.numbers()]
     }
 
+    /// How many replicas may still fail; negative if this node reaches no majority. `None` until the node knows its cluster.
+    #[must_use]
+    pub fn may_fail(&self) -> Option<isize> {
+        let picture = self.steward.picture();
+        let is_there =
+            |node| picture.is_reliable(node) && (node == self.node() || self.parts.links.is_connected(node));
+        let groups = [&self.parts.route_group.numbers().voters.into_iter().collect(), &picture.roster.seats];
+        groups
+            .into_iter()
+            .filter(|voters| !voters.is_empty())
+            .map(|voters| quorum::may_fail(voters, is_there))
+            .min()
+    }
+
     /// The members with the status of the links to them, but without the numbers of their sessions. This is cheap.
     #[must_use]
     pub fn members(&self) -> Vec<MemberView> {
@@ -83,7 +103,7 @@ impl Cluster {
             sessions: 0,
         });
         let mut members: Vec<_> = members.collect();
-        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.sort_by(|a, b| name::compare(&a.name, &b.name));
         members
     }
 
@@ -106,6 +126,8 @@ impl Cluster {
             lease_remaining: self.parts.lease.remaining(),
             groups: self.groups(),
             members,
+            may_fail: self.may_fail(),
+            picture: self.steward.picture(),
             sessions: table.sessions(),
             waiting_for: self.waiting_for(),
         }

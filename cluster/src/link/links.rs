@@ -1,9 +1,9 @@
 //! All links of a node. They execute a task on one node, on all other nodes or on all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,6 +46,10 @@ pub struct Links {
     peers: RwLock<BTreeMap<NodeId, PeerLines>>,
     /// The protocol versions of peers on earlier connections. They apply until there is a new one.
     earlier_versions: Mutex<BTreeMap<NodeId, u16>>,
+    /// The protocol version that all members know, by the roster. It also applies to peers that were never reached.
+    agreed: AtomicU16,
+    /// The IDs of removed peers. An outdated list of members must not bring them back.
+    forgotten: Mutex<BTreeSet<NodeId>>,
     own: mpsc::Sender<Job>,
     runner: Runner,
     /// `None` on a single server.
@@ -96,6 +100,8 @@ impl Links {
             floor: AtomicU64::new(0),
             peers: RwLock::default(),
             earlier_versions: Mutex::default(),
+            agreed: AtomicU16::new(VERSION_MIN),
+            forgotten: Mutex::default(),
             own: runner.start(),
             runner,
             context: None,
@@ -171,7 +177,7 @@ impl Links {
     /// node. Must be called on the runtime of the links.
     pub fn add_peer(&self, peer: &Peer) -> Vec<ClusterTask> {
         let Some(context) = &self.context else { return Vec::new() };
-        if peer.node == self.node {
+        if peer.node == self.node || self.forgotten.lock().contains(&peer.node) {
             return Vec::new();
         }
         let left = self.peer_down(peer.node);
@@ -198,6 +204,25 @@ impl Links {
         let left = line.close();
         self.floor.fetch_max(line.next(), Ordering::SeqCst);
         left.iter().filter_map(|body| read_task(body).task.ok()).collect()
+    }
+
+    /// Closes all links to a peer that was removed from the cluster, and never connects to it again.
+    pub fn forget(&self, node: NodeId) {
+        self.forgotten.lock().insert(node);
+        // Its tasks were meant for sessions that have ended.
+        self.peer_down(node);
+        self.earlier_versions.lock().remove(&node);
+    }
+
+    /// Sets the protocol version that all members know.
+    pub fn set_agreed(&self, version: u16) {
+        self.agreed.fetch_max(version.min(VERSION_MAX), Ordering::SeqCst);
+    }
+
+    /// Whether a lane to the peer has a connection.
+    #[must_use]
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.status(node).iter().any(|lane| lane.version.is_some())
     }
 
     /// Returns when all connected peers have executed all tasks that were sent to them. The caller sets the deadline.
@@ -264,7 +289,7 @@ impl Links {
     }
 
     /// The newest protocol version that all peers know. A peer without any connection so far may know only the
-    /// oldest.
+    /// one of [`Links::set_agreed`].
     #[must_use]
     pub fn spoken(&self) -> u16 {
         let peers = self.peers.read();
@@ -279,7 +304,8 @@ impl Links {
     }
 
     fn version_of(&self, node: NodeId, lines: &PeerLines) -> u16 {
-        lines.spoken().or_else(|| self.earlier_versions.lock().get(&node).copied()).unwrap_or(VERSION_MIN)
+        let known = lines.spoken().or_else(|| self.earlier_versions.lock().get(&node).copied());
+        known.unwrap_or(VERSION_MIN).max(self.agreed.load(Ordering::SeqCst))
     }
 
     /// The last known protocol version of each node.

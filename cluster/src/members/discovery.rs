@@ -15,12 +15,9 @@ use crate::executor::TaskRefusal;
 use crate::link::hello::Hello;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::Member;
+use crate::routes::roster::ROSTER_SINCE;
 use crate::wire;
 
-/// A member that has answered its leader within this time is reachable. This is several heartbeats.
-pub const ALIVE: Duration = Duration::from_secs(3);
-/// Maximum number of nodes with a copy of the store.
-const MAX_REPLICAS: usize = 5;
 /// Maximum time to wait until a membership change is committed, so that the other node gets an answer in time.
 const COMMIT: Duration = Duration::from_secs(5);
 
@@ -29,6 +26,12 @@ const COMMIT: Duration = Duration::from_secs(5);
 pub trait Removed: Send + Sync {
     /// Whether this ID was removed.
     fn is_removed(&self, node: NodeId) -> bool;
+
+    /// Whether the ID is a member of `routes` by the committed entries. A removed ID leaves this group last.
+    fn is_member(&self, node: NodeId) -> bool;
+
+    /// The protocol version in the roster.
+    fn version(&self) -> u16;
 
     /// Removes the ID. The removal is committed when this returns, and a repetition has no effect.
     ///
@@ -54,6 +57,8 @@ pub struct Discovery {
     /// Time for which a member must have been silent before a node with the same name can replace it: T3 of the
     /// lease.
     pub silence: Duration,
+    /// Maximum number of members; `None` for any number.
+    pub most: Option<usize>,
 }
 
 impl Discovery {
@@ -93,16 +98,13 @@ impl Discovery {
             Some(cluster) => return Answer::Never(format!("{} belongs to cluster {cluster}", self.name)),
             None => return Answer::Later(format!("{} has no cluster yet", self.name)),
         }
-        if self.removed.is_removed(from.node) {
-            return Answer::Never(format!(
-                "node id {} was removed from the cluster for good: give the node an empty data directory",
-                from.node
-            ));
+        if let Some(answer) = self.answer_at_once(from, join.group) {
+            return answer;
         }
         let Some(group) = self.groups.iter().find(|group| group.name() == join.group) else {
             return Answer::Later(format!("{} has no group of {}", self.name, join.group.label()));
         };
-        let view = group.view();
+        let mut view = group.view();
         if !view.leads {
             return match view.leader_address() {
                 Some(address) => Answer::Elsewhere(address),
@@ -110,9 +112,23 @@ impl Discovery {
             };
         }
         let member = Member { name: from.name.clone(), address: join.address.clone() };
-        if join.group == GroupName::Store && has_enough_replicas(&view, from) {
-            // The node uses the store by tasks.
-            return Answer::Joined;
+        let has_roster = self.removed.version() >= ROSTER_SINCE;
+        if has_roster {
+            // The steward takes them out of the groups.
+            view.members.retain(|node, _| !self.removed.is_removed(*node));
+        }
+        if !view.members.iter().any(|(node, member)| *node == from.node || member.name == from.name) {
+            match (join.group, self.most) {
+                // The steward gives copies of the store. Until then, the node uses those of others.
+                (GroupName::Store, _) => return Answer::Joined,
+                (GroupName::Routes, Some(most)) if view.members.len() >= most => {
+                    return Answer::Later(format!(
+                        "the cluster has {} members and cluster.max_members is {most}: remove one, or raise the limit",
+                        view.members.len()
+                    ));
+                }
+                (GroupName::Routes, _) => {}
+            }
         }
         let change = match place_for(&view, from.node, &member, self.silence) {
             Verdict::There => return Answer::Joined,
@@ -128,29 +144,72 @@ impl Discovery {
             }
             Verdict::HalfDone => return Answer::Later("a change of members is half done".to_owned()),
         };
-        if let Change::Replace { old, .. } = &change {
-            // Do this first, because nothing refers to the old node any more once the new one is a member.
-            for old in old {
-                if let Err(why) = self.removed.remove(*old).await {
-                    return Answer::Later(why);
-                }
-            }
-        }
         let shown = change.in_words(&view);
         tracing::info!(member = from.name, group = join.group.label(), change = shown, "a node joins");
-        match timeout(COMMIT, group.change(change)).await {
-            Ok(Ok(())) => Answer::Joined,
-            Ok(Err(GroupError::NotLeader(Some(address)))) => Answer::Elsewhere(address),
-            Ok(Err(error)) => Answer::Later(error.to_string()),
-            Err(_) => Answer::Later("the change of members is not committed yet".to_owned()),
+        let changed = match change {
+            // The new node comes first: with one member less, the steward could reduce the seats. It gets its seat like any other.
+            Change::Replace { old, node, member } if has_roster => {
+                async {
+                    commit(&**group, Change::Put(node, member)).await?;
+                    self.ban(&old).await
+                }
+                .await
+            }
+            // The ban comes first, because nothing refers to the old node any more once the new one is a member.
+            Change::Replace { ref old, .. } => {
+                async {
+                    self.ban(old).await?;
+                    commit(&**group, change.clone()).await
+                }
+                .await
+            }
+            change => commit(&**group, change).await,
+        };
+        changed.err().unwrap_or(Answer::Joined)
+    }
+
+    /// The answer to a request to join, if it needs no leader.
+    fn answer_at_once(&self, from: &Hello, group: GroupName) -> Option<Answer> {
+        let version = self.removed.version();
+        if self.removed.is_removed(from.node) {
+            return Some(if from.max < ROSTER_SINCE {
+                let advice = "give the node an empty data directory";
+                Answer::Never(format!(
+                    "node id {} was removed from the cluster for good: {advice}",
+                    from.node
+                ))
+            } else if self.removed.is_member(from.node) {
+                Answer::Later("this node is being removed, and joins as a new member after that".to_owned())
+            } else {
+                Answer::Removed
+            });
         }
+        if from.max < version {
+            return Some(Answer::Never(format!(
+                "the cluster uses protocol version {version}, and this release knows {} at most: start the release that the other \
+                 nodes have",
+                from.max
+            )));
+        }
+        (group == GroupName::Store && version >= ROSTER_SINCE).then_some(Answer::Joined)
+    }
+
+    async fn ban(&self, nodes: &BTreeSet<NodeId>) -> Result<(), Answer> {
+        for node in nodes {
+            self.removed.remove(*node).await.map_err(Answer::Later)?;
+        }
+        Ok(())
     }
 }
 
-/// PURE: whether the store has enough copies without that node. More copies would make writes slower.
-fn has_enough_replicas(view: &GroupView, from: &Hello) -> bool {
-    let is_known = |(node, member): (&NodeId, &Member)| *node == from.node || member.name == from.name;
-    view.members.len() >= MAX_REPLICAS && !view.members.iter().any(is_known)
+/// Changes the members. The error is the answer to the node that wants to join.
+async fn commit(group: &dyn Group, change: Change) -> Result<(), Answer> {
+    match timeout(COMMIT, group.change(change)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(GroupError::NotLeader(Some(address)))) => Err(Answer::Elsewhere(address)),
+        Ok(Err(error)) => Err(Answer::Later(error.to_string())),
+        Err(_) => Err(Answer::Later("the change of members is not committed yet".to_owned())),
+    }
 }
 
 /// The decision about a node that wants to be a member.
@@ -180,7 +239,7 @@ fn place_for(view: &GroupView, node: NodeId, member: &Member, silence: Duration)
     if old.is_empty() && view.members.get(&node) == Some(member) {
         return Verdict::There;
     }
-    if view.joint {
+    if view.is_joint() {
         return Verdict::HalfDone;
     }
     let member = member.clone();
@@ -232,7 +291,7 @@ mod tests {
         assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Verdict::NameInUse(one));
         view.progress.insert(one, heard(SILENCE));
         assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Verdict::Change(replace));
-        view.joint = true;
+        view.former.insert(one);
         assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Verdict::HalfDone);
         assert_eq!(place_for(&view, one, &at("old:1"), SILENCE), Verdict::There);
     }

@@ -50,13 +50,27 @@ pub struct GroupView {
     pub members: BTreeMap<NodeId, Member>,
     /// The voters. During a joint change, these are the new voters.
     pub voters: BTreeSet<NodeId>,
-    /// Whether a joint change of the voters is half done. Then it can only be completed.
-    pub joint: bool,
+    /// The old voters during a joint change; empty otherwise.
+    pub former: BTreeSet<NodeId>,
+    /// The index of the entry that has set the members; `None` until it is committed.
+    pub committed_at: Option<u64>,
     /// The state of the members; only on the leader.
     pub progress: BTreeMap<NodeId, Progress>,
 }
 
 impl GroupView {
+    /// Whether a joint change of the voters is half done. Then it can only be completed.
+    #[must_use]
+    pub fn is_joint(&self) -> bool {
+        !self.former.is_empty()
+    }
+
+    /// Whether a majority includes `node`, also during a joint change.
+    #[must_use]
+    pub fn votes(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || self.former.contains(&node)
+    }
+
     /// The name and the address of the leader.
     #[must_use]
     pub fn leader_address(&self) -> Option<NodeAddress> {
@@ -73,6 +87,8 @@ pub enum Change {
     Put(NodeId, Member),
     /// Makes these members the voters. The others stay as learners. Also completes a change that is half done.
     Voters(BTreeSet<NodeId>),
+    /// Removes a learner.
+    Remove(NodeId),
     /// Replaces these members by a new one, which gets their vote if they had one. They are removed for good.
     Replace {
         /// The members that are removed.
@@ -96,6 +112,7 @@ impl Change {
             Change::Voters(voters) => {
                 format!("{} vote", voters.iter().map(name).collect::<Vec<_>>().join(", "))
             }
+            Change::Remove(node) => format!("{} is no member", name(node)),
             Change::Replace { old, member, .. } => {
                 let old: Vec<String> = old.iter().map(|node| format!("{} ({node})", name(node))).collect();
                 format!("{} takes the place of {}", member.name, old.join(", "))

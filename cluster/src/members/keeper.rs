@@ -1,118 +1,182 @@
-//! Changes the voters of a group if necessary. Runs on every node, but has an effect only on the leader.
+//! PURE: the next step that brings a group closer to the members that it should have.
+//!
+//! The leader of `store` gives the seats to the nodes that [`seats::wanted`](super::seats::wanted) names, and reports its voters
+//! in the roster. The leader of `routes` follows the roster. So a removed node leaves `routes` last.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use super::discovery::ALIVE;
-use super::group::{Change, Group, GroupView};
-use super::voters::{self, Presence, Rules, Seat};
-use crate::lease::boot_time;
+use super::group::{Change, GroupView};
+use super::picture::Picture;
+use super::quorum::Quorum;
 use crate::node_id::NodeId;
 
-/// Interval between two checks.
-const PERIOD: Duration = Duration::from_secs(1);
+/// A step of the leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// The group is as it should be.
+    Rest,
+    /// Nothing can be done until this has happened.
+    Wait(String),
+    /// Transfers leadership to one of these voters.
+    HandOn(BTreeSet<NodeId>),
+    /// Changes the members.
+    Change(Change),
+}
 
-/// Checks and changes the voters of one group until the future is dropped.
-pub async fn maintain_voters(group: Arc<dyn Group>, rules: Rules) {
-    let mut watch = Watch::default();
-    let mut ticks = tokio::time::interval(PERIOD);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let view = group.view();
-        let Some(change) = watch.look(&view, &rules, boot_time()) else { continue };
-        let (label, shown) = (group.name().label(), change.in_words(&view));
-        match group.change(change).await {
-            Ok(()) => tracing::info!(group = label, change = shown, "voters changed"),
-            // The next check tries it again, if the change is still needed.
-            Err(error) => tracing::warn!(group = label, change = shown, %error, "voters not changed"),
+/// A group on its leader.
+#[derive(Debug, Clone, Copy)]
+pub struct Led<'a> {
+    /// The group.
+    pub view: &'a GroupView,
+    /// Its voters and the members that are fit.
+    pub quorum: &'a Quorum,
+    /// The members of the cluster.
+    pub picture: &'a Picture,
+}
+
+impl Led<'_> {
+    /// The next step of `store`. A former voter stays a learner until `is_quiet`, so that its last reads are answered.
+    #[must_use]
+    pub fn store_step(self, wanted: &BTreeSet<NodeId>, is_quiet: bool) -> Step {
+        let Led { view, picture, .. } = self;
+        if !picture.roster.has_begun() {
+            return self.toward(&view.voters);
+        }
+        let mut new = wanted.iter().filter(|node| !view.members.contains_key(node));
+        if let Some((node, member)) = new.find_map(|node| picture.members.get_key_value(node))
+            && !view.is_joint()
+        {
+            return Step::Change(Change::Put(*node, member.clone()));
+        }
+        let mut others =
+            view.members.keys().filter(|node| !wanted.contains(node) && !view.voters.contains(node));
+        match (self.toward(wanted), others.next()) {
+            (Step::Rest | Step::Wait(_), Some(node)) if is_quiet => Step::Change(Change::Remove(*node)),
+            (step, _) => step,
         }
     }
-}
 
-/// PURE: how long each member has been reachable or unreachable, as this leader has seen it.
-#[derive(Debug, Default)]
-struct Watch {
-    seen: BTreeMap<NodeId, (bool, Duration)>,
-}
+    /// The next step of `routes`.
+    #[must_use]
+    pub fn routes_step(self) -> Step {
+        let Led { view, picture, .. } = self;
+        let seats = &picture.roster.seats;
+        if seats.is_empty() || seats.iter().any(|node| !view.members.contains_key(node)) {
+            return self.toward(&view.voters);
+        }
+        let is_free = |node: &&NodeId| !seats.contains(node) && !view.voters.contains(node);
+        match (self.toward(seats), view.members.keys().filter(is_free).find(|node| picture.is_banned(**node)))
+        {
+            (Step::Rest | Step::Wait(_), Some(node)) => Step::Change(Change::Remove(*node)),
+            (step, _) => step,
+        }
+    }
 
-impl Watch {
-    /// The change that this state of the group requires, if any.
-    fn look(&mut self, view: &GroupView, rules: &Rules, now: Duration) -> Option<Change> {
-        if !view.leads {
-            self.seen.clear();
-            return None;
+    /// The next step towards these voters, which are members. Majorities of the old and of the new voters must be fit.
+    fn toward(self, wanted: &BTreeSet<NodeId>) -> Step {
+        let Led { view, quorum, picture } = self;
+        let is_leader =
+            |voters: &BTreeSet<NodeId>| view.leader.is_some_and(|leader| voters.contains(&leader));
+        if view.is_joint() {
+            return Step::Change(Change::Voters(view.voters.clone()));
         }
-        if view.joint {
-            return Some(Change::Voters(view.voters.clone()));
+        if !is_leader(&view.voters) {
+            return Step::HandOn(&view.voters & &quorum.fit);
         }
-        self.seen.retain(|node, _| view.members.contains_key(node));
-        let mut seats = Vec::with_capacity(view.members.len());
-        for (node, member) in &view.members {
-            let progress = view.progress.get(node).copied().unwrap_or_default();
-            let alive = progress.heard.is_some_and(|heard| heard < ALIVE);
-            let seen = self.seen.entry(*node).or_insert((alive, now));
-            if seen.0 != alive {
-                *seen = (alive, now);
-            }
-            let since = now.saturating_sub(seen.1);
-            let presence = if alive { Presence::Alive(since) } else { Presence::Away(since) };
-            let (name, voter) = (member.name.clone(), view.voters.contains(node));
-            seats.push(Seat { node: *node, name, voter, presence, lag: progress.lag });
+        if *wanted == view.voters {
+            return Step::Rest;
         }
-        voters::change(&seats, rules).map(Change::Voters)
+        let behind = &(wanted - &view.voters) - &quorum.fit;
+        if !behind.is_empty() {
+            return Step::Wait(format!("{} to catch up", picture.names(&behind)));
+        }
+        if let Some(voters) = [&view.voters, wanted].into_iter().find(|voters| !quorum.carries(voters)) {
+            return Step::Wait(format!("{} to answer", picture.names(&(voters - &quorum.fit))));
+        }
+        let heirs = &(wanted & &view.voters) & &quorum.fit;
+        if !is_leader(wanted) && !heirs.is_empty() {
+            return Step::HandOn(heirs);
+        }
+        Step::Change(Change::Voters(wanted.clone()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use super::super::group::Progress;
+    use super::super::picture::nodes;
+    use super::super::seats;
     use super::*;
-    use crate::raft::Member;
 
-    fn view(heard: &[Option<u64>]) -> GroupView {
-        let nodes = || (0..).map(NodeId::new).zip(heard);
-        let member = |node: NodeId| Member { name: format!("a-{}", node.get()), address: String::new() };
-        GroupView {
-            leads: true,
-            members: nodes().map(|(node, _)| (node, member(node))).collect(),
-            voters: BTreeSet::from([NodeId::new(0)]),
-            progress: nodes()
-                .map(|(node, heard)| (node, Progress { heard: heard.map(Duration::from_secs), lag: Some(0) }))
-                .collect(),
-            ..GroupView::default()
-        }
+    /// A group whose leader is `a-0`.
+    fn view(picture: &Picture, members: &str, voters: &str) -> GroupView {
+        let mut all = picture.members.clone();
+        all.retain(|node, _| nodes(members).contains(node));
+        let leader = Some(NodeId::new(0));
+        GroupView { leader, leads: true, members: all, voters: nodes(voters), ..GroupView::default() }
+    }
+
+    fn store(letters: &str, [members, voters, fit]: [&str; 3], is_quiet: bool) -> Step {
+        let picture = Picture::of(3, letters);
+        let (view, quorum) =
+            (view(&picture, members, voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
+        let wanted = seats::wanted(&picture, &view.voters);
+        Led { view: &view, quorum: &quorum, picture: &picture }.store_step(&wanted, is_quiet)
+    }
+
+    fn routes(letters: &str, voters: &str, fit: &str) -> Step {
+        let picture = Picture::of(3, letters);
+        let (view, quorum) =
+            (view(&picture, "01234", voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
+        Led { view: &view, quorum: &quorum, picture: &picture }.routes_step()
+    }
+
+    fn voters(digits: &str) -> Step {
+        Step::Change(Change::Voters(nodes(digits)))
+    }
+
+    fn remove(node: u64) -> Step {
+        Step::Change(Change::Remove(NodeId::new(node)))
     }
 
     #[test]
-    fn learners_are_promoted_after_they_were_there_for_long_enough() {
-        let (mut watch, rules) = (Watch::default(), Rules::default());
-        let mut look =
-            |heard: &[Option<u64>], now| watch.look(&view(heard), &rules, Duration::from_secs(now));
-        let all = [Some(0), Some(0), Some(0)];
-        let voters = Some(Change::Voters([0, 1, 2].map(NodeId::new).into()));
-        assert_eq!(look(&all, 100), None);
-        assert_eq!(look(&all, 109), None);
-        // The member was unreachable in between, so its time begins again.
-        assert_eq!(look(&[Some(0), Some(3), Some(0)], 110), None);
-        assert_eq!(look(&all, 111), None);
-        assert_eq!(look(&all, 120), None);
-        assert_eq!(look(&all, 121), voters);
+    fn a_spare_learns_before_it_votes_and_a_removed_node_leaves_routes_last() {
+        let learns = store("UUBu", ["012", "012", "01"], true);
+        assert!(matches!(learns, Step::Change(Change::Put(node, _)) if node.get() == 3), "{learns:?}");
+        assert_eq!(store("UUBu", ["0123", "012", "01"], true), Step::Wait("a-3 to catch up".to_owned()));
+        assert_eq!(store("UUBu", ["0123", "012", "013"], true), voters("013"));
+        assert_eq!(routes("UUBu", "012", "013"), Step::Rest, "the store has not reported yet");
+        assert_eq!(store("UUbU", ["0123", "013", "013"], false), Step::Rest);
+        assert_eq!(store("UUbU", ["0123", "013", "013"], true), remove(2));
+        assert_eq!(routes("UUbU", "012", "013"), voters("013"));
+        assert_eq!(routes("UUbU", "013", "013"), remove(2));
     }
 
     #[test]
-    fn a_new_leader_starts_to_count_anew_and_finishes_what_is_half_done() {
-        let (mut watch, rules) = (Watch::default(), Rules::default());
-        let all = view(&[Some(0), Some(0), Some(0)]);
-        let second = Duration::from_secs(1);
-        assert_eq!(watch.look(&all, &rules, second * 100), None);
-        let follower = GroupView { leads: false, ..all.clone() };
-        assert_eq!(watch.look(&follower, &rules, second * 101), None);
-        assert_eq!(watch.look(&all, &rules, second * 111), None);
-        let joint = GroupView { joint: true, ..all };
-        assert_eq!(watch.look(&joint, &rules, second * 112), Some(Change::Voters(joint.voters.clone())));
+    fn voters_change_only_between_two_majorities() {
+        assert_eq!(store("UUBu", ["0123", "012", "03"], true), Step::Wait("a-1, a-2 to answer".to_owned()));
+        assert_eq!(
+            store("UUUUU", ["01234", "01234", "034"], true),
+            Step::Wait("a-1, a-2 to answer".to_owned())
+        );
+    }
+
+    #[test]
+    fn a_leader_hands_on_before_it_loses_its_seat_or_else_after_that() {
+        assert_eq!(store("RUUu", ["0123", "012", "0123"], true), Step::HandOn(nodes("12")));
+        assert_eq!(store("Ru", ["01", "0", "01"], true), voters("1"));
+        assert_eq!(store("rU", ["01", "1", "01"], true), Step::HandOn(nodes("1")));
+    }
+
+    #[test]
+    fn before_the_roster_only_a_change_that_is_half_done_is_finished() {
+        let picture = Picture { roster: crate::routes::Roster::default(), ..Picture::of(3, "uuuu") };
+        let (mut view, quorum) =
+            (view(&picture, "0123", "012"), Quorum { voters: Vec::new(), fit: nodes("0123") });
+        let step = |view: &GroupView| {
+            Led { view, quorum: &quorum, picture: &picture }.store_step(&view.voters, true)
+        };
+        assert_eq!(step(&view), Step::Rest);
+        view.former = nodes("0");
+        assert_eq!(step(&view), voters("012"));
     }
 }

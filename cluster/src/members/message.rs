@@ -60,6 +60,8 @@ pub enum Answer {
     Later(String),
     /// This will never be possible, for this reason. An operator has to act.
     Never(String),
+    /// The ID of the node is banned, and no group counts on it any more. So it may discard its data. Since protocol version 4.
+    Removed,
 }
 
 /// The identity and the state of the answering node.
@@ -100,5 +102,6 @@ mod tests {
         assert_eq!(wire::encode(&Answer::Elsewhere(leader)).unwrap(), [2, 5, 1, b'a', 3, b'b', b':', b'1']);
         assert_eq!(wire::encode(&Answer::Later("x".to_owned())).unwrap(), [3, 1, b'x']);
         assert_eq!(wire::encode(&Answer::Never("x".to_owned())).unwrap(), [4, 1, b'x']);
+        assert_eq!(wire::encode(&Answer::Removed).unwrap(), [5]);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::message::NodeAddress;
 use super::name;
-use super::voters;
+use super::seats;
 use crate::link::hello::ClusterId;
 use crate::node_id::NodeId;
 
@@ -150,7 +150,7 @@ pub fn decide(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>) -> 
     match set.first() {
         Some(lowest) if **lowest == own.name => {
             // The voters are the first ones in the order of the names.
-            let voters = voters::wanted(empty.len());
+            let voters = seats::at_founding(empty.len());
             Ok(Plan::Initialize(empty.into_iter().take(voters).collect()))
         }
         Some(lowest) => Ok(Plan::Wait(vec![(

@@ -92,6 +92,9 @@ pub enum SettleError {
         /// Its reason.
         why: String,
     },
+    /// The cluster has removed this node's ID.
+    #[error("this node was removed from the cluster")]
+    Removed,
     /// The cluster ID cannot be stored.
     #[error("{0}")]
     Identity(#[from] io::Error),
@@ -169,7 +172,7 @@ impl Settle {
     /// Reports the address of this node to the leaders, until they know it. It may have changed since the last start.
     ///
     /// # Errors
-    /// [`SettleError::Refused`], if the cluster does not accept the node any more.
+    /// [`SettleError::Refused`] or [`SettleError::Removed`], if the cluster does not accept the node any more.
     pub async fn announce(&self, cluster: ClusterId) -> Result<(), SettleError> {
         // Readiness does not depend on this: the node serves while it has a lease.
         let mut waiting = Waiting::new(&watch::Sender::default());
@@ -279,6 +282,7 @@ impl Settle {
             let why = match self.asker.ask(&seed, join).await {
                 Ok(Answer::Joined) => return Ok(()),
                 Ok(Answer::Never(why)) => return Err(SettleError::Refused { by: seed.name, why }),
+                Ok(Answer::Removed) => return Err(SettleError::Removed),
                 Ok(Answer::Elsewhere(address)) if address.node != self.own.node => {
                     // Ask that node at once, unless two nodes name each other.
                     let repeated = address.name == seed.name;

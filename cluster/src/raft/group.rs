@@ -354,7 +354,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
             known = leader;
         }
         for (node, member) in membership.nodes() {
-            dial(&links, *node, member);
+            dial::<C>(&links, *node, member);
         }
         if metrics.changed().await.is_err() {
             return;

@@ -50,6 +50,8 @@ where
         let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics).clone();
         let membership = metrics.membership_config.membership();
         let configs = membership.get_joint_config();
+        let changed = metrics.membership_config.log_id();
+        let is_committed = changed == metrics.committed_membership_config.log_id();
         let mut progress = BTreeMap::new();
         for (node, matched) in metrics.replication.iter().flatten() {
             let lag = matched
@@ -68,7 +70,8 @@ where
             leads,
             members: membership.nodes().map(|(node, member)| (*node, member.clone())).collect(),
             voters: configs.last().cloned().unwrap_or_default(),
-            joint: configs.len() > 1,
+            former: configs.first().filter(|_| configs.len() > 1).cloned().unwrap_or_default(),
+            committed_at: changed.as_ref().filter(|_| is_committed).map(|id| id.index),
             progress,
         }
     }
@@ -94,6 +97,7 @@ where
                 (if known { ChangeMembers::SetNodes(nodes) } else { ChangeMembers::AddNodes(nodes) }, true)
             }
             Change::Voters(voters) => (ChangeMembers::ReplaceAllVoters(voters), true),
+            Change::Remove(node) => (ChangeMembers::RemoveNodes(BTreeSet::from([node])), true),
             Change::Replace { old, node, member } => replace(&view.voters, old, node, member),
         };
         match self.raft.change_membership(change, retain).await {

@@ -74,10 +74,10 @@ enum BringError {
     Link(#[from] LinkError),
 }
 
-/// Connects to a member, unless there are links to this address already.
-pub(crate) fn dial(links: &Links, node: NodeId, member: &Member) {
+/// Connects to a member, unless there are links to this address already. Only `routes` changes an address: all nodes have its log.
+pub(crate) fn dial<C: Group>(links: &Links, node: NodeId, member: &Member) {
     let peer = Peer { node, name: member.name.clone(), address: member.address.clone() };
-    if links.peer(node).as_ref() != Some(&peer) {
+    if links.peer(node).is_none_or(|known| known != peer && C::LANE == Lane::Routes) {
         let left = links.add_peer(&peer);
         if !left.is_empty() {
             tracing::warn!(
@@ -93,7 +93,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkFactory<C> for Network<S> {
     type Network = Way<S>;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> Way<S> {
-        dial(&self.links, target, node);
+        dial::<C>(&self.links, target, node);
         Way { links: self.links.clone(), target, snapshots: self.snapshots.clone(), acknowledged: None }
     }
 }

@@ -12,6 +12,7 @@ use crate::executor::TaskRefusal;
 use crate::lease::{Lease, LeaseReply, LeaseRequest, Standing, boot_time};
 use crate::link::Links;
 use crate::members::IdentityFile;
+use crate::members::picture::LAST_INCARNATION;
 use crate::node_id::Incarnation;
 use crate::raft::{AppliedRoutes, GroupHandle, RouteGroup, RouteStateMachine, ask_member};
 use crate::routes::command::NodeUp;
@@ -42,7 +43,7 @@ pub(crate) struct Holder {
 
 impl Holder {
     /// Brings the node up and keeps its lease, first under `first`, and after each loss under a new incarnation. Runs
-    /// until it is dropped.
+    /// until it is dropped, or the node is banned.
     pub(crate) async fn run(self, first: Incarnation) {
         let mut incarnation = first;
         loop {
@@ -52,6 +53,9 @@ impl Holder {
                     incarnation = incarnation.0,
                     "the lease is lost: this node comes back as another"
                 );
+            }
+            if self.table.node(self.links.node()) == Some(NodeState::Down(LAST_INCARNATION)) {
+                return;
             }
             incarnation = self.next().await;
         }

@@ -78,7 +78,7 @@ impl Group for Stand {
                 world.members.retain(|node, _| !old.contains(node));
                 world.members.insert(node, member);
             }
-            Change::Voters(_) => {}
+            Change::Voters(_) | Change::Remove(_) => {}
         }
         Ok(())
     }
@@ -90,6 +90,14 @@ struct Graves(Arc<Mutex<World>>);
 impl Removed for Graves {
     fn is_removed(&self, node: NodeId) -> bool {
         self.0.lock().removed.contains(&node)
+    }
+
+    fn is_member(&self, node: NodeId) -> bool {
+        self.0.lock().members.contains_key(&node)
+    }
+
+    fn version(&self) -> u16 {
+        0
     }
 
     async fn remove(&self, node: NodeId) -> Result<(), String> {
@@ -161,6 +169,7 @@ impl Cluster {
         };
         let mut setup = Setup::new(number, &self.ca);
         (setup.hello.node, setup.hello.cluster) = (NodeId::new(node), ClusterId::NONE);
+        setup.hello.max = althing_cluster::link::hello::VERSION_MAX;
         let (node, name) = (setup.hello.node, setup.hello.name.clone());
         let file = Arc::new(IdentityFile::open(dir.path()).unwrap());
         let incarnation = file.next_incarnation().unwrap();
@@ -174,6 +183,7 @@ impl Cluster {
             groups: vec![group.clone()],
             removed: Arc::new(Graves(self.world.clone())),
             silence: Duration::from_secs(3),
+            most: None,
         });
         let set = (setup.times, setup.limits);
         let service: Arc<dyn LaneService> = Arc::new(service);
@@ -244,15 +254,12 @@ async fn one_begins_when_all_are_there_and_the_others_join() {
     assert_eq!(settled(&three).await.unwrap(), Settled::Joined(ClusterId(7)));
     assert_eq!(cluster.names(), names([11, 12, 23]));
 
-    // If the old disk is used again, the node is refused for good.
+    // If the old disk is used again, the node learns that it was removed.
     drop(three);
     let old = cluster.start_in(3, 13, &dirs[2]).await;
     assert_eq!(settled(&old).await.unwrap(), Settled::Started(ClusterId(7)));
     let refused = old.settle.announce(ClusterId(7)).await;
-    assert!(
-        matches!(&refused, Err(SettleError::Refused { why, .. }) if why.contains("removed")),
-        "{refused:?}"
-    );
+    assert!(matches!(&refused, Err(SettleError::Removed)), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -63,9 +63,11 @@ enum Command {
     /// Make, change, list and delete accounts, through the running node; in the store of a single node that is down
     #[command(subcommand)]
     User(user::UserCommand),
-    /// Ask a running node about its cluster
+    /// Show the cluster or change its members, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Wait until the cluster can spare a running node, then hand its sessions, rooms and leadership over
+    Drain(cluster::DrainArgs),
     /// Say where the sessions of an address are, by the route table of a running node
     Route(route::RouteArgs),
     /// List the sessions of all nodes, or end some
@@ -152,6 +154,7 @@ impl Cli {
             Command::CheckConfig(args) => return check_config::check_config(&args),
             Command::User(command) => user::user(&command)?,
             Command::Cluster(command) => return cluster::cluster(&command),
+            Command::Drain(args) => cluster::drain(&args)?,
             Command::Route(args) => return route::route(&args),
             Command::Session(command) => return session::session(command),
             Command::Room(command) => room::room(command)?,

@@ -51,6 +51,11 @@ section! {
         /// elsewhere with the same addresses. It must be greater than `close_ms` by at least 2000, so that the node has
         /// closed their streams by then.
         down_ms: u64 = 12_000, in 400..=900000;
+        /// Seconds after which the leader removes a member that is down; 0 for never. A spare then takes its place as a
+        /// replica. The cluster never shrinks below its number of replicas this way.
+        remove_after_s: u64 = 600, in 0..=31536000;
+        /// Maximum number of members; 0 for any number. A further node waits, and says why.
+        max_members: usize = 0, in 0..=1000;
     }
 }
 

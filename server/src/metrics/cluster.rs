@@ -126,6 +126,7 @@ struct Series {
     serving: IntGauge,
     remaining: prometheus::Gauge,
     members: IntGauge,
+    may_fail: IntGauge,
     link_gauges: [(IntGaugeVec, Read<LaneStatus>); 3],
     link_counters: [(IntCounterVec, Read<LaneStatus>); 2],
     sent: IntCounterVec,
@@ -158,6 +159,7 @@ impl ClusterCollector {
             serving: gauge("althing_cluster_serving")?,
             remaining: prometheus::Gauge::with_opts(opts("althing_cluster_lease_remaining_seconds")?.0)?,
             members: gauge("althing_cluster_members")?,
+            may_fail: gauge("althing_cluster_replicas_may_fail")?,
             link_gauges: [
                 (gauges("althing_link_up")?, |lane| lane.version.is_some().into()),
                 (gauges("althing_link_waiting")?, |lane| lane.waiting as u64),
@@ -193,6 +195,7 @@ impl ClusterCollector {
         series.events.set(signed(cluster.events_waiting() as u64));
         let members = cluster.members();
         series.members.set(signed(members.len() as u64));
+        series.may_fail.set(cluster.may_fail().map_or(-1, |replicas| replicas as i64));
         // Nodes join and leave, so only the current members are shown.
         series.link_gauges.iter().for_each(|(gauge, _)| gauge.reset());
         series.link_counters.iter().for_each(|(counter, _)| counter.reset());
@@ -224,10 +227,11 @@ impl ClusterCollector {
         all.extend(series.link_gauges.iter().map(|(gauge, _)| gauge as &dyn Collector));
         all.extend(series.link_counters.iter().map(|(counter, _)| counter as &dyn Collector));
         all.extend(series.group_counters.iter().map(|(counter, _)| counter as &dyn Collector));
-        let others: [&dyn Collector; 7] = [
+        let others: [&dyn Collector; 8] = [
             &series.serving,
             &series.remaining,
             &series.members,
+            &series.may_fail,
             &series.sent,
             &series.ran,
             &series.routes,

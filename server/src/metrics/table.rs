@@ -342,6 +342,11 @@ pub const CLUSTER_METRICS: &[Metric] = &[
         &[],
         "Expired leases, after each of which this node stopped serving clients.",
     ),
+    gauge(
+        "althing_cluster_replicas_may_fail",
+        &[],
+        "Replicas that may still fail, as this node sees it. It is negative if the node reaches no majority.",
+    ),
     gauge("althing_cluster_members", &[], "Members of the cluster, including those that are down."),
     counter(
         "althing_cluster_nodes_down_total",

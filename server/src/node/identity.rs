@@ -73,6 +73,16 @@ impl Identity {
         }
     }
 
+    /// Gives the node a new id. The secret stays.
+    ///
+    /// # Errors
+    /// The file cannot be read or written.
+    pub(super) fn renew(config: &Config) -> anyhow::Result<()> {
+        let (mut bytes, path) = (random()?, config.node.data_dir.join(FILE));
+        bytes[8..].copy_from_slice(&Identity::load_or_create(config)?.decoy_secret);
+        write(&path, &bytes).with_context(|| format!("{}: cannot be written", path.display()))
+    }
+
     fn from_bytes(bytes: &[u8; BYTES]) -> Self {
         let (mut id, mut decoy_secret) = ([0; 8], [0; 32]);
         id.copy_from_slice(&bytes[..8]);

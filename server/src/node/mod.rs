@@ -4,8 +4,10 @@ pub mod admin;
 mod admins;
 pub mod backup;
 pub mod cluster;
+pub mod drain;
 pub mod identity;
 mod parts;
+pub mod rejoin;
 mod reload;
 mod retention;
 mod stop;
@@ -21,6 +23,7 @@ use actix_rt::Arbiter;
 use actix_web::dev::ServerHandle;
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use prometheus::Registry as MetricsRegistry;
 use ring::rand::SystemRandom;
 use tokio::sync::{Semaphore, watch};
@@ -45,7 +48,9 @@ use crate::modules::{REGISTRY, anonymous, rooms, upload};
 use crate::net::listener;
 use crate::session::{handoff, node_loss};
 use crate::storage::StorageError;
+use admin::members::Members;
 use admin::{AdminSocket, Health, NodeAdmin, status};
+use drain::{Drain, DrainStage};
 use identity::Identity;
 pub(crate) use parts::component_config;
 use parts::{CoreServices, load_tls, warn_about_settings, workers};
@@ -63,8 +68,14 @@ pub struct Node {
     admin: Option<AdminSocket>,
     /// `None` if the node is not part of a cluster.
     cluster: Option<Arc<Cluster>>,
-    arbiters: Vec<Arbiter>,
+    arbiters: Mutex<Vec<Arbiter>>,
+    /// The tasks that accept connections.
+    listeners: Vec<JoinHandle<()>>,
+    /// The tasks that end with the service of the node.
     tasks: Vec<JoinHandle<()>>,
+    /// The task that shows the probes that the process is alive, also after it is drained.
+    ticks: JoinHandle<()>,
+    drain: Drain,
     /// `None` if the source of the configuration is not known.
     reloader: Option<Arc<Reloader>>,
 }
@@ -106,6 +117,7 @@ impl Node {
             create_private(dir)
                 .with_context(|| format!("node.data_dir: {} cannot be made", dir.display()))?;
         }
+        rejoin::discard_if_marked(&config)?;
         let identity = Identity::load_or_create(&config)?;
         let node_id = NodeId::new(identity.node_id);
         let CoreServices { storage, executor, routes, lease, links, runtime, part } =
@@ -156,6 +168,7 @@ impl Node {
                 let cluster = Arc::clone(&part.cluster);
                 move || cluster.waiting_for().map_or(Ok(()), |what| Err(format!("waits for {what}")))
             });
+            part.cluster.set_holdings(Arc::new(cluster::Files(Arc::downgrade(&context))));
             let (cluster, counts) = (&part.cluster, part.metrics.clone());
             tasks.push(actix_rt::spawn(cluster::follow(Arc::clone(&context), Arc::clone(cluster))));
             let served = Arc::clone(&context);
@@ -174,6 +187,7 @@ impl Node {
         if tokio::time::timeout(MAX_SECRET_WAIT, &mut learning).await.is_err() {
             tasks.push(actix_rt::spawn(learning));
         }
+        let mut listeners = Vec::new();
         for (kind, key, addresses) in [
             (Listener::C2s, "listen.c2s", &listen.c2s),
             (Listener::C2sTls, "listen.c2s_tls", &listen.c2s_tls),
@@ -185,7 +199,7 @@ impl Node {
             for address in addresses {
                 let listener = listener::bind(*address, addresses)
                     .with_context(|| format!("{key}: cannot listen on {address}"))?;
-                tasks.push(actix_rt::spawn(listener::accept(
+                listeners.push(actix_rt::spawn(listener::accept(
                     Arc::clone(&context),
                     listener,
                     kind,
@@ -195,7 +209,7 @@ impl Node {
         }
         let looking = Arc::clone(&context);
         tasks.push(actix_rt::spawn(async move { admins::warn_missing_admins(&looking).await }));
-        tasks.push(actix_rt::spawn(ticks::tick(Arc::clone(&health), Arc::clone(&context))));
+        let ticks = actix_rt::spawn(ticks::tick(Arc::clone(&health), Arc::clone(&context)));
         tasks.push(actix_rt::spawn(ticks::watch_free_space(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::core::clock::now)));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
@@ -205,7 +219,10 @@ impl Node {
         let reloader = source
             .map(|source| Reloader::new(Arc::clone(&context), Arc::clone(&health), source))
             .map(Arc::new);
-        let admin = open_admin(&context, part.as_ref().map(|part| &part.cluster), reloader.clone())?;
+        let drain = Drain::default();
+        let members =
+            Members { cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)), drain: drain.clone() };
+        let admin = open_admin(&context, members, reloader.clone())?;
         health.set_started();
         health.set_listening(true);
         if part.is_none() {
@@ -218,8 +235,11 @@ impl Node {
             http,
             admin,
             cluster: part.map(|part| part.cluster),
-            arbiters,
+            arbiters: Mutex::new(arbiters),
+            listeners,
             tasks,
+            ticks,
+            drain,
             reloader,
         })
     }
@@ -263,18 +283,37 @@ impl Node {
     ///
     /// # Errors
     /// The store could not be closed in order.
-    pub async fn stop(self, reason: &str) -> anyhow::Result<()> {
+    pub async fn stop(mut self, reason: &str) -> anyhow::Result<()> {
+        self.refuse_clients();
+        info!(reason, sessions = self.context.sessions.all().len(), "node stops");
+        self.admin = None;
+        self.ticks.abort();
+        if self.drain.stage() != DrainStage::Drained {
+            self.end_service().await;
+        }
+        if let Some(cluster) = &self.cluster {
+            cluster.stop().await;
+        }
+        // Last: until here, `/readyz` explains why the node accepts no clients.
+        self.http.stop(false).await;
+        self.context.storage.close().await.context("the store could not be closed in order")?;
+        info!("node has stopped");
+        Ok(())
+    }
+
+    /// Accepts no more connections and logins. The sessions continue.
+    fn refuse_clients(&self) {
         // First, so that a login in progress either sees this flag or is in the list of sessions.
         self.context.stopping.send_replace(true);
-        let sessions = self.context.sessions.all();
-        info!(reason, sessions = sessions.len(), "node stops");
         self.health.set_draining();
-        drop(self.admin);
-        for task in self.tasks {
-            task.abort();
-        }
+        self.listeners.iter().for_each(JoinHandle::abort);
+    }
+
+    /// Transfers or ends the sessions, and ends all other work for clients.
+    async fn end_service(&self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
         let ended = async {
-            stop::end_sessions(&self.context, sessions).await;
+            stop::end_sessions(&self.context, self.context.sessions.all()).await;
             self.context.records.close(&self.context).await;
         };
         tokio::select! {
@@ -283,20 +322,17 @@ impl Node {
         }
         stop::wait_for_sockets(&self.context).await;
         stop::wait_for_background_jobs(&self.context).await;
-        for arbiter in self.arbiters {
+        let arbiters = std::mem::take(&mut *self.arbiters.lock());
+        for arbiter in &arbiters {
             arbiter.stop();
+        }
+        for arbiter in arbiters {
             // Its thread ends when its tasks are dropped.
             let _ = tokio::task::spawn_blocking(move || arbiter.join()).await;
         }
-        if let Some(cluster) = &self.cluster {
+        if self.cluster.is_some() {
             stop::wait_for_tasks(&self.context).await;
-            cluster.stop().await;
         }
-        // Last: until here, `/readyz` explains why the node accepts no clients.
-        self.http.stop(false).await;
-        self.context.storage.close().await.context("the store could not be closed in order")?;
-        info!("node has stopped");
-        Ok(())
     }
 }
 
@@ -308,17 +344,17 @@ fn log_serving(context: &NodeContext) {
 /// Opens the admin socket. A node without a data directory has none.
 fn open_admin(
     context: &Arc<NodeContext>,
-    cluster: Option<&Arc<Cluster>>,
+    members: Members,
     reloader: Option<Arc<Reloader>>,
 ) -> anyhow::Result<Option<AdminSocket>> {
     if context.config().storage.backend == Backend::Memory {
         return Ok(None);
     }
-    let status = match cluster {
+    let status = match &members.cluster {
         Some(cluster) => cluster::source(cluster, &context.config().node.name),
         None => status::single(context),
     };
-    let backend = NodeAdmin::new(Arc::clone(context), status, reloader);
+    let backend = NodeAdmin::new(Arc::clone(context), status, reloader).with_members(members);
     AdminSocket::open(&context.config().node.data_dir, Arc::new(backend)).map(Some)
 }
 

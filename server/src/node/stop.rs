@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -20,6 +21,14 @@ const END_SESSIONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Transfers of sessions to other nodes start within this time. The rest of [`END_SESSIONS_TIMEOUT`] is for ending the other sessions.
 const HANDOFF_START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A drained node passes this number of sessions to each other node per [`PACE`]. Each of their clients needs a TLS handshake and a
+/// login there.
+const SESSIONS_PER_PACE: usize = 25;
+const PACE: Duration = Duration::from_millis(100);
+
+/// Maximum number of such groups of sessions that are on their way. Slow nodes lower the pace this way.
+const GROUPS_AT_ONCE: usize = 10;
 
 /// Timeout for closing the connections if the cluster has lost its majority.
 const CLOSE_CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,17 +52,8 @@ pub(super) async fn store_failure(context: &NodeContext) -> String {
 /// Transfers sessions with resumable streams to other nodes. Ends the other sessions and the components of this node with
 /// `system-shutdown`.
 pub(super) async fn end_sessions(context: &Arc<NodeContext>, sessions: Vec<Arc<SessionHandle>>) {
-    let reason = || EndReason::Error(StreamCondition::SystemShutdown.into());
-    let giver = Handoff::new(context, HANDOFF_START_TIMEOUT);
-    let leave = async |session: &Arc<SessionHandle>| {
-        let given = giver.give(session).await;
-        if !given {
-            session.end(reason()).await;
-        }
-        usize::from(given)
-    };
     let sessions = async {
-        let given: usize = join_all(sessions.iter().map(leave)).await.into_iter().sum();
+        let given = hand_over(context, &sessions).await;
         if given > 0 {
             info!(sessions = given, "sessions wait on other nodes for their clients");
         }
@@ -62,6 +62,33 @@ pub(super) async fn end_sessions(context: &Arc<NodeContext>, sessions: Vec<Arc<S
     if timeout(END_SESSIONS_TIMEOUT, ended).await.is_err() {
         warn!("some sessions did not end in time");
     }
+}
+
+/// As [`end_sessions`] without the components, at a pace that the other nodes can take. The remaining sessions are served meanwhile.
+pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
+    let (sessions, others) = (context.sessions.all(), context.nodes_up().len().saturating_sub(1));
+    let groups = stream::iter(sessions.chunks(SESSIONS_PER_PACE * others.max(1))).then(async |group| {
+        tokio::time::sleep(PACE).await;
+        group
+    });
+    let leaving = groups.for_each_concurrent(GROUPS_AT_ONCE, |group| async move {
+        // A session that takes longer is among those that `end_sessions` finds.
+        let _ = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
+    });
+    leaving.await;
+}
+
+/// Transfers or ends these sessions. Returns the number of those that were transferred.
+async fn hand_over(context: &Arc<NodeContext>, sessions: &[Arc<SessionHandle>]) -> usize {
+    let giver = Handoff::new(context, HANDOFF_START_TIMEOUT);
+    let leave = async |session: &Arc<SessionHandle>| {
+        let given = giver.give(session).await;
+        if !given {
+            session.end(EndReason::Error(StreamCondition::SystemShutdown.into())).await;
+        }
+        usize::from(given)
+    };
+    join_all(sessions.iter().map(leave)).await.into_iter().sum()
 }
 
 /// Returns when the cluster has lost its majority, for example because all nodes stop. Never returns for a single server.

@@ -19,12 +19,36 @@ pub enum Kind {
     Mute,
     /// The network drops everything that the other nodes send to this one.
     Deaf,
+    /// `althing drain` and SIGTERM, then a restart with the same data.
+    Drain,
+    /// SIGKILL, then a start with an empty data directory.
+    Wipe,
+    /// SIGKILL and `althing cluster remove`, then a start with the old data.
+    Bury,
+    /// `althing cluster remove` while the node serves, then a restart with the old data.
+    Remove,
+    /// As `Remove`, and another node is killed in the middle of it.
+    RemoveAndKill,
+    /// `althing cluster replicas` with the other number, and the node is killed in the middle of it.
+    ReplicasAndKill,
 }
 
 /// Faults that need no network namespaces.
 const ANYWHERE: [Kind; 3] = [Kind::Kill, Kind::Stop, Kind::Terminate];
 /// Faults that need network namespaces.
 const NETWORK: [Kind; 3] = [Kind::Cut, Kind::Mute, Kind::Deaf];
+
+/// Faults that change the members.
+const MEMBERS: [Kind; 6] =
+    [Kind::Drain, Kind::Wipe, Kind::Bury, Kind::Remove, Kind::RemoveAndKill, Kind::ReplicasAndKill];
+
+impl Kind {
+    /// Whether the fault is a change of the members, or a drain.
+    #[must_use]
+    pub fn changes_members(self) -> bool {
+        MEMBERS.contains(&self)
+    }
+}
 
 /// A fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +82,13 @@ impl Plan {
         }
         Plan { dice: Dice::new(seed, u64::MAX), nodes, kinds, round: Vec::new() }
     }
+
+    /// Adds the faults that change the members. They need five nodes.
+    #[must_use]
+    pub fn with_members(mut self) -> Plan {
+        self.kinds.extend(MEMBERS);
+        self
+    }
 }
 
 impl Iterator for Plan {
@@ -89,6 +120,10 @@ mod tests {
         let kinds = |faults: &[Fault]| faults.iter().map(|fault| fault.kind).collect::<BTreeSet<_>>();
         for seed in 0..20 {
             assert_eq!(kinds(&faults(seed, true)[..6]).len(), 6);
+            assert_eq!(
+                kinds(&Plan::new(seed, 5, true).with_members().take(12).collect::<Vec<_>>()).len(),
+                12
+            );
             assert_eq!(kinds(&faults(seed, false)), BTreeSet::from(ANYWHERE));
             assert!(faults(seed, true).iter().all(|fault| fault.node < 3));
         }

@@ -91,7 +91,10 @@ impl Run<'_> {
         right
             .recv_until(|stanza| stanza.name() == "presence" && stanza.attr("type") == Some("unavailable"))
             .await?;
-        right.close().await
+        let last = right.jid().to_owned();
+        right.close().await?;
+        // Its session ends after the logout is stored, which a slow disk delays beyond the next logins.
+        self.until_gone(&last).await
     }
 
     async fn go_between(&self, name: &str) -> Result<Client> {

@@ -130,7 +130,7 @@ impl Run<'_> {
         }
     }
 
-    async fn until_gone(&mut self, jid: &str) -> Result<()> {
+    pub(super) async fn until_gone(&mut self, jid: &str) -> Result<()> {
         let mut observer = match self.observer.take() {
             Some(observer) => observer,
             None => Observer::connect(&self.endpoints[0]).await?,

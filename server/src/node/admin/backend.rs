@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use althing_cluster::routes::Route;
 use althing_proto::jid::{BareJid, DomainPart, FullJid};
 
+use super::members::Members;
 use super::protocol::{
     Answer, CheckedSlot, DataUsage, Request, RouteReport, SESSIONS, SessionReport, USERS, UploadCheck,
 };
@@ -80,18 +81,28 @@ pub struct NodeAdmin {
     status: StatusSource,
     reloader: Option<Arc<Reloader>>,
     making: CurrentBackup,
+    members: Members,
 }
 
 impl NodeAdmin {
     /// Creates a backend for `context`. `status` returns the status of the cluster, and `reloader` reads the configuration again.
     #[must_use]
     pub fn new(context: Arc<NodeContext>, status: StatusSource, reloader: Option<Arc<Reloader>>) -> Self {
-        NodeAdmin { context, status, reloader, making: CurrentBackup::default() }
+        NodeAdmin { context, status, reloader, making: CurrentBackup::default(), members: Members::default() }
+    }
+
+    /// Lets the backend change the members of the cluster, and drain the node.
+    #[must_use]
+    pub fn with_members(self, members: Members) -> Self {
+        NodeAdmin { members, ..self }
     }
 
     async fn perform(&self, request: Request) -> anyhow::Result<Answer> {
         Ok(match request {
             Request::ClusterStatus => Answer::ClusterStatus(Box::new((self.status)())),
+            Request::RemoveMember { id } => self.members.remove(&id).await?,
+            Request::SetReplicas { replicas } => self.members.set_replicas(replicas).await?,
+            Request::Drain => self.members.drain(&self.context).await?,
             Request::Reload => {
                 let reloader =
                     self.reloader.as_ref().context("nobody knows where the configuration came from")?;

@@ -5,6 +5,7 @@ pub mod client;
 pub mod health;
 pub mod http;
 pub mod line;
+pub mod members;
 pub mod probe;
 pub mod protocol;
 pub mod restore;

@@ -41,6 +41,21 @@ pub enum Request {
     /// Returns the status of the cluster, as this node sees it: [`Answer::ClusterStatus`].
     #[serde(rename = "cluster_status.1")]
     ClusterStatus,
+    /// Removes a member of the cluster: [`Answer::Progress`].
+    #[serde(rename = "remove_member.1")]
+    RemoveMember {
+        /// Its id, as in the status.
+        id: String,
+    },
+    /// Sets the number of replicas: [`Answer::Progress`].
+    #[serde(rename = "set_replicas.1")]
+    SetReplicas {
+        /// 3 or 5.
+        replicas: u8,
+    },
+    /// Drains the node as soon as the cluster can spare it: [`Answer::Progress`].
+    #[serde(rename = "drain.1")]
+    Drain,
     /// Returns the location of the sessions of a full or bare JID: [`Answer::Route`].
     #[serde(rename = "route.1")]
     Route {
@@ -213,6 +228,12 @@ pub enum Answer {
     /// To [`Request::ClusterStatus`].
     #[serde(rename = "cluster_status.1")]
     ClusterStatus(Box<ClusterStatus>),
+    /// To a request that the client repeats until it is done.
+    #[serde(rename = "progress.1")]
+    Progress {
+        /// What is missing, for the operator. `None` if it is done.
+        waiting_for: Option<String>,
+    },
     /// To [`Request::Route`].
     #[serde(rename = "route.1")]
     Route(RouteReport),

@@ -24,6 +24,12 @@ pub struct ClusterStatus {
     pub sessions: usize,
     /// What the node waits for before it accepts clients, as text for the operator.
     pub waiting_for: Option<String>,
+    /// The number of replicas that the cluster is to have. `None` until all members run a release that fixes it.
+    #[serde(default)]
+    pub replicas: Option<u8>,
+    /// How many replicas may still fail; negative without a majority. `None` if the node is not part of a cluster.
+    #[serde(default)]
+    pub may_fail: Option<isize>,
 }
 
 impl ClusterStatus {
@@ -101,7 +107,7 @@ impl GroupStatus {
     /// Whether the node is not in the group, for example because it has no copy of the store.
     #[must_use]
     pub fn is_foreign(&self) -> bool {
-        self.voters.is_empty() && self.learners.is_empty() && self.last_log == Some(0)
+        self.last_log.is_none_or(|last| last == 0 && self.voters.is_empty() && self.learners.is_empty())
     }
 }
 
@@ -120,6 +126,26 @@ pub struct MemberStatus {
     pub connected: bool,
     /// Number of its sessions in the route table.
     pub sessions: usize,
+    /// Its part in the cluster. `None` for a single server.
+    #[serde(default)]
+    pub role: Option<Role>,
+    /// Whether `althing drain` runs there.
+    #[serde(default)]
+    pub stopping: bool,
+}
+
+/// The part of a member in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// It has a copy of the store, and votes.
+    Replica,
+    /// It fetches a copy of the store, to become a replica.
+    Copying,
+    /// It serves clients, and becomes a replica if one is needed.
+    Spare,
+    /// Its removal has begun.
+    BeingRemoved,
 }
 
 /// The state of a node in the route table.
@@ -130,7 +156,7 @@ pub enum MemberState {
     Up,
     /// The node is down. Its sessions have ended.
     Down,
-    /// The node was never up.
+    /// The node was never up, or the answering node reaches neither it nor a majority.
     Unknown,
 }
 
@@ -157,9 +183,13 @@ pub fn single(context: &Arc<NodeContext>) -> StatusSource {
                 state: MemberState::Up,
                 connected: true,
                 sessions,
+                role: None,
+                stopping: false,
             }],
             sessions,
             waiting_for: None,
+            replicas: None,
+            may_fail: None,
         }
     })
 }

@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use althing_cluster::cluster::Cluster;
+use althing_cluster::members::picture::LAST_INCARNATION;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{Ended, NodeState, RouteEvent};
 use althing_proto::stream::error::StreamCondition;
@@ -44,6 +45,9 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                     let (member, sessions) = (cluster.links().name(ended.node), ended.sessions.len());
                     match state {
                         NodeState::Up(_) => info!(member, "another node is up"),
+                        NodeState::Down(LAST_INCARNATION) => {
+                            info!(member, sessions, "another node is removed")
+                        }
                         NodeState::Down(_) => {
                             warn!(member, sessions, "another node is down: its sessions have ended");
                         }

@@ -7,9 +7,11 @@ pub mod status;
 pub mod store;
 
 use std::net::TcpListener;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use anyhow::Context;
+use async_trait::async_trait;
 use prometheus::Registry as MetricsRegistry;
 use tracing::warn;
 
@@ -20,10 +22,12 @@ use althing_cluster::link::hello::ClusterId;
 use althing_cluster::members::Seed;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::GroupTimes;
+use althing_cluster::steward::{Holdings, MemberLimits};
 
 use super::identity::CLUSTER_DIRECTORY;
 use super::tasks::NodeExecutor;
 use crate::config::Config;
+use crate::core::context::NodeContext;
 use crate::metrics::{ClusterCollector, ClusterMetrics};
 use crate::storage::embedded::{Embedded, EmbeddedReplica};
 use crate::storage::replicated::Replicated;
@@ -94,6 +98,19 @@ impl ClusterPart {
     }
 }
 
+/// The uploaded files, which a replica needs besides the rows.
+pub(crate) struct Files(pub(crate) Weak<NodeContext>);
+
+#[async_trait]
+impl Holdings for Files {
+    async fn lacks(&self) -> Option<String> {
+        match self.0.upgrade() {
+            Some(_node) => None,
+            None => Some("it stops".to_owned()),
+        }
+    }
+}
+
 fn cluster_config(
     config: &Config,
     node: NodeId,
@@ -114,6 +131,10 @@ fn cluster_config(
         tls,
         groups: GroupTimes { heartbeat: cluster.heartbeat(), election: cluster.election() },
         lease: LeaseTimes { suspend: cluster.suspend(), close: cluster.close(), down: cluster.down() },
+        limits: MemberLimits {
+            remove_after: (cluster.remove_after_s > 0).then(|| Duration::from_secs(cluster.remove_after_s)),
+            most: (cluster.max_members > 0).then_some(cluster.max_members),
+        },
         fresh,
     })
 }

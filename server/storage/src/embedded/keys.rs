@@ -8,6 +8,13 @@ pub(crate) const DIRECTORY: &str = "store";
 /// The directory of a fjall store, below the data directory.
 pub(crate) const FJALL_DIRECTORY: &str = "store-fjall";
 
+/// The directory of the incomplete copy while a sled store is converted, and the new name of the old store after that.
+pub(crate) const COPY: &str = "store-fjall.new";
+pub(crate) const OLD: &str = "store-sled.old";
+
+/// All directories below the data directory that can contain rows.
+pub const DIRECTORIES: [&str; 4] = [DIRECTORY, FJALL_DIRECTORY, COPY, OLD];
+
 /// The file in the directory that sled locks.
 pub(crate) const DATABASE_FILE: &str = "db";
 

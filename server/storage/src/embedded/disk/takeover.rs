@@ -9,14 +9,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::super::super::StorageError;
+use super::super::keys::{COPY, OLD};
 use super::super::view::Batch;
 use super::super::{EmbeddedOptions, keys, parts};
 use super::{Database, Disk, OpenDatabase, folder, guarded, io};
 use crate::StorageEngine;
-
-/// The name of the incomplete copy, and the new name of the old store.
-const COPY: &str = "store-fjall.new";
-const OLD: &str = "store-sled.old";
 
 /// Number of rows in one batch of the copy.
 const ROWS_PER_BATCH: usize = 2_000;

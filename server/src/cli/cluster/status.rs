@@ -4,39 +4,55 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use anyhow::bail;
-use clap::{Args, Subcommand};
+use clap::Args;
 
-use super::console::Format;
-use super::table::table;
-use super::{NodeDoor, OTHER_ANSWER};
+use crate::cli::console::Format;
+use crate::cli::table::table;
+use crate::cli::{NodeDoor, OTHER_ANSWER};
+use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::{Answer, Request};
-use crate::node::admin::status::{ClusterStatus, MemberState, Standing};
-
-#[derive(Debug, Subcommand)]
-pub(super) enum ClusterCommand {
-    /// Show the node's standing, the leaders and the members; exit code 1 unless it serves and knows a leader
-    Status(StatusArgs),
-}
+use crate::node::admin::status::{ClusterStatus, MemberState, MemberStatus, Role, Standing};
 
 /// Arguments of `althing cluster status`.
 #[derive(Debug, Args)]
-pub(super) struct StatusArgs {
+pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
     door: NodeDoor,
     #[command(flatten)]
     format: Format,
 }
 
-pub(super) fn cluster(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
-    let ClusterCommand::Status(args) = command;
-    actix_rt::System::new().block_on(async {
-        let Answer::ClusterStatus(status) = args.door.connect().await?.ask(&Request::ClusterStatus).await?
-        else {
-            bail!(OTHER_ANSWER);
-        };
-        args.format.print(&status, || text(&status))?;
-        Ok(if status.settled() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-    })
+pub(super) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
+    let status = read(&mut args.door.connect().await?).await?;
+    args.format.print(&status, || text(&status))?;
+    Ok(if status.settled() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+pub(super) async fn read(node: &mut AdminClient) -> anyhow::Result<ClusterStatus> {
+    let Answer::ClusterStatus(status) = node.ask(&Request::ClusterStatus).await? else { bail!(OTHER_ANSWER) };
+    Ok(*status)
+}
+
+/// The state of the cluster in one line.
+pub(super) fn summary(status: &ClusterStatus) -> String {
+    let is_up = |member: &&MemberStatus| member.state == MemberState::Up && member.connected;
+    let up = status.members.iter().filter(is_up);
+    let is_replica = |member: &&MemberStatus| member.role == Some(Role::Replica);
+    let (replicas, replicas_up) =
+        (status.members.iter().filter(is_replica).count(), up.clone().filter(is_replica).count());
+    let margin = match status.may_fail {
+        None => return format!("{} of {} members up", up.count(), status.members.len()),
+        Some(..0) => "no majority: nobody is served".to_owned(),
+        Some(0) if replicas_up < replicas => "no further replica may fail".to_owned(),
+        Some(0) => "no replica may fail".to_owned(),
+        Some(1) => "1 replica may fail".to_owned(),
+        Some(more) => format!("{more} replicas may fail"),
+    };
+    format!(
+        "{} of {} members up, {replicas_up} of {replicas} replicas; {margin}",
+        up.count(),
+        status.members.len()
+    )
 }
 
 /// The status as text.
@@ -61,7 +77,7 @@ fn text(status: &ClusterStatus) -> String {
     if status.groups.is_empty() {
         out.push_str("cluster   none: the node is a server by itself\n");
     } else {
-        out.push('\n');
+        let _ = writeln!(out, "cluster   {}\n", summary(status));
         out.push_str(&groups(status));
     }
     out.push('\n');
@@ -75,8 +91,11 @@ fn groups(status: &ClusterStatus) -> String {
     let rows = status.groups.iter().map(|group| {
         vec![
             group.name.clone(),
-            group.leader.clone().unwrap_or_else(|| "none".to_owned()),
-            group.term.to_string(),
+            group
+                .leader
+                .clone()
+                .unwrap_or_else(|| if group.last_log.is_some() { "none" } else { "-" }.to_owned()),
+            number(group.last_log.and(Some(group.term))),
             number(group.last_log),
             number(group.applied),
             names(&group.voters),
@@ -89,9 +108,18 @@ fn groups(status: &ClusterStatus) -> String {
 fn members(status: &ClusterStatus) -> String {
     let rows = status.members.iter().map(|member| {
         let state = match member.state {
+            MemberState::Up if !member.connected => "unreachable",
+            MemberState::Up if member.stopping => "stopping",
             MemberState::Up => "up",
             MemberState::Down => "down",
             MemberState::Unknown => "unknown",
+        };
+        let role = match member.role {
+            Some(Role::Replica) => "replica",
+            Some(Role::Copying) => "copying",
+            Some(Role::Spare) => "spare",
+            Some(Role::BeingRemoved) => "being removed",
+            None => "-",
         };
         vec![
             member.name.clone(),
@@ -100,15 +128,16 @@ fn members(status: &ClusterStatus) -> String {
             if member.connected { "yes" } else { "no" }.to_owned(),
             member.sessions.to_string(),
             if member.address.is_empty() { "-".to_owned() } else { member.address.clone() },
+            role.to_owned(),
         ]
     });
-    table(&["MEMBER", "ID", "STATE", "LINK", "SESSIONS", "ADDRESS"], rows)
+    table(&["MEMBER", "ID", "STATE", "LINK", "SESSIONS", "ADDRESS", "ROLE"], rows)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::admin::status::{GroupStatus, MemberStatus, NodeStatus};
+    use crate::node::admin::status::{GroupStatus, NodeStatus};
 
     fn status() -> ClusterStatus {
         let member = |index: u64, state, connected| MemberStatus {
@@ -118,6 +147,8 @@ mod tests {
             state,
             connected,
             sessions: 4,
+            role: Some(if index == 0 { Role::Replica } else { Role::Spare }),
+            stopping: false,
         };
         ClusterStatus {
             node: NodeStatus {
@@ -139,6 +170,8 @@ mod tests {
             members: vec![member(0, MemberState::Up, true), member(1, MemberState::Down, false)],
             sessions: 8,
             waiting_for: None,
+            replicas: Some(3),
+            may_fail: Some(0),
         }
     }
 
@@ -148,13 +181,14 @@ mod tests {
 node      dev-0 (0000000000000000), start 3
 standing  serving; the lease is valid for 2310 ms
 sessions  8
+cluster   1 of 2 members up, 1 of 1 replicas; no replica may fail
 
 GROUP   LEADER  TERM  LAST LOG  APPLIED  VOTERS       LEARNERS
 routes  dev-0   4     1203      1202     dev-0 dev-1  -
 
-MEMBER  ID                STATE  LINK  SESSIONS  ADDRESS
-dev-0   0000000000000000  up     yes   4         127.0.0.1:5275
-dev-1   0000000000000001  down   no    4         127.0.0.2:5275
+MEMBER  ID                STATE  LINK  SESSIONS  ADDRESS         ROLE
+dev-0   0000000000000000  up     yes   4         127.0.0.1:5275  replica
+dev-1   0000000000000001  down   no    4         127.0.0.2:5275  spare
 ";
         assert_eq!(text(&status()), expected);
     }

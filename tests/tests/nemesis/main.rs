@@ -1,10 +1,13 @@
-//! `make nemesis SEED=… SECONDS=…`: three nodes have one fault after another, derived from a seed. Meanwhile, clients send
+//! `make nemesis SEED=… SECONDS=…`: five nodes have one fault or change of members after another, derived from a seed. Meanwhile, clients send
 //! messages to each other and to rooms, and resume their streams on any node. Then their logs are checked
 //! (`src/nemesis/checker.rs`, `src/nemesis/room_checker.rs`).
 //!
-//! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults.
+//! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults. With
+//! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `journey` the cluster grows and shrinks by a script.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
+
+mod members;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use althing_tests::admin;
-use althing_tests::cluster::{CLOSE, DOWN, SHORT_TIMES, TestCluster};
+use althing_tests::cluster::{CLOSE, DOWN, SHORT_TIMES, TestCluster, loopback_hosts};
 use althing_tests::deadline::{number, within_time};
 use althing_tests::lab::Lab;
 use althing_tests::login::{Account, connect};
@@ -30,7 +33,8 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-const NODES: usize = 3;
+/// Number of nodes in `cluster.initial`.
+const FOUNDERS: usize = 3;
 const CLIENTS: usize = 9;
 /// Number of clients that also talk in rooms. A room without a node delays all their stanzas; the others keep sending meanwhile.
 const OCCUPANTS: usize = 6;
@@ -55,6 +59,31 @@ const SETTLE_MS: u64 = 4_000;
 /// Maximum number of violations of each kind that are printed.
 const SHOWN: usize = 6;
 
+/// What happens to the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Script {
+    /// Faults of three nodes.
+    Fixed,
+    /// Faults of five nodes, and changes of the members.
+    Members,
+}
+
+impl Script {
+    fn chosen() -> Script {
+        match std::env::var("ALTHING_NEMESIS_SCENE").as_deref() {
+            Ok("fixed") => Script::Fixed,
+            _ => Script::Members,
+        }
+    }
+
+    fn nodes(self) -> usize {
+        match self {
+            Script::Fixed => FOUNDERS,
+            Script::Members => members::ALL.len(),
+        }
+    }
+}
+
 fn main() -> ExitCode {
     if std::env::args().any(|word| word == "--list") {
         return ExitCode::SUCCESS;
@@ -66,7 +95,7 @@ fn main() -> ExitCode {
             None
         }
         (None, None) => {
-            return match Lab::run(NODES, "nemesis") {
+            return match Lab::run(Script::chosen().nodes(), "nemesis") {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(_) => ExitCode::FAILURE,
             };
@@ -185,6 +214,8 @@ struct Scene {
     people: Vec<JoinHandle<Log>>,
     progress: JoinHandle<()>,
     plan: Plan,
+    /// The number of replicas that the cluster is to have.
+    replicas: usize,
     /// The owner of the rooms, who reads them at the end.
     owner: Account,
     in_rooms: Report,
@@ -202,10 +233,9 @@ impl Drop for Scene {
 impl Scene {
     async fn open(network: Option<Lab>, seed: u64) -> Result<Scene> {
         let overlay = format!("{SHORT_TIMES}{}", rooms::UNLIMITED);
-        let mut cluster = match &network {
-            Some(lab) => TestCluster::on_hosts(&lab.hosts(), &overlay).await?,
-            None => TestCluster::prepare(NODES, &overlay).await?,
-        };
+        let script = Script::chosen();
+        let hosts = network.as_ref().map_or_else(|| loopback_hosts(script.nodes()), |lab| Ok(lab.hosts()))?;
+        let mut cluster = TestCluster::growing(FOUNDERS, &hosts, &overlay).await?;
         cluster.start_all().await?;
         let accounts: Vec<Account> = (0..CLIENTS).map(|_| Account::fresh("person")).collect();
         let owner = Account::fresh("owner");
@@ -233,7 +263,8 @@ impl Scene {
                 println!("{:>4} s  {}", told.now() / 1_000, told.progress());
             }
         });
-        let plan = Plan::new(seed, NODES, network.is_some());
+        let plan = Plan::new(seed, script.nodes(), network.is_some());
+        let plan = if script == Script::Members { plan.with_members() } else { plan };
         let mut scene = Scene {
             network,
             cluster,
@@ -242,6 +273,7 @@ impl Scene {
             people,
             progress,
             plan,
+            replicas: FOUNDERS,
             owner,
             in_rooms: Report::default(),
             faults: Vec::new(),
@@ -301,6 +333,9 @@ impl Scene {
     async fn strike(&mut self, fault: Fault) -> Result<()> {
         let Fault { kind, node, hold, .. } = fault;
         println!("{:>4} s  {kind:?} node-{node}", self.crowd.now() / 1_000);
+        if kind.changes_members() {
+            return self.change_members(fault).await;
+        }
         let (others, struck) = (self.cluster.others(node), tokio::time::Instant::now());
         match kind {
             Kind::Kill => self.cluster.node_mut(node).kill()?,
@@ -309,7 +344,7 @@ impl Scene {
                 let ended = self.cluster.node_mut(node).terminate().await?;
                 ensure!(ended, "the node did not report success");
             }
-            Kind::Cut | Kind::Mute | Kind::Deaf => {
+            _ => {
                 let lab = self.network.as_ref().context("no network of its own")?;
                 for other in &others {
                     if kind != Kind::Deaf {
@@ -332,12 +367,15 @@ impl Scene {
         match kind {
             Kind::Kill | Kind::Terminate => self.cluster.node_mut(node).restart().await?,
             Kind::Stop => self.cluster.node(node).resume()?,
-            Kind::Cut | Kind::Mute | Kind::Deaf => {
-                self.network.as_ref().context("no network of its own")?.heal()?;
-            }
+            _ => self.network.as_ref().context("no network of its own")?.heal()?,
         }
-        let healed = self.crowd.now();
-        self.cluster.until_settled().await?;
+        self.until_healed().await
+    }
+
+    /// Waits until all nodes are members, the lowest names have the seats, and all clients are served.
+    async fn until_healed(&mut self) -> Result<()> {
+        let (healed, all) = (self.crowd.now(), &members::ALL[..Script::chosen().nodes()]);
+        self.cluster.until_members(all, &all[..self.replicas]).await?;
         self.until_served(healed).await
     }
 
@@ -372,7 +410,7 @@ impl Scene {
 
     fn write_logs(&self) -> Result<()> {
         let Some(folder) = folder() else { return Ok(()) };
-        for node in 0..NODES {
+        for node in 0..Script::chosen().nodes() {
             std::fs::write(folder.join(format!("node-{node}")), self.cluster.node(node).log())?;
         }
         for log in self.crowd.room_logs() {
@@ -384,7 +422,7 @@ impl Scene {
     }
 
     fn show_logs(&self) {
-        for node in 0..NODES {
+        for node in 0..Script::chosen().nodes() {
             println!("the end of the log of node-{node}:\n{}", self.cluster.node(node).log_end());
         }
     }

@@ -1,0 +1,116 @@
+//! PURE: the members of the cluster at one moment, with all facts that the log of `routes` has about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::name;
+use crate::node_id::{Incarnation, NodeId};
+use crate::raft::Member;
+use crate::routes::roster::Leave;
+use crate::routes::{NodeState, Roster};
+
+/// The highest possible incarnation. A node ID that is down in it is *banned*: it never comes up again.
+pub const LAST_INCARNATION: Incarnation = Incarnation(u64::MAX);
+
+/// The members with their states and the roster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Picture {
+    /// The members of `routes`.
+    pub members: BTreeMap<NodeId, Member>,
+    /// The roster.
+    pub roster: Roster,
+    /// The states of all nodes that were ever up, or were banned.
+    pub states: BTreeMap<NodeId, NodeState>,
+}
+
+impl Picture {
+    /// Whether the node is up.
+    #[must_use]
+    pub fn is_up(&self, node: NodeId) -> bool {
+        matches!(self.states.get(&node), Some(NodeState::Up(_)))
+    }
+
+    /// Whether the ID is excluded for good.
+    #[must_use]
+    pub fn is_banned(&self, node: NodeId) -> bool {
+        self.states.get(&node) == Some(&NodeState::Down(LAST_INCARNATION))
+    }
+
+    /// Whether the removal of the node has begun.
+    #[must_use]
+    pub fn is_going(&self, node: NodeId) -> bool {
+        self.is_banned(node) || self.roster.retiring.contains(&node)
+    }
+
+    /// The wish of the node to stop, if it is that of the incarnation that is up.
+    #[must_use]
+    pub fn leave(&self, node: NodeId) -> Option<Leave> {
+        let leave = self.roster.leaving.get(&node).copied();
+        leave.filter(|leave| self.states.get(&node) == Some(&NodeState::Up(leave.incarnation)))
+    }
+
+    /// Whether a majority can count on the node: it is up and has no permission to stop.
+    #[must_use]
+    pub fn is_reliable(&self, node: NodeId) -> bool {
+        self.is_up(node) && !self.leave(node).is_some_and(|leave| leave.permitted)
+    }
+
+    /// The members that are not being removed, the lowest name first.
+    #[must_use]
+    pub fn staying(&self) -> Vec<NodeId> {
+        self.by_name(self.members.keys().copied().filter(|node| !self.is_going(*node)))
+    }
+
+    /// The name of a member; the ID of another node.
+    #[must_use]
+    pub fn name(&self, node: NodeId) -> String {
+        self.members.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
+    }
+
+    /// The names of these nodes in their order, for an operator.
+    #[must_use]
+    pub fn names(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let names = self.by_name(nodes.iter().copied()).into_iter().map(|node| self.name(node));
+        names.collect::<Vec<_>>().join(", ")
+    }
+
+    fn by_name(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = nodes.collect();
+        nodes.sort_by(|left, right| name::compare(&self.name(*left), &self.name(*right)));
+        nodes
+    }
+}
+
+#[cfg(test)]
+impl Picture {
+    /// A cluster with one member per letter, named `a-0` and so on. A capital letter has a seat. `u` is up, `d` is down, `b` is
+    /// banned, `r` is retiring, `w` wants to stop, `p` may stop.
+    pub(crate) fn of(replicas: u8, letters: &str) -> Self {
+        let mut picture = Picture::default();
+        picture.roster.amend(crate::routes::Amend::Version { version: 4, replicas });
+        for (letter, number) in letters.chars().zip(0..) {
+            let (node, incarnation) = (NodeId::new(number), Incarnation(1));
+            picture.members.insert(node, Member { name: format!("a-{number}"), address: String::new() });
+            if letter.is_ascii_uppercase() {
+                picture.roster.seats.insert(node);
+            }
+            let letter = letter.to_ascii_lowercase();
+            let state = match letter {
+                'd' => NodeState::Down(incarnation),
+                'b' => NodeState::Down(LAST_INCARNATION),
+                _ => NodeState::Up(incarnation),
+            };
+            picture.states.insert(node, state);
+            picture.roster.retiring.extend((letter == 'r').then_some(node));
+            if matches!(letter, 'w' | 'p') {
+                picture.roster.leaving.insert(node, Leave { incarnation, permitted: letter == 'p' });
+            }
+        }
+        picture
+    }
+}
+
+/// The nodes of [`Picture::of`] whose numbers are these digits.
+#[cfg(test)]
+pub(crate) fn nodes(digits: &str) -> BTreeSet<NodeId> {
+    digits.chars().filter_map(|digit| digit.to_digit(10)).map(|digit| NodeId::new(digit.into())).collect()
+}

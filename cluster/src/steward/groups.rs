@@ -1,0 +1,126 @@
+//! The leaders change the members of their groups, as [`keeper`](crate::members::keeper) decides.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{PERIOD, Steward};
+use crate::members::keeper::{Led, Step};
+use crate::members::picture::Picture;
+use crate::members::quorum::Quorum;
+use crate::members::{Change, Group, GroupName, GroupView, seats};
+use crate::node_id::NodeId;
+use crate::routes::Amend;
+
+/// Maximum time to wait for one step. A change that is half done then is completed later.
+const STEP: Duration = Duration::from_secs(5);
+/// A former voter of `store` stays a learner for this time. It is longer than a read may take.
+const QUIET: Duration = Duration::from_secs(10);
+
+impl Steward {
+    /// Runs until it is dropped.
+    pub(super) async fn keep_routes(&self) {
+        loop {
+            sleep(PERIOD).await;
+            if self.reach.routes.leadership().is_none() {
+                continue;
+            }
+            let Ok(picture) = self.current_picture().await else { continue };
+            let view = self.route_members.view();
+            if view.leads && view.committed_at.is_some() {
+                let step = Led { view: &view, quorum: &Quorum::of(&view, self.alive), picture: &picture }
+                    .routes_step();
+                self.take(&*self.route_members, &view, step).await;
+            }
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn keep_store(&self) {
+        // The voters, and since when this leader has had them.
+        let mut voters = (BTreeSet::new(), Instant::now());
+        loop {
+            sleep(PERIOD).await;
+            let view = self.store_members.view();
+            if !view.leads || view.voters != voters.0 {
+                voters = (view.voters.clone(), Instant::now());
+            }
+            let waits =
+                if view.leads { self.tend_store(&view, voters.1.elapsed() > QUIET).await } else { None };
+            let before = std::mem::replace(&mut *self.store_waits.lock(), waits.clone());
+            if let (None, Some(reason)) = (before, waits) {
+                tracing::info!(reason, "the seats wait");
+            }
+        }
+    }
+
+    /// Takes the next step as the leader of `store`. Returns what it waits for.
+    async fn tend_store(&self, view: &GroupView, is_quiet: bool) -> Option<String> {
+        let at = view.committed_at?;
+        let quorum = Quorum::of(view, self.alive);
+        let step = |picture: &Picture| {
+            Led { view, quorum: &quorum, picture }.store_step(&seats::wanted(picture, &view.voters), is_quiet)
+        };
+        let picture = self.picture();
+        if picture.roster.has_begun() && !view.is_joint() && picture.roster.seats != view.voters {
+            let seats = Amend::Seats { at, seats: view.voters.clone() };
+            let reported = self.reach.routes.proposer.propose(seats.into(), STEP).await;
+            return reported.err().map(|error| format!("the group routes: {error}"));
+        }
+        let mut next = step(&picture);
+        if matches!(next, Step::Change(_)) && !view.is_joint() {
+            // The table of this node may be old, as after a restart.
+            if !self.reach.routes.barrier.pass(STEP).await {
+                return Some("a leader of the group routes".to_owned());
+            }
+            next = step(&self.picture());
+        }
+        if let Step::Change(Change::Voters(voters)) = &next
+            && !view.is_joint()
+        {
+            if let Some(lacks) = self.lacking(voters).await {
+                return Some(lacks);
+            }
+            // The answers took time, in which a node may have failed or got the permission to stop.
+            if self.store_members.view().committed_at != Some(at) || step(&self.picture()) != next {
+                return None;
+            }
+        }
+        self.take(&*self.store_members, view, next).await
+    }
+
+    /// What the first of these nodes still has to fetch. All of them are asked, so that they fetch at the same time.
+    async fn lacking(&self, voters: &BTreeSet<NodeId>) -> Option<String> {
+        let picture = self.picture();
+        let asked = voters.iter().filter(|node| picture.is_up(**node)).map(async |node| {
+            self.lacks_of(*node).await.map(|lacks| format!("{}: {lacks}", picture.name(*node)))
+        });
+        join_all(asked).await.into_iter().flatten().next()
+    }
+
+    /// Takes a step. Returns what it waits for. After a failure, the next check decides anew.
+    async fn take(&self, group: &dyn Group, view: &GroupView, step: Step) -> Option<String> {
+        match step {
+            Step::Rest => {}
+            Step::Wait(what) => return Some(what),
+            Step::HandOn(heirs) => {
+                let is_heir = |node, _, _| heirs.contains(&node);
+                let _ = match group.name() {
+                    GroupName::Routes => timeout(STEP, self.reach.routes.hand_on_to(is_heir)).await,
+                    GroupName::Store => timeout(STEP, self.reach.store.hand_on_to(is_heir)).await,
+                };
+            }
+            Step::Change(change) => {
+                let (label, shown) = (group.name().label(), change.in_words(view));
+                let changed = timeout(STEP, group.change(change)).await.map_err(|error| error.to_string());
+                match changed.and_then(|changed| changed.map_err(|error| error.to_string())) {
+                    Ok(()) => tracing::info!(group = label, change = shown, "members changed"),
+                    Err(error) => tracing::warn!(group = label, change = shown, error, "members not changed"),
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,133 @@
+//! The commands that change the members: `althing cluster replicas`, `althing cluster remove` and `althing drain`.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use tokio::time::{Instant, sleep};
+
+use althing_cluster::members::seats::REPLICAS;
+
+use super::status::{read, summary};
+use crate::cli::console::say;
+use crate::cli::{NodeDoor, OTHER_ANSWER};
+use crate::node::admin::AdminClient;
+use crate::node::admin::protocol::{Answer, Request};
+use crate::node::admin::status::{ClusterStatus, MemberStatus, Role};
+
+/// Interval between two requests.
+const POLL: Duration = Duration::from_millis(200);
+/// Minimum interval between two lines of progress.
+const PROGRESS: Duration = Duration::from_secs(1);
+
+/// Arguments of `althing cluster replicas`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ReplicasArgs {
+    /// The new number: 3 survive the loss of one node, 5 that of two
+    #[arg(value_parser = replica_count)]
+    number: Option<u8>,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+/// Arguments of `althing cluster remove`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RemoveArgs {
+    /// The name of the member, as `althing cluster status` shows it
+    name: String,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+/// Arguments of `althing drain`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct DrainArgs {
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+/// The options of a command that waits.
+#[derive(Debug, Args)]
+struct Waiting {
+    #[command(flatten)]
+    door: NodeDoor,
+    /// Stop waiting after this time, with exit code 1; a change that has begun continues
+    #[arg(long, value_name = "SECONDS")]
+    timeout: Option<u64>,
+}
+
+fn replica_count(text: &str) -> Result<u8, &'static str> {
+    text.parse().ok().filter(|number| REPLICAS.contains(number)).ok_or("a cluster has 3 or 5 replicas")
+}
+
+impl Waiting {
+    /// Repeats `request` until it is done, and prints what it waits for.
+    async fn until_done(&self, node: &mut AdminClient, request: &Request) -> anyhow::Result<()> {
+        let began = Instant::now();
+        let (mut shown, mut shown_at) = (String::new(), began);
+        loop {
+            let Answer::Progress { waiting_for } = node.ask(request).await? else { bail!(OTHER_ANSWER) };
+            let Some(what) = waiting_for else { return Ok(()) };
+            if let Some(seconds) = self.timeout {
+                ensure!(
+                    began.elapsed().as_secs() < seconds,
+                    "not done within {seconds} s: still waiting for {what}"
+                );
+            }
+            if what != shown && (shown.is_empty() || shown_at.elapsed() >= PROGRESS) {
+                say(format_args!("waiting for {what}"))?;
+                (shown, shown_at) = (what, Instant::now());
+            }
+            sleep(POLL).await;
+        }
+    }
+}
+
+pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
+    let mut node = args.waiting.door.connect().await?;
+    if let Some(replicas) = args.number {
+        args.waiting.until_done(&mut node, &Request::SetReplicas { replicas }).await?;
+    }
+    let status = read(&mut node).await?;
+    ensure!(!status.groups.is_empty(), "this node is a single server: cluster.enabled is false");
+    let replicas = status.replicas.context(
+        "the number is not fixed yet: this node has not found its cluster, or some members run an older release",
+    )?;
+    let seated = status.members.iter().filter(|member| member.role == Some(Role::Replica));
+    let names: Vec<&str> = seated.map(|member| member.name.as_str()).collect();
+    say(format_args!("{replicas} replicas; copies are on {}", names.join(", ")))?;
+    if status.members.len() < replicas.into() {
+        say(format_args!("the number applies in full once the cluster has {replicas} members"))?;
+    }
+    Ok(())
+}
+
+pub(super) async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
+    let mut node = args.waiting.door.connect().await?;
+    let before = read(&mut node).await?;
+    // By its id, since a node of the same name may join while this command waits.
+    let id = find(&before, &args.name)?.id.clone();
+    args.waiting.until_done(&mut node, &Request::RemoveMember { id: id.clone() }).await?;
+    say(format_args!("{} is removed; if it is started again, it joins as a new member", args.name))?;
+    if id != before.node.id {
+        say(summary(&read(&mut node).await?))?;
+    }
+    Ok(())
+}
+
+/// PURE: the member with this name or id. A replaced node has the name of its successor for a short time.
+fn find<'a>(status: &'a ClusterStatus, name: &str) -> anyhow::Result<&'a MemberStatus> {
+    let named = status.members.iter().filter(|member| member.name == name || member.id == name);
+    named.min_by_key(|member| member.role == Some(Role::BeingRemoved)).with_context(|| {
+        let names: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
+        format!("no member is named \"{name}\"; the members are {}", names.join(", "))
+    })
+}
+
+pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        let mut node = args.waiting.door.connect().await?;
+        args.waiting.until_done(&mut node, &Request::Drain).await?;
+        Ok(say("the node is drained and can be stopped; it serves again after a restart")?)
+    })
+}

@@ -1,0 +1,81 @@
+//! Answers the requests that change the members. Each returns within seconds, and the command line repeats it until it is done.
+
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+
+use althing_cluster::cluster::Cluster;
+use althing_cluster::lease::Standing;
+use althing_cluster::steward::{Petition, Verdict};
+
+use super::protocol::Answer;
+use crate::core::context::NodeContext;
+use crate::node::drain::{Drain, DrainStage};
+
+/// The parts of a node that these requests need.
+#[derive(Debug, Clone, Default)]
+pub struct Members {
+    /// `None` for a single server.
+    pub cluster: Option<Arc<Cluster>>,
+    /// The stage of the node.
+    pub drain: Drain,
+}
+
+impl Members {
+    /// Removes the member with this ID.
+    pub(super) async fn remove(&self, id: &str) -> anyhow::Result<Answer> {
+        let node =
+            u64::from_str_radix(id, 16).with_context(|| format!("\"{id}\" is not the id of a node"))?;
+        self.change(Petition::Remove(node.into())).await
+    }
+
+    /// Sets the number of replicas.
+    pub(super) async fn set_replicas(&self, replicas: u8) -> anyhow::Result<Answer> {
+        self.change(Petition::Replicas(replicas)).await
+    }
+
+    /// Asks for the permission to stop, and begins to drain the node when it has it.
+    pub(super) async fn drain(&self, node: &NodeContext) -> anyhow::Result<Answer> {
+        if self.drain.stage() == DrainStage::Serving {
+            let verdict = match &self.cluster {
+                Some(cluster) => cluster.petition(Petition::Leave(node.links.incarnation())).await,
+                None => Verdict::AllStop,
+            };
+            match verdict {
+                // Nodes of an older release know no permissions. The upgrade must be possible all the same.
+                Verdict::Done | Verdict::TooOld(_) => self.drain.begin(true),
+                Verdict::AllStop => self.drain.begin(false),
+                Verdict::NoLeader(_) if node.lease.standing() == Standing::Lost => self.drain.begin(false),
+                other => return progress(other),
+            }
+        }
+        let waiting_for = match (self.drain.stage(), node.sessions.all().len()) {
+            (DrainStage::Drained, _) => None,
+            (_, 0) => Some("rooms and leadership to move".to_owned()),
+            (_, 1) => Some("1 session to move".to_owned()),
+            (_, sessions) => Some(format!("{sessions} sessions to move")),
+        };
+        Ok(Answer::Progress { waiting_for })
+    }
+
+    async fn change(&self, petition: Petition) -> anyhow::Result<Answer> {
+        let cluster =
+            self.cluster.as_ref().context("this node is a single server: cluster.enabled is false")?;
+        progress(cluster.petition(petition).await)
+    }
+}
+
+/// PURE: the answer for the command line.
+fn progress(verdict: Verdict) -> anyhow::Result<Answer> {
+    let waiting_for = match verdict {
+        Verdict::Done | Verdict::AllStop => None,
+        Verdict::Wait(what) => Some(what),
+        Verdict::NoLeader(why) => Some(format!("a leader ({why})")),
+        Verdict::TooOld(names) => bail!(
+            "this needs the present release on all members: upgrade {names} first. A member that is gone for good can be \
+             removed once the leader is upgraded"
+        ),
+        Verdict::Refused(why) => bail!(why),
+    };
+    Ok(Answer::Progress { waiting_for })
+}

@@ -1,0 +1,124 @@
+//! Takes a running node out of service: after `althing drain`, or when the cluster removes it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use althing_cluster::cluster::Cluster;
+use althing_cluster::steward::{Fate, Petition, Verdict};
+
+use super::{Node, stop};
+
+/// Interval at which a node renews its permission to stop.
+const RENEW: Duration = Duration::from_secs(2);
+
+/// How far a node is drained. It only advances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DrainStage {
+    /// The node serves.
+    Serving,
+    /// The node hands its sessions over.
+    HandingOver {
+        /// Whether the other nodes keep serving, so that the sessions must not reach them all at once.
+        is_paced: bool,
+    },
+    /// The node has no sessions, no rooms and no leadership.
+    Drained,
+}
+
+/// The stage of a node, which the admin socket reads and advances.
+#[derive(Debug, Clone)]
+pub struct Drain(watch::Sender<DrainStage>);
+
+impl Default for Drain {
+    fn default() -> Self {
+        Drain(watch::Sender::new(DrainStage::Serving))
+    }
+}
+
+impl Drain {
+    /// The present stage.
+    #[must_use]
+    pub fn stage(&self) -> DrainStage {
+        *self.0.borrow()
+    }
+
+    /// Begins to hand everything over, unless that has begun.
+    pub fn begin(&self, is_paced: bool) {
+        self.0.send_modify(|stage| {
+            if *stage == DrainStage::Serving {
+                *stage = DrainStage::HandingOver { is_paced };
+            }
+        });
+    }
+}
+
+impl Node {
+    /// Drains the node when an operator or the cluster asks for it. Never returns: a drained node keeps running, and keeps its vote,
+    /// until it is stopped. [`Node::stop`] continues where this was dropped.
+    pub async fn drain_on_request(&self) {
+        let mut stages = self.drain.0.subscribe();
+        let reason = tokio::select! {
+            _ = stages.wait_for(|stage| *stage != DrainStage::Serving) => "an operator has asked for it",
+            () = self.reaches(|fate| matches!(fate, Fate::Retired | Fate::Removed)) => "the cluster removes it",
+        };
+        let renewing = async {
+            match self.cluster.as_ref().filter(|_| self.drain.stage() != DrainStage::Serving) {
+                Some(cluster) => renew_permission(cluster).await,
+                None => std::future::pending().await,
+            }
+        };
+        let draining = async {
+            self.drain.begin(true);
+            info!(reason, sessions = self.context.sessions.all().len(), "node is drained");
+            self.refuse_clients();
+            if self.drain.stage() == (DrainStage::HandingOver { is_paced: true }) {
+                tokio::select! {
+                    () = stop::hand_over_paced(&self.context) => {}
+                    () = self.context.lease.lost() => {}
+                }
+            }
+            self.end_service().await;
+            if let Some(cluster) = &self.cluster {
+                cluster.retreat().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = renewing => {}
+            () = draining => {}
+        }
+        self.drain.0.send_replace(DrainStage::Drained);
+        info!("node has handed everything over: it can be stopped");
+        self.reaches(|fate| fate == Fate::Removed).await;
+        warn!("this node was removed from the cluster: stop it. After a restart it joins as a new member");
+        std::future::pending().await
+    }
+
+    /// Returns if this node has started with the data of a removed member. It can only join again without them.
+    pub async fn must_rejoin(&self) {
+        self.reaches(|fate| fate == Fate::Returning).await;
+    }
+
+    /// Returns when `is_meant` accepts the fate of this node. Never returns for a single server.
+    async fn reaches(&self, is_meant: impl Fn(Fate) -> bool) {
+        if let Some(cluster) = &self.cluster
+            && cluster.fate().wait_for(|fate| is_meant(*fate)).await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+}
+
+/// Keeps the permission to stop from expiring. Never returns.
+async fn renew_permission(cluster: &Arc<Cluster>) {
+    let petition = Petition::Leave(cluster.links().incarnation());
+    loop {
+        tokio::time::sleep(RENEW).await;
+        // The sessions that have left cannot come back, so the node continues whatever the leader says.
+        let _: Verdict = cluster.petition(petition).await;
+    }
+}

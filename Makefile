@@ -122,6 +122,8 @@ nemesis-proof: ## make mistakes on purpose, in a build of its own, and see that 
 
 bench: ## run the benchmarks
 	$(CARGO) bench -p althing-server -p althing-cluster
+	$(CARGO) build --release -p althing-server
+	$(CARGO) bench -p althing-tests --bench scaling
 
 clients: $(ALTHING) ## drive profanity, xmpp.js, Strophe.js, Converse (in Chromium) and biboumi against a fresh node, and Converse against three; installs them when missing
 	tests/clients/run

@@ -155,7 +155,9 @@ impl Cluster {
             runtime.block_on(assemble::assemble(config, listener, executor, replica, hooks))?;
         let events_waiting = events.waiting();
         let (runtime, events) = (Mutex::new(Some(runtime)), Mutex::new(Some(events)));
-        Ok(Cluster { runtime, parts, steward, routes, events, events_waiting, waiting, failure })
+        let cluster = Cluster { runtime, parts, steward, routes, events, events_waiting, waiting, failure };
+        cluster.follow_store_leader();
+        Ok(cluster)
     }
 
     /// This node's ID.

@@ -31,7 +31,16 @@ pub trait StoreLog: Send + Sync {
     /// The nodes with replicas. Those that are most likely to answer come first.
     fn replicas(&self) -> Vec<NodeId>;
 
-    /// Writes a command to the log. Returns its reply when it is applied on this node. Only for nodes with a replica.
+    /// The replicas of other nodes that are up and connected, in the order in which a read should ask them. Consecutive
+    /// values of `turn` spread the reads.
+    fn readable_replicas(&self, turn: usize) -> Vec<NodeId> {
+        let mut replicas = self.replicas();
+        let first = turn % replicas.len().max(1);
+        replicas.rotate_left(first);
+        replicas
+    }
+
+    /// Writes a command to the log, whether or not this node has a replica. Returns its reply when it is committed.
     ///
     /// # Errors
     /// [`StoreLogError`].

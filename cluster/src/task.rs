@@ -227,7 +227,7 @@ cluster_tasks! {
         query: Bytes,
     } -> Bytes, since 1, Aside;
 
-    /// Writes to the store on a node that has a copy of it. Command and reply are in the store's own encoding.
+    /// Writes to the store for a node of an older release. Command and reply are in the store's own encoding.
     12 WriteStore {
         /// The encoded command.
         command: Bytes,

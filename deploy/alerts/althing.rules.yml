@@ -9,9 +9,14 @@ groups:
     rules:
       - record: job:althing_sessions:sum
         expr: sum by (job, namespace) (althing_sessions)
-      # Every node knows the voters: the value is there while there is no leader.
+      # Every node knows the voters of `routes`: the value is there while there is no leader.
       - record: job:althing_raft_voters:max
-        expr: max by (job, namespace) (althing_raft_voters)
+        expr: max by (job, namespace) (althing_raft_voters{group="routes"})
+      # Nodes without a vote do not help a majority. A node that does not report this counts as a voter.
+      - record: job:althing_raft_voters_up:sum
+        expr: >-
+          sum by (job, namespace) (up{job=~".*althing.*"} unless on (job, namespace, instance)
+          althing_raft_is_voter{group="routes"} == 0)
 
   - name: althing.raft
     rules:
@@ -42,8 +47,8 @@ groups:
           runbook: deploy/alerts/README.md#althingrafttwoleaders
       - alert: AlthingRaftQuorumLost
         expr: >-
-          sum by (job, namespace) (up{job=~".*althing.*"}) < on (job, namespace)
-          floor(job:althing_raft_voters:max / 2) + 1 or max by (job, namespace) (althing_cluster_replicas_may_fail) < 0
+          job:althing_raft_voters_up:sum < on (job, namespace)
+          floor(job:althing_raft_voters:max / 2) + 1
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -51,8 +56,7 @@ groups:
           runbook: deploy/alerts/README.md#althingraftquorumlost
       - alert: AlthingRaftNoFaultTolerance
         expr: >-
-          (max by (job, namespace) (althing_cluster_replicas_may_fail) == 0 or sum by (job, namespace)
-          (up{job=~".*althing.*"}) == on (job, namespace)
+          (job:althing_raft_voters_up:sum == on (job, namespace)
           floor(job:althing_raft_voters:max / 2) + 1) and on (job, namespace) job:althing_raft_voters:max > 1
         for: 10m
         labels: { severity: warning }
@@ -71,6 +75,7 @@ groups:
         expr: >-
           max by (job, namespace, group) (althing_raft_last_log_index) - on (job, namespace, group)
           group_right () althing_raft_applied_index > 10000
+          unless on (job, namespace, instance, group) althing_raft_is_voter{group="store"} == 0
         for: 5m
         labels: { severity: warning }
         annotations:

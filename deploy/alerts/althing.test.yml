@@ -88,17 +88,20 @@ tests:
               summary: "One more node of althing lost, and no majority is left"
               runbook: deploy/alerts/README.md#althingraftnofaulttolerance
 
-  - name: "AlthingRaftNoFaultTolerance: a replica is down, and spares do not count"
+  - name: "A node without a replica neither lags behind the store nor stands in for a voter"
     interval: 1m
     input_series:
-      - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x60' }
-      - { series: 'althing_cluster_replicas_may_fail{job="althing",namespace="chat",instance="a"}', values: '1x5 0x55' }
-      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x60' }
-      - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x60' }
-      - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '1x5 0x55' }
-      - { series: 'up{job="althing",namespace="chat",instance="d"}', values: '1x60' }
+      - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x30' }
+      - { series: 'althing_raft_last_log_index{job="althing",namespace="chat",instance="a",group="store"}', values: '50000x30' }
+      - { series: 'althing_raft_applied_index{job="althing",namespace="chat",instance="d",group="store"}', values: '0x30' }
+      - { series: 'althing_raft_is_voter{job="althing",namespace="chat",instance="d",group="store"}', values: '0x30' }
+      - { series: 'althing_raft_is_voter{job="althing",namespace="chat",instance="d",group="routes"}', values: '0x30' }
+      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x30' }
+      - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x30' }
+      - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '0x30' }
+      - { series: 'up{job="althing",namespace="chat",instance="d"}', values: '1x30' }
     alert_rule_test:
-      - { eval_time: 10m, alertname: AlthingRaftNoFaultTolerance, exp_alerts: [] }
+      - { eval_time: 20m, alertname: AlthingRaftFollowerLag, exp_alerts: [] }
       - eval_time: 20m
         alertname: AlthingRaftNoFaultTolerance
         exp_alerts:

@@ -2,6 +2,7 @@
 //!
 //! All tests are in one program, so that only one cluster runs at a time.
 
+mod balance;
 mod conflict;
 mod damage;
 mod disk;
@@ -18,3 +19,4 @@ mod rooms;
 mod start;
 mod streams;
 mod talk;
+mod without_replica;

@@ -6,6 +6,7 @@
 //! | `node`     | a node as a process: start, kill, pause, restart with the same data       |
 //! | `cluster`  | several nodes that form a cluster                                         |
 //! | `members`  | changes the members of a cluster with the command line                   |
+//! | `growing`  | a cluster that three nodes found, and that further nodes join             |
 //! | `lab`      | network namespaces for the nodes, with a network that can be disturbed    |
 //! | `admin`    | requests to the admin socket of a node                                    |
 //! | `endpoint` | addresses of a node                                                       |
@@ -44,6 +45,7 @@ pub mod deadline;
 pub mod disk;
 pub mod endpoint;
 pub mod friends;
+pub mod growing;
 pub mod history;
 pub mod lab;
 pub mod login;

@@ -339,6 +339,19 @@ impl TestNode {
         Ok(kib * 1024)
     }
 
+    /// The processor time that the process has used so far, in user and system mode.
+    ///
+    /// # Errors
+    /// The process is not running.
+    pub fn cpu_time(&self) -> Result<Duration> {
+        let child = self.process.as_ref().context("the node does not run")?;
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id()))?;
+        // proc(5): `utime` and `stime` are the 12th and 13th field after the name, in hundredths of a second.
+        let fields = stat.rsplit_once(')').context("no name")?.1.split_whitespace();
+        let ticks = fields.skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+        Ok(Duration::from_millis(ticks * 10))
+    }
+
     /// Whether the process is running.
     pub fn is_alive(&mut self) -> bool {
         self.process.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))

@@ -7,9 +7,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::Cluster;
 use crate::disk::{LowNodes, ReplicaRoom, have_room};
 use crate::lease::boot_time;
-use crate::link::Links;
+use crate::link::frame::Lane;
+use crate::link::{LaneStatus, Links};
 use crate::node_id::NodeId;
 use crate::raft::{
     AppliedRoutes, GroupHandle, ProposeError, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
@@ -58,6 +60,18 @@ impl StoreLog for ClusterStore {
         voters
     }
 
+    fn readable_replicas(&self, turn: usize) -> Vec<NodeId> {
+        let is_readable = |node: &NodeId| {
+            let is_connected = |lane: &LaneStatus| lane.lane == Lane::Tasks && lane.version.is_some();
+            matches!(self.table.node(*node), Some(NodeState::Up(_)))
+                && self.links.status(*node).iter().any(is_connected)
+        };
+        let replicas = self.replicas().into_iter().filter(is_readable).collect();
+        let leader = self.group.search.leader(self.group.leader());
+        // The leader has more work than the others, and a replica with a low disk may have stopped.
+        spread(replicas, turn, |node| Some(node) == leader || self.low.has(node))
+    }
+
     async fn write(&self, command: Bytes) -> Result<Bytes, StoreLogError> {
         self.propose(command, DEADLINE).await
     }
@@ -104,5 +118,40 @@ impl ClusterStore {
             ProposeError::Unknown(_) => StoreLogError::Unknown,
             other => StoreLogError::Unavailable(other.to_string()),
         })
+    }
+}
+
+/// PURE: orders replicas for a read. They take turns at being first, except those that are spared.
+fn spread(replicas: Vec<NodeId>, turn: usize, is_spared: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    let (spared, mut order): (Vec<_>, Vec<_>) = replicas.into_iter().partition(|node| is_spared(*node));
+    let first = turn % order.len().max(1);
+    order.rotate_left(first);
+    order.extend(spared);
+    order
+}
+
+impl Cluster {
+    /// Starts the background task that finds the leader of `store` while this node has no replica.
+    pub(super) fn follow_store_leader(&self) {
+        let (store, search) = (self.store_log(), self.parts.store_group.search.clone());
+        let voters = move || (!store.is_replica()).then(|| store.replicas());
+        if let Some(runtime) = self.runtime() {
+            runtime.spawn(search.run::<StoreGroup>(self.parts.links.clone(), voters));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn followers_take_turns_and_the_leader_is_asked_last() {
+        let [leader, one, two] = [0, 1, 2].map(NodeId::new);
+        let order = |replicas: &[NodeId], turn| spread(replicas.to_vec(), turn, |node| node == leader);
+        assert_eq!(order(&[leader, one, two], 0), [one, two, leader]);
+        assert_eq!(order(&[leader, one, two], 1), [two, one, leader]);
+        assert_eq!(order(&[leader], 1), [leader]);
+        assert_eq!(order(&[], 1), []);
     }
 }

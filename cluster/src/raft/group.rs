@@ -20,6 +20,7 @@ use super::leader::Leader;
 use super::log_store::{LogStore, Loss};
 use super::network::{Network, Snapshots, dial};
 use super::proposer::{OnBatch, Proposer};
+use super::search::LeaderSearch;
 use super::service::{Serve, Service};
 use super::spool::{Spool, remove_left_over};
 use super::types::Group;
@@ -88,6 +89,8 @@ pub struct GroupHandle<C: Group, M: RaftStateMachine<C>> {
     failures: Arc<AtomicU64>,
     /// Reports that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
+    /// Finds the leader while this node has no seat.
+    pub(crate) search: LeaderSearch,
 }
 
 impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
@@ -103,6 +106,7 @@ impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
             leader_changes,
             failures: self.failures.clone(),
             loss: self.loss.clone(),
+            search: self.search.clone(),
         }
     }
 }
@@ -197,10 +201,12 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let raft = raft.await.map_err(|error| failed(error.to_string()))?;
         let leader_changes = Arc::new(AtomicU64::new(0));
         tokio::spawn(follow(raft.clone(), links.clone(), leader_changes.clone()));
-        let leader = Leader { raft: raft.clone(), links: links.clone(), gate: gate.clone() };
-        // Changes of routes return only when they are in this node's own table.
-        let elsewhere = if is_store { gate.clone() } else { Gate::default() };
-        let proposer = Proposer::start(leader.clone(), answers, applied.clone(), (on_batch, elsewhere));
+        let search = LeaderSearch::default();
+        let leader =
+            Leader { raft: raft.clone(), links: links.clone(), gate: gate.clone(), search: search.clone() };
+        // Changes of routes return only when they are in this node's own table. Reads of the store pass the barrier instead.
+        let proposer =
+            Proposer::start(leader.clone(), answers, (!is_store).then(|| applied.clone()), on_batch);
         let barrier = Barrier::start(leader, applied.clone());
         let incoming = Mutex::new(HashMap::new());
         let service = Service {
@@ -214,7 +220,8 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             takes_in: Arc::default(),
             loss: loss.clone(),
         };
-        let handle = GroupHandle { raft, proposer, barrier, applied, gate, leader_changes, failures, loss };
+        let handle =
+            GroupHandle { raft, proposer, barrier, applied, gate, leader_changes, failures, loss, search };
         Ok((handle, Arc::new(service)))
     }
 
@@ -315,7 +322,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let metrics = self.metrics();
         GroupNumbers {
             name: C::NAME,
-            leader: metrics.current_leader,
+            leader: self.search.leader(metrics.current_leader),
             term: metrics.current_term,
             last_log: metrics.last_log_index.unwrap_or(0),
             applied: *self.applied.borrow(),

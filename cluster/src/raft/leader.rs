@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::network::call;
 use super::rpc::{Reply, Request};
+use super::search::LeaderSearch;
 use super::types::Group;
 use crate::disk::Gate;
 use crate::link::Links;
@@ -19,6 +20,8 @@ use crate::node_id::NodeId;
 const ATTEMPT: Duration = Duration::from_secs(6);
 /// Maximum delay before the next attempt. It ends early if the leader changes.
 const PAUSE: Duration = Duration::from_millis(50);
+/// While an attempt lasts, a node without a seat looks for another leader in this interval.
+const DOUBT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The access of this node to the leader of a group.
 pub(crate) struct Leader<C: Group, M: RaftStateMachine<C>> {
@@ -26,18 +29,22 @@ pub(crate) struct Leader<C: Group, M: RaftStateMachine<C>> {
     pub(crate) links: Arc<Links>,
     /// Closed while this node has too little disk space to lead.
     pub(crate) gate: Gate,
+    /// Knows the leader while this node has no seat in the group.
+    pub(crate) search: LeaderSearch,
 }
 
 impl<C: Group, M: RaftStateMachine<C>> Clone for Leader<C, M> {
     fn clone(&self) -> Self {
-        Leader { raft: self.raft.clone(), links: self.links.clone(), gate: self.gate.clone() }
+        let Leader { raft, links, gate, search } = self;
+        Leader { raft: raft.clone(), links: links.clone(), gate: gate.clone(), search: search.clone() }
     }
 }
 
 impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
     /// The leader, as far as this node knows.
     pub(crate) fn id(&self) -> Option<NodeId> {
-        self.raft.metrics().borrow_watched().current_leader
+        let of_raft = self.raft.metrics().borrow_watched().current_leader;
+        self.search.leader(of_raft)
     }
 
     /// Writes a batch to the log. Returns the index of its entry and its replies. Repeats the attempt until it
@@ -121,27 +128,35 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
         leader: Option<NodeId>,
         attempt: impl Future<Output = Option<T>>,
     ) -> Option<T> {
+        let replaced = async {
+            let is_replaced = |now: Option<NodeId>| now.is_some() && now != leader;
+            while tokio::time::timeout(DOUBT_INTERVAL, self.until(is_replaced)).await.is_err() {
+                self.search.doubt();
+            }
+        };
         tokio::select! {
             result = attempt => result,
-            () = self.until(|now| now.is_some() && now != leader) => None,
+            () = replaced => None,
         }
     }
 
     /// Waits until the leader may have changed, or for a short time.
     async fn pause(&self) {
         let before = self.id();
+        self.search.doubt();
         // Try again in both cases.
         let _ = tokio::time::timeout(PAUSE, self.until(|now| now != before)).await;
     }
 
     /// Waits until `is_so` accepts the leader that this node knows.
     async fn until(&self, is_so: impl Fn(Option<NodeId>) -> bool) {
-        let mut metrics = self.raft.metrics();
-        loop {
-            if is_so(metrics.borrow_watched().current_leader) {
-                return;
-            }
-            if metrics.changed().await.is_err() {
+        let (mut metrics, mut found) = (self.raft.metrics(), self.search.watch());
+        while !is_so(self.id()) {
+            let is_running = tokio::select! {
+                changed = metrics.changed() => changed.is_ok(),
+                changed = found.changed() => changed.is_ok(),
+            };
+            if !is_running {
                 // The group has stopped, and the waiting task will be dropped.
                 std::future::pending::<()>().await;
             }

@@ -12,6 +12,7 @@ mod pace;
 pub mod proposer;
 pub mod raft_routes;
 mod rpc;
+mod search;
 pub(crate) mod service;
 pub mod snapshot;
 pub mod spool;

@@ -3,7 +3,7 @@
 //! command.
 //!
 //! A node sends one batch at a time. Each batch has a number, so it is applied once, even if it is sent several times
-//! before there is a reply.
+//! before there is a reply. The node need not be a member of the group.
 //!
 //! If nobody waits for a command of `store` any more, because its future was dropped or its deadline has passed, it
 //! is not put into a batch, and a batch of such commands is not sent again. Otherwise a node that was paused would
@@ -26,7 +26,6 @@ use tokio::time::Instant;
 use super::answers::OwnAnswers;
 use super::leader::Leader;
 use super::types::Group;
-use crate::disk::Gate;
 
 /// Maximum number of commands that wait for their batch.
 pub const QUEUE: usize = 16_384;
@@ -118,24 +117,25 @@ impl<C: Group> Clone for Proposer<C> {
 }
 
 impl<C: Group> Proposer<C> {
-    /// Starts a proposer. `answers` contains the replies to its own batches, `applied` is the index up to which this
-    /// node has applied the log, and `on_batch` is called after each batch. While the gate is closed, this node
-    /// applies nothing, and replies do not wait for that. Must be called on the runtime of the group.
+    /// Starts a proposer. `answers` contains the replies to its own batches, and `on_batch` is called after each batch.
+    /// With `applied`, the index up to which this node has applied the log, replies wait for that. Must be called on
+    /// the runtime of the group.
     pub(crate) fn start<M: RaftStateMachine<C>>(
         leader: Leader<C, M>,
         answers: OwnAnswers<C::R>,
-        applied: watch::Receiver<u64>,
-        (on_batch, gate): (OnBatch, Gate),
+        applied: Option<watch::Receiver<u64>>,
+        on_batch: OnBatch,
     ) -> Self {
         let (jobs, queue) = mpsc::channel(QUEUE);
         let own = Proposer { jobs };
-        let worker = Worker { leader, answers, number: 0, applied, on_batch, gate };
+        let worker = Worker { leader, answers, number: 0, applied, on_batch };
         tokio::spawn(worker.run(queue, own.jobs.downgrade()));
         own
     }
 
-    /// Proposes a command. Returns its reply when it is applied on this node. If the future is dropped, a command of
-    /// `store` is given up unless it is part of a batch already. A command of `routes` takes effect in any case.
+    /// Proposes a command. Returns its reply when it is committed and, for `routes`, applied on this node. If the future
+    /// is dropped, a command of `store` is given up unless it is part of a batch already. A command of `routes` takes
+    /// effect in any case.
     ///
     /// # Errors
     /// [`ProposeError`].
@@ -174,9 +174,8 @@ struct Worker<C: Group, M: RaftStateMachine<C>> {
     answers: OwnAnswers<C::R>,
     /// The number of the last batch.
     number: u64,
-    applied: watch::Receiver<u64>,
+    applied: Option<watch::Receiver<u64>>,
     on_batch: OnBatch,
-    gate: Gate,
 }
 
 /// The data to undo a command, and the receiver of its reply.
@@ -276,16 +275,12 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
         };
         let took = began.elapsed();
         (self.on_batch)(count, took);
-        let (waiting, mut applied, own) = (gathered.waiting, self.applied.clone(), own.clone());
-        let gate = self.gate.clone();
+        let (waiting, applied, own) = (gathered.waiting, self.applied.clone(), own.clone());
         // The next batch need not wait until this one is applied here.
         tokio::spawn(async move {
-            let is_open = tokio::select! {
-                reached = applied.wait_for(|applied| *applied >= index) => reached.is_ok(),
-                // The batch is committed. Other nodes have applied it, and reads use them instead of this node.
-                () = gate.closed() => true,
-            };
-            if !is_open {
+            if let Some(mut applied) = applied
+                && applied.wait_for(|applied| *applied >= index).await.is_err()
+            {
                 return;
             }
             for ((trace, waiter), reply) in waiting.into_iter().zip(C::replies(replies)) {

@@ -38,6 +38,7 @@ use crate::task::{ClusterTask, TaskReply};
 const PATIENCE: Duration = Duration::from_secs(120);
 
 mod full;
+mod seats;
 mod snapshots;
 
 /// A store in memory. Each command is a row, and its reply is the number of rows. The command `break` makes the disk
@@ -456,6 +457,7 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
     let leader = nodes.iter().find(|node| node.store_group.leader() == Some(node.id)).unwrap();
     let (replies, ()) = tokio::join!(join_all(begun), leader.store_group.hand_on());
     assert!(replies.iter().all(Result::is_ok), "{:?}", replies.iter().find(|reply| reply.is_err()));
+    assert!(node.store_group.barrier.pass(PATIENCE).await);
     let rows = node.rows.0.lock().0.clone();
     let number = |row: &Bytes| std::str::from_utf8(row).unwrap().trim().parse::<usize>().unwrap();
     let numbers: Vec<_> = rows.iter().map(number).collect();

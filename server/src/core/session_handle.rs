@@ -116,6 +116,7 @@ session_actor! {
     check_receipts(CheckReceipts) -> bool,
     advance(Advance) -> Progress,
     detach(Detach) -> bool,
+    close_if_idle(CloseIfIdle) -> bool,
     prepare(Prepare) -> Result<(), TransferError>,
     hand_over(HandOver) -> (),
     end(End) -> (),
@@ -319,6 +320,11 @@ impl SessionHandle {
     /// already has a new connection.
     pub async fn detach(&self) -> bool {
         self.actor.detach(Detach).await.unwrap_or(false)
+    }
+
+    /// Closes the connection if the client is idle and can resume its stream. Returns whether it was closed.
+    pub async fn close_if_idle(&self) -> bool {
+        self.actor.close_if_idle(CloseIfIdle).await.unwrap_or(false)
     }
 
     /// Whether the session can be transferred to another connection.
@@ -552,6 +558,11 @@ pub struct LostSessions(pub Arc<Lost>);
 #[derive(Message)]
 #[rtype(result = "bool")]
 pub struct Detach;
+
+/// Asks the session to close its connection if the client is idle and can resume its stream. The answer is whether it has.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct CloseIfIdle;
 
 /// Asks whether the session can be transferred: its stream can be resumed, and it has not ended.
 #[derive(Message)]

@@ -22,6 +22,8 @@ pub struct ClusterMetrics {
     proposal_duration: HistogramVec,
     suspensions: IntCounter,
     nodes_down: IntCounter,
+    balance_closed: IntCounter,
+    balance_moved: IntCounter,
     certificate_expiry: IntGauge,
 }
 
@@ -42,6 +44,8 @@ impl ClusterMetrics {
             proposal_duration: HistogramVec::new(opts, row.labels)?,
             suspensions: counter("althing_cluster_suspensions_total")?,
             nodes_down: counter("althing_cluster_nodes_down_total")?,
+            balance_closed: counter("althing_cluster_balance_closed_total")?,
+            balance_moved: counter("althing_cluster_balance_moved_total")?,
             certificate_expiry: gauge("althing_cluster_certificate_expiry_timestamp_seconds")?,
         };
         registry.register(Box::new(own.proposals.clone()))?;
@@ -49,6 +53,8 @@ impl ClusterMetrics {
         registry.register(Box::new(own.proposal_duration.clone()))?;
         registry.register(Box::new(own.suspensions.clone()))?;
         registry.register(Box::new(own.nodes_down.clone()))?;
+        registry.register(Box::new(own.balance_closed.clone()))?;
+        registry.register(Box::new(own.balance_moved.clone()))?;
         registry.register(Box::new(own.certificate_expiry.clone()))?;
         for group in ["routes", "store"] {
             own.proposals.with_label_values(&[group]);
@@ -63,6 +69,16 @@ impl ClusterMetrics {
         self.proposals.with_label_values(&[group]).inc();
         self.commands.with_label_values(&[group]).inc_by(commands as u64);
         self.proposal_duration.with_label_values(&[group]).observe(took.as_secs_f64());
+    }
+
+    /// Counts connections that were closed to spread the sessions.
+    pub fn balance_closed(&self, connections: usize) {
+        self.balance_closed.inc_by(connections as u64);
+    }
+
+    /// Counts clients that have then continued on another node.
+    pub fn balance_moved(&self, clients: usize) {
+        self.balance_moved.inc_by(clients as u64);
     }
 
     /// Counts a lease that has expired.
@@ -123,6 +139,7 @@ type Read<T> = fn(&T) -> u64;
 struct Series {
     by_group: [(IntGaugeVec, Read<GroupNumbers>); 8],
     group_counters: [(IntCounterVec, Read<GroupNumbers>); 2],
+    is_voter: IntGaugeVec,
     serving: IntGauge,
     remaining: prometheus::Gauge,
     members: IntGauge,
@@ -156,6 +173,7 @@ impl ClusterCollector {
                 (counters("althing_raft_leader_changes_total")?, |group| group.leader_changes),
                 (counters("althing_raft_snapshot_failures_total")?, |group| group.snapshot_failures),
             ],
+            is_voter: gauges("althing_raft_is_voter")?,
             serving: gauge("althing_cluster_serving")?,
             remaining: prometheus::Gauge::with_opts(opts("althing_cluster_lease_remaining_seconds")?.0)?,
             members: gauge("althing_cluster_members")?,
@@ -182,6 +200,12 @@ impl ClusterCollector {
         let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         series.group_counters.iter().for_each(|(counter, _)| counter.reset());
         for group in cluster.groups() {
+            // A node that has left the group `store` may still be a voter in its own old log.
+            let is_voter = match group.name {
+                "store" => cluster.store_log().is_replica(),
+                _ => group.voters.contains(&cluster.node()),
+            };
+            series.is_voter.with_label_values(&[group.name]).set(is_voter.into());
             for (gauge, value) in &series.by_group {
                 gauge.with_label_values(&[group.name]).set(signed(value(&group)));
             }
@@ -238,6 +262,7 @@ impl ClusterCollector {
             &series.events,
         ];
         all.extend(others);
+        all.push(&series.is_voter);
         all
     }
 }

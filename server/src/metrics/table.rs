@@ -295,6 +295,11 @@ pub const METRICS: &[Metric] = &[
 pub const CLUSTER_METRICS: &[Metric] = &[
     gauge("althing_raft_is_leader", &["group"], "1 while this node is the leader of the Raft group."),
     gauge("althing_raft_has_leader", &["group"], "1 while this node knows the leader of the Raft group."),
+    gauge(
+        "althing_raft_is_voter",
+        &["group"],
+        "1 while this node votes in the Raft group. For `store`, it then has a replica.",
+    ),
     gauge("althing_raft_term", &["group"], "Current Raft term."),
     gauge("althing_raft_last_log_index", &["group"], "Index of the last entry in this node's Raft log."),
     gauge(
@@ -353,6 +358,12 @@ pub const CLUSTER_METRICS: &[Metric] = &[
         &[],
         "Nodes that this node, as the leader, has declared down.",
     ),
+    counter(
+        "althing_cluster_balance_closed_total",
+        &[],
+        "Connections of idle clients that this node has closed because it had more sessions than the others.",
+    ),
+    counter("althing_cluster_balance_moved_total", &[], "Clients that have then continued on another node."),
     gauge(
         "althing_cluster_certificate_expiry_timestamp_seconds",
         &[],

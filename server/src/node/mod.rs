@@ -175,6 +175,9 @@ impl Node {
             let serves = move || log_serving(&served);
             tasks.push(actix_rt::spawn(cluster::follow_standing(Arc::clone(cluster), counts, serves)));
             tasks.push(actix_rt::spawn(cluster::log_changes(Arc::clone(cluster))));
+            let balance =
+                cluster::balance::run(Arc::clone(&context), Arc::clone(cluster), part.metrics.clone());
+            tasks.push(actix_rt::spawn(balance));
         }
         let arbiters: Vec<Arbiter> = (0..workers(&context.config())).map(|_| Arbiter::new()).collect();
         let spread = Workers::new(arbiters.iter().map(Arbiter::handle));

@@ -1,5 +1,6 @@
 //! Connects the crate `cluster` to the node's store, sessions, metrics and admin socket.
 
+pub(crate) mod balance;
 pub mod certificate;
 pub mod events;
 pub mod journal;

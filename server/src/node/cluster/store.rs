@@ -1,4 +1,4 @@
-//! Access to the store between nodes: sends commands and queries to other nodes, and answers theirs.
+//! Access to the store between nodes: sends queries to other nodes, and answers their requests.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -6,13 +6,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use althing_cluster::executor::TaskRefusal;
-use althing_cluster::link::{LinkError, Links};
+use althing_cluster::link::Links;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{ClusterTask, ReadStore, TaskReply, WriteStore};
+use althing_cluster::task::{ReadStore, TaskReply};
 
 use crate::node::tasks::StoreServer;
-use crate::storage::replicated::{RemoteError, RemoteStore, Replicated};
+use crate::storage::replicated::{RemoteStore, Replicated};
 
 /// Timeout for an answer. It is longer than the timeout that the other node has for the request.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -20,42 +19,14 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// The stores of other nodes, reached over the links.
 pub(crate) struct LinkStore(pub(crate) Arc<Links>);
 
-impl LinkStore {
-    async fn ask(&self, node: NodeId, task: ClusterTask) -> Result<Bytes, RemoteError> {
-        match self.0.ask(node, task, DEADLINE).await {
-            Ok(TaskReply::ReadStore(answer) | TaskReply::WriteStore(answer)) => Ok(answer),
-            Ok(other) => Err(RemoteError::Unknown(format!("answered as {}", other.kind().label()))),
-            Err(error) => Err(match &error {
-                LinkError::NotMember(_)
-                | LinkError::NotConnected
-                | LinkError::Full
-                | LinkError::TooLarge(_)
-                | LinkError::TooOld { .. }
-                | LinkError::Refused(
-                    TaskRefusal::Suspended
-                    | TaskRefusal::StaleSender
-                    | TaskRefusal::Unknown(_)
-                    | TaskRefusal::Malformed(_)
-                    | TaskRefusal::Failed(_),
-                ) => RemoteError::Refused(error.to_string()),
-                LinkError::Refused(TaskRefusal::ReplyLost)
-                | LinkError::Disconnected
-                | LinkError::Deadline
-                | LinkError::PeerDown
-                | LinkError::Wire(_) => RemoteError::Unknown(error.to_string()),
-            }),
-        }
-    }
-}
-
 #[async_trait]
 impl RemoteStore for LinkStore {
-    async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, RemoteError> {
-        self.ask(node, ReadStore { query }.into()).await
-    }
-
-    async fn write(&self, node: NodeId, command: Bytes) -> Result<Bytes, RemoteError> {
-        self.ask(node, WriteStore { command }.into()).await
+    async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, String> {
+        match self.0.ask(node, ReadStore { query }.into(), DEADLINE).await {
+            Ok(TaskReply::ReadStore(answer)) => Ok(answer),
+            Ok(other) => Err(format!("answered as {}", other.kind().label())),
+            Err(error) => Err(error.to_string()),
+        }
     }
 }
 

@@ -35,7 +35,7 @@ use crate::core::pipeline::Effects;
 use crate::core::published_presence::Interests;
 use crate::core::session::SessionState;
 use crate::core::session_handle::{
-    CanMove, ClientConnection, Detach, EndReason, HandOver, Prepare, SessionHandle,
+    CanMove, ClientConnection, CloseIfIdle, Detach, EndReason, HandOver, Prepare, SessionHandle,
 };
 use crate::core::stream_records;
 use crate::core::stream_records::Records;
@@ -60,6 +60,9 @@ const DELIVERED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest time for which the old connection stays open while its session is transferred to another node.
 const HANDOVER_CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A connection is not closed for the balance of the cluster if its client has fewer seconds than this to resume the stream.
+const MIN_RESUME_SECONDS: u64 = 30;
 
 /// The state of the session with regard to resumption.
 #[derive(Default)]
@@ -401,6 +404,24 @@ impl Handler<Detach> for Session {
         }
         let ticket = self.resumption.ticket;
         if let Some(ticket) = ticket {
+            self.wait_for_resumption(ticket.seconds, ctx);
+        }
+        ticket.is_some()
+    }
+}
+
+impl Handler<CloseIfIdle> for Session {
+    type Result = bool;
+
+    fn handle(&mut self, _: CloseIfIdle, ctx: &mut Self::Context) -> bool {
+        let is_connected = self.over().is_none() && self.outbox.is_open() && !self.resumption.handing;
+        let is_idle = !self.shown.is_used(self.node.now()) && !self.outbox.has_unreceived();
+        let ticket = self
+            .resumption
+            .ticket
+            .filter(|ticket| is_connected && is_idle && ticket.seconds >= MIN_RESUME_SECONDS);
+        if let Some(ticket) = ticket {
+            // Without a stream error or a closing tag: after these, many clients do not try to resume.
             self.wait_for_resumption(ticket.seconds, ctx);
         }
         ticket.is_some()

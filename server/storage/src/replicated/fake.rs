@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use althing_cluster::node_id::NodeId;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::super::embedded::{Embedded, EmbeddedReplica};
 use super::super::{EmbeddedOptions, Storage};
-use super::{Deadlines, RemoteError, RemoteStore, Replicated};
+use super::{Deadlines, RemoteStore, Replicated};
 
 /// The committed commands.
 #[derive(Default)]
@@ -32,6 +32,8 @@ pub(crate) struct Member {
     replies: Mutex<Vec<Bytes>>,
     /// While this is `false`, the replica applies nothing.
     pub(crate) runs: watch::Sender<bool>,
+    /// Whether the node has a replica.
+    pub(crate) has_seat: AtomicBool,
     /// Errors that the next writes return.
     pub(crate) faults: Mutex<VecDeque<StoreLogError>>,
     /// Number of attempted writes.
@@ -50,6 +52,7 @@ impl Member {
             applied: watch::Sender::new(0),
             replies: Mutex::default(),
             runs: watch::Sender::new(true),
+            has_seat: AtomicBool::new(true),
             faults: Mutex::default(),
             tried: AtomicUsize::new(0),
             replicas: Mutex::default(),
@@ -86,7 +89,7 @@ impl Member {
 #[async_trait]
 impl StoreLog for Member {
     fn is_replica(&self) -> bool {
-        true
+        self.has_seat.load(Ordering::SeqCst)
     }
 
     fn replicas(&self) -> Vec<NodeId> {
@@ -123,10 +126,11 @@ impl StoreLog for Member {
     }
 }
 
-/// The group as seen by a node without a replica. The list of replicas starts with another node each time.
+/// The group as seen by a node without a replica.
 pub(crate) struct Outside {
     pub(crate) replicas: u64,
-    pub(crate) turn: AtomicUsize,
+    /// The member that gets the commands.
+    pub(crate) leader: Arc<Member>,
     /// The protocol version of the oldest node.
     pub(crate) version: u16,
 }
@@ -142,14 +146,11 @@ impl StoreLog for Outside {
     }
 
     fn replicas(&self) -> Vec<NodeId> {
-        let mut replicas: Vec<NodeId> = (0..self.replicas).map(NodeId::new).collect();
-        let turn = self.turn.fetch_add(1, Ordering::SeqCst) % replicas.len().max(1);
-        replicas.rotate_left(turn);
-        replicas
+        (0..self.replicas).map(NodeId::new).collect()
     }
 
-    async fn write(&self, _: Bytes) -> Result<Bytes, StoreLogError> {
-        Err(StoreLogError::Unavailable("not a replica".to_owned()))
+    async fn write(&self, command: Bytes) -> Result<Bytes, StoreLogError> {
+        self.leader.write(command).await
     }
 
     async fn write_in_order(&self, command: Bytes, _: Instant) -> Result<Bytes, StoreLogError> {
@@ -166,34 +167,19 @@ impl StoreLog for Outside {
 pub(crate) struct Links {
     pub(crate) nodes: Vec<Arc<Replicated>>,
     /// Errors that the next requests return.
-    pub(crate) faults: Mutex<VecDeque<RemoteError>>,
-    /// Number of the next writes that are made, but whose answers are lost.
-    pub(crate) lost: AtomicUsize,
-    /// Number of attempted requests.
-    pub(crate) tried: AtomicUsize,
-}
-
-impl Links {
-    fn node(&self, node: NodeId) -> Result<&Replicated, RemoteError> {
-        self.tried.fetch_add(1, Ordering::SeqCst);
-        match self.faults.lock().pop_front() {
-            Some(fault) => Err(fault),
-            None => Ok(&self.nodes[usize::try_from(node.get()).unwrap()]),
-        }
-    }
+    pub(crate) faults: Mutex<VecDeque<String>>,
+    /// The nodes that were asked.
+    pub(crate) asked: Mutex<Vec<u64>>,
 }
 
 #[async_trait]
 impl RemoteStore for Links {
-    async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, RemoteError> {
-        self.node(node)?.answer_read(query).await.map_err(RemoteError::Refused)
-    }
-
-    async fn write(&self, node: NodeId, command: Bytes) -> Result<Bytes, RemoteError> {
-        let written = self.node(node)?.answer_write(command).await.map_err(RemoteError::Refused);
-        match self.lost.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |lost| lost.checked_sub(1)) {
-            Ok(_) => Err(RemoteError::Unknown("the link broke".to_owned())),
-            Err(_) => written,
+    async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, String> {
+        self.asked.lock().push(node.get());
+        let fault = self.faults.lock().pop_front();
+        match fault {
+            Some(fault) => Err(fault),
+            None => self.nodes[usize::try_from(node.get()).unwrap()].answer_read(query).await,
         }
     }
 }
@@ -227,9 +213,14 @@ impl Cluster {
             })
             .collect();
         let links = Arc::new(Links { nodes: nodes.clone(), ..Links::default() });
-        let outside = Outside { replicas: nodes.len() as u64, turn: AtomicUsize::new(0), version: u16::MAX };
+        let outside = Outside { replicas: nodes.len() as u64, leader: members[0].clone(), version: u16::MAX };
         let outsider = Arc::new(patient(Replicated::new(Arc::new(outside), None, links.clone())));
         Cluster { members, nodes, links, outsider, dirs }
+    }
+
+    /// The group as seen by a further node without a replica.
+    pub(crate) fn outside(&self) -> Outside {
+        Outside { replicas: self.nodes.len() as u64, leader: self.members[0].clone(), version: u16::MAX }
     }
 }
 

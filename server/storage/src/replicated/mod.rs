@@ -3,9 +3,8 @@
 //!
 //! | file     | content                                                            |
 //! |----------|--------------------------------------------------------------------|
-//! | `remote` | how a node without a replica reaches the replicas of other nodes   |
-//! | `lanes`  | the order in which messages are sent to replicas of other nodes    |
-//! | `serve`  | how a replica answers requests of other nodes                      |
+//! | `remote` | how a node reads from the replicas of other nodes                  |
+//! | `serve`  | how a node answers requests of other nodes                         |
 //! | `older`  | queries that replicas of release 0.1.0 do not know                 |
 //! | `lag`    | whether the replica of this node is behind, so that others are used |
 //!
@@ -14,13 +13,10 @@
 //! [`Deadlines::lag`], other replicas are used until it has caught up. Failed reads are repeated, also at other replicas,
 //! until [`Deadlines::request`].
 //!
-//! **Writes** are repeated only if it is certain that nothing was written. If the result is unknown, they fail with
-//! [`StorageError::Unknown`]. Even a write that looks harmless is not repeated here, because the first attempt may
-//! still be in progress, and may be applied after a later change of another client.
-//!
-//! Messages that are sent to a replica of another node are an exception, see `lanes`. They are repeated before later
-//! messages of the same sender are sent. A message is stored only once under its id, and a later repetition would put
-//! it behind the next messages of its sender.
+//! **Writes** go to the proposer of this node, which keeps their order and has each applied once. They are repeated here
+//! only if it is certain that nothing was written. If the result is unknown, they fail with [`StorageError::Unknown`].
+//! Even a write that looks harmless is not repeated here, because the first attempt may still be in progress, and may be
+//! applied after a later change of another client.
 //!
 //! If a caller reads the rows and then repeats a change whose result was unknown, but the first attempt was applied
 //! after all, the repetition has this effect:
@@ -68,7 +64,6 @@
 //! [`RosterError::UnknownItem`]: althing_proto::roster::RosterError::UnknownItem
 
 mod lag;
-mod lanes;
 mod older;
 mod remote;
 mod serve;
@@ -85,30 +80,28 @@ use std::time::Duration;
 
 use althing_cluster::disk::{Disk, Gate, Room};
 use althing_cluster::store_log::{StoreLog, StoreLogError};
-use althing_proto::jid::BareJid;
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::embedded::Embedded;
 use super::{Answer, Command, Query, Reply, StorageBackend, StorageError};
-use crate::{StoreMessage, StoreOfflineMessage, StoreStreamMessage};
 
 use lag::Lag;
-use lanes::{Lanes, Way};
+use remote::RemoteReads;
 
-pub use remote::{RemoteError, RemoteStore};
+pub use remote::RemoteStore;
 
 /// The time limits of requests.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadlines {
     /// From a request to its answer, including repetitions.
     pub(crate) request: Duration,
-    /// For a change that a replica makes for another node. It is less than `request`, so that the other node learns the
+    /// For a change that this node makes for an older one. It is less than `request`, so that the other node learns the
     /// result in time to ask the next replica.
     pub(crate) serving: Duration,
-    /// For the answer of one replica to a read. After that the next one is asked.
+    /// For the answer of one replica to a read.
     pub(crate) read: Duration,
-    /// How far the replica of this node may be behind others. Beyond this, they are used instead.
+    /// How long a read waits for one replica, of this node or another, before it asks further ones.
     pub(crate) lag: Duration,
 }
 
@@ -132,18 +125,20 @@ const ANSWERING: Duration = Duration::from_millis(500);
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_millis(400);
 
+/// Interval in which a read that waits for the replica of this node checks whether the node still has its seat.
+const SEAT_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The store of a node in a cluster.
 pub struct Replicated {
     pub(crate) log: Arc<dyn StoreLog>,
     /// The rows of this node, if it may have a replica. Only the Raft group writes them.
     pub(crate) local: Option<Arc<Embedded>>,
-    remote: Arc<dyn RemoteStore>,
+    remote: RemoteReads,
     deadlines: Deadlines,
     closed: AtomicBool,
     /// Closed while the disk of this node has too little free space for rows.
     gate: Gate,
     lag: Lag,
-    lanes: Arc<Lanes>,
 }
 
 impl Replicated {
@@ -156,12 +151,11 @@ impl Replicated {
         Replicated {
             log,
             local,
-            remote,
+            remote: RemoteReads::new(remote),
             deadlines: Deadlines::default(),
             closed: AtomicBool::new(false),
             gate,
             lag: Lag::default(),
-            lanes: Arc::default(),
         }
     }
 
@@ -210,6 +204,9 @@ impl Replicated {
             passed = self.log.barrier() => {
                 passed.map_err(|error| StorageError::Unavailable { why: error.to_string() })?;
             }
+            () = self.seat_lost() => {
+                return Err(StorageError::Unavailable { why: "this node has given up its replica".to_owned() });
+            }
             () = self.gate.closed() => {
                 return Err(StorageError::Unavailable { why: "the disk of this node has no room".to_owned() });
             }
@@ -217,26 +214,14 @@ impl Replicated {
         rows.ask(query.clone()).await
     }
 
-    /// Asks each replica once, until one answers. The inner error is the reason why none did.
-    async fn read_there(
-        &self,
-        query: &Query,
-        deadline: Instant,
-    ) -> Result<Result<Answer, String>, StorageError> {
-        let query = query.encode().map_err(|error| unsendable(&error))?;
-        let mut why = "no node is known to hold a replica".to_owned();
-        for node in self.log.replicas() {
-            let patience = deadline.min(Instant::now() + self.deadlines.read);
-            why = match timeout_at(patience, self.remote.read(node, query.clone())).await {
-                Ok(Ok(bytes)) => match Answer::decode(&bytes) {
-                    Ok(answer) => return Ok(Ok(answer)),
-                    Err(error) => format!("the answer of node {node} cannot be read: {error}"),
-                },
-                Ok(Err(error)) => format!("node {node}: {error}"),
-                Err(_) => format!("node {node} did not answer in time"),
-            };
+    /// Returns when this node has no replica any more. It gets no further entries then, so a barrier would never pass.
+    async fn seat_lost(&self) {
+        loop {
+            sleep(SEAT_INTERVAL).await;
+            if !self.log.is_replica() {
+                return;
+            }
         }
-        Ok(Err(why))
     }
 
     /// Refuses a change that takes space permanently, while too few replicas have free space. This is checked once,
@@ -248,72 +233,29 @@ impl Replicated {
         }
     }
 
-    /// Makes a change, and repeats it as far as `tries` allows.
-    async fn write_until(&self, command: Command, tries: RetryPolicy) -> Result<Reply, StorageError> {
+    /// Makes a change. Repeats it until `deadline` while it is certain that nothing was written.
+    async fn write_until(&self, command: Command, deadline: Instant) -> Result<Reply, StorageError> {
         let bytes = command.encode().map_err(|error| unsendable(&error))?;
-        let RetryPolicy { deadline, elsewhere, again, here } = tries;
         let (began, in_order) = (Instant::now(), is_in_order(&command));
-        let (mut attempts, mut is_known) = (Attempts::until(deadline), true);
+        let mut attempts = Attempts::until(deadline);
         loop {
-            let own = if here { self.replica() } else { self.current_replica() };
-            let why = if own.is_some() {
-                let written = match in_order {
-                    true => self.log.write_in_order(bytes.clone(), deadline - ANSWERING),
-                    false => self.log.write(bytes.clone()),
-                };
-                match timeout_at(deadline, written).await {
-                    Ok(Ok(reply)) => return Reply::decode(&reply).map_err(|_| StorageError::Unknown),
-                    // The log has given up a command that had its position for longer than a normal request takes. A
-                    // repetition would put it behind later messages of the same sender.
-                    Ok(Err(StoreLogError::Unavailable(why)))
-                        if in_order && began.elapsed() > self.deadlines.request =>
-                    {
-                        return Err(not_done(why, is_known));
-                    }
-                    Ok(Err(StoreLogError::Unavailable(why))) => why,
-                    Ok(Err(StoreLogError::Unknown)) | Err(_) => return Err(StorageError::Unknown),
-                }
-            } else if elsewhere {
-                match self.write_there(&bytes, deadline).await {
-                    RemoteWrite::Done(reply) => return Ok(reply),
-                    RemoteWrite::Not(why) => why,
-                    RemoteWrite::Unknown(why) if again => {
-                        is_known = false;
-                        why
-                    }
-                    RemoteWrite::Unknown(_) => return Err(StorageError::Unknown),
-                }
-            } else {
-                return Err(StorageError::Unavailable { why: "this node holds no replica".to_owned() });
+            let written = match in_order {
+                true => self.log.write_in_order(bytes.clone(), deadline - ANSWERING),
+                false => self.log.write(bytes.clone()),
             };
-            if !attempts.pause().await {
-                return Err(not_done(why, is_known));
+            let why = match timeout_at(deadline, written).await {
+                Ok(Ok(reply)) => return Reply::decode(&reply).map_err(|_| StorageError::Unknown),
+                Ok(Err(StoreLogError::Unavailable(why))) => why,
+                Ok(Err(StoreLogError::Unknown)) | Err(_) => return Err(StorageError::Unknown),
+            };
+            // The log has given up a command that had its position for longer than a normal request takes. A
+            // repetition would put it behind later messages of the same sender.
+            let has_lost_position = in_order && began.elapsed() > self.deadlines.request;
+            if has_lost_position || !attempts.pause().await {
+                return Err(StorageError::Unavailable { why });
             }
             self.check_open()?;
         }
-    }
-
-    /// Asks each replica once, until one has made the change or may have made it.
-    async fn write_there(&self, command: &bytes::Bytes, deadline: Instant) -> RemoteWrite {
-        let mut why = "no node is known to hold a replica".to_owned();
-        for node in self.log.replicas() {
-            let unknown = match timeout_at(deadline, self.remote.write(node, command.clone())).await {
-                Ok(Ok(reply)) => match Reply::decode(&reply) {
-                    Ok(Reply::Lost(())) => "it did not learn it in time".to_owned(),
-                    Ok(reply) => return RemoteWrite::Done(reply),
-                    Err(error) => error.to_string(),
-                },
-                Ok(Err(RemoteError::Refused(refused))) => {
-                    why = format!("node {node}: {refused}");
-                    continue;
-                }
-                Ok(Err(RemoteError::Unknown(unknown))) => unknown,
-                Err(_) => "it did not answer in time".to_owned(),
-            };
-            tracing::debug!(%node, error = %unknown, "a replica did not say what became of a change");
-            return RemoteWrite::Unknown(unknown);
-        }
-        RemoteWrite::Not(why)
     }
 }
 
@@ -328,22 +270,7 @@ impl StorageBackend for Replicated {
         self.admit(&command)?;
         let deadline =
             if is_in_order(&command) { self.deadlines.request * 3 } else { self.deadlines.request };
-        let deadline = Instant::now() + deadline;
-        let elsewhere = RetryPolicy { deadline, elsewhere: true, again: false, here: false };
-        let Some(message) = message_of(&command) else {
-            return self.write_until(command, elsewhere).await;
-        };
-        let is_replica = || self.current_replica().is_some();
-        match self.lanes.way(|| sender(message), is_replica()) {
-            Way::Here(_under_way) => self.write_until(command, RetryPolicy { here: true, ..elsewhere }).await,
-            Way::Lane(lane) => {
-                let Ok(_turn) = timeout_at(deadline, lane.wait_for_turn(is_replica)).await else {
-                    let why = "earlier messages of the sender are under way".to_owned();
-                    return Err(StorageError::Unavailable { why });
-                };
-                self.write_until(command, RetryPolicy { again: true, ..elsewhere }).await
-            }
-        }
+        self.write_until(command, Instant::now() + deadline).await
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
@@ -361,9 +288,9 @@ impl StorageBackend for Replicated {
                 None if query.since() > self.log.version() => {
                     return Box::pin(self.ask_older_replicas(query)).await;
                 }
-                None => match self.read_there(&query, attempts.deadline).await? {
-                    Ok(answer) => return Ok(answer),
-                    Err(why) => why,
+                None => match self.read_there(&query, attempts.deadline).await {
+                    Err(StorageError::Unavailable { why }) => why,
+                    other => return other,
                 },
             };
             if !attempts.pause().await {
@@ -374,53 +301,17 @@ impl StorageBackend for Replicated {
     }
 }
 
-/// How often and where a change is tried.
-#[derive(Clone, Copy)]
-struct RetryPolicy {
-    deadline: Instant,
-    /// Whether replicas of other nodes may be asked.
-    elsewhere: bool,
-    /// Whether the change is repeated even if its result is unknown. This is only possible if it has no effect twice,
-    /// and if later changes of the sender wait for it.
-    again: bool,
-    /// Whether the log of this node is used even if its replica is behind: other messages are in it, and their order has to
-    /// stay.
-    here: bool,
-}
-
-/// The result of a change that was sent to replicas of other nodes.
-enum RemoteWrite {
-    Done(Reply),
-    /// Nothing was written. The text says why.
-    Not(String),
-    Unknown(String),
-}
-
-fn not_done(why: String, is_known: bool) -> StorageError {
-    if is_known { StorageError::Unavailable { why } } else { StorageError::Unknown }
-}
-
 /// Whether the change keeps its position in the log while there is no leader. If a message was repeated after later
 /// ones of its sender, the receiver would get it after them. Therefore it waits longer than other changes, until the
 /// log gives it up. Then it is certain that it was not stored, and the sender can be told.
 fn is_in_order(command: &Command) -> bool {
-    message_of(command).is_some() || matches!(command, Command::ChangeStreams(_))
-}
-
-/// The message that a change stores.
-fn message_of(command: &Command) -> Option<&StoreMessage> {
-    match command {
-        Command::StoreMessage(message)
-        | Command::StoreStreamMessage(StoreStreamMessage { message, .. })
-        | Command::StoreOfflineMessage(StoreOfflineMessage { message, .. }) => Some(message),
-        _ => None,
-    }
-}
-
-/// The sender whose messages have to stay in order.
-fn sender(message: &StoreMessage) -> Option<BareJid> {
-    let sent = message.owners.iter().find(|owner| owner.outgoing).map(|owner| owner.owner.clone());
-    sent.or_else(|| message.owners.first().map(|owner| owner.peer.to_bare()))
+    matches!(
+        command,
+        Command::StoreMessage(_)
+            | Command::StoreStreamMessage(_)
+            | Command::StoreOfflineMessage(_)
+            | Command::ChangeStreams(_)
+    )
 }
 
 /// The error for a change or a query that nodes of an older release do not know.

@@ -94,7 +94,7 @@ mod tests {
     async fn a_node_reads_messages_by_number_from_replicas_of_the_first_release() {
         let cluster = Cluster::start(1);
         let replica = Storage::replicated(cluster.nodes[0].clone());
-        let log = Arc::new(Outside { replicas: 1, turn: 0.into(), version: 1 });
+        let log = Arc::new(Outside { version: 1, ..cluster.outside() });
         let node = Storage::replicated(Arc::new(Replicated::new(log, None, cluster.links.clone())));
         with_users(&replica).await;
         let last = async |user| node.ask(GetLastNumber { user: jid(user) }).await.unwrap();

@@ -1,38 +1,135 @@
-//! How a node without a replica reaches one that has a replica. The links between nodes implement this with the tasks
-//! `ReadStore` and `WriteStore`.
+//! Reads from the replicas of other nodes, for a node whose own rows cannot answer. The links between nodes implement this with
+//! the task `ReadStore`.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use althing_cluster::node_id::NodeId;
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
 
-/// Why a replica has not answered.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RemoteError {
-    /// Nothing was done: the replica was not reached, or it refused the request. Another one may be asked.
-    #[error("{0}")]
-    Refused(String),
-    /// The replica may have processed the request. A change must not be repeated then.
-    #[error("{0}")]
-    Unknown(String),
-}
+use super::{Replicated, unsendable};
+use crate::{Answer, Query, StorageError};
 
-/// The stores of other nodes. The bytes are passed to [`Replicated::answer_read`] and [`Replicated::answer_write`] on
-/// the other node, which return the answer.
-///
-/// [`Replicated::answer_read`]: super::Replicated::answer_read
-/// [`Replicated::answer_write`]: super::Replicated::answer_write
+/// Maximum number of reads at other nodes at the same time. They share a link with stanzas, and a node stops reading from a link
+/// on which twice as many requests are in progress.
+const MAX_READS: usize = 128;
+
+/// Interval in which one read tries a slow replica again.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The stores of other nodes.
 #[async_trait]
 pub trait RemoteStore: Send + Sync {
-    /// Sends a query to `node`. The future may be dropped before it has completed.
+    /// Sends a query to [`Replicated::answer_read`] on `node`. The future may be dropped before it has completed.
     ///
     /// # Errors
-    /// [`RemoteError`].
-    async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, RemoteError>;
+    /// The reason why there is no answer, as text.
+    async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, String>;
+}
 
-    /// Sends a change to `node`. If the future is dropped before it has completed, it is unknown whether the change was
-    /// made.
-    ///
-    /// # Errors
-    /// [`RemoteError::Refused`] only if it is certain that nothing was written.
-    async fn write(&self, node: NodeId, command: Bytes) -> Result<Bytes, RemoteError>;
+/// The state of the reads at other nodes.
+pub(super) struct RemoteReads {
+    store: Arc<dyn RemoteStore>,
+    permits: Semaphore,
+    turn: AtomicUsize,
+    slow: Mutex<SlowReplicas>,
+}
+
+impl RemoteReads {
+    pub(super) fn new(store: Arc<dyn RemoteStore>) -> Self {
+        let permits = Semaphore::new(MAX_READS);
+        RemoteReads { store, permits, turn: AtomicUsize::new(0), slow: Mutex::default() }
+    }
+}
+
+/// PURE: the replicas that have not answered in time, each with the time of its next trial.
+#[derive(Default)]
+struct SlowReplicas(HashMap<NodeId, Instant>);
+
+impl SlowReplicas {
+    /// Moves the slow replicas to the end. One that is first when its trial is due stays there.
+    fn sort(&mut self, replicas: &mut [NodeId], now: Instant) {
+        self.0.retain(|node, _| replicas.contains(node));
+        match replicas.first().and_then(|first| self.0.get_mut(first)) {
+            Some(trial) if *trial <= now => *trial = now + TRIAL_INTERVAL,
+            _ => replicas.sort_by_key(|node| self.0.contains_key(node)),
+        }
+    }
+
+    fn insert(&mut self, node: NodeId, now: Instant) {
+        self.0.insert(node, now + TRIAL_INTERVAL);
+    }
+
+    fn remove(&mut self, node: NodeId) {
+        self.0.remove(&node);
+    }
+}
+
+impl Replicated {
+    /// Asks each replica once, until one answers. The next one is asked when one has refused or is slow.
+    pub(super) async fn read_there(&self, query: &Query, deadline: Instant) -> Result<Answer, StorageError> {
+        let (remote, query) = (&self.remote, query.encode().map_err(|error| unsendable(&error))?);
+        let Ok(_permit) = timeout_at(deadline, remote.permits.acquire()).await else {
+            return Err(StorageError::Unavailable { why: "too many reads wait for other nodes".to_owned() });
+        };
+        let mut replicas = self.log.readable_replicas(remote.turn.fetch_add(1, Ordering::Relaxed));
+        remote.slow.lock().sort(&mut replicas, Instant::now());
+        let (mut replicas, mut asked) = (replicas.into_iter(), FuturesUnordered::new());
+        let mut why = "no node with a replica can be reached".to_owned();
+        loop {
+            let newest = replicas.next();
+            if let Some(node) = newest {
+                asked.push(self.read_from(node, query.clone(), deadline));
+            }
+            match timeout(self.deadlines.lag, asked.next()).await {
+                Ok(Some(Ok(answer))) => return Ok(answer),
+                // A refusal is only a text. All replicas would give this one.
+                Ok(Some(Err(refusal))) if refusal.contains(&StorageError::Restoring.to_string()) => {
+                    return Err(StorageError::Restoring);
+                }
+                Ok(Some(Err(refusal))) => why = refusal,
+                Ok(None) => return Err(StorageError::Unavailable { why }),
+                Err(_) => newest.into_iter().for_each(|node| remote.slow.lock().insert(node, Instant::now())),
+            }
+        }
+    }
+
+    async fn read_from(&self, node: NodeId, query: Bytes, deadline: Instant) -> Result<Answer, String> {
+        let deadline = deadline.min(Instant::now() + self.deadlines.read);
+        let answer = timeout_at(deadline, self.remote.store.read(node, query)).await;
+        let answer = answer.map_err(|_| format!("node {node} did not answer in time"))?;
+        let answer = answer.map_err(|error| format!("node {node}: {error}"))?;
+        self.remote.slow.lock().remove(node);
+        Answer::decode(&answer).map_err(|error| format!("the answer of node {node} cannot be read: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_replica_comes_last_except_for_one_trial_in_each_interval() {
+        let ([one, two], start) = ([1, 2].map(NodeId::new), Instant::now());
+        let mut slow = SlowReplicas::default();
+        let first = |slow: &mut SlowReplicas, now| {
+            let mut replicas = [one, two];
+            slow.sort(&mut replicas, now);
+            replicas[0]
+        };
+        slow.insert(one, start);
+        assert_eq!(first(&mut slow, start), two);
+        assert_eq!(first(&mut slow, start + TRIAL_INTERVAL), one);
+        assert_eq!(first(&mut slow, start + TRIAL_INTERVAL), two);
+        slow.remove(one);
+        assert_eq!(first(&mut slow, start + TRIAL_INTERVAL), one);
+    }
 }

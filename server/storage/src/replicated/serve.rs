@@ -1,11 +1,11 @@
-//! How a replica answers requests of other nodes. A node without a replica refuses them and never forwards them, so a
-//! request cannot circulate.
+//! How a node answers requests of other nodes. Without a replica it refuses reads and never forwards them, so a request
+//! cannot circulate.
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::super::{Command, Query, Reply, StorageError};
-use super::{Replicated, RetryPolicy};
+use super::Replicated;
 
 impl Replicated {
     /// Answers a query of another node from the rows of this node.
@@ -22,7 +22,7 @@ impl Replicated {
         answer.encode().map_err(|error| format!("the answer to {} is too large: {error}", query.name()))
     }
 
-    /// Makes a change for another node.
+    /// Makes a change for a node of an older release, which proposes nothing itself unless it has a replica.
     ///
     /// # Errors
     /// Nothing was written. The reason is a text for the log of the other node, which asks another replica. If it is
@@ -32,11 +32,7 @@ impl Replicated {
         let command =
             Command::decode(&command).map_err(|error| format!("the change cannot be read: {error}"))?;
         let written = match command.check() {
-            Ok(()) => {
-                let deadline = Instant::now() + self.deadlines.serving;
-                let here = RetryPolicy { deadline, elsewhere: false, again: false, here: true };
-                self.write_until(command, here).await
-            }
+            Ok(()) => self.write_until(command, Instant::now() + self.deadlines.serving).await,
             Err(error) => Err(error),
         };
         let reply = match written {

@@ -1,0 +1,66 @@
+//! A node with too many sessions makes idle clients resume their streams elsewhere.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
+
+use althing_tests::client::Client;
+use althing_tests::cluster::TestCluster;
+use althing_tests::deadline::within;
+use althing_tests::endpoint::Endpoint;
+use althing_tests::login::{Account, connect, register_at};
+use althing_tests::resumption::Resumable;
+use althing_tests::stream::Event;
+use futures_util::future::try_join_all;
+
+/// A node keeps this number of sessions in any case.
+const KEPT: usize = 100;
+/// The number of clients that have to move.
+const SURPLUS: usize = 3;
+
+/// Logs in with a new account. The result can resume its stream if `resumable`.
+async fn log_in(endpoint: &Endpoint, resumable: bool, idle: bool) -> (Client, Option<Resumable>) {
+    let account = Account::fresh("user");
+    register_at(endpoint, &account).await.unwrap();
+    let mut client = connect(endpoint, &account, "phone").await.unwrap();
+    let ticket = if resumable { Some(Resumable::enable(&mut client, &account).await.unwrap()) } else { None };
+    if idle {
+        client.send("<inactive xmlns='urn:xmpp:csi:0'/>").await.unwrap();
+    }
+    (client, ticket)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_clients_of_a_crowded_node_resume_elsewhere_and_others_keep_their_connections() {
+    let cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let (crowded, other) = (cluster.endpoint(0), cluster.endpoint(1));
+    // The oldest connections are closed first, so these two would be.
+    let (mut active, _) = log_in(&crowded, true, false).await;
+    let (mut without_resumption, _) = log_in(&crowded, false, true).await;
+    let mut idle = Vec::new();
+    for _ in 2..KEPT + SURPLUS {
+        idle.push(log_in(&crowded, true, true).await);
+    }
+
+    let mut moved = Vec::new();
+    for (client, ticket) in &mut idle[..SURPLUS] {
+        let end = client.event().await;
+        assert!(matches!(end, Ok(Event::Eof)), "not like a lost connection: {end:?}");
+        let to = client.jid().to_owned();
+        active
+            .send(&format!("<message to='{to}' type='chat' id='meanwhile'><body>Hello</body></message>"))
+            .await
+            .unwrap();
+        let mut client = ticket.as_ref().unwrap().resume(&other, 0).await.unwrap();
+        client.recv_until(|stanza| stanza.attr("id") == Some("meanwhile")).await.unwrap();
+        moved.push(client);
+    }
+    let counted = within("the metric of moved clients", async {
+        while cluster.metric(0, "althing_cluster_balance_moved_total").await? < SURPLUS as f64 {
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    });
+    counted.await.unwrap();
+    assert_eq!(cluster.metric(0, "althing_cluster_balance_closed_total").await.unwrap(), SURPLUS as f64);
+    let others = idle[SURPLUS..].iter_mut().map(|(client, _)| client);
+    try_join_all(others.chain([&mut active, &mut without_resumption]).map(Client::ping)).await.unwrap();
+}

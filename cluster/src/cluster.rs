@@ -3,6 +3,7 @@
 
 mod assemble;
 mod membership;
+mod founding;
 mod removed;
 mod store;
 mod view;
@@ -114,6 +115,8 @@ struct Parts {
     route_group: GroupHandle<RouteGroup, RouteStateMachine>,
     store_group: GroupHandle<StoreGroup, StoreMachine>,
     lease: Lease,
+    /// Takes the command `althing cluster init`.
+    init: Arc<crate::members::founder::Init>,
     /// Set when the node stops. From then on, it does not come up again.
     leaving: watch::Sender<bool>,
     /// The nodes with low disk space.

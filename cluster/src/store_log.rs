@@ -93,7 +93,23 @@ pub trait Replica: Send + Sync + 'static {
         None
     }
 
-    /// The mark that was written last; `None` for an empty store.
+    /// Whether the store has rows but no mark: a single server has written them, and no log contains them.
+    ///
+    /// # Errors
+    /// An error of the store.
+    async fn has_unlogged_rows(&self) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Removes everything from such rows that refers to a session. The change is on disk when this returns.
+    ///
+    /// # Errors
+    /// An error of the store.
+    async fn clear_sessions(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// The mark that was written last; `None` if no entry was applied.
     ///
     /// # Errors
     /// An error of the store.

@@ -52,6 +52,8 @@ pub struct GroupStatus {
     pub leader: Option<String>,
     /// The Raft term.
     pub term: u64,
+    /// The index of the last entry in the log of the node.
+    pub last_log: Option<u64>,
     /// The index of the last log entry that the node has applied.
     pub applied: Option<u64>,
     /// The names of the voting members.

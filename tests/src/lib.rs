@@ -7,6 +7,7 @@
 //! | `cluster`  | several nodes that form a cluster                                         |
 //! | `members`  | changes the members of a cluster with the command line                   |
 //! | `growing`  | a cluster that three nodes found, and that further nodes join             |
+//! | `founding` | a single server that becomes a cluster                                    |
 //! | `lab`      | network namespaces for the nodes, with a network that can be disturbed    |
 //! | `admin`    | requests to the admin socket of a node                                    |
 //! | `endpoint` | addresses of a node                                                       |
@@ -44,6 +45,7 @@ pub mod converse;
 pub mod deadline;
 pub mod disk;
 pub mod endpoint;
+pub mod founding;
 pub mod friends;
 pub mod growing;
 pub mod history;

@@ -280,6 +280,15 @@ impl TestNode {
         self.setup.write().map(drop)
     }
 
+    /// Writes the configuration with these settings for a cluster, or for a single server. They apply from the next start.
+    ///
+    /// # Errors
+    /// See [`Setup::write`].
+    pub fn set_membership(&mut self, cluster: Option<crate::setup::Membership>) -> Result<()> {
+        self.setup.cluster = cluster;
+        self.setup.write().map(drop)
+    }
+
     /// Runs `althing reload`. Returns its exit code and its output.
     ///
     /// # Errors
@@ -365,6 +374,20 @@ impl TestNode {
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.log_path()).unwrap_or_default()).into_owned()
+    }
+
+    /// Waits until a line of the log contains all of `words`.
+    ///
+    /// # Errors
+    /// It takes too long. The error has the end of the log.
+    pub async fn until_logged(&self, words: &[&str]) -> Result<()> {
+        let logged = within_time(START, "a line of the log", async {
+            while !self.log().lines().any(|line| words.iter().all(|word| line.contains(word))) {
+                tokio::time::sleep(POLL).await;
+            }
+            Ok(())
+        });
+        logged.await.with_context(|| format!("{words:?} is not in:\n{}", self.log_end()))
     }
 
     /// The last lines of the log.

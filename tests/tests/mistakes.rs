@@ -53,16 +53,21 @@ async fn the_directory_of_a_cluster_is_no_single_nodes_and_the_other_way_round()
     node.restart().await.unwrap();
     node.terminate().await.unwrap();
     node.rewrite("").unwrap();
-    for back in [false, true] {
-        if back {
-            fs::remove_dir_all(&logs).unwrap();
-            fs::rename(&away, &logs).unwrap();
-        }
-        let (code, said) = althing(node, &["run"]).await;
-        assert_eq!(code, 1, "{said}");
-        assert!(said.contains("the rows of a server that was by itself"), "{said}");
-        assert!(said.contains("an empty node.data_dir, or set cluster.enabled = false"), "{said}");
-    }
+    fs::rename(&away, &logs).unwrap();
+    let (code, said) = althing(node, &["run"]).await;
+    assert_eq!(code, 1, "{said}");
+    assert!(said.contains("the rows of a server that was by itself"), "{said}");
+    assert!(
+        said.contains("an empty node.data_dir, or move ") && said.contains("cluster.enabled = false"),
+        "{said}"
+    );
+
+    // Without the logs of its old cluster, it can found a new one.
+    fs::remove_dir_all(&logs).unwrap();
+    node.spawn().unwrap();
+    node.until_cluster_init().await.unwrap();
+    node.until_ready().await.unwrap();
+    assert_eq!(althing(node, &["user", "list"]).await.1, "eve@localhost\n");
 }
 
 #[tokio::test]

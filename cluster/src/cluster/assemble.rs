@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{ClusterConfig, ClusterError, Doorman, Hooks, LOG_CACHE, Parts, membership, removed};
+use super::{ClusterConfig, ClusterError, Doorman, Hooks, LOG_CACHE, Parts, founding, membership, removed};
 use crate::disk::{Gate, Room};
 use crate::durable::create_private;
 use crate::executor::{LaneService, TaskExecutor};
 use crate::lease::Lease;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, Links};
+use crate::members::founder::Founder;
 use crate::members::group::{Group as MemberGroup, GroupName};
 use crate::members::{Discovery, IdentityFile, NodeAddress, Seed, Settle, SettleError};
 use crate::node_id::{Incarnation, NodeId};
@@ -62,6 +63,7 @@ pub(super) async fn assemble(
     replica: Arc<dyn Replica>,
     hooks: Hooks,
 ) -> Result<Assembled, ClusterError> {
+    let has_rows = founding::prepare(&config.dir, &*replica).await?;
     let dirs = [config.dir.clone(), config.dir.join("routes"), config.dir.join("store")];
     let made = dirs.clone();
     open(move || made.iter().try_for_each(|dir| create_private(dir))).await?;
@@ -138,19 +140,21 @@ pub(super) async fn assemble(
         .await?,
         applied: machine.applied(),
         machine,
-        spool: StoreSpool(replica),
+        spool: StoreSpool(replica.clone()),
         members: petitions.clone(),
         on_batch: on_batch("store"),
         gate: store_gate,
     })
     .await
     .map_err(ClusterError::of)?;
+    let (founder, init) = founding::founder(has_rows, replica, store_group.clone(), identity.clone());
     let parts = Parts {
         links: links.clone(),
         table: table.clone(),
         route_group,
         store_group,
         lease,
+        init: Arc::new(init),
         leaving: watch::Sender::new(false),
         low: word.low.clone(),
     };
@@ -166,7 +170,7 @@ pub(super) async fn assemble(
     let (waiting, failure) = background(
         &config,
         (&parts, steward.clone()),
-        (word, identity),
+        (word, identity, founder),
         incarnation,
         hooks.on_down,
         &granting,
@@ -183,7 +187,7 @@ pub(super) async fn assemble(
 fn background(
     config: &ClusterConfig,
     (parts, steward): (&Parts, Arc<Steward>),
-    (disk, identity): (DiskWord, Arc<IdentityFile>),
+    (disk, identity, founder): (DiskWord, Arc<IdentityFile>, Founder),
     incarnation: Incarnation,
     on_down: Box<dyn Fn(NodeId) + Send + Sync>,
     granting: &Late<Arc<Granting>>,
@@ -202,6 +206,7 @@ fn background(
         name: config.name.clone(),
         incarnation,
         identity: identity.clone(),
+        has_rows: parts.init.has_rows(),
         groups: groups.clone(),
         removed: Arc::new(removed),
         silence: config.lease.down,
@@ -264,7 +269,7 @@ fn background(
         disk,
     };
     tokio::spawn(async move {
-        let settled = match settle.run().await {
+        let settled = match founder.settle(&settle).await {
             Ok(settled) => settled,
             Err(SettleError::Removed) => return steward.meet(Fate::Returning),
             Err(error) => {

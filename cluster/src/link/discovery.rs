@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::executor::{LaneService, TaskRefusal};
-use crate::link::dial::{Dialed, dial};
+use crate::link::dial::{Dialed, Target, dial};
 use crate::link::envelope::{read_reply, reply_body};
 use crate::link::error::{ConnectError, DiscoveryError, LinkError};
 use crate::link::frame::{Frame, FrameKind, Lane};
@@ -46,7 +46,9 @@ async fn exchange(
     body: Bytes,
 ) -> Result<(Hello, Bytes), DiscoveryError> {
     let (ours, lane, silence) = (context.hello(), Lane::Discovery, context.times.silence);
-    let Dialed { mut writer, mut source, theirs } = dial(context, &ours, lane, name, address).await?;
+    let called_from = context.callers.last(name).map(|call| call.ip);
+    let target = Target { name, address, called_from, reached: None };
+    let Dialed { mut writer, mut source, theirs, .. } = dial(context, &ours, lane, target).await?;
     let version = ours.agree_on_version(&theirs).map_err(ConnectError::NotAccepted)?;
     // A certificate may contain several names, but a node has one.
     if theirs.name != name {

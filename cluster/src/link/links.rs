@@ -271,6 +271,21 @@ impl Links {
         peers.get(&node).and_then(|peer| peer.lines.first()).map(|(line, _)| line.peer().clone())
     }
 
+    /// The address whose refusal of connections shows that the process of a peer has ended: the one at which that process
+    /// has answered. `None` if no address can show it, because the peer was never reached, has an open connection to
+    /// this node, or has called as a later process, which may be elsewhere.
+    #[must_use]
+    pub fn process_address(&self, node: NodeId) -> Option<SocketAddr> {
+        let (callers, name) = (&self.context.as_ref()?.callers, self.peer(node)?.name);
+        let peers = self.peers.read();
+        let reached = peers.get(&node)?.lines.iter().filter_map(|(line, _)| line.reached());
+        let reached = reached.max_by_key(|reached| reached.incarnation)?;
+        let call = callers.last(&name).filter(|call| call.node == node);
+        let may_live =
+            call.is_some_and(|call| call.incarnation > reached.incarnation || callers.is_connected(&name));
+        (!may_live).then_some(reached.address)
+    }
+
     /// The name of a node, for logs and users; its ID if the name is unknown.
     #[must_use]
     pub fn name(&self, node: NodeId) -> String {

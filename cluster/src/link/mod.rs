@@ -20,6 +20,7 @@
 //! | accepted connections                 | 4,096            | further ones wait in the kernel           |
 //! | nodes whose tasks are recorded       | 1,024            | drops those without connection, else [`hello::Refusal::Busy`] |
 
+mod callers;
 mod counts;
 mod dial;
 pub mod discovery;
@@ -49,6 +50,7 @@ pub use peer::LaneStatus;
 pub use tls::LinkTls;
 
 use crate::node_id::NodeId;
+use callers::Callers;
 use hello::{ClusterId, Hello};
 
 /// Time limits of links.
@@ -118,12 +120,13 @@ pub(crate) struct Context {
     cluster: watch::Sender<ClusterId>,
     pub(crate) tls: LinkTls,
     pub(crate) times: LinkTimes,
+    pub(crate) callers: Callers,
 }
 
 impl Context {
     pub(crate) fn new(hello: Hello, tls: LinkTls, times: LinkTimes) -> Self {
         let cluster = watch::Sender::new(hello.cluster);
-        Context { hello, cluster, tls, times }
+        Context { hello, cluster, tls, times, callers: Callers::default() }
     }
 
     /// The present hello of this node.

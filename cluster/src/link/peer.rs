@@ -2,6 +2,7 @@
 //! answers.
 
 use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::executor::TaskRefusal;
-use crate::link::dial::{Dialed, Stream, dial};
+use crate::link::callers::Call;
+use crate::link::dial::{Dialed, Stream, Target, dial};
 use crate::link::envelope::read_reply;
 use crate::link::error::{ConnectError, LinkError};
 use crate::link::frame::{FrameKind, Lane};
@@ -92,12 +94,21 @@ struct State {
     up: Option<u16>,
     /// The protocol version last agreed on.
     spoken: Option<u16>,
-    /// The incarnation of the peer at the last connection.
-    theirs: Option<Incarnation>,
+    /// The other end of the last connection.
+    reached: Option<Reached>,
     closed: bool,
     connects: u64,
     error: Option<ConnectError>,
     ended: Option<ConnectError>,
+}
+
+/// The process at the other end of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reached {
+    /// The incarnation with which it has started.
+    pub(crate) incarnation: Incarnation,
+    /// The address at which it has answered.
+    pub(crate) address: SocketAddr,
 }
 
 /// The status of one lane to a peer.
@@ -129,7 +140,7 @@ impl Line {
             outbox,
             up: None,
             spoken: None,
-            theirs: None,
+            reached: None,
             closed: false,
             connects: 0,
             error: None,
@@ -244,6 +255,11 @@ impl Line {
         self.state.lock().spoken
     }
 
+    /// The other end of the last connection; `None` before the first one.
+    pub(crate) fn reached(&self) -> Option<Reached> {
+        self.state.lock().reached
+    }
+
     pub(crate) fn status(&self) -> LaneStatus {
         let state = self.state.lock();
         LaneStatus {
@@ -263,7 +279,18 @@ impl Line {
         let mut pause = context.times.backoff_min;
         loop {
             let before = self.state.lock().connects;
-            let error = match Box::pin(self.connect(&context)).await {
+            let call = context.callers.last(&self.peer.name);
+            let called = || context.callers.changed(&self.peer.name, call);
+            let connected = tokio::select! {
+                biased;
+                connected = Box::pin(self.connect(&context, call)) => connected,
+                // The attempt may be waiting for an address that the peer has left.
+                () = called() => {
+                    pause = context.times.backoff_min;
+                    continue;
+                }
+            };
+            let error = match connected {
                 Ok(connection) => self.talk(&context.times, connection).await,
                 Err(error) => error,
             };
@@ -275,35 +302,47 @@ impl Line {
                 () = tokio::time::sleep(jittered(pause)) => {}
                 // The failures may have been due to the old cluster ID, so try again at once.
                 () = context.cluster_changes() => pause = context.times.backoff_min,
+                () = called() => pause = context.times.backoff_min,
             }
             pause = pause.saturating_mul(2).min(context.times.backoff_max);
         }
     }
 
-    async fn connect(&self, context: &Context) -> Result<Connection, ConnectError> {
+    async fn connect(&self, context: &Context, call: Option<Call>) -> Result<Connection, ConnectError> {
         let ours = context.hello();
         // All peers refuse a node without a cluster, so do not connect at all.
         if ours.cluster == ClusterId::NONE {
             return Err(ConnectError::NotAccepted(Refusal::NoCluster));
         }
-        let Dialed { writer, mut source, theirs } =
-            dial(context, &ours, self.lane, &self.peer.name, &self.peer.address).await?;
+        let target = Target {
+            name: &self.peer.name,
+            address: &self.peer.address,
+            // Another node with this name may be about to replace the peer.
+            called_from: call.filter(|call| call.node == self.peer.node).map(|call| call.ip),
+            reached: self.reached().map(|reached| reached.address),
+        };
+        let Dialed { writer, mut source, theirs, address } = dial(context, &ours, self.lane, target).await?;
         let version = ours.agree(&theirs).map_err(ConnectError::NotAccepted)?;
         if theirs.node != self.peer.node {
             return Err(ConnectError::NotAccepted(Refusal::WrongNode));
         }
         source.allow(self.lane);
-        Ok(Connection { writer, source, version, theirs: theirs.incarnation })
+        Ok(Connection {
+            writer,
+            source,
+            version,
+            reached: Reached { incarnation: theirs.incarnation, address },
+        })
     }
 
     async fn talk(&self, times: &LinkTimes, connection: Connection) -> ConnectError {
-        let Connection { mut writer, mut source, version, theirs } = connection;
+        let Connection { mut writer, mut source, version, reached } = connection;
         let asked = {
             let mut state = self.state.lock();
-            let before = state.theirs.replace(theirs);
+            let before = state.reached.replace(reached);
             // The process that got these requests is gone. Its successor does not know them and would execute them
             // again.
-            let asked = match before.is_some_and(|before| before != theirs) {
+            let asked = match before.is_some_and(|before| before.incarnation != reached.incarnation) {
                 true => state.outbox.take_asked(),
                 false => Vec::new(),
             };
@@ -406,8 +445,7 @@ struct Connection {
     source: FrameSource<ReadHalf<Stream>>,
     /// The protocol version that both sides know.
     version: u16,
-    /// The incarnation of the peer.
-    theirs: Incarnation,
+    reached: Reached,
 }
 
 /// Removes a request from the outbox when nobody waits for it any more.

@@ -157,7 +157,8 @@ impl Server {
         let times = &self.context.times;
         let deadline = Instant::now() + times.connect;
         tune(&stream, times.silence)?;
-        let handshake = self.context.tls.acceptor.accept(stream);
+        let ip = stream.peer_addr()?.ip();
+        let handshake = self.context.tls.acceptor().accept(stream);
         let stream = timeout_at(deadline, handshake).await.map_err(|_| ConnectError::Timeout)??;
         let chain: Option<Vec<_>> = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
         let (reader, mut writer) = tokio::io::split(stream);
@@ -178,6 +179,7 @@ impl Server {
                 return Err(ConnectError::NotAccepted(refusal));
             }
         };
+        let _open = self.context.callers.record(&theirs, ip);
         if lane == Lane::Discovery {
             send_first(&mut writer, lane, FrameKind::Hello, &ours, times.silence).await?;
             source.allow(lane);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::client::Resumption;
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -28,11 +29,14 @@ pub enum LinkTlsError {
     Setup(String),
 }
 
-/// The TLS 1.3 configuration of both sides of links.
+/// The TLS 1.3 configuration of both sides of links. Clones share it.
 #[derive(Clone)]
-pub struct LinkTls {
-    pub(crate) connector: TlsConnector,
-    pub(crate) acceptor: TlsAcceptor,
+pub struct LinkTls(Arc<RwLock<Sides>>);
+
+#[derive(Clone)]
+struct Sides {
+    connector: TlsConnector,
+    acceptor: TlsAcceptor,
 }
 
 impl LinkTls {
@@ -76,7 +80,22 @@ impl LinkTls {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
-        Ok(LinkTls { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
+        let sides = Sides { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() };
+        Ok(LinkTls(Arc::new(RwLock::new(sides))))
+    }
+
+    /// Uses the certificates of `other` for new connections. Open connections stay.
+    pub fn replace(&self, other: &LinkTls) {
+        let sides = other.0.read().clone();
+        *self.0.write() = sides;
+    }
+
+    pub(crate) fn connector(&self) -> TlsConnector {
+        self.0.read().connector.clone()
+    }
+
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        self.0.read().acceptor.clone()
     }
 }
 

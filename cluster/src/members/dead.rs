@@ -43,6 +43,8 @@ fn by_the_other_side(error: &ConnectError) -> bool {
 }
 
 /// Whether the process at `address` has ended: its links look dead, and its address refuses two connections.
+/// `address` is that of [`Links::process_address`](crate::link::Links::process_address): a name may resolve to an
+/// address that the peer has left.
 pub async fn is_known_dead(lanes: &[LaneStatus], address: &str) -> bool {
     if !looks_dead(lanes) || !refuses(address, KNOCK).await {
         return false;

@@ -50,6 +50,8 @@ pub struct Discovery {
     pub incarnation: Incarnation,
     /// Its stored cluster ID.
     pub identity: Arc<dyn ClusterIdentity>,
+    /// Whether it has started with the rows of a single server.
+    pub has_rows: bool,
     /// Its groups. `routes` is the first.
     pub groups: Vec<Arc<dyn Group>>,
     /// The node IDs that were removed.
@@ -69,6 +71,9 @@ impl Discovery {
     pub async fn answer(&self, from: &Hello, request: Bytes) -> Result<Bytes, TaskRefusal> {
         let question = wire::decode(&request).map_err(|error| TaskRefusal::Malformed(error.to_string()))?;
         let answer = match question {
+            Question::Whoami if self.has_rows && self.identity.cluster().is_none() => {
+                Answer::Later(super::founder::HAS_ROWS.to_owned())
+            }
             Question::Whoami => Answer::Iam(self.whoami().await?),
             Question::Join(join) => self.join(from, &join).await,
         };

@@ -5,6 +5,7 @@
 //! | [`absence`]   | PURE: finds a member that has been down for too long                    |
 //! | [`dead`]      | detects that the process of a peer has ended                            |
 //! | [`discovery`] | answers nodes that look for a cluster or want to join it                |
+//! | [`founder`]   | founds a cluster from the rows of a single server                       |
 //! | [`group`]     | the interface to a Raft group                                           |
 //! | [`identity`]  | the stored cluster ID and incarnation of a node                         |
 //! | [`keeper`]    | PURE: the next change of a group's members                              |
@@ -19,6 +20,7 @@
 pub mod absence;
 pub mod dead;
 pub mod discovery;
+pub mod founder;
 pub mod group;
 pub mod identity;
 pub mod keeper;

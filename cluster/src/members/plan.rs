@@ -2,7 +2,8 @@
 //!
 //! A node with data starts. A node without data joins the cluster of any node that belongs to one. Only the node with
 //! the lowest name in `cluster.initial` begins a new cluster, and only when *all* nodes in this list have answered
-//! that they have no data: a node that does not answer may belong to a cluster.
+//! that they have no data: a node that does not answer may belong to a cluster. A node with the rows of a single
+//! server is not empty, and only an operator founds a cluster from it.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +33,8 @@ pub enum Said {
     Unreachable(String),
     /// The node has neither data nor a cluster.
     Empty(NodeId),
+    /// The node has no cluster but is not empty, for this reason: it has the rows of a single server.
+    Occupied(String),
     /// The node is just beginning a cluster, and has not stored the cluster ID yet.
     Founding(NodeId),
     /// The node belongs to a cluster.
@@ -105,6 +108,18 @@ pub enum PlanError {
         /// The ID of the other cluster.
         cluster: ClusterId,
     },
+    /// This node has the rows of a single server, and a cluster exists without them.
+    #[error(
+        "this node has the data of a single server, but {member} belongs to cluster {cluster} already: to join that \
+         cluster, give this node an empty node.data_dir; to found one from this data, give the other nodes empty ones; \
+         to stay a single server, set cluster.enabled = false"
+    )]
+    RowsBesideCluster {
+        /// The name of a member.
+        member: String,
+        /// The ID of its cluster.
+        cluster: ClusterId,
+    },
     /// The list `cluster.initial` is empty.
     #[error("the initial set of members is empty: name the first nodes of the cluster in the configuration")]
     NoInitialSet,
@@ -161,6 +176,29 @@ pub fn decide(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>) -> 
     }
 }
 
+/// The nodes that keep `own`, which has the rows of a single server, from founding a cluster, with the reasons.
+///
+/// # Errors
+/// [`PlanError::RowsBesideCluster`] and [`PlanError::SameId`].
+pub fn init_obstacles(
+    own: &NodeAddress,
+    initial: &[String],
+    heard: &BTreeMap<String, Said>,
+) -> Result<Vec<(String, String)>, PlanError> {
+    let own = Own { name: own.name.clone(), node: own.node, cluster: None, initialized: false };
+    same_id(&own, heard)?;
+    for (member, said) in heard {
+        if let Said::Member { cluster, .. } = said {
+            return Err(PlanError::RowsBesideCluster { member: member.clone(), cluster: *cluster });
+        }
+    }
+    if !initial.contains(&own.name) {
+        let why = "it is missing in cluster.initial, whose nodes would begin a cluster without its data";
+        return Ok(vec![(own.name, why.to_owned())]);
+    }
+    Ok(not_empty(&own, initial, heard, "it has not answered yet"))
+}
+
 /// The cluster to which this node has to belong, and a member that has answered.
 fn cluster_of(
     own: &Own,
@@ -205,6 +243,20 @@ fn empty_id(said: Option<&Said>) -> Option<NodeId> {
 
 /// Waits for all nodes in `initial` that have not given the required answer.
 fn wait(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>, otherwise: &str) -> Plan {
+    let mut reasons = not_empty(own, initial, heard, otherwise);
+    if reasons.is_empty() {
+        reasons.push((own.name.clone(), otherwise.to_owned()));
+    }
+    Plan::Wait(reasons)
+}
+
+/// The other nodes in `initial` with what they have answered. While this node has no cluster, empty ones are left out.
+fn not_empty(
+    own: &Own,
+    initial: &[String],
+    heard: &BTreeMap<String, Said>,
+    otherwise: &str,
+) -> Vec<(String, String)> {
     let mut names: Vec<&String> = initial.iter().filter(|name| **name != own.name).collect();
     names.sort_by(|left, right| name::compare(left, right));
     names.dedup();
@@ -214,15 +266,12 @@ fn wait(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>, otherwise
             Some(Said::Empty(_)) if own.cluster.is_none() => continue,
             Some(Said::Empty(_)) => "it has no cluster yet".to_owned(),
             Some(Said::Founding(_)) => "it is about to begin the cluster".to_owned(),
-            Some(Said::Unreachable(why)) => why.clone(),
+            Some(Said::Unreachable(why) | Said::Occupied(why)) => why.clone(),
             Some(Said::Member { .. }) | None => otherwise.to_owned(),
         };
         reasons.push((name.clone(), why));
     }
-    if reasons.is_empty() {
-        reasons.push((own.name.clone(), otherwise.to_owned()));
-    }
-    Plan::Wait(reasons)
+    reasons
 }
 
 #[cfg(test)]
@@ -293,6 +342,33 @@ mod tests {
             decided(&own("a-1", None, false), THREE, &founding),
             wait(&[("a-0", "it is about to begin the cluster")])
         );
+    }
+
+    #[test]
+    fn the_rows_of_a_single_server_block_an_ordinary_founding() {
+        let heard = [("a-1", Said::Occupied("it has rows".to_owned())), ("a-2", empty(2))];
+        assert_eq!(decided(&own("a-0", None, false), THREE, &heard), wait(&[("a-1", "it has rows")]));
+    }
+
+    #[test]
+    fn a_single_server_founds_only_among_empty_nodes() {
+        let obstacles = |initial: &[&str], heard: &[(&str, Said)]| {
+            let initial: Vec<String> = initial.iter().map(|name| (*name).to_owned()).collect();
+            let heard = heard.iter().map(|(name, said)| ((*name).to_owned(), said.clone())).collect();
+            let found = init_obstacles(&address(), &initial, &heard);
+            found.map(|found| found.into_iter().map(|(name, _)| name).collect::<Vec<_>>().join(" "))
+        };
+        assert_eq!(obstacles(&["a-7"], &[]).unwrap(), "");
+        let both = ["a-0", "a-7"];
+        assert_eq!(obstacles(&both, &[("a-0", empty(1))]).unwrap(), "");
+        assert_eq!(obstacles(&both, &[]).unwrap(), "a-0");
+        for said in [silent(), Said::Occupied(String::new()), Said::Founding(NodeId::new(1))] {
+            assert_eq!(obstacles(&both, &[("a-0", said)]).unwrap(), "a-0");
+        }
+        assert_eq!(obstacles(&["a-0"], &[("a-0", empty(1))]).unwrap(), "a-7");
+        let late = obstacles(&both, &[("a-0", member(1, ONE, true))]);
+        assert_eq!(late, Err(PlanError::RowsBesideCluster { member: "a-0".to_owned(), cluster: ONE }));
+        assert!(matches!(obstacles(&both, &[("a-0", empty(7))]), Err(PlanError::SameId { .. })));
     }
 
     #[test]

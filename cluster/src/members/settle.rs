@@ -95,7 +95,7 @@ pub enum SettleError {
     /// The cluster has removed this node's ID.
     #[error("this node was removed from the cluster")]
     Removed,
-    /// The cluster ID cannot be stored.
+    /// The cluster ID or the rows cannot be written.
     #[error("{0}")]
     Identity(#[from] io::Error),
     /// A group has stopped.
@@ -225,7 +225,8 @@ impl Settle {
         seeds.into_values().collect()
     }
 
-    async fn hear(&self) -> BTreeMap<String, Said> {
+    /// Asks all known nodes who they are.
+    pub(super) async fn hear(&self) -> BTreeMap<String, Said> {
         let asked = self.seeds().into_iter().map(async |seed| {
             let said = match self.asker.ask(seed, &Question::Whoami).await {
                 Ok(Answer::Iam(iam)) => match iam.cluster {
@@ -238,6 +239,7 @@ impl Settle {
                     None if iam.initialized => Said::Founding(iam.node),
                     None => Said::Empty(iam.node),
                 },
+                Ok(Answer::Later(why)) => Said::Occupied(why),
                 Ok(other) => Said::Unreachable(format!("it answers {other:?}")),
                 Err(why) => Said::Unreachable(why),
             };
@@ -312,7 +314,7 @@ impl Settle {
 }
 
 /// Reports the reason for waiting. Each delay is longer than the previous one.
-struct Waiting {
+pub(super) struct Waiting {
     status: watch::Sender<String>,
     pause: Duration,
     /// The time and the text of the last log message.
@@ -320,11 +322,11 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn new(status: &watch::Sender<String>) -> Self {
+    pub(super) fn new(status: &watch::Sender<String>) -> Self {
         Waiting { status: status.clone(), pause: PAUSES.0, logged: None }
     }
 
-    async fn pause(&mut self, reasons: &str) {
+    pub(super) async fn pause(&mut self, reasons: &str) {
         self.status.send_replace(reasons.to_owned());
         let is_due = self.logged.as_ref().is_none_or(|(logged, said)| {
             logged.elapsed() >= if said == reasons { LOG_UNCHANGED } else { LOG }

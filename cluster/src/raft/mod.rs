@@ -10,6 +10,7 @@ pub mod membership;
 mod network;
 mod pace;
 pub mod proposer;
+mod purge;
 pub mod raft_routes;
 mod rpc;
 mod search;

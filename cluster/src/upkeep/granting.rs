@@ -105,8 +105,8 @@ impl Granting {
             let up: Vec<(NodeId, Incarnation)> = self.up();
             let mut dead = BTreeSet::new();
             for (node, incarnation) in &up {
-                if let Some(peer) = self.links.peer(*node)
-                    && is_known_dead(&self.links.status(*node), &peer.address).await
+                if let Some(address) = self.links.process_address(*node)
+                    && is_known_dead(&self.links.status(*node), &address.to_string()).await
                 {
                     dead.insert((*node, *incarnation));
                 }

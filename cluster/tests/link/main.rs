@@ -6,6 +6,7 @@ mod admission;
 mod discovery;
 mod faults;
 mod members;
+mod moved;
 mod order;
 mod support;
 mod tasks;

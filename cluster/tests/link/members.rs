@@ -180,6 +180,7 @@ impl Cluster {
             name: name.clone(),
             incarnation,
             identity: file.clone(),
+            has_rows: false,
             groups: vec![group.clone()],
             removed: Arc::new(Graves(self.world.clone())),
             silence: Duration::from_secs(3),

@@ -31,6 +31,9 @@ section! {
         /// PEM file with the certificate of the cluster's CA. Everybody with a certificate from this CA can join the
         /// cluster.
         ca: Option<PathBuf> = None, like "\"/etc/althing/cluster/ca.pem\"";
+        /// PEM file with the private key of the CA. With it, the node issues and renews its own certificate, so all nodes
+        /// have the same files. Set either this, or `certificate` and `key`.
+        ca_key: Option<PathBuf> = None, like "\"/etc/althing/cluster/ca.key\"";
         /// PEM file with this node's certificate. It must permit use by servers and clients, and contain `node.name` as a
         /// DNS name.
         certificate: Option<PathBuf> = None, like "\"/etc/althing/cluster/node-0.pem\"";
@@ -167,7 +170,6 @@ impl Config {
         if !self.cluster.enabled {
             return;
         }
-        let cluster = &self.cluster;
         if !is_cluster_name(&self.node.name) {
             found.push(finding(
                 "node.name",
@@ -175,19 +177,7 @@ impl Config {
                 NAME_RULE,
             ));
         }
-        for (key, path) in [
-            ("cluster.ca", &cluster.ca),
-            ("cluster.certificate", &cluster.certificate),
-            ("cluster.key", &cluster.key),
-        ] {
-            if path.is_none() {
-                found.push(finding(
-                    key,
-                    "is not set, but cluster.enabled is true",
-                    "path of a PEM file; `althing cert cluster` makes them",
-                ));
-            }
-        }
+        self.check_certificates(found);
         if self.storage.backend == Backend::Memory {
             found.push(finding(
                 "storage.backend",
@@ -196,6 +186,29 @@ impl Config {
             ));
         }
         self.check_initial(found);
+    }
+
+    fn check_certificates(&self, found: &mut Vec<Finding>) {
+        const MISSING: &str = "is not set, but cluster.enabled is true";
+        let cluster = &self.cluster;
+        if cluster.ca.is_none() {
+            found.push(finding("cluster.ca", MISSING, "path of a PEM file; `althing cert cluster` makes it"));
+        }
+        for (key, path) in [("cluster.certificate", &cluster.certificate), ("cluster.key", &cluster.key)] {
+            match (path, &cluster.ca_key) {
+                (None, None) => found.push(finding(
+                    key,
+                    MISSING,
+                    "path of a PEM file, or set cluster.ca_key instead; `althing cert cluster` makes the files",
+                )),
+                (Some(_), Some(_)) => found.push(finding(
+                    key,
+                    "is set, but with cluster.ca_key the node issues its own certificate",
+                    "either cluster.ca_key, or cluster.certificate and cluster.key",
+                )),
+                (None, Some(_)) | (Some(_), None) => {}
+            }
+        }
     }
 
     fn check_initial(&self, found: &mut Vec<Finding>) {
@@ -322,6 +335,20 @@ mod tests {
                 "cluster.advertise: is not set, and cluster.initial has no \"node-0\"",
             ]
         );
+    }
+
+    #[test]
+    fn the_key_of_the_ca_takes_the_place_of_certificate_and_key() {
+        let with_ca_key = |key: Option<&str>| {
+            findings(|config| {
+                let cluster = &mut config.cluster;
+                (cluster.ca_key, cluster.certificate, cluster.key) =
+                    (Some("k".into()), None, key.map(Into::into));
+            })
+        };
+        assert_eq!(with_ca_key(None), Vec::<String>::new());
+        let both = "cluster.key: is set, but with cluster.ca_key the node issues its own certificate";
+        assert_eq!(with_ca_key(Some("k")), [both]);
     }
 
     #[test]

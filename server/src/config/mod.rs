@@ -246,8 +246,14 @@ impl Config {
     fn resolve_paths(&mut self, base: &Path) {
         self.node.data_dir = base.join(&self.node.data_dir);
         let (tls, cluster) = (&mut self.tls, &mut self.cluster);
-        let paths =
-            [&mut tls.certificate, &mut tls.key, &mut cluster.ca, &mut cluster.certificate, &mut cluster.key];
+        let paths = [
+            &mut tls.certificate,
+            &mut tls.key,
+            &mut cluster.ca,
+            &mut cluster.ca_key,
+            &mut cluster.certificate,
+            &mut cluster.key,
+        ];
         let secrets = self.components.external.iter_mut().map(|component| &mut component.secret_file);
         let services = self.services.external.iter_mut();
         let of_services = services.flat_map(|service| [&mut service.secret_file, &mut service.password_file]);

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ring::digest;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -55,6 +56,23 @@ pub enum TlsError {
     /// The TLS library refuses the settings.
     #[error("TLS cannot be set up: {0}")]
     Setup(#[from] rustls::Error),
+}
+
+/// A hash of the contents of some files. Times and inodes do not show each change: Kubernetes replaces a link to a
+/// directory, and copies may keep their times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FilesHash([u8; 32]);
+
+impl FilesHash {
+    /// Reads the files that are set. One that cannot be read counts as empty. Blocks.
+    pub(crate) fn of(paths: &[&Option<PathBuf>]) -> Self {
+        let mut hash = digest::Context::new(&digest::SHA256);
+        for path in paths.iter().copied().flatten() {
+            let content = std::fs::read(path).unwrap_or_default();
+            hash.update(digest::digest(&digest::SHA256, &content).as_ref());
+        }
+        FilesHash(hash.finish().as_ref().try_into().unwrap_or_default())
+    }
 }
 
 /// Reads a certificate with its chain and its key from two PEM files.
@@ -109,7 +127,8 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     Ok(chain)
 }
 
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+/// Reads the private key of a PEM file. No error contains a part of the file.
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let pem = read(path)?;
     let has = |text: &[u8]| pem.windows(text.len()).any(|window| window == text);
     PrivateKeyDer::from_pem_slice(&pem).map_err(|error| {
@@ -121,7 +140,8 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
                     .to_owned()
             }
             rustls_pki_types::pem::Error::NoItemsFound => "holds no private key".to_owned(),
-            other => format!("is not PEM: {other}"),
+            // The text of the error would quote a line, which may contain the key.
+            _ => "is not PEM: its BEGIN and END lines, or the text between them, are damaged".to_owned(),
         };
         TlsError::Content { path: path.to_owned(), what }
     })

@@ -13,7 +13,7 @@ use x509_parser::signature_algorithm::SignatureAlgorithm;
 
 use althing_proto::time::Timestamp;
 
-use super::certificate::{TlsError, parse, read_pair, uncovered, validity};
+use super::certificate::{FilesHash, TlsError, parse, read_pair, uncovered, validity};
 use crate::config::{Tls, TlsVersion};
 use crate::core::context::NodeContext;
 
@@ -44,6 +44,8 @@ pub struct TlsContext {
     pub not_before: Timestamp,
     /// When the certificate expires.
     pub not_after: Timestamp,
+    /// The files, as they were just before they were read.
+    pub(crate) files: FilesHash,
     leaf: CertificateDer<'static>,
 }
 
@@ -59,6 +61,7 @@ impl TlsContext {
     pub fn load(tls: &Tls) -> Result<Self, TlsError> {
         let certificate = tls.certificate.as_deref().ok_or(TlsError::NotSet("tls.certificate"))?;
         let key = tls.key.as_deref().ok_or(TlsError::NotSet("tls.key"))?;
+        let files = TlsContext::hash_files(tls);
         let certified = read_pair(certificate, key)?;
         let leaf = certified.cert.first().cloned().ok_or(rustls::Error::NoCertificatesPresented)?;
         let parsed = parse(&leaf).map_err(|what| TlsError::Content { path: certificate.to_owned(), what })?;
@@ -71,8 +74,14 @@ impl TlsContext {
             server_end_point,
             not_before,
             not_after,
+            files,
             leaf,
         })
+    }
+
+    /// The present hash of the files that [`TlsContext::load`] reads. Blocks.
+    pub(crate) fn hash_files(tls: &Tls) -> FilesHash {
+        FilesHash::of(&[&tls.certificate, &tls.key])
     }
 
     /// The domains that the certificate does not cover. Their clients refuse it.
@@ -168,6 +177,12 @@ impl ServedCertificate {
     /// Replaces the certificate for new connections.
     pub fn set(&self, tls: Option<Arc<TlsContext>>) {
         self.0.store(tls);
+    }
+
+    /// As [`ServedCertificate::set`], unless `old` was replaced in the meantime. Returns whether `new` is served.
+    pub(crate) fn replace(&self, old: &Arc<TlsContext>, new: Arc<TlsContext>) -> bool {
+        let before = self.0.compare_and_swap(&Some(Arc::clone(old)), Some(new));
+        before.as_ref().is_some_and(|before| Arc::ptr_eq(before, old))
     }
 }
 

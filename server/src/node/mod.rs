@@ -9,6 +9,7 @@ pub mod identity;
 mod parts;
 pub mod rejoin;
 mod reload;
+mod renewal;
 mod retention;
 mod stop;
 pub mod tasks;
@@ -178,6 +179,13 @@ impl Node {
             let balance =
                 cluster::balance::run(Arc::clone(&context), Arc::clone(cluster), part.metrics.clone());
             tasks.push(actix_rt::spawn(balance));
+            tasks.push(actix_rt::spawn(cluster::log_waiting(Arc::clone(cluster))));
+            let (node, certificate) = (Arc::clone(&context), part.certificate.clone());
+            tasks.push(actix_rt::spawn(renewal::follow_node_certificate(
+                node,
+                certificate,
+                part.metrics.clone(),
+            )));
         }
         let arbiters: Vec<Arbiter> = (0..workers(&context.config())).map(|_| Arbiter::new()).collect();
         let spread = Workers::new(arbiters.iter().map(Arbiter::handle));
@@ -187,7 +195,9 @@ impl Node {
         // Before the first client, if the store answers soon: a message that a client repeats after a resumption needs the id of the
         // first attempt, which may have been on another node.
         let mut learning = Box::pin(stream_records::learn_secret(Arc::clone(&context)));
-        if tokio::time::timeout(MAX_SECRET_WAIT, &mut learning).await.is_err() {
+        // A former single server has no store until `althing cluster init`, which needs the admin socket.
+        let awaits_init = part.as_ref().is_some_and(|part| part.cluster.was_single_server());
+        if awaits_init || tokio::time::timeout(MAX_SECRET_WAIT, &mut learning).await.is_err() {
             tasks.push(actix_rt::spawn(learning));
         }
         let mut listeners = Vec::new();
@@ -214,6 +224,10 @@ impl Node {
         tasks.push(actix_rt::spawn(async move { admins::warn_missing_admins(&looking).await }));
         let ticks = actix_rt::spawn(ticks::tick(Arc::clone(&health), Arc::clone(&context)));
         tasks.push(actix_rt::spawn(ticks::watch_free_space(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(renewal::follow_client_certificate(
+            Arc::clone(&context),
+            Arc::clone(&health),
+        )));
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::core::clock::now)));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(crate::modules::pubsub::expiry::run(Arc::clone(&context))));

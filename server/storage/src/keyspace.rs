@@ -24,12 +24,14 @@ pub(crate) struct Keyspace {
     pub(crate) goes_with_account: bool,
     /// See [`Restored`].
     pub(crate) restored: Restored,
+    /// Whether the rows refer to sessions, and `restored` removes these references.
+    pub(crate) has_sessions: bool,
 }
 
 impl Keyspace {
     /// Rows of users that are deleted with the account. A backup restores them unchanged.
     pub(crate) const fn of_users(kind: u8) -> Self {
-        Keyspace { kind, of_users: true, goes_with_account: true, restored: as_it_is }
+        Keyspace { kind, of_users: true, goes_with_account: true, restored: as_it_is, has_sessions: false }
     }
 
     /// Rows of users that the concern itself deletes with the account, together with the rows that refer to them.
@@ -45,6 +47,11 @@ impl Keyspace {
     /// Sets how a backup restores these rows.
     pub(crate) const fn restored(self, restored: Restored) -> Self {
         Keyspace { restored, ..self }
+    }
+
+    /// Marks rows that contain bind indexes. When a single server becomes a cluster, they are converted as in a restore.
+    pub(crate) const fn with_sessions(self) -> Self {
+        Keyspace { has_sessions: true, ..self }
     }
 
     /// The first byte of the keys.

@@ -105,6 +105,11 @@ pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
         "stopped",
         "nothing is sent: the thread ends when the sender is dropped",
     ),
+    (
+        "cluster/src/members/founder.rs",
+        "init_requests",
+        "commands of the admin socket, whose connections are bounded",
+    ),
     ("server/src/node/mod.rs", "hashing", "permits for cores: a login waits for one, and logins are bounded"),
     (
         "server/src/node/backup/making.rs",

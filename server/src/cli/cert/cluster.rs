@@ -23,8 +23,8 @@ pub(in crate::cli) struct CertClusterArgs {
     /// Directory for the files; made when missing
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Name of a node, as in its node.name; several may follow
-    #[arg(long = "name", value_name = "NAME", required = true, num_args = 1..)]
+    /// Name of a node, as in its node.name; several may follow. Not needed for nodes with cluster.ca_key
+    #[arg(long = "name", value_name = "NAME", num_args = 1..)]
     names: Vec<String>,
 }
 
@@ -44,6 +44,14 @@ pub(super) fn run(args: &CertClusterArgs) -> anyhow::Result<()> {
     if let Some(first) = made.first() {
         say(format_args!("CA certificate, for all nodes (cluster.ca): {}", first.ca.display()))?;
         say("its key, ca.key, lets whoever has it join: keep it away from the nodes")?;
+    } else {
+        let (ca, key) = (args.dir.join("ca.pem"), args.dir.join("ca.key"));
+        say(format_args!(
+            "for all nodes: {} (cluster.ca), {} (cluster.ca_key)",
+            ca.display(),
+            key.display()
+        ))?;
+        say("whoever has the key can join the cluster: keep it secret")?;
     }
     for (name, files) in args.names.iter().zip(&made) {
         say(format_args!(
@@ -95,7 +103,9 @@ pub(in crate::cli) fn ensure(dir: &Path, names: &[String]) -> anyhow::Result<Vec
 /// # Errors
 /// The reason, with the configuration key.
 pub(in crate::cli) fn check(config: &Config) -> anyhow::Result<()> {
-    NodeCertificate::load(config)?.refused.map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
+    NodeCertificate::load(config, crate::core::clock::now())?
+        .refused
+        .map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
 }
 
 fn dns_name(name: &str) -> anyhow::Result<SanType> {

@@ -16,7 +16,8 @@ pub(super) enum CertCommand {
     /// Make the CA of a cluster, and a certificate and key (ECDSA P-256) for each node
     ///
     /// An existing CA is kept, so that names can be added later. A node's certificate is kept as long as it is
-    /// valid for 30 days more. Files: ca.pem (for all nodes), ca.key (for nobody), NAME.pem, NAME.key.
+    /// valid for 30 days more. Files: ca.pem (for all nodes), ca.key, NAME.pem, NAME.key.
+    /// Without --name, only the CA is made: nodes with ca.key as cluster.ca_key issue their own certificates.
     Cluster(cluster::CertClusterArgs),
 }
 

@@ -11,6 +11,7 @@ use super::DevArgs;
 use crate::cli::cert::cluster::{self as cluster_certificates, ClusterCertificate};
 use crate::cli::cert::dev::{self as certificates, DevCertificates};
 use crate::config::{Config, read_text};
+use crate::node::identity::ensure_alone;
 
 /// Name of the node if there is only one.
 const SINGLE: &str = "node-0";
@@ -32,6 +33,8 @@ pub(super) struct NodeFiles {
     pub(super) log: PathBuf,
     /// The certificate of the CA.
     pub(super) ca: PathBuf,
+    /// Whether the node belongs to a cluster and has the directory of a single server.
+    pub(super) was_single: bool,
 }
 
 /// Creates everything that is missing in the data directory, and writes the configurations.
@@ -68,8 +71,8 @@ fn members(args: &DevArgs, root: &Path) -> anyhow::Result<Members> {
     })
 }
 
-/// Returns the number of nodes at the first start. A cluster may grow later. A single node cannot become a cluster, because its
-/// accounts are not in the cluster's store. A cluster with fewer than its first nodes could lack a majority.
+/// Returns the number of nodes at the first start. A single node may become a cluster, and a cluster may grow. A
+/// cluster with fewer than its first nodes could lack a majority.
 fn initial_nodes(root: &Path, nodes: usize) -> anyhow::Result<usize> {
     let file = root.join(INITIAL_FILE);
     let made_with = match fs::read_to_string(&file) {
@@ -81,7 +84,11 @@ fn initial_nodes(root: &Path, nodes: usize) -> anyhow::Result<usize> {
         Err(_) => None,
     };
     match made_with {
-        Some(initial) if initial == nodes || (1 < initial && initial < nodes) => Ok(initial),
+        Some(1) if nodes == 1 && ensure_alone(&root.join(SINGLE).join("data")).is_err() => bail!(
+            "{} has become a cluster, which --nodes 1 cannot take over: give more --nodes, or another --data",
+            root.display()
+        ),
+        Some(initial) if initial <= nodes => Ok(initial),
         Some(initial) => bail!(
             "{} was made with --nodes {initial}, which --nodes {nodes} cannot take over: give another --data, or \
              delete the directory with all its accounts",
@@ -114,7 +121,8 @@ fn prepare_node(
     overlay: &Table,
 ) -> anyhow::Result<NodeFiles> {
     let name = if args.nodes == 1 { SINGLE.to_owned() } else { cluster_name(index) };
-    let dir = root.join(&name);
+    let was_single = index == 0 && members.initial.len() == 1;
+    let dir = root.join(if was_single { SINGLE } else { &name });
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     let mut table = configuration(args, index, &name, certificates)?;
     table.extend(cluster_section(members, index)?);
@@ -125,7 +133,7 @@ fn prepare_node(
     fs::write(&config_file, head + &toml::to_string(&table)?)
         .with_context(|| format!("{} cannot be written", config_file.display()))?;
     let config = Config::load(&config_file)?;
-    Ok(NodeFiles { name, config_file, config, log: dir.join("log"), ca: certificates.ca.clone() })
+    Ok(NodeFiles { name, config_file, config, log: dir.join("log"), ca: certificates.ca.clone(), was_single })
 }
 
 /// The configuration of node `index`, without keys that have their default values.
@@ -225,6 +233,8 @@ fn lay_over(table: &mut Table, overlay: &Table) {
 
 #[cfg(test)]
 mod tests {
+    use althing_cluster::link::hello::ClusterId;
+    use althing_cluster::members::{ClusterIdentity, IdentityFile};
     use clap::Parser;
 
     use super::*;
@@ -295,16 +305,26 @@ mod tests {
     }
 
     #[test]
-    fn a_single_node_stays_single() {
+    fn a_single_node_becomes_the_first_of_a_cluster() {
         let dir = tempfile::tempdir().unwrap();
-        let node = prepare_with(dir.path(), &[]).unwrap().remove(0);
-        assert_eq!(node.name, "node-0");
-        assert!(!node.config.cluster.enabled);
-        assert!(prepare_with(dir.path(), &["--nodes", "3"]).is_err());
-        // The state of a directory from an earlier release.
-        fs::remove_file(dir.path().join("data").join(INITIAL_FILE)).unwrap();
-        assert!(prepare_with(dir.path(), &["--nodes", "3"]).is_err());
-        assert_eq!(prepare_with(dir.path(), &[]).unwrap().len(), 1);
+        let single = prepare_with(dir.path(), &[]).unwrap().remove(0);
+        assert_eq!(single.name, "node-0");
+        assert!(!single.config.cluster.enabled && !single.was_single);
+        for is_of_earlier_release in [false, true] {
+            if is_of_earlier_release {
+                fs::remove_file(dir.path().join("data").join(INITIAL_FILE)).unwrap();
+            }
+            let nodes = prepare_with(dir.path(), &["--nodes", "3"]).unwrap();
+            assert_eq!(nodes[0].config.node.data_dir, single.config.node.data_dir);
+            assert_eq!(nodes.iter().map(|node| node.was_single).collect::<Vec<_>>(), [true, false, false]);
+            assert_eq!(nodes[2].config.cluster.initial, ["dev-0=127.0.0.1:5275"]);
+            assert_eq!(prepare_with(dir.path(), &[]).unwrap().len(), 1, "no cluster was founded yet");
+        }
+        let logs = single.config.node.data_dir.join("cluster");
+        fs::create_dir_all(&logs).unwrap();
+        IdentityFile::open(&logs).unwrap().store(ClusterId(7)).unwrap();
+        let error = prepare_with(dir.path(), &[]).unwrap_err().to_string();
+        assert!(error.contains("has become a cluster"), "{error}");
     }
 
     #[test]

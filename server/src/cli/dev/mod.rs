@@ -4,6 +4,7 @@ mod child;
 mod layout;
 mod ready;
 
+use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,6 +35,8 @@ const START: Duration = Duration::from_secs(60);
 const RESTART: Duration = Duration::from_secs(5);
 /// A node that ends sooner than this after its start is not started again, because it would probably end again.
 const LEAST_AGE: Duration = Duration::from_secs(5);
+/// Interval between two attempts to found a cluster from a single node.
+const INIT_RETRY: Duration = Duration::from_millis(100);
 /// Timeout for stopping a node. After it, the node is killed.
 const STOP: Duration = Duration::from_secs(20);
 
@@ -42,7 +45,8 @@ const STOP: Duration = Duration::from_secs(20);
 pub(super) struct DevArgs {
     /// Number of nodes; node i listens on 127.0.0.(i+1)
     ///
-    /// More than one make a cluster, whose first nodes are those of the first start. Later there may be more.
+    /// More than one make a cluster, whose first nodes are those of the first start. Later there may be more;
+    /// a single node then becomes a cluster with its data.
     #[arg(long, value_name = "N", default_value = "1", value_parser = nodes)]
     nodes: usize,
     /// Domain of the server
@@ -157,7 +161,10 @@ async fn one_ended(children: &mut [Child]) -> (anyhow::Error, usize) {
 }
 
 async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
-    ready::wait(nodes, START).await?;
+    tokio::select! {
+        ready = ready::wait(nodes, START) => ready?,
+        never = init_cluster(nodes) => match never {},
+    }
     if args.demo && nodes.len() > 1 {
         make_demo_accounts(args, nodes).await.context("the demo accounts cannot be made")?;
     }
@@ -167,6 +174,22 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
     }
     say("Ctrl-C stops it.")?;
     Ok(say("ready")?)
+}
+
+/// Does what `althing cluster init` does, if the first node was a single server. Failures need no report: either the
+/// cluster exists, or the node is not ready and says why.
+async fn init_cluster(nodes: &[NodeFiles]) -> Infallible {
+    if let Some(first) = nodes.first().filter(|first| first.was_single) {
+        loop {
+            if let Ok(Some(mut client)) = AdminClient::connect(&first.config.node.data_dir).await
+                && client.ask(&Request::ClusterInit).await.is_ok()
+            {
+                break;
+            }
+            tokio::time::sleep(INIT_RETRY).await;
+        }
+    }
+    std::future::pending().await
 }
 
 /// The leaders of the Raft groups, as the first node sees them.

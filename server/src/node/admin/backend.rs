@@ -103,6 +103,12 @@ impl NodeAdmin {
             Request::RemoveMember { id } => self.members.remove(&id).await?,
             Request::SetReplicas { replicas } => self.members.set_replicas(replicas).await?,
             Request::Drain => self.members.drain(&self.context).await?,
+            Request::ClusterInit => {
+                let single =
+                    "this node runs as a single server: restart it with cluster.enabled = true first";
+                self.members.cluster.as_ref().context(single)?.init().await?;
+                Answer::Done { changed: true }
+            }
             Request::Reload => {
                 let reloader =
                     self.reloader.as_ref().context("nobody knows where the configuration came from")?;

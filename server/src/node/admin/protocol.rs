@@ -111,6 +111,9 @@ pub enum Request {
         /// The value of `next` in the previous answer.
         after: Option<BareJid>,
     },
+    /// Founds a cluster from the data of a single server: [`Answer::Done`].
+    #[serde(rename = "cluster_init.1")]
+    ClusterInit,
     /// Reads the configuration again: [`Answer::Reloaded`].
     #[serde(rename = "reload.1")]
     Reload,

@@ -14,10 +14,12 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use althing_cluster::link::LinkTls;
 use althing_proto::time::Timestamp;
 
+use super::issuer::{self, PemPair};
 use crate::config::Config;
-use crate::net::certificate::{parse, read, read_pair, validity};
+use crate::net::certificate::{FilesHash, parse, read, read_pair, validity};
 
 /// The certificate of a node of a cluster.
+#[derive(Clone)]
 pub(crate) struct NodeCertificate {
     /// The TLS configuration for the links.
     pub(crate) tls: LinkTls,
@@ -25,25 +27,55 @@ pub(crate) struct NodeCertificate {
     pub(crate) until: Timestamp,
     /// The reason why other nodes would refuse the certificate now.
     pub(crate) refused: Option<String>,
+    /// The files, as they were just before they were read.
+    pub(crate) files: FilesHash,
+    /// When this node has issued the certificate; `None` for one from a file.
+    issued: Option<Timestamp>,
 }
 
 impl NodeCertificate {
-    /// Reads the certificate, the key and the CA in `[cluster]`.
+    /// Reads the files in `[cluster]`. With `cluster.ca_key`, it issues a new certificate.
     ///
     /// # Errors
     /// A file is missing or invalid. The text contains the configuration key.
-    pub(crate) fn load(config: &Config) -> anyhow::Result<Self> {
-        let cluster = &config.cluster;
-        let ca = cluster.ca.as_ref().context("cluster.ca is not set")?;
-        let certificate = cluster.certificate.as_ref().context("cluster.certificate is not set")?;
-        let key = cluster.key.as_ref().context("cluster.key is not set")?;
-        let pair = read_pair(certificate, key).context("[cluster]")?;
-        let ca = read(ca).context("cluster.ca")?;
-        let tls = LinkTls::from_pem(&ca, &read(certificate)?, &read(key)?).context("[cluster]")?;
-        let ends = pair.cert.iter().filter_map(|der| Some(validity(&parse(der).ok()?).1));
+    pub(crate) fn load(config: &Config, now: Timestamp) -> anyhow::Result<Self> {
+        let (cluster, name) = (&config.cluster, &config.node.name);
+        let files = NodeCertificate::hash_files(config);
+        let ca = read(cluster.ca.as_ref().context("cluster.ca is not set")?).context("cluster.ca")?;
+        let pair = match &cluster.ca_key {
+            Some(ca_key) => issuer::issue(&ca, ca_key, name, now)?,
+            None => {
+                let certificate = cluster.certificate.as_ref().context("cluster.certificate is not set")?;
+                let key = cluster.key.as_ref().context("cluster.key is not set")?;
+                // For its errors, which name the file.
+                read_pair(certificate, key).context("[cluster]")?;
+                PemPair { certificate: read(certificate)?, key: read(key)? }
+            }
+        };
+        let tls = LinkTls::from_pem(&ca, &pair.certificate, &pair.key).context("[cluster]")?;
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(&pair.certificate).flatten().collect();
+        let ends = chain.iter().filter_map(|der| Some(validity(&parse(der).ok()?).1));
         let until = ends.min().unwrap_or(Timestamp::from_millis(0));
-        let refused = refusal(&ca, &pair.cert, &config.node.name, crate::core::clock::now())?;
-        Ok(NodeCertificate { tls, until, refused })
+        let mut refused = refusal(&ca, &chain, name, now)?;
+        let issued = cluster.ca_key.is_some().then_some(now);
+        if issued.is_some() && refused.is_some() {
+            refused = Some(format!(
+                "the CA of cluster.ca_key cannot issue a valid certificate for \"{name}\", perhaps because of its name \
+                 constraints: make a CA with `althing cert cluster`"
+            ));
+        }
+        Ok(NodeCertificate { tls, until, refused, files, issued })
+    }
+
+    /// The present hash of the files that [`NodeCertificate::load`] reads. Blocks.
+    pub(crate) fn hash_files(config: &Config) -> FilesHash {
+        let cluster = &config.cluster;
+        FilesHash::of(&[&cluster.ca, &cluster.ca_key, &cluster.certificate, &cluster.key])
+    }
+
+    /// Whether this node has issued the certificate, and should issue the next one.
+    pub(crate) fn is_due(&self, now: Timestamp) -> bool {
+        self.issued.is_some_and(|issued| issuer::is_due(issued, now))
     }
 }
 

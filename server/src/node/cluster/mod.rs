@@ -3,9 +3,11 @@
 pub(crate) mod balance;
 pub mod certificate;
 pub mod events;
+mod issuer;
 pub mod journal;
 pub mod status;
 pub mod store;
+mod waiting;
 
 use std::net::TcpListener;
 use std::sync::{Arc, Weak};
@@ -37,6 +39,7 @@ pub(crate) use certificate::NodeCertificate;
 pub(crate) use events::follow;
 pub(crate) use journal::{follow_standing, log_changes};
 pub(crate) use status::source;
+pub(crate) use waiting::log_waiting;
 
 /// The parts that only a member of a cluster has.
 pub(crate) struct ClusterPart {
@@ -48,6 +51,8 @@ pub(crate) struct ClusterPart {
     pub(crate) executor: Arc<NodeExecutor>,
     /// The metrics of the cluster.
     pub(crate) metrics: ClusterMetrics,
+    /// The certificate with which the links were started.
+    pub(crate) certificate: NodeCertificate,
 }
 
 impl ClusterPart {
@@ -73,7 +78,7 @@ impl ClusterPart {
         let late = Arc::new(store::StoreSlot::default());
         let executor = NodeExecutor::new(Some(Arc::clone(&late) as Arc<_>));
         let metrics = ClusterMetrics::register(registry)?;
-        let certificate = NodeCertificate::load(config)?;
+        let certificate = NodeCertificate::load(config, crate::core::clock::now())?;
         metrics.certificate_expires(certificate.until);
         if let Some(reason) = &certificate.refused {
             warn!(reason, "other nodes refuse the certificate of this one");
@@ -85,7 +90,7 @@ impl ClusterPart {
             on_batch: Arc::new(move |group, commands, took| batches.batch(group, commands, took)),
             on_down: Box::new(move |_| downs.node_down()),
         };
-        let part = cluster_config(config, node, fresh, certificate.tls)?;
+        let part = cluster_config(config, node, fresh, certificate.tls.clone())?;
         let tasks = Arc::clone(&executor);
         // Reading the logs takes time, like opening the store.
         let started =
@@ -95,7 +100,7 @@ impl ClusterPart {
         let remote = Arc::new(store::LinkStore(Arc::clone(cluster.links())));
         let replicated = Arc::new(Replicated::new(cluster.store_log(), Some(embedded), remote));
         late.set(Arc::clone(&replicated));
-        Ok(ClusterPart { cluster, storage: Storage::replicated(replicated), executor, metrics })
+        Ok(ClusterPart { cluster, storage: Storage::replicated(replicated), executor, metrics, certificate })
     }
 }
 

@@ -44,7 +44,8 @@ const ARCHIVES_BY_NAME: Keyspace = Keyspace::of_users_with_more(b'n');
 /// `g` user: the [`ArchivePreferences`].
 pub(crate) const ARCHIVE_PREFERENCES: Keyspace = Keyspace::of_users(b'g');
 /// `i` user number: an [`InboxRow`].
-pub(crate) const INBOXES: Keyspace = Keyspace::of_users_with_more(b'i').restored(restored_waiting);
+pub(crate) const INBOXES: Keyspace =
+    Keyspace::of_users_with_more(b'i').restored(restored_waiting).with_sessions();
 
 pub(crate) const ROWS: &[Keyspace] =
     &[MESSAGES, RELEASED, MAILBOXES, ARCHIVES, ARCHIVES_WITH, ARCHIVES_BY_NAME, ARCHIVE_PREFERENCES, INBOXES];

@@ -33,9 +33,9 @@ const VCARDS: Keyspace = Keyspace::of_nobody(b'W');
 /// `A` room user: an affiliation.
 const AFFILIATIONS: Keyspace = Keyspace::of_nobody(b'A');
 /// `O` room nickname: an occupant. No session survives the restore of a backup.
-const OCCUPANTS: Keyspace = Keyspace::of_nobody(b'O').restored(left_out);
+const OCCUPANTS: Keyspace = Keyspace::of_nobody(b'O').restored(left_out).with_sessions();
 /// `L` room number: the events of one commit.
-const EVENTS: Keyspace = Keyspace::of_nobody(b'L').restored(left_out);
+const EVENTS: Keyspace = Keyspace::of_nobody(b'L').restored(left_out).with_sessions();
 /// `M` room number: a [`RoomMessage`].
 const MESSAGES: Keyspace = Keyspace::of_nobody(b'M');
 /// `P` room: the name of a public room.

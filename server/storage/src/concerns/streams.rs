@@ -17,7 +17,7 @@ use crate::embedded::keys;
 use crate::keyspace::{Keyspace, left_out};
 
 /// `t` user resource: a [`StreamRow`]. A backup is restored without these rows, because their sessions are gone.
-pub(crate) const STREAMS: Keyspace = Keyspace::of_users(b't').restored(left_out);
+pub(crate) const STREAMS: Keyspace = Keyspace::of_users(b't').restored(left_out).with_sessions();
 
 pub(crate) const ROWS: &[Keyspace] = &[STREAMS];
 

@@ -21,6 +21,7 @@
 //! | `replica`    | the store as a replica that applies the log of the store's Raft group         |
 //! | `undo`       | old values for a snapshot that is being read                                  |
 //! | `replace`    | replaces all rows by those of a snapshot                                      |
+//! | `sessions`   | removes the sessions of a single server from the rows that found a cluster    |
 //! | `chunk`      | rows of a snapshot as bytes                                                   |
 //!
 //! The threads of callers never use the engine directly, because it may block for many milliseconds.
@@ -40,6 +41,7 @@ mod recent;
 mod replace;
 mod replica;
 pub(crate) mod rows;
+mod sessions;
 mod store;
 pub(crate) mod tree;
 pub(crate) mod tx;

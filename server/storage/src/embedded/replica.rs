@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::super::StorageError;
 use super::rows::{OpenSnapshot, Rows};
 use super::undo::Purpose;
-use super::{Embedded, replace, writer};
+use super::{Embedded, replace, sessions, writer};
 
 /// An embedded store as a replica. While it is one, the write methods of [`Embedded`] must not be used: a change that
 /// is not in the log makes the replicas differ.
@@ -78,20 +78,21 @@ impl Replica for EmbeddedReplica {
         Some(self.store.disk())
     }
 
+    async fn has_unlogged_rows(&self) -> io::Result<bool> {
+        write(&self.store, |rows| {
+            let is_replica = rows.is_replacing() || rows.mark()?.is_some() || rows.commands_after_mark()? > 0;
+            Ok(!is_replica && !rows.tree().is_empty())
+        })
+        .await
+    }
+
+    async fn clear_sessions(&self) -> io::Result<()> {
+        self.gate.opened().await;
+        write(&self.store, sessions::clear).await
+    }
+
     async fn mark(&self) -> io::Result<Option<Bytes>> {
-        let found = write(&self.store, |rows| match rows.mark()? {
-            _ if rows.is_replacing() => Ok((None, false)),
-            Some(mark) => Ok((Some(mark), false)),
-            None => Ok((None, rows.commands_after_mark()? == 0 && !rows.tree().is_empty())),
-        });
-        match found.await? {
-            (_, true) => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the store holds the rows of a server that was by itself, and the other nodes have not: give this node \
-                 an empty node.data_dir, or set cluster.enabled = false",
-            )),
-            (mark, false) => Ok(mark),
-        }
+        write(&self.store, |rows| if rows.is_replacing() { Ok(None) } else { rows.mark() }).await
     }
 
     async fn apply(&self, commands: Vec<Bytes>, seal: Seal) -> io::Result<Vec<Bytes>> {

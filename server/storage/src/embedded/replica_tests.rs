@@ -329,11 +329,13 @@ async fn one_snapshot_is_read_at_a_time_and_a_replacement_ends_it() {
 }
 
 #[tokio::test]
-async fn the_rows_of_a_server_by_itself_are_not_taken_into_a_cluster() {
+async fn the_rows_of_a_single_server_are_told_from_those_of_a_replica() {
     let node = Node::new();
     run(&node.store, CreateAccount { user: jid("romeo@example.com"), account: account(1) }).await.unwrap();
-    let error = node.replica.mark().await.unwrap_err();
-    assert!(error.to_string().contains("empty node.data_dir"), "{error}");
+    assert!(node.replica.has_unlogged_rows().await.unwrap());
+    node.apply(&[], 1).await;
+    assert!(!node.replica.has_unlogged_rows().await.unwrap());
+    assert!(!Node::new().replica.has_unlogged_rows().await.unwrap());
 }
 
 /// Otherwise its rows would differ from those of the other replicas.

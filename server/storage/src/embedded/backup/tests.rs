@@ -119,6 +119,25 @@ async fn all_that_users_have_comes_along_and_nothing_of_the_server_that_had_it()
     assert!(differ.len() == 1 && differ[0][0] == b'b' && user(differ[0]).is_some(), "{differ:?}");
 }
 
+#[tokio::test]
+async fn rows_that_found_a_cluster_lose_their_sessions_and_nothing_else() {
+    let [one, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (single, restored) = (open(one.path()), open(other.path()));
+    fill(&single).await;
+    put_back(&restored, 1, all(&single).await).await;
+    single.close().await.unwrap();
+    restored.close().await.unwrap();
+    assert_ne!(rows(one.path()), rows(other.path()));
+    // Twice, as after a crash.
+    for _ in 0..2 {
+        let options = EmbeddedOptions { engine: crate::StorageEngine::Sled, ..EmbeddedOptions::default() };
+        let store = Arc::new(Embedded::open(one.path(), options).unwrap());
+        EmbeddedReplica::new(Arc::clone(&store)).clear_sessions().await.unwrap();
+        store.close().await.unwrap();
+        assert_eq!(rows(one.path()), rows(other.path()));
+    }
+}
+
 /// A client may know versions of its roster that are newer than the backup. The restored roster must not reuse them for
 /// other changes (RFC 6121 §2.6).
 #[tokio::test]

@@ -2,8 +2,9 @@
 //! simultaneous logins do not delay heartbeats.
 
 mod assemble;
-mod membership;
+mod farewell;
 mod founding;
+mod membership;
 mod removed;
 mod store;
 mod view;
@@ -33,7 +34,6 @@ use crate::raft::{
     AppliedRoutes, GroupHandle, GroupTimes, RaftRoutes, RouteGroup, RouteStateMachine, StoreGroup,
     StoreMachine,
 };
-use crate::routes::command::NodeDown;
 use crate::routes::{NodeState, Routes};
 use crate::steward::{Fate, MemberLimits, Steward};
 use crate::store_log::{Replica, StoreLog};
@@ -312,9 +312,8 @@ impl Parts {
         if self.leaving.send_replace(true) {
             return;
         }
-        let (node, incarnation) = (self.links.node(), self.links.incarnation());
-        let down = NodeDown { node, incarnation };
-        match self.route_group.proposer.propose(down.into(), FAREWELL).await {
+        let down = farewell::last_command(&self.links, &self.table);
+        match self.route_group.proposer.propose(down, FAREWELL).await {
             Ok(_) => tracing::info!("the other nodes know that this one stops"),
             Err(error) => tracing::warn!(%error, "the other nodes could not be told: they will find out"),
         }

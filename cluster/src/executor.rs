@@ -75,6 +75,12 @@ pub trait TaskExecutor: Send + Sync + 'static {
     async fn begin(&self, source: TaskSource, task: ClusterTask) -> Result<Begun, TaskRefusal> {
         self.execute(source, task).await.map(Begun::Done)
     }
+
+    /// Whether this node still has tasks for other nodes that are not in the links yet, or may have lost some. If so,
+    /// the other nodes treat its stop as a crash.
+    fn has_unsent_tasks(&self) -> bool {
+        true
+    }
 }
 
 /// Answers requests of the lanes that carry no tasks.

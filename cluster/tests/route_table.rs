@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::origin::Origin;
 use althing_cluster::routes::command::{
-    Bind, Detach, Expire, Move, NodeDown, NodeUp, Priority, RouteBatch, RouteCommand, RouteReply, Unbind,
+    Bind, Detach, Expire, Move, NodeDown, NodeLeft, NodeUp, Priority, RouteBatch, RouteCommand, RouteReply,
+    Unbind,
 };
 use althing_cluster::routes::{AppliedBatch, BindIndex, NodeState, Route, RouteEvent, RouteTable};
 use althing_cluster::wire;
@@ -95,7 +96,8 @@ impl Model {
                 *full == jid && route.index == index && route.resumable_until.is_some_and(|own| own <= until)
             })),
             RouteCommand::NodeUp(NodeUp { node, incarnation }) => self.node(node, incarnation, true),
-            RouteCommand::NodeDown(NodeDown { node, incarnation }) => self.node(node, incarnation, false),
+            RouteCommand::NodeDown(NodeDown { node, incarnation })
+            | RouteCommand::NodeLeft(NodeLeft { node, incarnation }) => self.node(node, incarnation, false),
             RouteCommand::Amend(_) => RouteReply::Changed,
         }
     }
@@ -116,6 +118,7 @@ fn command(at: BindIndex, (kind, who, node, start, back): Choice) -> RouteComman
         10 => Move { jid, index, node, incarnation }.into(),
         11 => Expire { jid, index, until: back }.into(),
         12..=14 => NodeUp { node, incarnation }.into(),
+        _ if who == 0 => NodeLeft { node, incarnation }.into(),
         _ => NodeDown { node, incarnation }.into(),
     }
 }
@@ -188,6 +191,11 @@ proptest! {
             for (node, (incarnation, is_up)) in &model.nodes {
                 let state = if *is_up { NodeState::Up } else { NodeState::Down };
                 prop_assert_eq!(table.node(*node), Some(state(*incarnation)));
+                let of_model: Vec<_> = model.sessions.iter().filter(|(_, route)| route.node == *node).collect();
+                let mut indexed: Vec<_> = table.routes_on(*node).collect();
+                indexed.sort_by_key(|(_, route)| route.index);
+                prop_assert_eq!(table.sessions_on(*node), of_model.len());
+                prop_assert_eq!(indexed, of_model);
             }
             if log_index.is_multiple_of(16) {
                 table = RouteTable::restore(table.nodes().clone(), table.answered().clone(), model.sessions.clone()).unwrap();

@@ -192,7 +192,10 @@ async fn a_restarted_machine_begins_with_its_snapshot_and_a_newcomer_with_anothe
     // Entries that are applied while the snapshot is being built are not part of it.
     machine.apply(stream::iter([Ok((entry(50), None))])).await.unwrap();
     let built = builder.build_snapshot().await.unwrap();
-    assert_eq!((built.snapshot.sessions(), routes.sessions()), (49, 50));
+    let althing_cluster::raft::RouteSnapshot::Table(table) = &built.snapshot else {
+        panic!("it has no table")
+    };
+    assert_eq!((table.sessions(), routes.sessions()), (49, 50));
     assert_eq!(built.meta.last_log_id, Some(id(49)));
     drop(machine);
 

@@ -31,6 +31,7 @@ async fn until(cluster: &TestCluster, node: usize, prefix: &str, least: f64) {
     );
 }
 
+/// C14: each node shows the figures of its route table, links and groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_of_a_cluster_are_those_of_the_reference_and_move() {
     let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();

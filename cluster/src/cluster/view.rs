@@ -1,6 +1,5 @@
 //! The state of the cluster as a node shows it to operators.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use crate::node_id::{Incarnation, NodeId};
 use crate::raft::GroupNumbers;
 use crate::raft::state_machine::RouteEvents;
 use crate::routes::NodeState;
-use crate::routes::table::is_session;
 
 /// A member as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,17 +105,13 @@ impl Cluster {
         members
     }
 
-    /// The present state of the cluster with all details. Reads the whole route table.
+    /// The present state of the cluster with all details.
     #[must_use]
     pub fn view(&self) -> ClusterView {
         let table = self.parts.table.table();
-        let mut sessions: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for (_, route) in table.routes().filter(|(jid, _)| is_session(jid)) {
-            *sessions.entry(route.node).or_default() += 1;
-        }
         let mut members = self.members();
         for member in &mut members {
-            member.sessions = sessions.get(&member.id).copied().unwrap_or(0);
+            member.sessions = table.sessions_on(member.id);
         }
         ClusterView {
             node: self.parts.links.node(),

@@ -236,6 +236,11 @@ impl Links {
         }
     }
 
+    /// See [`TaskExecutor::has_unsent_tasks`].
+    pub(crate) fn has_unsent_tasks(&self) -> bool {
+        self.runner.executor.has_unsent_tasks()
+    }
+
     /// Sets the index up to which this node has applied the log of `routes`. All tasks carry it.
     pub fn set_applied(&self, index: u64) {
         self.applied.fetch_max(index, Ordering::SeqCst);

@@ -220,6 +220,20 @@ mod tests {
         assert_eq!(written(&mut outbox, 1000), [(1, FrameKind::Task), (3, FrameKind::Request)]);
     }
 
+    /// C16: all tasks that wait leave in one write, each with a binary header of a few bytes.
+    #[test]
+    fn c16_waiting_tasks_share_one_write() {
+        const TASKS: usize = 1_000;
+        let mut outbox = Outbox::new(Lane::Tasks, 1, OutboxLimits { entries: TASKS, bytes: TASKS });
+        for _ in 0..TASKS {
+            outbox.push(entry("a", None)).unwrap();
+        }
+        let mut reader = FrameReader::new(1000);
+        assert!(outbox.write(1, crate::link::io::BATCH, reader.buffer()).is_empty());
+        assert!(reader.buffer().len() <= 20 * TASKS, "{} bytes", reader.buffer().len());
+        assert_eq!(std::iter::from_fn(|| reader.next_frame().unwrap()).count(), TASKS);
+    }
+
     #[test]
     fn a_batch_ends_when_it_has_enough() {
         let mut outbox = outbox(&[("a", None), ("b", None), ("c", None)]);

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::answers::{OwnAnswers, TellsAnswers};
 use super::barrier::Barrier;
+use super::compaction::{Compaction, Compactor, LogLimits};
 use super::leader::Leader;
 use super::log_store::{LogStore, Loss};
 use super::network::{Network, Snapshots, dial};
@@ -30,14 +31,8 @@ use crate::link::Links;
 use crate::link::frame::Lane;
 use crate::node_id::{Incarnation, NodeId};
 
-/// Number of entries after which the group takes a snapshot and deletes older entries.
-const SNAPSHOT_AFTER: u64 = 20_000;
-/// Number of older entries that are kept, for nodes that are slightly behind.
-const KEPT: u64 = 2_000;
 /// Maximum number of entries in one message to a follower. The log limits their size.
 const MAX_PAYLOAD: u64 = 1_024;
-/// Maximum time to send and install a snapshot, in milliseconds.
-const SNAPSHOT_MS: u64 = 600_000;
 
 /// Time settings of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +82,9 @@ pub struct GroupHandle<C: Group, M: RaftStateMachine<C>> {
     leader_changes: Arc<AtomicU64>,
     /// Number of snapshots that could not be sent to a member.
     failures: Arc<AtomicU64>,
+    /// The limits of the log, which tests lower.
+    #[cfg(test)]
+    pub(crate) compaction: Arc<Mutex<Compaction>>,
     /// Reports that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
     /// Finds the leader while this node has no seat.
@@ -105,6 +103,8 @@ impl<C: Group, M: RaftStateMachine<C>> Clone for GroupHandle<C, M> {
             gate: self.gate.clone(),
             leader_changes,
             failures: self.failures.clone(),
+            #[cfg(test)]
+            compaction: self.compaction.clone(),
             loss: self.loss.clone(),
             search: self.search.clone(),
         }
@@ -186,19 +186,30 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         // A copy of the store must leave the space free that other data may need.
         let room = if is_store { gate.for_more(Room::Enough) } else { gate.clone() };
         let failures = Arc::new(AtomicU64::new(0));
+        let compaction = Arc::<Mutex<Compaction>>::default();
         let snapshots = Snapshots {
             spool: spool.clone(),
             dir: dir.clone(),
             room,
             paces: Arc::default(),
+            compaction: compaction.clone(),
             failures: failures.clone(),
         };
         let network = Network { links: links.clone(), snapshots };
         let answers = OwnAnswers::new(links.node(), start);
         machine.tell_answers(answers.clone());
-        let loss = log.loss();
+        let (loss, appended_bytes) = (log.loss(), log.appended_bytes());
         let raft = Raft::new(links.node(), Arc::new(config), network, log, machine);
         let raft = raft.await.map_err(|error| failed(error.to_string()))?;
+        let compactor = Compactor {
+            raft: raft.clone(),
+            links: links.clone(),
+            compaction: compaction.clone(),
+            appended_bytes,
+            snapshot_file: S::FILE.map(|file| dir.join(file)),
+            room: gate.for_more(Room::Enough),
+        };
+        tokio::spawn(compactor.run());
         let leader_changes = Arc::new(AtomicU64::new(0));
         tokio::spawn(follow(raft.clone(), links.clone(), leader_changes.clone()));
         let search = LeaderSearch::default();
@@ -218,10 +229,22 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             gate: gate.clone(),
             hears: Arc::default(),
             takes_in: Arc::default(),
+            received: Mutex::default(),
             loss: loss.clone(),
         };
-        let handle =
-            GroupHandle { raft, proposer, barrier, applied, gate, leader_changes, failures, loss, search };
+        let handle = GroupHandle {
+            raft,
+            proposer,
+            barrier,
+            applied,
+            gate,
+            leader_changes,
+            failures,
+            #[cfg(test)]
+            compaction,
+            loss,
+            search,
+        };
         Ok((handle, Arc::new(service)))
     }
 
@@ -371,6 +394,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
 
 fn config<C: Group>(times: GroupTimes) -> Config {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let limits = LogLimits::default();
     Config {
         cluster_name: C::NAME.to_owned(),
         heartbeat_interval: millis(times.heartbeat),
@@ -378,11 +402,11 @@ fn config<C: Group>(times: GroupTimes) -> Config {
         // a random timeout: 1.5 to 2 times `election` in all.
         election_timeout_min: millis(times.election / 2),
         election_timeout_max: millis(times.election),
-        install_snapshot_timeout: SNAPSHOT_MS,
         max_payload_entries: MAX_PAYLOAD,
-        replication_lag_threshold: SNAPSHOT_AFTER + KEPT,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_AFTER),
-        max_in_snapshot_log_to_keep: KEPT,
+        replication_lag_threshold: limits.snapshot_entries + limits.kept_entries,
+        // `compaction.rs` takes snapshots and deletes entries.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         // A node that was disconnected must not depose the leader when it returns.
         enable_pre_vote: Some(true),
         // A voter that has lost entries is refused before openraft sees its replies (`network.rs`). If one is not

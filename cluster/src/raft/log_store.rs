@@ -15,6 +15,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::alias::{LogIdOf, VoteOf};
 use openraft::entry::RaftEntry;
@@ -54,6 +55,7 @@ pub struct LogStore<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
     jobs: mpsc::Sender<Job<C>>,
     appends: u64,
+    appended_bytes: Arc<AtomicU64>,
 }
 
 /// Reads a log, for replication and for applying.
@@ -121,12 +123,17 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
         let (jobs, queue) = mpsc::channel(QUEUE);
         let writer = Writer { disk, shared: shared.clone(), options, purging: purged, failure: None, gate };
         std::thread::Builder::new().name("raft-log".to_owned()).spawn(move || writer.run(queue))?;
-        Ok(LogStore { shared, jobs, appends: 0 })
+        Ok(LogStore { shared, jobs, appends: 0, appended_bytes: Arc::default() })
     }
 
     /// Records that this log has lost entries, if other nodes notice that.
     pub(crate) fn loss(&self) -> Loss {
         Loss::new(&self.shared.dir)
+    }
+
+    /// Counts the size of all entries that are appended, in bytes.
+    pub(crate) fn appended_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.appended_bytes)
     }
 
     async fn send(&self, job: Job<C>) -> io::Result<()> {
@@ -320,6 +327,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
                 let id = entry.log_id();
                 let recent = Recent { entry, bytes: bytes.len(), append };
                 state.tail_bytes += bytes.len();
+                self.appended_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 if let Some(old) = state.tail.insert(id.index, recent) {
                     state.tail_bytes -= old.bytes;
                 }

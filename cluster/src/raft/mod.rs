@@ -2,6 +2,7 @@
 
 mod answers;
 pub mod barrier;
+mod compaction;
 pub(crate) mod fatal;
 pub mod group;
 mod leader;
@@ -35,8 +36,8 @@ pub use membership::RaftGroup;
 pub(crate) use network::ask_member;
 pub use proposer::{ProposeError, Proposer};
 pub use raft_routes::RaftRoutes;
-pub use spool::{Spool, SpoolFile};
-pub use state_machine::{AppliedRoutes, RouteStateMachine};
+pub use spool::{Progress, Spool, SpoolFile};
+pub use state_machine::{AppliedRoutes, RouteSnapshot, RouteStateMachine};
 pub use store_machine::{StoreMachine, StoreSnapshot, StoreSpool};
 pub use types::{Group, Member, RouteGroup, StoreBatch, StoreGroup, StoreReplies};
 

@@ -3,8 +3,8 @@
 use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
@@ -18,9 +18,12 @@ use openraft::raft::{
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 
+use super::compaction::{Compaction, HeldLog};
 use super::pace::{Failure, Paces};
-use super::rpc::{PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
-use super::spool::{OUTGOING, Spool, SpoolFile};
+use super::rpc::{
+    INSTALLATION_SINCE, Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest,
+};
+use super::spool::{OUTGOING, REPORT_INTERVAL, Spool, SpoolFile, with_reports};
 use super::types::{Group, Member};
 use crate::disk::Gate;
 use crate::lease::boot_time;
@@ -31,8 +34,12 @@ use crate::wire::{self, WireError};
 
 /// Minimum time that a follower has to write entries to disk. A broken connection is reported earlier.
 const APPEND: Duration = Duration::from_secs(2);
-/// Time limit for each piece of a snapshot except the last one.
-const PIECE_DEADLINE: Duration = Duration::from_secs(10);
+/// Time limit for each piece of a snapshot except the last one. A broken connection is reported earlier.
+const PIECE_DEADLINE: Duration = Duration::from_secs(60);
+/// Time limit for the reply to the last piece, while the installation makes progress.
+const INSTALLATION_DEADLINE: Duration = Duration::from_secs(24 * 3_600);
+/// Interval between two questions about the progress of an installation.
+const INSTALLATION_POLL: Duration = Duration::from_millis(500);
 
 /// Creates the connections to the other nodes of a group.
 pub(crate) struct Network<S> {
@@ -49,6 +56,7 @@ pub(crate) struct Snapshots<S> {
     /// The space that must stay free on this node's disk.
     pub(crate) room: Gate,
     pub(crate) paces: Arc<Mutex<Paces>>,
+    pub(crate) compaction: Arc<Mutex<Compaction>>,
     /// How often a connected member could not be sent a snapshot.
     pub(crate) failures: Arc<AtomicU64>,
 }
@@ -72,6 +80,9 @@ enum BringError {
     /// The member did not accept the snapshot, or not all of it.
     #[error(transparent)]
     Link(#[from] LinkError),
+    /// The member has received the snapshot, but not installed it.
+    #[error("the member has not installed it: {0}")]
+    NotInstalled(String),
 }
 
 /// Connects to a member, unless there are links to this address already. Only `routes` changes an address: all nodes have its log.
@@ -229,11 +240,11 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for Way<S> {
         vote: VoteOf<C>,
         snapshot: SnapshotOf<C, S::Data>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            brought = self.bring(vote, snapshot, option.soft_ttl()) => brought,
+            brought = self.bring(vote, snapshot) => brought,
         }
     }
 
@@ -261,16 +272,19 @@ impl<S> Way<S> {
         &self,
         vote: VoteOf<C>,
         snapshot: SnapshotOf<C, S::Data>,
-        ttl: Duration,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>>
     where
         S: Spool<C>,
     {
+        // openraft continues after the snapshot that it knows, even if a later one is sent.
+        let after = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
+        let held = HeldLog::new(&self.snapshots.compaction, self.target, after);
         let paces = &self.snapshots.paces;
         let pause = paces.lock().pause(self.target, boot_time());
         tokio::time::sleep(pause).await;
-        let error = match self.send(vote, snapshot, ttl).await {
+        let error = match self.send(vote, snapshot, &held).await {
             Ok(reply) => {
+                held.keep_until_caught_up();
                 paces.lock().record_delivered(self.target);
                 return Ok(reply);
             }
@@ -294,25 +308,30 @@ impl<S> Way<S> {
         &self,
         vote: VoteOf<C>,
         snapshot: SnapshotOf<C, S::Data>,
-        ttl: Duration,
+        held: &HeldLog,
     ) -> Result<SnapshotResponse<C>, BringError>
     where
         S: Spool<C>,
     {
         let size = self.snapshots.paces.lock().size(boot_time());
         self.ask::<C>(size).await?;
-        let (meta, copy) = self.copy(snapshot, size).await?;
+        let (meta, copy) = self.copy(snapshot, size, held).await?;
         let mut file = copy.reader()?;
         let length = copy.written().load(Ordering::Relaxed);
         if length > size {
             self.ask::<C>(length).await?;
         }
-        let mut last = Some(Bytes::from(wire::encode(&(vote, meta)).map_err(LinkError::from)?));
+        let last = Bytes::from(wire::encode(&(vote, meta)).map_err(LinkError::from)?);
+        let (group, member) = (C::NAME, self.links.name(self.target));
         // The time identifies the transfer. openraft sends one snapshot to a node at a time, so two transfers never
         // begin at the same moment.
         let transfer = u64::try_from(boot_time().as_nanos()).unwrap_or(u64::MAX);
-        let mut offset = 0;
+        let (mut offset, mut reported) = (0, Instant::now());
         loop {
+            if reported.elapsed() >= REPORT_INTERVAL {
+                reported = Instant::now();
+                tracing::info!(group, member, bytes = offset, total = length, "a snapshot is being sent");
+            }
             let read = tokio::task::spawn_blocking(move || {
                 let mut bytes = Vec::new();
                 file.by_ref().take(PIECE as u64).read_to_end(&mut bytes)?;
@@ -322,15 +341,70 @@ impl<S> Way<S> {
             (file, bytes) = read.await.map_err(io::Error::other)??;
             let end = offset + bytes.len() as u64;
             let is_last = end >= length;
-            let last = if is_last { last.take() } else { None };
+            let last = is_last.then(|| last.clone());
             let piece = SnapshotPiece { group: C::NAME.to_owned(), transfer, offset, bytes, last };
-            let deadline = if is_last { ttl } else { PIECE_DEADLINE };
-            let reply = self.tell(SnapshotRequest::Piece(piece), deadline).await?;
-            offset = end;
             if is_last {
+                // The installation can take minutes, and needs no space on this node.
+                tokio::task::spawn_blocking(move || drop((file, copy)));
+                let reply = self.install::<C>(piece, length).await?;
+                tracing::info!(group, member, total = length, "a member has installed a snapshot");
                 return Ok(wire::decode(&reply).map_err(LinkError::from)?);
             }
+            self.tell(SnapshotRequest::Piece(piece), PIECE_DEADLINE).await?;
+            offset = end;
         }
+    }
+
+    /// Sends the last piece of a snapshot of `total` bytes. Returns the reply when the member has installed it.
+    async fn install<C: Group>(&self, last: SnapshotPiece, total: u64) -> Result<Bytes, BringError> {
+        let (transfer, request) = (last.transfer, SnapshotRequest::Piece(last));
+        let stall = self.snapshots.compaction.lock().limits.stall;
+        if self.links.spoken_by(self.target) < INSTALLATION_SINCE {
+            return Ok(self.tell(request, stall).await?);
+        }
+        let is_unanswered = AtomicBool::new(true);
+        let reply = async {
+            let reply = self.tell(request, INSTALLATION_DEADLINE).await;
+            if matches!(reply, Err(LinkError::Disconnected | LinkError::PeerDown)) {
+                // The installation goes on without the connection, and the member keeps its result.
+                is_unanswered.store(false, Ordering::Relaxed);
+                std::future::pending::<()>().await;
+            }
+            reply
+        };
+        let follow = async {
+            let (group, member) = (C::NAME, self.links.name(self.target));
+            let (mut bytes, mut progressed, mut reported) = (0, Instant::now(), Instant::now());
+            while progressed.elapsed() < stall {
+                tokio::time::sleep(INSTALLATION_POLL).await;
+                match self.ask_installation::<C>(transfer).await {
+                    Ok(Installation::Done(reply)) => return Ok(reply),
+                    Ok(Installation::Failed(why)) => return Err(why),
+                    Ok(Installation::Unknown) if !is_unanswered.load(Ordering::Relaxed) => {
+                        return Err("the connection broke, or the member was restarted".to_owned());
+                    }
+                    Ok(Installation::Running(now)) if now > bytes => {
+                        (bytes, progressed) = (now, Instant::now())
+                    }
+                    // The last piece may be on its way, and a connection that broke may come back.
+                    Ok(_) | Err(_) => {}
+                }
+                if reported.elapsed() >= REPORT_INTERVAL {
+                    reported = Instant::now();
+                    tracing::info!(group, member, bytes, total, "a member is installing a snapshot");
+                }
+            }
+            Err(format!("it has made no progress for {} s", stall.as_secs()))
+        };
+        tokio::select! {
+            reply = reply => Ok(reply?),
+            reply = follow => reply.map_err(BringError::NotInstalled),
+        }
+    }
+
+    async fn ask_installation<C: Group>(&self, transfer: u64) -> Result<Installation, LinkError> {
+        let ask = SnapshotRequest::Installation { group: C::NAME.to_owned(), transfer };
+        Ok(wire::decode(&self.tell(ask, PIECE_DEADLINE).await?)?)
     }
 
     /// Asks whether the member is connected and would accept a snapshot of this size.
@@ -349,6 +423,7 @@ impl<S> Way<S> {
         &self,
         snapshot: SnapshotOf<C, S::Data>,
         size: u64,
+        held: &HeldLog,
     ) -> io::Result<(SnapshotMetaOf<C>, SpoolFile)>
     where
         S: Spool<C>,
@@ -359,7 +434,13 @@ impl<S> Way<S> {
         let created = tokio::task::spawn_blocking(move || SpoolFile::create(&path, room, size));
         let file = created.await.map_err(io::Error::other)??;
         let written = file.written();
-        let made = self.snapshots.spool.write(snapshot, file).await;
+        held.set_snapshot_bytes(Arc::clone(&written));
+        let (group, member) = (C::NAME, self.links.name(self.target));
+        let report = || {
+            let bytes = written.load(Ordering::Relaxed);
+            tracing::info!(group, member, bytes, "a snapshot is being copied for a member");
+        };
+        let made = with_reports(self.snapshots.spool.write(snapshot, file), report).await;
         let is_measured = match &made {
             Ok(_) => true,
             Err(error) => error.kind() == io::ErrorKind::StorageFull,

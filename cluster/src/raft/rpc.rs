@@ -55,6 +55,29 @@ pub(crate) enum SnapshotRequest {
     Ask(SnapshotAsk),
     /// A piece of a snapshot.
     Piece(SnapshotPiece),
+    /// Asks for the [`Installation`] of a snapshot. Since [`INSTALLATION_SINCE`].
+    Installation {
+        /// The group's [`crate::raft::types::Group::NAME`].
+        group: String,
+        /// The [`SnapshotPiece::transfer`].
+        transfer: u64,
+    },
+}
+
+/// The first protocol version that knows [`SnapshotRequest::Installation`].
+pub(crate) const INSTALLATION_SINCE: u16 = 4;
+
+/// What has become of a snapshot after its last piece.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Installation {
+    /// The node does not have the last piece, or it was restarted since.
+    Unknown,
+    /// This many bytes are installed.
+    Running(u64),
+    /// The reply to the last piece.
+    Done(Bytes),
+    /// The reason why the snapshot is not installed.
+    Failed(String),
 }
 
 /// The question before a snapshot is sent.

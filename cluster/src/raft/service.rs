@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::log_store::Loss;
-use super::rpc::{PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
-use super::spool::{INCOMING, Spool};
+use super::rpc::{Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
+use super::spool::{INCOMING, Progress, REPORT_INTERVAL, Spool};
 use super::types::Group;
 use crate::disk::Gate;
 use crate::executor::{LaneService, TaskRefusal};
@@ -32,6 +32,9 @@ use crate::wire;
 
 /// Time limit of the leader for a proposal of another node. That node sends it again, and it is applied once.
 const PROPOSAL: Duration = Duration::from_secs(5);
+
+/// An incoming snapshot is flushed after this many bytes, so that no single flush takes minutes.
+const FLUSH_BYTES: u64 = 32 << 20;
 
 /// The reason for refusals while the gate is closed.
 const NO_ROOM: &str = "the disk of this node has no room";
@@ -47,6 +50,9 @@ pub(crate) trait Serve: Send + Sync {
 
     /// Accepts a piece of a snapshot.
     async fn take_piece(&self, from: NodeId, piece: SnapshotPiece) -> Result<Bytes, TaskRefusal>;
+
+    /// What has become of a snapshot after its last piece.
+    fn installation(&self, from: NodeId, transfer: u64) -> Installation;
 }
 
 /// A group as other nodes reach it.
@@ -65,6 +71,8 @@ pub(crate) struct Service<C: Group, M: RaftStateMachine<C>, S> {
     pub(crate) hears: Arc<AtomicBool>,
     /// Each task that installs a snapshot has a clone of this.
     pub(crate) takes_in: Arc<()>,
+    /// The last snapshot that has arrived completely.
+    pub(crate) received: Mutex<Option<Received>>,
     /// Records that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
 }
@@ -74,6 +82,18 @@ pub(crate) struct Incoming {
     transfer: u64,
     file: File,
     offset: u64,
+    /// When its progress was last logged.
+    reported: Instant,
+}
+
+/// A snapshot that has arrived completely.
+#[derive(Clone)]
+pub(crate) struct Received {
+    from: NodeId,
+    transfer: u64,
+    progress: Progress,
+    /// Set when the installation has ended.
+    outcome: Arc<OnceLock<Installation>>,
 }
 
 fn failed(error: impl std::fmt::Display) -> TaskRefusal {
@@ -188,7 +208,7 @@ where
             known.iter().for_each(|known| forget(known.transfer));
             return Err(failed(NO_ROOM));
         }
-        let incoming = match known {
+        let mut incoming = match known {
             Some(incoming) if incoming.transfer == transfer && incoming.offset == offset => incoming,
             other => {
                 other.iter().for_each(|other| forget(other.transfer));
@@ -197,15 +217,18 @@ where
                     return Err(failed("the pieces of the snapshot are out of order"));
                 }
                 let file = File::create(path(transfer)).map_err(failed)?;
-                Incoming { transfer, file, offset: 0 }
+                Incoming { transfer, file, offset: 0, reported: Instant::now() }
             }
         };
+        if incoming.reported.elapsed() >= REPORT_INTERVAL {
+            incoming.reported = Instant::now();
+            tracing::info!(group = C::NAME, bytes = offset, "a snapshot is being received");
+        }
         let is_last = last.is_some();
         let written = tokio::task::spawn_blocking(move || {
-            let mut incoming = incoming;
             incoming.file.write_all(&bytes)?;
             incoming.offset += bytes.len() as u64;
-            if is_last {
+            if is_last || incoming.offset / FLUSH_BYTES > offset / FLUSH_BYTES {
                 incoming.file.sync_all()?;
             }
             io::Result::Ok(incoming)
@@ -218,21 +241,41 @@ where
             }
             return Ok(Bytes::new());
         };
+        let total = incoming.offset;
         drop(incoming);
         let (vote, meta): (VoteOf<C>, SnapshotMetaOf<C>) =
             wire::decode(&last).map_err(|error| TaskRefusal::Malformed(error.to_string()))?;
-        tracing::info!(group = C::NAME, from = %from, "snapshot received");
-        let snapshot = self.spool.read(path(transfer)).await.map_err(failed)?;
-        let snapshot = SnapshotOf::<C, S::Data> { meta, snapshot };
+        tracing::info!(group = C::NAME, from = %from, total, "snapshot received");
+        let received = Received { from, transfer, progress: Progress::default(), outcome: Arc::default() };
+        *self.received.lock() = Some(received.clone());
         // The installation continues even if nobody waits for it any more.
         let taking = Arc::clone(&self.takes_in);
-        let raft = self.raft.clone();
-        let taken = tokio::spawn(async move {
+        let (raft, spool, file) = (self.raft.clone(), self.spool.clone(), path(transfer));
+        let Received { progress, outcome, .. } = received;
+        let install = async move {
             let _taking = taking;
-            raft.install_full_snapshot(vote, snapshot).await
+            let snapshot = spool.read(file, progress).await.map_err(|error| error.to_string())?;
+            let snapshot = SnapshotOf::<C, S::Data> { meta, snapshot };
+            let reply =
+                raft.install_full_snapshot(vote, snapshot).await.map_err(|error| error.to_string())?;
+            wire::encode(&reply).map(Bytes::from).map_err(|error| error.to_string())
+        };
+        let taken = tokio::spawn(async move {
+            let reply: Result<Bytes, String> = install.await;
+            outcome.get_or_init(|| reply.clone().map_or_else(Installation::Failed, Installation::Done));
+            reply
         });
-        let reply = self.with_room(taken).await?.map_err(failed)?;
-        encoded(&reply)
+        self.with_room(taken).await?.map_err(failed)
+    }
+
+    fn installation(&self, from: NodeId, transfer: u64) -> Installation {
+        match &*self.received.lock() {
+            Some(received) if (received.from, received.transfer) == (from, transfer) => {
+                let running = || Installation::Running(received.progress.load(Ordering::Relaxed));
+                received.outcome.get().map_or_else(running, Installation::clone)
+            }
+            _ => Installation::Unknown,
+        }
     }
 }
 
@@ -254,7 +297,8 @@ impl LaneService for Groups {
                 let request =
                     wire::decode(&request).map_err(|error| TaskRefusal::Malformed(error.to_string()))?;
                 let (SnapshotRequest::Ask(SnapshotAsk { group, .. })
-                | SnapshotRequest::Piece(SnapshotPiece { group, .. })) = &request;
+                | SnapshotRequest::Piece(SnapshotPiece { group, .. })
+                | SnapshotRequest::Installation { group, .. }) = &request;
                 let group = match group.as_str() {
                     "routes" => &self.routes,
                     "store" => &self.store,
@@ -265,6 +309,9 @@ impl LaneService for Groups {
                         group.would_take(bytes).await.map(|()| Bytes::new())
                     }
                     SnapshotRequest::Piece(piece) => group.take_piece(from, piece).await,
+                    SnapshotRequest::Installation { transfer, .. } => {
+                        encoded(&group.installation(from, transfer))
+                    }
                 }
             }
             _ => self.members.answer(from, lane, request).await,

@@ -36,10 +36,11 @@ pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable)
     frame(out, meta)?;
     frame(out, table.nodes())?;
     frame(out, table.answered())?;
-    let mut routes: Vec<_> = table.routes().collect();
-    routes.sort_unstable_by_key(|(_, route)| route.index);
+    // The index is copied, so that sorting does not read the routes again.
+    let mut routes: Vec<_> = table.routes().map(|session| (session.1.index, session)).collect();
+    routes.sort_unstable_by_key(|(index, _)| *index);
     for part in routes.chunks(PART) {
-        frame(out, &part)?;
+        frame(out, &part.iter().map(|(_, session)| session).collect::<Vec<_>>())?;
     }
     frame(out, &[(); 0].as_slice())?;
     if has_roster { frame(out, table.roster()) } else { Ok(()) }
@@ -58,20 +59,19 @@ pub fn read(input: &mut impl Read) -> io::Result<(RouteSnapshotMeta, RouteTable)
     let meta = unframe(input)?;
     let nodes = unframe(input)?;
     let answered = unframe(input)?;
-    let mut routes: Vec<(FullJid, Route)> = Vec::new();
-    loop {
-        let part: Vec<_> = unframe(input)?;
-        if part.is_empty() {
-            break;
-        }
-        routes.extend(part);
-    }
+    // Part by part, so that the routes are not in memory twice.
+    let mut failure = None;
+    let parts = std::iter::from_fn(|| {
+        let part = unframe::<Vec<(FullJid, Route)>>(input).map_err(|error| failure = Some(error));
+        part.ok().filter(|part| !part.is_empty())
+    });
+    let mut table = RouteTable::restore(nodes, answered, parts.flatten())
+        .map_err(|jid| invalid(format!("{jid} is there twice")))?;
+    failure.map_or(Ok(()), Err)?;
     let roster = if version == [VERSION] { unframe(input)? } else { Roster::default() };
     if input.read(&mut version)? > 0 {
         return Err(invalid("bytes are left over".to_owned()));
     }
-    let mut table = RouteTable::restore(nodes, answered, routes)
-        .map_err(|jid| invalid(format!("{jid} is there twice")))?;
     table.roster = roster;
     Ok((meta, table))
 }

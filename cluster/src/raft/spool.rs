@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use openraft::RaftTypeConfig;
@@ -21,11 +22,31 @@ pub(crate) const OUTGOING: &str = "snapshot-to-";
 /// Number of bytes between two checks of the disk space.
 const LOOK: u64 = 8 << 20;
 
+/// Interval between two lines in the log about a snapshot in progress.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Counts the bytes of a snapshot that a step is done with.
+pub type Progress = Arc<AtomicU64>;
+
+/// Runs a step of a snapshot, and calls `report` every [`REPORT_INTERVAL`] until it is done.
+pub(crate) async fn with_reports<F: Future>(step: F, report: impl Fn()) -> F::Output {
+    let mut step = Box::pin(step);
+    loop {
+        match tokio::time::timeout(REPORT_INTERVAL, &mut step).await {
+            Ok(output) => return output,
+            Err(_) => report(),
+        }
+    }
+}
+
 /// Writes a group's snapshots to files and reads them.
 #[async_trait]
 pub trait Spool<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
     /// The data of a snapshot in the group's state machine.
     type Data: Send + Sync + 'static;
+
+    /// The name of the file in the group's directory that taking a snapshot writes; `None` if it writes none.
+    const FILE: Option<&'static str>;
 
     /// Writes a snapshot to `file`. It may be later than the given one, so its metadata is returned.
     ///
@@ -37,11 +58,12 @@ pub trait Spool<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
         file: SpoolFile,
     ) -> io::Result<(SnapshotMetaOf<C>, SpoolFile)>;
 
-    /// Reads a received file. The file belongs to the returned value from now on.
+    /// Reads a received file. The file belongs to the returned value from now on. An installation that can take long
+    /// counts its bytes in `progress`.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] for a file that is no snapshot.
-    async fn read(&self, file: PathBuf) -> io::Result<Self::Data>;
+    async fn read(&self, file: PathBuf, progress: Progress) -> io::Result<Self::Data>;
 }
 
 /// The file of an outgoing snapshot. It is deleted when this value is dropped, and leaves the disk space free that

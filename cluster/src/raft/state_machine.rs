@@ -8,6 +8,7 @@ use std::io::{self, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use althing_proto::jid::{BareJid, FullJid};
 use async_trait::async_trait;
@@ -20,15 +21,20 @@ use tokio::sync::{mpsc, watch};
 
 use super::answers::{OwnAnswers, TellsAnswers};
 use super::snapshot::{self, RouteSnapshotMeta};
-use super::spool::{Spool, SpoolFile};
+use super::spool::{Progress, Spool, SpoolFile};
 use super::types::RouteGroup;
 use crate::disk::Gate;
 use crate::node_id::NodeId;
-use crate::routes::{AppliedBatch, Ended, NodeState, Roster, Route, RouteEvent, RouteReplies, RouteTable};
+use crate::routes::{
+    AppliedBatch, Ended, NodeState, Roster, Route, RouteBatch, RouteEvent, RouteReplies, RouteTable,
+};
 
 /// The file of the last snapshot, and the file that is being written.
 const FILE: &str = "routes.snapshot";
 const UNFINISHED_FILE: &str = "routes.snapshot.new";
+
+/// An entry that ends more sessions than this is applied to a copy of the table, so that readers do not wait for it.
+const MAX_ENDED_UNDER_LOCK: usize = 2_000;
 
 /// The route table of this node, with all entries that it has applied. Cheap to clone.
 #[derive(Clone)]
@@ -36,6 +42,16 @@ pub struct AppliedRoutes {
     state: Arc<RwLock<Applied>>,
     index: watch::Receiver<u64>,
     losses: Arc<AtomicU64>,
+}
+
+/// A snapshot of the route table.
+#[derive(Clone)]
+pub enum RouteSnapshot {
+    /// The table of this node at the time when the snapshot is sent, which is as good as an earlier one. Keeping a
+    /// copy instead would take up to twice the memory.
+    Own(AppliedRoutes),
+    /// A table that was just written, read or received.
+    Table(Box<RouteTable>),
 }
 
 #[derive(Clone, Default)]
@@ -170,6 +186,9 @@ pub struct RouteStateMachine {
     /// the table. The size of the table limits its content.
     events: Option<(mpsc::UnboundedSender<RouteEvent>, Arc<AtomicUsize>)>,
     answers: Option<OwnAnswers<RouteReplies>>,
+    /// The table of the file, until it is installed.
+    unread: Option<RouteTable>,
+    longest_lock: Duration,
 }
 
 impl RouteStateMachine {
@@ -178,14 +197,16 @@ impl RouteStateMachine {
     /// # Errors
     /// An error of the file system; [`io::ErrorKind::InvalidData`] for a damaged snapshot.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        let snapshots = Arc::new(Snapshots::open(dir)?);
+        let (snapshots, unread) = Snapshots::open(dir)?;
         Ok(RouteStateMachine {
             state: Arc::default(),
             index: watch::Sender::new(0),
             losses: Arc::default(),
-            snapshots,
+            snapshots: Arc::new(snapshots),
             events: None,
             answers: None,
+            unread,
+            longest_lock: Duration::ZERO,
         })
     }
 
@@ -228,23 +249,65 @@ impl RouteStateMachine {
 }
 
 impl RouteStateMachine {
-    /// The events of the entries that a snapshot replaces, as far as the two tables show them. Sessions that are
-    /// missing in the new table have ended.
-    fn skipped(&self, before: &RouteTable, index: u64) -> Vec<RouteEvent> {
-        let state = self.state.read();
-        let mut ended: BTreeMap<NodeId, Vec<(FullJid, Route)>> = BTreeMap::new();
-        let mut events = Vec::new();
-        for (jid, route) in before.routes() {
-            match state.table.locate(jid) {
-                Some(now) if now.index == route.index => {}
-                Some(_) => events.push(RouteEvent::Displaced { jid: jid.clone(), route: *route }),
-                None => ended.entry(route.node).or_default().push((jid.clone(), *route)),
-            }
-        }
-        let ended = ended.into_iter().map(|(node, sessions)| Ended { index, node, sessions });
-        events.extend(ended.map(RouteEvent::Ended));
-        events
+    /// The longest time for which readers of the table were locked out, since the last call.
+    pub fn take_longest_lock(&mut self) -> Duration {
+        std::mem::take(&mut self.longest_lock)
     }
+
+    /// Changes the state under its lock.
+    fn change<T>(&mut self, change: impl FnOnce(&mut Applied) -> T) -> T {
+        let mut state = self.state.write();
+        let locked = Instant::now();
+        let result = change(&mut state);
+        self.longest_lock = self.longest_lock.max(locked.elapsed());
+        result
+    }
+
+    /// Replaces the state. Freeing a large table takes long, so another thread does that.
+    fn replace(&mut self, now: Applied) {
+        let before = self.change(|state| std::mem::replace(state, now));
+        tokio::task::spawn_blocking(move || drop(before));
+    }
+
+    /// Applies the batch of an entry. Readers see all of its changes or none.
+    async fn apply_batch(&mut self, id: LogIdOf<RouteGroup>, batch: RouteBatch) -> io::Result<AppliedBatch> {
+        let ending: usize = batch.nodes().map(|node| self.state.read().table.sessions_on(node)).sum();
+        let apply = move |state: &mut Applied| {
+            state.last = Some(id);
+            state.table.apply_batch(id.index, batch)
+        };
+        if ending <= MAX_ENDED_UNDER_LOCK {
+            return Ok(self.change(apply));
+        }
+        // Only this machine changes the state, so the copy misses nothing.
+        let mut copy = self.state.read().clone();
+        let changed = tokio::task::spawn_blocking(move || (apply(&mut copy), copy));
+        let (applied, copy) = changed.await.map_err(io::Error::other)?;
+        self.replace(copy);
+        Ok(applied)
+    }
+}
+
+/// The events of the entries that a snapshot replaces, as far as the two tables show them. Sessions that are missing in
+/// the new table have ended, and a node whose state has changed may have crashed.
+fn skipped(before: &RouteTable, now: &RouteTable, index: u64) -> Vec<RouteEvent> {
+    let changed = now.nodes().iter().filter(|(node, state)| before.node(**node) != Some(**state));
+    let mut ended: BTreeMap<NodeId, Vec<(FullJid, Route)>> = BTreeMap::new();
+    // A node that starts has no sessions that could have missed something.
+    if !before.nodes().is_empty() {
+        ended.extend(changed.map(|(node, _)| (*node, Vec::new())));
+    }
+    let mut events = Vec::new();
+    for (jid, route) in before.routes() {
+        match now.locate(jid) {
+            Some(now) if now.index == route.index => {}
+            Some(_) => events.push(RouteEvent::Displaced { jid: jid.clone(), route: *route }),
+            None => ended.entry(route.node).or_default().push((jid.clone(), *route)),
+        }
+    }
+    let ended = ended.into_iter().map(|(node, sessions)| Ended { index, node, sessions, is_orderly: false });
+    events.extend(ended.map(RouteEvent::Ended));
+    events
 }
 
 impl TellsAnswers<RouteReplies> for RouteStateMachine {
@@ -254,7 +317,7 @@ impl TellsAnswers<RouteReplies> for RouteStateMachine {
 }
 
 impl RaftStateMachine<RouteGroup> for RouteStateMachine {
-    type SnapshotData = RouteTable;
+    type SnapshotData = RouteSnapshot;
     type SnapshotBuilder = RouteSnapshotBuilder;
 
     async fn applied_state(
@@ -271,20 +334,18 @@ impl RaftStateMachine<RouteGroup> for RouteStateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             let id = entry.log_id;
             let mut origin = None;
-            let AppliedBatch { replies, events } = {
-                let mut state = self.state.write();
-                state.last = Some(id);
-                match entry.payload {
-                    EntryPayload::Blank => AppliedBatch::default(),
-                    EntryPayload::Normal(batch) => {
-                        origin = batch.origin();
-                        state.table.apply_batch(id.index, batch)
-                    }
-                    EntryPayload::Membership(membership) => {
-                        state.membership = StoredMembershipOf::<RouteGroup>::new(Some(id), membership);
-                        AppliedBatch::default()
-                    }
+            let AppliedBatch { replies, events } = match entry.payload {
+                EntryPayload::Normal(batch) => {
+                    origin = batch.origin();
+                    self.apply_batch(id, batch).await?
                 }
+                other => self.change(|state| {
+                    state.last = Some(id);
+                    if let EntryPayload::Membership(membership) = other {
+                        state.membership = StoredMembershipOf::<RouteGroup>::new(Some(id), membership);
+                    }
+                    AppliedBatch::default()
+                }),
             };
             // Queue the events first, so that a task that waits for the index can rely on them.
             self.tell(events);
@@ -303,19 +364,33 @@ impl RaftStateMachine<RouteGroup> for RouteStateMachine {
         RouteSnapshotBuilder { frozen: self.state.read().clone(), snapshots: self.snapshots.clone() }
     }
 
-    async fn install_snapshot(&mut self, meta: &RouteSnapshotMeta, table: RouteTable) -> io::Result<()> {
-        self.snapshots.store(meta.clone(), table.clone()).await?;
+    async fn install_snapshot(
+        &mut self,
+        meta: &RouteSnapshotMeta,
+        snapshot: RouteSnapshot,
+    ) -> io::Result<()> {
+        let RouteSnapshot::Table(table) = snapshot else {
+            return Err(io::Error::other("a snapshot of the routes was not received"));
+        };
+        self.unread = None;
+        self.snapshots.store(meta.clone(), RouteTable::clone(&table)).await?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let now = Applied { last: meta.last_log_id, membership: meta.last_membership.clone(), table };
-        let before = std::mem::replace(&mut *self.state.write(), now);
-        let lost = self.skipped(&before.table, index);
+        let before = self.state.read().table.clone();
+        let compared = tokio::task::spawn_blocking(move || (skipped(&before, &table, index), *table));
+        let (lost, table) = compared.await.map_err(io::Error::other)?;
+        self.replace(Applied { last: meta.last_log_id, membership: meta.last_membership.clone(), table });
         self.tell(lost);
         self.index.send_replace(index);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<RouteGroup, RouteTable>>> {
-        Ok(self.snapshots.current.lock().clone())
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<RouteGroup, RouteSnapshot>>> {
+        let snapshot = match &self.unread {
+            Some(table) => RouteSnapshot::Table(Box::new(table.clone())),
+            None => RouteSnapshot::Own(self.routes()),
+        };
+        let meta = self.snapshots.current.lock().clone();
+        Ok(meta.map(|meta| SnapshotOf::<RouteGroup, RouteSnapshot> { meta, snapshot }))
     }
 }
 
@@ -326,20 +401,20 @@ pub struct RouteSnapshotBuilder {
 }
 
 impl RaftSnapshotBuilder<RouteGroup> for RouteSnapshotBuilder {
-    type SnapshotData = RouteTable;
+    type SnapshotData = RouteSnapshot;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<RouteGroup, RouteTable>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<RouteGroup, RouteSnapshot>> {
         let Applied { last, membership, table } = self.frozen.clone();
         let meta = RouteSnapshotMeta { last_log_id: last, last_membership: membership };
         self.snapshots.store(meta.clone(), table.clone()).await?;
-        Ok(SnapshotOf::<RouteGroup, RouteTable> { meta, snapshot: table })
+        Ok(SnapshotOf::<RouteGroup, RouteSnapshot> { meta, snapshot: RouteSnapshot::Table(Box::new(table)) })
     }
 }
 
-/// The last snapshot, in memory and in its file.
+/// The file of the last snapshot.
 struct Snapshots {
     dir: PathBuf,
-    current: Mutex<Option<SnapshotOf<RouteGroup, RouteTable>>>,
+    current: Mutex<Option<RouteSnapshotMeta>>,
     /// Held while the file is written.
     writing: Mutex<()>,
     /// Closed while the disk has too little space for a snapshot.
@@ -347,21 +422,15 @@ struct Snapshots {
 }
 
 impl Snapshots {
-    fn open(dir: &Path) -> io::Result<Self> {
-        let current = match File::open(dir.join(FILE)) {
-            Ok(file) => {
-                let (meta, snapshot) = snapshot::read(&mut BufReader::new(file))?;
-                Some(SnapshotOf::<RouteGroup, RouteTable> { meta, snapshot })
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+    /// Also returns the table in the file.
+    fn open(dir: &Path) -> io::Result<(Self, Option<RouteTable>)> {
+        let (current, table) = match File::open(dir.join(FILE)) {
+            Ok(file) => Some(snapshot::read(&mut BufReader::new(file))?).unzip(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (None, None),
             Err(error) => return Err(error),
         };
-        Ok(Snapshots {
-            dir: dir.to_owned(),
-            current: Mutex::new(current),
-            writing: Mutex::new(()),
-            gate: Mutex::default(),
-        })
+        let (dir, current) = (dir.to_owned(), Mutex::new(current));
+        Ok((Snapshots { dir, current, writing: Mutex::new(()), gate: Mutex::default() }, table))
     }
 
     /// Writes a snapshot to disk and makes it the current one, unless there is a later one.
@@ -371,12 +440,12 @@ impl Snapshots {
         let own = self.clone();
         let stored = tokio::task::spawn_blocking(move || {
             let _writing = own.writing.lock();
-            let covered = own.current.lock().as_ref().and_then(|current| current.meta.last_log_id);
+            let covered = own.current.lock().as_ref().and_then(|current| current.last_log_id);
             if covered.is_some() && covered >= meta.last_log_id {
                 return Ok(());
             }
             own.write(&meta, &table)?;
-            *own.current.lock() = Some(SnapshotOf::<RouteGroup, RouteTable> { meta, snapshot: table });
+            *own.current.lock() = Some(meta);
             Ok(())
         });
         stored.await.map_err(io::Error::other)?
@@ -400,26 +469,35 @@ pub struct RouteSpool;
 
 #[async_trait]
 impl Spool<RouteGroup> for RouteSpool {
-    type Data = RouteTable;
+    type Data = RouteSnapshot;
+
+    const FILE: Option<&'static str> = Some(FILE);
 
     async fn write(
         &self,
-        snapshot: SnapshotOf<RouteGroup, RouteTable>,
+        snapshot: SnapshotOf<RouteGroup, RouteSnapshot>,
         file: SpoolFile,
     ) -> io::Result<(RouteSnapshotMeta, SpoolFile)> {
+        let (meta, table) = match snapshot.snapshot {
+            RouteSnapshot::Table(table) => (snapshot.meta, *table),
+            RouteSnapshot::Own(routes) => {
+                let Applied { last, membership, table } = routes.state.read().clone();
+                (RouteSnapshotMeta { last_log_id: last, last_membership: membership }, table)
+            }
+        };
         let written = tokio::task::spawn_blocking(move || {
             let mut out = BufWriter::new(file);
-            snapshot::write(&mut out, &snapshot.meta, &snapshot.snapshot)?;
-            Ok((snapshot.meta, out.into_inner()?))
+            snapshot::write(&mut out, &meta, &table)?;
+            Ok((meta, out.into_inner()?))
         });
         written.await.map_err(io::Error::other)?
     }
 
-    async fn read(&self, path: PathBuf) -> io::Result<RouteTable> {
+    async fn read(&self, path: PathBuf, _: Progress) -> io::Result<RouteSnapshot> {
         let read = tokio::task::spawn_blocking(move || {
             let (_, table) = snapshot::read(&mut BufReader::new(File::open(&path)?))?;
             std::fs::remove_file(path)?;
-            Ok(table)
+            Ok(RouteSnapshot::Table(Box::new(table)))
         });
         read.await.map_err(io::Error::other)?
     }

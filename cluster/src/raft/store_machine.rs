@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::answers::{OwnAnswers, TellsAnswers};
-use super::spool::{Spool, SpoolFile};
-use super::types::{StoreBatch, StoreGroup, StoreReplies};
+use super::spool::{Progress, Spool, SpoolFile, with_reports};
+use super::types::{Group as _, StoreBatch, StoreGroup, StoreReplies};
 use crate::origin::{Answered, Origin, Seen};
 use crate::store_log::Replica;
 use crate::wire;
@@ -48,8 +49,8 @@ type Meta = SnapshotMetaOf<StoreGroup>;
 pub enum StoreSnapshot {
     /// The rows of this node at the time when the snapshot is sent.
     Own,
-    /// A file that the leader has sent.
-    Received(PathBuf),
+    /// A file that the leader has sent, and the counter for its installation.
+    Received(PathBuf, Progress),
 }
 
 /// The state machine of the group `store`.
@@ -75,7 +76,7 @@ impl StoreMachine {
     pub async fn open(replica: Arc<dyn Replica>, dir: &Path) -> io::Result<Self> {
         let received = dir.join(FILE);
         if replica.mark().await?.is_none() && received.exists() {
-            take_in(&*replica, &received).await?;
+            take_in(&*replica, &received, &Progress::default()).await?;
         }
         let mark: Mark = match replica.mark().await? {
             Some(bytes) => wire::decode(&bytes).map_err(invalid)?,
@@ -170,14 +171,14 @@ impl RaftStateMachine<StoreGroup> for StoreMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: StoreSnapshot) -> io::Result<()> {
-        let StoreSnapshot::Received(file) = snapshot else {
+        let StoreSnapshot::Received(file, progress) = snapshot else {
             return Err(invalid("it was not received"));
         };
         // From now on, a restart after a crash finds the file and installs it.
         let kept = self.dir.join(FILE);
         std::fs::rename(&file, &kept)?;
         File::open(&self.dir)?.sync_all()?;
-        take_in(&*self.replica, &kept).await?;
+        take_in(&*self.replica, &kept, &progress).await?;
         let mark = self.replica.mark().await?.ok_or_else(|| invalid("it has no mark"))?;
         self.mark = wire::decode(&mark).map_err(invalid)?;
         if self.mark.last != meta.last_log_id {
@@ -238,6 +239,8 @@ pub struct StoreSpool(pub Arc<dyn Replica>);
 impl Spool<StoreGroup> for StoreSpool {
     type Data = StoreSnapshot;
 
+    const FILE: Option<&'static str> = None;
+
     /// Writes the present rows. They may be later than the snapshot that openraft knows, but never earlier.
     async fn write(
         &self,
@@ -259,13 +262,24 @@ impl Spool<StoreGroup> for StoreSpool {
         Ok((Meta { last_log_id: mark.last, last_membership: mark.membership }, file))
     }
 
-    async fn read(&self, file: PathBuf) -> io::Result<StoreSnapshot> {
-        Ok(StoreSnapshot::Received(file))
+    async fn read(&self, file: PathBuf, progress: Progress) -> io::Result<StoreSnapshot> {
+        Ok(StoreSnapshot::Received(file, progress))
     }
 }
 
 /// Replaces the rows of `replica` by those in the file, then deletes the file.
-async fn take_in(replica: &dyn Replica, path: &Path) -> io::Result<()> {
+async fn take_in(replica: &dyn Replica, path: &Path, progress: &Progress) -> io::Result<()> {
+    let (group, total) = (StoreGroup::NAME, std::fs::metadata(path)?.len());
+    let report = || {
+        let bytes = progress.load(Ordering::Relaxed);
+        tracing::info!(group, bytes, total, "a snapshot is being installed");
+    };
+    with_reports(replace_rows(replica, path, progress), report).await?;
+    tracing::info!(group, total, "snapshot installed");
+    std::fs::remove_file(path)
+}
+
+async fn replace_rows(replica: &dyn Replica, path: &Path, progress: &Progress) -> io::Result<()> {
     let mut input = BufReader::new(File::open(path)?);
     let mark = unframe(&mut input)?.ok_or_else(|| invalid("it has no mark"))?;
     let mut rows = replica.replace_rows().await?;
@@ -273,13 +287,11 @@ async fn take_in(replica: &dyn Replica, path: &Path) -> io::Result<()> {
         let read = tokio::task::spawn_blocking(move || unframe(&mut input).map(|part| (input, part)));
         let part;
         (input, part) = read.await.map_err(io::Error::other)??;
-        match part {
-            Some(part) => rows.write(part).await?,
-            None => break,
-        }
+        let Some(part) = part else { return rows.finish(mark).await };
+        let bytes = part.len() as u64;
+        rows.write(part).await?;
+        progress.fetch_add(bytes, Ordering::Relaxed);
     }
-    rows.finish(mark).await?;
-    std::fs::remove_file(path)
 }
 
 /// Writes a part after its length, a big-endian u32. An empty part marks the end.

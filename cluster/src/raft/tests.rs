@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use super::fatal;
 use super::group::{GroupHandle, GroupParts, GroupTimes};
 use super::service::{Groups, Late};
-use super::state_machine::RouteSpool;
+use super::state_machine::{RouteEvents, RouteSpool};
 use super::{
     LogOptions, LogStore, Member, ProposeError, RaftRoutes, RouteGroup, RouteStateMachine, StoreGroup,
     StoreMachine, StoreSpool,
@@ -31,20 +31,27 @@ use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, LinkTls, Links};
 use crate::node_id::{Incarnation, NodeId};
 use crate::routes::command::NodeUp;
-use crate::routes::{RouteReply, Routes};
+use crate::routes::{RouteBatch, RouteReply, Routes};
 use crate::store_log::{Replica, RowReader, RowWriter, Seal};
 use crate::task::{ClusterTask, TaskReply};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
+mod events;
 mod full;
 mod seats;
 mod snapshots;
 
 /// A store in memory. Each command is a row, and its reply is the number of rows. The command `break` makes the disk
 /// fail. The other fields are the number of times that all rows were read, and a gate that must be open for writing.
+/// The last is the time that each row of a snapshot takes to install.
 #[derive(Default, Clone)]
-struct Rows(Arc<Mutex<(Vec<Bytes>, Option<Bytes>)>>, Arc<AtomicUsize>, Arc<OnceLock<Gate>>);
+struct Rows(
+    Arc<Mutex<(Vec<Bytes>, Option<Bytes>)>>,
+    Arc<AtomicUsize>,
+    Arc<OnceLock<Gate>>,
+    Arc<Mutex<Duration>>,
+);
 
 #[async_trait]
 impl Replica for Rows {
@@ -103,6 +110,8 @@ struct Writer(Rows);
 #[async_trait]
 impl RowWriter for Writer {
     async fn write(&mut self, row: Bytes) -> std::io::Result<()> {
+        let delay = *self.0.3.lock();
+        tokio::time::sleep(delay).await;
         self.0.0.lock().0.push(row);
         Ok(())
     }
@@ -137,6 +146,7 @@ struct Node {
     routes: RaftRoutes,
     route_group: GroupHandle<RouteGroup, RouteStateMachine>,
     store_group: GroupHandle<StoreGroup, StoreMachine>,
+    events: tokio::sync::Mutex<RouteEvents>,
     rows: Rows,
     /// The disk of the store group.
     disk: Arc<TestDisk>,
@@ -185,7 +195,8 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
     let times = GroupTimes { heartbeat: Duration::from_millis(50), election: Duration::from_millis(300) };
     let dirs = ["routes", "store"].map(|name| dir.join(name));
     dirs.iter().for_each(|dir| std::fs::create_dir_all(dir).unwrap());
-    let machine = RouteStateMachine::open(&dirs[0]).unwrap();
+    let mut machine = RouteStateMachine::open(&dirs[0]).unwrap();
+    let events = machine.events().into();
     let table = machine.routes();
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
@@ -223,7 +234,7 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
     late.set(Groups { routes: route_service, store: store_service, members: Arc::new(Nothing) });
     let routes =
         RaftRoutes::new(links.clone(), table, route_group.proposer.clone(), route_group.barrier.clone());
-    Node { id, member, links, routes, route_group, store_group, rows, disk }
+    Node { id, member, links, routes, route_group, store_group, events, rows, disk }
 }
 
 /// Starts nodes 1 to 3, which are up and voters of both groups.

@@ -106,6 +106,15 @@ pub struct NodeDown {
     pub incarnation: Incarnation,
 }
 
+/// Fields of [`RouteCommand::NodeLeft`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeLeft {
+    /// The node.
+    pub node: NodeId,
+    /// The incarnation that is over, together with all earlier ones.
+    pub incarnation: Incarnation,
+}
+
 /// Defines the enum, its tags and its encoding from one table.
 macro_rules! commands {
     ($($(#[$doc:meta])* $tag:literal $name:ident, since $since:literal;)*) => {
@@ -193,9 +202,22 @@ commands! {
     8 NodeDown, since 1;
     /// The [`Roster`](super::Roster) changes. Reply: [`RouteReply::Changed`].
     9 Amend, since 4;
+    /// As `NodeDown`, from a node that stops in order: the other nodes have executed all its tasks.
+    10 NodeLeft, since 4;
 }
 
 impl RouteCommand {
+    /// The node whose state the command changes, if any.
+    #[must_use]
+    pub const fn changed_node(&self) -> Option<NodeId> {
+        match self {
+            RouteCommand::NodeUp(NodeUp { node, .. })
+            | RouteCommand::NodeDown(NodeDown { node, .. })
+            | RouteCommand::NodeLeft(NodeLeft { node, .. }) => Some(*node),
+            _ => None,
+        }
+    }
+
     /// The full JID that the command changes, if any.
     #[must_use]
     pub const fn jid(&self) -> Option<&FullJid> {
@@ -207,6 +229,7 @@ impl RouteCommand {
             | RouteCommand::Move(Move { jid, .. })
             | RouteCommand::Expire(Expire { jid, .. }) => Some(jid),
             RouteCommand::NodeUp(_) | RouteCommand::NodeDown(_) | RouteCommand::Amend(_) => None,
+            RouteCommand::NodeLeft(_) => None,
         }
     }
 }
@@ -256,6 +279,11 @@ impl RouteBatch {
     #[must_use]
     pub fn origin(&self) -> Option<Origin> {
         self.origin
+    }
+
+    /// The nodes whose state the commands change.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.commands.iter().filter_map(RouteCommand::changed_node)
     }
 
     /// The commands, in order.
@@ -347,6 +375,7 @@ mod tests {
             ("05056a40642f72070502", Move { jid: jid.clone(), index, node, incarnation }.into()),
             ("06056a40642f720709", Expire { jid, index, until: 9 }.into()),
             ("070502", NodeUp { node, incarnation }.into()),
+            ("0a0502", NodeLeft { node, incarnation }.into()),
             ("080502", NodeDown { node, incarnation }.into()),
             ("090305", Amend::Retire(node).into()),
         ]

@@ -8,6 +8,7 @@ pub mod batch;
 pub mod command;
 pub mod local;
 pub mod roster;
+mod shard;
 pub mod table;
 
 use async_trait::async_trait;
@@ -154,4 +155,7 @@ pub struct Ended {
     pub node: NodeId,
     /// The sessions, in the order of their binds.
     pub sessions: Vec<(FullJid, Route)>,
+    /// Whether the node is known to have left nothing undone: it has stopped in order, or it starts for the first time
+    /// or after such a stop. Otherwise it may have stored messages without notifying their receivers.
+    pub is_orderly: bool,
 }

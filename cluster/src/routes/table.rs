@@ -1,24 +1,24 @@
 //! PURE: the route table. Nodes that apply the same commands in the same order have the same table.
 
-use std::collections::hash_map::{HashMap, RandomState};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use althing_proto::jid::{BareJid, FullJid};
 
 use super::command::{
-    Bind, Detach, Expire, MAX_BATCH, Millis, Move, NodeDown, NodeUp, Priority, RouteCommand, RouteReplies,
-    RouteReply, Unbind,
+    Bind, Detach, Expire, MAX_BATCH, Millis, Move, NodeDown, NodeLeft, NodeUp, Priority, RouteCommand,
+    RouteReplies, RouteReply, Unbind,
 };
 use super::roster::Roster;
+use super::shard::{Key, Shard, account_of};
 use crate::node_id::{Incarnation, NodeId};
 use crate::origin::Answered;
 
 /// Number of shards of the table. A clone shares each shard with the table until one of them changes it. With this many
-/// shards, copying one of them takes a fraction of a millisecond, even if there are a million sessions.
-const SHARDS: usize = 1_024;
+/// shards, copying one of them takes microseconds, even if there are millions of sessions.
+const SHARDS: usize = 4_096;
 
 /// The position in the log of the bind that began a session. It identifies the session for ever, and is higher for a
 /// later bind.
@@ -82,10 +82,6 @@ impl NodeState {
     }
 }
 
-/// The accounts of one shard, by bare JID. The key is a string, so that a lookup by full JID needs no allocation. An
-/// account has few sessions, in the order of their binds, so a search is faster than a second map.
-type Shard = HashMap<Box<str>, Vec<(FullJid, Route)>>;
-
 /// All routes. A full JID has at most one.
 ///
 /// A clone does not change when the table does. It costs the same for any number of sessions, because both share the
@@ -97,7 +93,10 @@ pub struct RouteTable {
     hasher: RandomState,
     nodes: BTreeMap<NodeId, NodeState>,
     pub(super) answered: Answered<RouteReplies>,
-    sessions: usize,
+    /// The number of sessions of each node that has any.
+    sessions: BTreeMap<NodeId, usize>,
+    /// The nodes that are down after an orderly stop. Snapshots omit this, which only costs a check of the store.
+    pub(super) left: BTreeSet<NodeId>,
     pub(crate) roster: Roster,
 }
 
@@ -108,7 +107,8 @@ impl Default for RouteTable {
             hasher: RandomState::new(),
             nodes: BTreeMap::new(),
             answered: Answered::default(),
-            sessions: 0,
+            sessions: BTreeMap::new(),
+            left: BTreeSet::new(),
             roster: Roster::default(),
         }
     }
@@ -171,7 +171,8 @@ impl RouteTable {
                     RouteReply::Ended(self.end(node))
                 }
             },
-            RouteCommand::NodeDown(NodeDown { node, incarnation }) => match self.nodes.get(&node) {
+            RouteCommand::NodeDown(NodeDown { node, incarnation })
+            | RouteCommand::NodeLeft(NodeLeft { node, incarnation }) => match self.nodes.get(&node) {
                 Some(NodeState::Down(down)) if *down >= incarnation => RouteReply::Stale,
                 Some(NodeState::Up(up)) if *up > incarnation => RouteReply::Stale,
                 _ => {
@@ -196,76 +197,66 @@ impl RouteTable {
         self.nodes.get(&node) == Some(&NodeState::Up(incarnation))
     }
 
-    fn shard_of(&self, account: &str) -> usize {
-        (self.hasher.hash_one(account) % SHARDS as u64) as usize
+    /// The number of an account's shard, and its key there.
+    fn place_of(&self, account: &str) -> (usize, Key) {
+        let hash = self.hasher.hash_one(account);
+        ((hash % SHARDS as u64) as usize, (hash >> Key::BITS) as Key)
     }
 
     /// Adds a session that is newer than all others of its account.
     fn insert(&mut self, jid: FullJid, route: Route) {
-        let account = account_of(&jid);
-        let shard = Arc::make_mut(&mut self.shards[self.shard_of(account)]);
-        self.sessions += usize::from(is_session(&jid));
-        shard.entry(account.into()).or_default().push((jid, route));
+        let (shard, key) = self.place_of(account_of(&jid));
+        if is_session(&jid) {
+            *self.sessions.entry(route.node).or_default() += 1;
+        }
+        Arc::make_mut(&mut self.shards[shard]).insert(key, jid, route);
     }
 
     /// Removes the route of `jid` if `is_meant` accepts it. Otherwise no shared shard is copied.
     fn remove(&mut self, jid: &FullJid, is_meant: impl Fn(&Route) -> bool) -> Option<Route> {
-        let found = self.locate(jid).filter(is_meant)?;
-        let account = account_of(jid);
-        let shard = Arc::make_mut(&mut self.shards[self.shard_of(account)]);
-        let sessions = shard.get_mut(account)?;
-        sessions.retain(|(full, _)| full != jid);
-        if sessions.is_empty() {
-            shard.remove(account);
-        }
-        self.sessions -= usize::from(is_session(jid));
+        let (shard, key) = self.place_of(account_of(jid));
+        let found = self.shards[shard].locate(key, jid).filter(is_meant)?;
+        Arc::make_mut(&mut self.shards[shard]).remove(key, jid);
+        self.subtract_sessions(found.node, usize::from(is_session(jid)));
         Some(found)
+    }
+
+    fn subtract_sessions(&mut self, node: NodeId, ended: usize) {
+        match self.sessions_on(node) - ended {
+            0 => self.sessions.remove(&node),
+            left => self.sessions.insert(node, left),
+        };
     }
 
     /// Changes the session with the bind `index`, if its node is up.
     fn update(&mut self, jid: &FullJid, index: BindIndex, change: impl Fn(&mut Route)) -> RouteReply {
-        let Some(found) = self.locate(jid).filter(|route| route.index == index) else {
+        let (shard, key) = self.place_of(account_of(jid));
+        let Some(found) = self.shards[shard].locate(key, jid).filter(|route| route.index == index) else {
             return RouteReply::Stale;
         };
         if !self.is_up(found.node, found.incarnation) {
             return RouteReply::Fenced;
         }
-        let account = account_of(jid);
-        let shard = Arc::make_mut(&mut self.shards[self.shard_of(account)]);
-        let sessions = shard.get_mut(account).map_or(&mut [][..], Vec::as_mut_slice);
-        sessions.iter_mut().filter(|(full, _)| full == jid).for_each(|(_, route)| change(route));
+        Arc::make_mut(&mut self.shards[shard]).update(key, jid, change);
         RouteReply::Changed
     }
 
-    /// Removes the sessions of a node that belong to no incarnation that is up and cannot be resumed. Searches the
-    /// whole table, because nodes rarely start or stop.
+    /// Removes the sessions of a node that belong to no incarnation that is up and cannot be resumed.
     fn end(&mut self, node: NodeId) -> Vec<(FullJid, Route)> {
         let state = self.nodes.get(&node).copied();
         let is_over = |route: &Route| {
-            route.node == node
-                && state != Some(NodeState::Up(route.incarnation))
-                && route.resumable_until.is_none()
+            state != Some(NodeState::Up(route.incarnation)) && route.resumable_until.is_none()
         };
         let mut ended = Vec::new();
         for shard in &mut self.shards {
-            let accounts: HashSet<Box<str>> = shard
-                .iter()
-                .filter(|(_, sessions)| sessions.iter().any(|(_, route)| is_over(route)))
-                .map(|(account, _)| account.clone())
-                .collect();
-            if accounts.is_empty() {
-                continue;
-            }
-            let shard = Arc::make_mut(shard);
-            for account in accounts {
-                let Some(sessions) = shard.get_mut(&account) else { continue };
-                ended.extend(sessions.extract_if(.., |(_, route)| is_over(route)));
-                if sessions.is_empty() {
-                    shard.remove(&account);
-                }
+            let over = shard.routes_on(node).filter(|(_, (_, route))| is_over(route));
+            let over: Vec<_> = over.map(|(key, session)| (key, session.clone())).collect();
+            for (key, (jid, route)) in over {
+                Arc::make_mut(shard).remove(key, &jid);
+                ended.push((jid, route));
             }
         }
-        self.sessions -= ended.iter().filter(|(jid, _)| is_session(jid)).count();
+        self.subtract_sessions(node, ended.iter().filter(|(jid, _)| is_session(jid)).count());
         ended.sort_unstable_by_key(|(_, route)| route.index);
         ended
     }
@@ -273,16 +264,15 @@ impl RouteTable {
     /// The route of a full JID.
     #[must_use]
     pub fn locate(&self, jid: &FullJid) -> Option<Route> {
-        let account = account_of(jid);
-        let sessions = self.shards[self.shard_of(account)].get(account)?;
-        sessions.iter().find(|(full, _)| full == jid).map(|(_, route)| *route)
+        let (shard, key) = self.place_of(account_of(jid));
+        self.shards[shard].locate(key, jid)
     }
 
     /// All sessions of an account, in the order of their binds.
     #[must_use]
     pub fn locate_account(&self, jid: &BareJid) -> &[(FullJid, Route)] {
-        let shard = &self.shards[self.shard_of(jid.as_str())];
-        shard.get(jid.as_str()).map_or(&[], Vec::as_slice)
+        let (shard, key) = self.place_of(jid.as_str());
+        self.shards[shard].locate_account(key, jid.as_str())
     }
 
     /// The state of a node; `None` if it was never up.
@@ -311,7 +301,12 @@ impl RouteTable {
 
     /// The routes of each account, in no order.
     pub fn accounts(&self) -> impl Iterator<Item = &[(FullJid, Route)]> {
-        self.shards.iter().flat_map(|shard| shard.values()).map(Vec::as_slice)
+        self.shards.iter().flat_map(|shard| shard.accounts())
+    }
+
+    /// The routes to a node, in no order. The routes to other nodes are not read.
+    pub fn routes_on(&self, node: NodeId) -> impl Iterator<Item = &(FullJid, Route)> {
+        self.shards.iter().flat_map(move |shard| shard.routes_on(node)).map(|(_, route)| route)
     }
 
     /// Creates a table from nodes, replies and routes. The routes of an account must be in the order of their binds.
@@ -336,7 +331,13 @@ impl RouteTable {
     /// The number of sessions. Connections of components do not count.
     #[must_use]
     pub fn sessions(&self) -> usize {
-        self.sessions
+        self.sessions.values().sum()
+    }
+
+    /// The number of sessions on a node. This is cheap.
+    #[must_use]
+    pub fn sessions_on(&self, node: NodeId) -> usize {
+        self.sessions.get(&node).copied().unwrap_or(0)
     }
 }
 
@@ -348,11 +349,6 @@ fn changed_if(changed: bool) -> RouteReply {
 #[must_use]
 pub fn is_session(jid: &FullJid) -> bool {
     jid.node().is_some()
-}
-
-/// The bare JID of a full JID, borrowed: the part before the first slash (RFC 7622 §3.1).
-fn account_of(jid: &FullJid) -> &str {
-    jid.as_str().split_once('/').map_or(jid.as_str(), |(bare, _)| bare)
 }
 
 #[cfg(test)]

@@ -73,6 +73,8 @@ impl KnownPresences {
 #[derive(Debug)]
 pub struct Lost {
     sessions: HashMap<u64, FullJid>,
+    /// Whether the node may have stored messages without notifying their receivers.
+    pub is_crash: bool,
 }
 
 impl Lost {
@@ -80,7 +82,7 @@ impl Lost {
     #[must_use]
     pub fn new(sessions: impl IntoIterator<Item = FullJid>, keys: &RandomState) -> Self {
         let hashed = sessions.into_iter().map(|jid| (keys.hash_one(jid.as_str()), jid));
-        Lost { sessions: hashed.collect() }
+        Lost { sessions: hashed.collect(), is_crash: false }
     }
 
     /// All sessions, each with its hash.

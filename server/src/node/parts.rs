@@ -32,6 +32,7 @@ use crate::net::tls::{ServedCertificate, TlsContext};
 use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
 use crate::session::admission::Admission;
+use crate::session::inbox_checks::InboxChecks;
 use crate::session::logouts::Logouts;
 use crate::session::node_loss::NodeLossWatch;
 use crate::storage::{EmbeddedOptions, Storage};
@@ -236,6 +237,7 @@ pub(super) fn add_state(
     state.add(ComponentRegistry::new(component_config(config)?));
     state.add(Logouts::default());
     state.add(NodeLossWatch::default());
+    state.add(InboxChecks::default());
     let limits = &config.limits;
     state.add(Admission::new(limits.binds_at_once, limits.binds_waiting, metrics.turns.binds_waiting()));
     state.add(AnonymousLogins::default());

@@ -150,6 +150,12 @@ impl NodeExecutor {
 
 #[async_trait]
 impl TaskExecutor for NodeExecutor {
+    fn has_unsent_tasks(&self) -> bool {
+        let Some(node) = self.node.get().and_then(Weak::upgrade) else { return true };
+        let routing = node.routing();
+        routing.in_flight.has_unannounced() || !routing.overflow.is_empty()
+    }
+
     async fn execute(&self, source: TaskSource, task: ClusterTask) -> Result<TaskReply, TaskRefusal> {
         match self.begin(source, task).await? {
             Begun::Done(reply) => Ok(reply),

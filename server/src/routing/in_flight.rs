@@ -20,6 +20,8 @@ pub struct InFlight {
     count: AtomicUsize,
     senders: Mutex<HashMap<Option<Jid>, Sender>>,
     changed: Notify,
+    /// The number of messages that may be in the store without their receivers knowing.
+    unannounced: AtomicUsize,
 }
 
 /// The messages of one sender.
@@ -59,6 +61,23 @@ impl InFlight {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0
+    }
+
+    /// Counts a message that is about to be stored. If [`end_announcement`](Self::end_announcement) does not follow, as when its
+    /// task is dropped, the other nodes look for messages in the store after this one has stopped.
+    pub fn begin_announcement(&self) {
+        self.unannounced.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Records that the receivers of a message are notified, or that it is not stored.
+    pub fn end_announcement(&self) {
+        self.unannounced.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// Whether a message may be in the store without its receivers knowing.
+    #[must_use]
+    pub fn has_unannounced(&self) -> bool {
+        self.unannounced.load(Ordering::SeqCst) > 0
     }
 
     fn with_sender<T: Default>(&self, sender: Option<&Jid>, look: impl FnOnce(&Sender) -> T) -> T {

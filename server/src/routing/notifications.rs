@@ -133,9 +133,7 @@ fn notify_session(
         let (own, entry) = (Arc::clone(node), Arc::clone(entry));
         let notify = move |session: Option<&Arc<SessionHandle>>| {
             if !session.is_some_and(|session| session.notify_message(&entry)) && is_recipient {
-                own.runtime
-                    .clone()
-                    .spawn(async move { waiting_messages::find_next_recipient(&own, &entry).await });
+                waiting_messages::spawn_find_next_recipient(&own, entry);
             }
         };
         deliver::when_started(node, jid, route.index, Box::new(notify));

@@ -217,6 +217,7 @@ impl PreparedMessage {
         // first attempt must belong to the runtime that waits for it.
         let is_local = matches!(origin, Origin::Client(_));
         let _entered = (!is_local).then(|| node.runtime.enter());
+        node.routing().in_flight.begin_announcement();
         let first = node.storage.store_stream_message(message, StoreOptions { handled, ..options });
         if faults::makes(Fault::AckBeforeCommit)
             && let Some(ack_guard) = ack_guard.take()
@@ -234,7 +235,11 @@ impl PreparedMessage {
                 }
                 return;
             }
+            let is_known = !matches!(outcome, Err(StorageError::Unknown));
             self.finish(&own, outcome, recipients, (ack_guard, guard)).await;
+            if is_known {
+                own.routing().in_flight.end_announcement();
+            }
         };
         if is_local { workers::spawn_batched(task) } else { drop(tokio::spawn(task)) }
     }
@@ -370,10 +375,7 @@ impl PreparedMessage {
                 let _permit = delays_later.then_some(self.permit);
                 let Some((entry, notified)) = notified else { return };
                 if recipients.is_empty() && !delays_later {
-                    // When the node stops, this runtime runs longer than the threads of the sessions.
-                    let own = Arc::clone(node);
-                    node.runtime.spawn(async move { find_next_recipient(&own, &entry).await });
-                    return;
+                    return waiting_messages::spawn_find_next_recipient(node, entry);
                 }
                 match notified.recipient().await {
                     Recipient::Present => node.routing().slow.remove(&entry.account),

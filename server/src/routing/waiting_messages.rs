@@ -50,6 +50,16 @@ pub(crate) async fn find_next_recipient(node: &Arc<NodeContext>, entry: &Entry) 
     notify_available(node, account).await;
 }
 
+/// As [`find_next_recipient`], in a background task. When the node stops, its runtime runs longer than the threads of the sessions.
+pub(crate) fn spawn_find_next_recipient(node: &Arc<NodeContext>, entry: Arc<Entry>) {
+    node.routing().in_flight.begin_announcement();
+    let own = Arc::clone(node);
+    node.runtime.spawn(async move {
+        find_next_recipient(&own, &entry).await;
+        own.routing().in_flight.end_announcement();
+    });
+}
+
 /// How long another node may take to notify its sessions of pending messages.
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -271,8 +271,7 @@ impl Orphans {
         let table = node.routes.table();
         let is_orphan =
             |(jid, index): &(FullJid, BindIndex)| is_session(jid) && node.sessions.get(*index).is_none();
-        let routes =
-            table.routes().filter(|(_, route)| route.node == node.node_id && route.incarnation == own);
+        let routes = table.routes_on(node.node_id).filter(|(_, route)| route.incarnation == own);
         let found = routes.map(|(jid, route)| (jid.clone(), route.index)).filter(is_orphan);
         let before = std::mem::replace(&mut self.0, found.map(|(jid, index)| (index, jid)).collect());
         for (index, jid) in before {

@@ -4,6 +4,7 @@ pub mod actor;
 pub mod admission;
 pub mod ending;
 pub mod handoff;
+pub mod inbox_checks;
 pub mod logouts;
 pub mod node_loss;
 pub mod outbox;

@@ -1,6 +1,5 @@
 //! Notifies sessions of the loss of another node, and ends them if this node loses its lease.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -16,7 +15,7 @@ use crate::core::context::NodeContext;
 use crate::core::known_presences::Lost;
 use crate::core::session_handle::{EndReason, Refused};
 use crate::routing::components::attach;
-use crate::routing::{deliver, waiting_messages};
+use crate::routing::deliver;
 
 /// The number of lost nodes of which the sessions of this node were notified.
 #[derive(Debug)]
@@ -60,36 +59,23 @@ impl NodeLossWatch {
 
 /// Notifies the sessions of this node of each loss, in the order of the log, until the channel is closed.
 pub async fn announce(node: Arc<NodeContext>, mut ended: mpsc::Receiver<Ended>) {
-    // The first start of a node is in the log too, but it ends no sessions.
-    let mut known = HashSet::new();
-    while let Some(Ended { index, node: lost, mut sessions }) = ended.recv().await {
+    while let Some(Ended { index, node: lost, sessions, is_orderly }) = ended.recv().await {
         // Connections of components have no presence.
-        sessions.retain(|(jid, _)| is_session(jid));
-        let began = known.insert(lost) && matches!(node.routes.node_state(lost), Some(NodeState::Up(_)));
-        if sessions.is_empty() && began {
-            node.announced_losses().one_more();
-            continue;
+        let sessions: Vec<FullJid> = sessions.into_iter().map(|(jid, _)| jid).filter(is_session).collect();
+        if !sessions.is_empty() {
+            let member = node.links.name(lost);
+            debug!(member, applied = index, sessions = sessions.len(), "contacts are told");
         }
-        if sessions.is_empty() {
-            // The node had no sessions. But notifications of messages that it has stored may be lost.
-            tell(&node, Lost::new([], &node.seen_keys));
-            node.announced_losses().one_more();
-            continue;
+        // An orderly start ends nothing. A node that ends may have had rooms or stored messages, even without sessions.
+        if !is_orderly || !matches!(node.routes.node_state(lost), Some(NodeState::Up(_))) {
+            let mut lost = Lost::new(sessions.clone(), &node.seen_keys);
+            lost.is_crash = !is_orderly;
+            tell(&node, lost);
         }
-        debug!(
-            member = node.links.name(lost),
-            applied = index,
-            sessions = sessions.len(),
-            "contacts are told"
-        );
-        let sessions: Vec<FullJid> = sessions.into_iter().map(|(jid, _)| jid).collect();
-        tell(&node, Lost::new(sessions.clone(), &node.seen_keys));
         node.announced_losses().one_more();
-        for jid in &sessions {
-            // Messages that were pending for the lost sessions can now be read by others.
-            waiting_messages::notify_available_here(&node, &jid.to_bare());
+        if !sessions.is_empty() {
+            logouts::note_lost(&node, sessions);
         }
-        logouts::note_lost(&node, sessions);
     }
 }
 

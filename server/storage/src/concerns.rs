@@ -163,7 +163,7 @@ concerns! {
     retention since 1 { 58 SweepMessages } { 57 FindDue }
     streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams }
     tokens since 2 { 140 IssueToken, 141 UseToken, 142 DropTokens } { 140 GetTokens }
-    numbers since 2 {} { 150 GetLastNumber, 151 ReadNumbers }
+    numbers since 2 {} { 150 GetLastNumber, 151 ReadNumbers, 220 GetMailboxes since 4 }
     usage since 2 {} { 160 MeasureAccount }
     pubsub since 2 {
         170 PutPubsubNode, 171 PublishItem, 172 RetractItems, 173 DeletePubsubNode, 174 PutItemPart, 175 DropItemParts,

@@ -17,7 +17,7 @@ use crate::core::message_entry::{Entry, Way};
 use crate::core::own_xml;
 use crate::routing::notifications::notify_sessions;
 use crate::routing::stored_messages::{device, needs_durable_commit};
-use crate::routing::waiting_messages::find_next_recipient;
+use crate::routing::waiting_messages::spawn_find_next_recipient;
 use crate::storage::{
     ArchiveQuery, DeliverySession, InboxDelivery, MAX_PAGE, MessageOwner, OwnerOutcome, ReadArchive,
     RetractMessage, StorageError, StoreMessage, StoreOptions,
@@ -33,6 +33,10 @@ pub(super) async fn store(
     room: &mut Room,
 ) -> Result<(), StorageError> {
     let copies = room.take_private_copies();
+    if copies.is_empty() {
+        return Ok(());
+    }
+    node.routing().in_flight.begin_announcement();
     // Each message has its place in the order of the store when the call returns.
     let storing = copies.iter().map(|copy| {
         let sessions = sessions_of(node, &copy.clients);
@@ -63,6 +67,7 @@ pub(super) async fn store(
             }
         }
     }
+    node.routing().in_flight.end_announcement();
     Ok(())
 }
 
@@ -115,8 +120,7 @@ fn announce(node: &Arc<NodeContext>, copy: &PrivateCopy, number: u64, has_sessio
     if !has_sessions && copy.policy.is_pending {
         // The occupant has lost its sessions, which the room does not know yet.
         let entry = Entry { message: Some(copy.message.clone()), is_pending: true, ..Entry::clone(&entry) };
-        let own = Arc::clone(node);
-        node.runtime.spawn(async move { find_next_recipient(&own, &entry).await });
+        spawn_find_next_recipient(node, Arc::new(entry));
     }
 }
 

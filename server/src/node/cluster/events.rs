@@ -48,6 +48,9 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                         NodeState::Down(LAST_INCARNATION) => {
                             info!(member, sessions, "another node is removed")
                         }
+                        NodeState::Down(_) if ended.is_orderly => {
+                            info!(member, "another node has stopped in order")
+                        }
                         NodeState::Down(_) => {
                             warn!(member, sessions, "another node is down: its sessions have ended");
                         }

@@ -155,7 +155,11 @@ impl Handler<LostSessions> for Session {
             self.when_serving(ctx, move |session, ctx| {
                 session.report_to_unconfirmed_rooms();
                 let effects = session.on_lost(&lost);
-                session.perform_then(effects, ctx, |session, ctx| session.redrain_after_node_loss(ctx));
+                session.perform_then(effects, ctx, move |session, ctx| {
+                    if lost.is_crash {
+                        session.check_inbox_after_crash(ctx);
+                    }
+                });
             });
         }
     }

@@ -28,10 +28,11 @@ use crate::core::privacy_rules::Decision;
 use crate::core::{faults, message_entry};
 use crate::metrics::Dropped;
 use crate::routing::{deliver, inbox, stored_messages, waiting_messages};
+use crate::session::inbox_checks;
 use crate::session::outbox::{Acknowledger, MAX_COPIES};
 use crate::storage::{
     AcknowledgeMessages, DeliverySession, DeviceId, Drained, GetInboxSummary, InboxAck, InboxMessage,
-    InboxQuota, InboxRead, RecordDevice, StorageError,
+    InboxQuota, InboxRead, Mailbox, RecordDevice, StorageError,
 };
 
 /// Maximum number of messages of one page.
@@ -63,6 +64,7 @@ pub(crate) struct OfflineDelivery {
     alone: bool,
     /// Whether the session is checking if older messages are pending.
     looking: bool,
+    check: InboxCheck,
     /// How much may become pending before it has to be counted again.
     room: InboxQuota,
     /// The ids of the last messages that the session has received.
@@ -70,6 +72,16 @@ pub(crate) struct OfflineDelivery {
     /// Messages that the client had acknowledged before the session moved here, when the store did not know this yet, and messages
     /// of which it had received carbon copies. The oldest first.
     arrived: Vec<StanzaId>,
+}
+
+/// Whether the session waits to learn if a crashed node has stored messages for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum InboxCheck {
+    #[default]
+    Idle,
+    Asked,
+    /// Another node has crashed meanwhile, so the answer may be too old.
+    Outdated,
 }
 
 /// The position in the pending messages: the number of the pass, and the last message of the previous page.
@@ -110,17 +122,37 @@ impl Session {
         self.page(DrainPosition { pass: self.draining.pass, after: None, takes_own }, ctx);
     }
 
-    /// Reads pending messages again after the loss of a node, because its notifications may be lost. Messages that have arrived
-    /// are not sent twice.
-    pub(crate) fn redrain_after_node_loss(&mut self, ctx: &mut Context<Self>) {
-        self.refresh_last_number(ctx);
-        if !stored_messages::has_inbox(&self.node) {
+    /// Looks for messages whose notifications were lost with a node. Newer messages wait for the answer.
+    pub(crate) fn check_inbox_after_crash(&mut self, ctx: &mut Context<Self>) {
+        if self.draining.check != InboxCheck::Idle {
+            self.draining.check = InboxCheck::Outdated;
             return;
         }
+        self.draining.check = InboxCheck::Asked;
+        let mailbox = inbox_checks::check(&self.node, self.state.account());
+        ctx.spawn(mailbox.into_actor(self).map(|mailbox, session, ctx| {
+            if let Ok(mailbox) = mailbox {
+                session.when_serving(ctx, move |session, ctx| session.finish_inbox_check(mailbox, ctx));
+            }
+        }));
+    }
+
+    /// Reads the messages that are missing. Those that have arrived are not sent twice.
+    fn finish_inbox_check(&mut self, mailbox: Mailbox, ctx: &mut Context<Self>) {
+        if self.over().is_some() {
+            return;
+        }
+        if std::mem::take(&mut self.draining.check) == InboxCheck::Outdated {
+            return self.check_inbox_after_crash(ctx);
+        }
+        self.expect_up_to(mailbox.last);
         // If the client has no connection, the messages are read when the session is resumed, or by another session after its
         // end. Newer messages wait behind them in any case.
-        self.schedule_drain();
-        self.drain_and_send(ctx);
+        if stored_messages::has_inbox(&self.node) && (mailbox.pending > 0 || !self.outbox.is_open()) {
+            self.schedule_drain();
+            self.drain(ctx);
+        }
+        self.send_ready(ctx);
     }
 
     /// As [`drain`](Self::drain). Then sends queued messages, unless they have to wait for pending ones.
@@ -131,7 +163,7 @@ impl Session {
 
     /// Whether the session is reading pending messages, or is about to. Newer messages wait behind them.
     pub(crate) fn is_draining(&self) -> bool {
-        self.draining.due || self.draining.under_way
+        self.draining.due || self.draining.under_way || self.draining.check != InboxCheck::Idle
     }
 
     /// The last message that may be sent now: later ones wait for pending messages that the session has not read yet. `None` if all
@@ -392,9 +424,8 @@ impl Session {
     pub(crate) fn release_waiting(&self) -> RemainingMessages {
         // While a client fetches messages itself, other sessions do not get them (XEP-0013 §2.2). Now they can.
         let owed = !self.receipts.is_empty() || self.state.fetches();
-        let OfflineDelivery { under_way, due, .. } = self.draining;
         // This includes messages that were pending for the previous actor, or whose notification may be lost.
-        let untaken = under_way || due || self.has_state_to_restore();
+        let untaken = self.is_draining() || self.has_state_to_restore();
         let left = untaken || owed || self.outbox.has_unreceived() || self.order.has_pending();
         self.outbox.release_waiting();
         RemainingMessages { has_acks: self.outbox.had_stored_messages() || self.receipts.has_given(), left }

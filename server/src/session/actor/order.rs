@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
+use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use tracing::warn;
 
 use althing_proto::jid::Jid;
@@ -26,7 +26,7 @@ use crate::core::{delivery_rules, message_entry};
 use crate::metrics::Dropped;
 use crate::routing::{inbox, notifications, rooms};
 use crate::session::reorder_buffer::{Item, ReorderBuffer};
-use crate::storage::{GetLastNumber, InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
+use crate::storage::{InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.
 const MAX_QUEUED_STANZAS: usize = 1_024;
@@ -73,8 +73,6 @@ pub(crate) struct Order {
     is_gap_outdated: bool,
     /// Whether a task waits for the client to read.
     is_awaiting_client: bool,
-    /// The timer after which the store is asked for the last number again.
-    refresh_retry: Option<SpawnHandle>,
 }
 
 impl Order {
@@ -438,25 +436,6 @@ impl Session {
         );
         let own = self.state.presence().and_then(Stanza::priority);
         least.is_some_and(|least| own >= Some(least))
-    }
-
-    /// Asks the store for the account's last message: notifications from a lost node may be missing.
-    pub(crate) fn refresh_last_number(&mut self, ctx: &mut Context<Self>) {
-        let (storage, user) = (self.node.storage.clone(), self.state.account().clone());
-        let ask = async move { storage.ask(GetLastNumber { user }).await };
-        ctx.spawn(ask.into_actor(self).map(|last, session, ctx| match last {
-            Ok(last) => {
-                session.order.buffer.expect_up_to(last);
-                session.send_ready(ctx);
-            }
-            Err(error) => {
-                warn!(jid = %session.state.jid(), %error, "messages may be late: the store does not answer");
-                let retry = ctx.run_later(STORE_RETRY_DELAY, Self::refresh_last_number);
-                if let Some(earlier) = session.order.refresh_retry.replace(retry) {
-                    ctx.cancel_future(earlier);
-                }
-            }
-        }));
     }
 }
 

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::archive::ArchiveRow;
 use super::inbox::InboxRow;
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, PageFill, text_of};
-use crate::MAX_PAGE;
-use crate::concern::{Fault, Question, Rows, Tree, decode};
+use crate::concern::{Fault, Question, Rows, Tree, decode, within};
 use crate::keyspace::{Keyspace, number_in};
+use crate::{MAX_PAGE, StorageError};
 
 /// This concern only reads the rows of messages.
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -32,6 +32,42 @@ impl Question for GetLastNumber {
     fn read(&self, rows: &Rows) -> Result<u64, Fault> {
         let head: Option<MailboxTotals> = rows.read(&MAILBOXES.of(&self.user))?;
         Ok(head.map_or(0, |head| head.next - 1))
+    }
+}
+
+/// Maximum number of accounts in a [`GetMailboxes`].
+pub const MAX_MAILBOXES: usize = 512;
+
+/// The [`Mailbox`] of each of these accounts, in the same order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetMailboxes {
+    /// The users; at most [`MAX_MAILBOXES`].
+    pub users: Vec<BareJid>,
+}
+
+/// What a session needs to find out whether it has missed messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Mailbox {
+    /// As [`GetLastNumber`].
+    pub last: u64,
+    /// Number of messages in the inbox.
+    pub pending: u32,
+}
+
+impl Question for GetMailboxes {
+    type Answer = Vec<Mailbox>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        within("list of accounts", self.users.len(), MAX_MAILBOXES)
+    }
+
+    fn read(&self, rows: &Rows) -> Result<Vec<Mailbox>, Fault> {
+        let mailbox = |user: &BareJid| {
+            let head: Option<MailboxTotals> = rows.read(&MAILBOXES.of(user))?;
+            let mailbox = head.map(|head| Mailbox { last: head.next - 1, pending: head.summary().messages });
+            Ok(mailbox.unwrap_or_default())
+        };
+        self.users.iter().map(mailbox).collect()
     }
 }
 
@@ -205,6 +241,9 @@ mod tests {
         keep(&storage, 3, false, Some(BindIndex(8)), 1).await;
         keep(&storage, 4, false, None, 1).await;
         assert_eq!(storage.ask(GetLastNumber { user: juliet() }).await, Ok(3), "the last is kept nowhere");
+        let users = vec![BareJid::new("nobody@example.com").unwrap(), juliet()];
+        let mailboxes = vec![Mailbox::default(), Mailbox { last: 3, pending: 2 }];
+        assert_eq!(storage.ask(GetMailboxes { users }).await, Ok(mailboxes));
         let page = storage.ask(ReadNumbers { user: juliet(), first: 1, last: 9 }).await.unwrap();
         let found: Vec<_> = page
             .messages
@@ -235,6 +274,7 @@ mod tests {
         let questions = [
             ("0096036a4064", Query::GetLastNumber(GetLastNumber { user: user() })),
             ("0097036a40640109", Query::ReadNumbers(ReadNumbers { user: user(), first: 1, last: 9 })),
+            ("00dc01036a4064", Query::GetMailboxes(GetMailboxes { users: vec![user()] })),
         ];
         assert_golden!(Query, questions);
         let message = NumberedMessage {
@@ -247,6 +287,7 @@ mod tests {
         };
         let answers = [
             ("009605", Answer::GetLastNumber(5)),
+            ("00dc010502", Answer::GetMailboxes(vec![Mailbox { last: 5, pending: 2 }])),
             (
                 "00970105010101010101010101010101010101010701780101010309",
                 Answer::ReadNumbers(NumberedPage { messages: vec![message], through: 9 }),

@@ -5,14 +5,18 @@
 
 use althing_proto::jid::BareJid;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::{Replicated, unknown_elsewhere};
 use crate::concerns::messages::PageFill;
 use crate::{
-    Answer, Asked, GetArchiveEnds, InboxEntry, InboxMessage, ListInbox, MAX_PAGE, MessageOwner,
-    NumberedMessage, NumberedPage, Outcome as _, OwnerOutcome, Query, ReadInbox, ReadNumbers,
-    StorageBackend as _, StorageError, StoreMessage,
+    Answer, Asked, GetArchiveEnds, GetInboxSummary, GetLastNumber, InboxEntry, InboxMessage, ListInbox,
+    MAX_PAGE, Mailbox, MessageOwner, NumberedMessage, NumberedPage, Outcome as _, OwnerOutcome, Query,
+    ReadInbox, ReadNumbers, StorageBackend as _, StorageError, StoreMessage,
 };
+
+/// Number of accounts whose mailboxes are read from older replicas at the same time.
+const MAILBOXES_AT_ONCE: usize = 32;
 
 impl Replicated {
     /// Answers a query by means of older ones, if that is possible.
@@ -20,6 +24,7 @@ impl Replicated {
         match query {
             Query::GetLastNumber(query) => self.last_number(&query.user).await.map(Answer::GetLastNumber),
             Query::ReadNumbers(query) => self.read_pending(query).await.map(Answer::ReadNumbers),
+            Query::GetMailboxes(query) => self.mailboxes(&query.users).await.map(Answer::GetMailboxes),
             other => Err(unknown_elsewhere(other.name())),
         }
     }
@@ -31,6 +36,21 @@ impl Replicated {
     async fn inbox_after(&self, user: &BareJid, after: u64) -> Result<Vec<InboxEntry>, StorageError> {
         self.answer_to(ListInbox { user: user.clone(), device: None, after: Some(after), limit: u32::MAX })
             .await
+    }
+
+    /// As [`GetMailboxes`](crate::GetMailboxes), with two queries for each account.
+    async fn mailboxes(&self, users: &[BareJid]) -> Result<Vec<Mailbox>, StorageError> {
+        let mut mailboxes = Vec::with_capacity(users.len());
+        for some in users.chunks(MAILBOXES_AT_ONCE) {
+            let reads: Vec<_> = some.iter().map(|user| self.mailbox(user)).collect();
+            mailboxes.extend(try_join_all(reads).await?);
+        }
+        Ok(mailboxes)
+    }
+
+    async fn mailbox(&self, user: &BareJid) -> Result<Mailbox, StorageError> {
+        let last = self.answer_to(GetLastNumber { user: user.clone() }).await?;
+        Ok(Mailbox { last, pending: self.answer_to(GetInboxSummary { user: user.clone() }).await?.messages })
     }
 
     /// The number of the last message that the archive or the inbox still has.

@@ -94,7 +94,7 @@ impl StorageBackend for DelayedStore {
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
-        if matches!(query, Query::GetLastNumber(_))
+        if matches!(query, Query::GetMailboxes(_))
             && self.delays.fails_last_number.swap(false, Ordering::SeqCst)
         {
             return Err(StorageError::Busy);

@@ -2,17 +2,18 @@
 //! lost.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::BindIndex;
-use althing_cluster::routes::command::NodeDown;
+use althing_cluster::routes::command::{NodeDown, NodeLeft, NodeUp};
 use althing_cluster::task::{NodeStats, TaskKind};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 
 use super::log::Log;
-use super::support::{Node, cluster, message};
+use super::support::{Client, Node, cluster, message};
 use crate::core::session_handle::EndReason;
 use crate::session::handoff::Handoff;
 use crate::storage::{DeliverySession, InboxDelivery, InboxQuota, MessageOwner, StoreMessage};
@@ -144,4 +145,86 @@ async fn r21_a_bind_waits_until_a_loss_is_told() {
     assert!(!own.announced_losses().is_all(&own));
     own.stopping.send_replace(true);
     assert!(own.announced_losses().is_all(&own), "it stops");
+}
+
+/// Waits until the sessions have reacted to all losses. Returns the number of queries that their node has sent so far.
+async fn queries_when_idle(node: &Node, clients: &mut [Client], round: usize) -> usize {
+    tokio::time::timeout(PATIENCE, node.context.announced_losses().all(&node.context)).await.unwrap();
+    for client in clients {
+        // A headline is not stored, but waits while the session checks the store.
+        client.send(&message(client.session.jid.as_str(), "headline", round)).await;
+        client.until(&format!("id='n{round}'"), 1).await;
+    }
+    node.store.queries.load(Ordering::SeqCst)
+}
+
+#[actix_rt::test]
+async fn an_orderly_restart_costs_no_query_and_a_crash_a_few() {
+    const SESSIONS: usize = 100;
+    let (log, mut nodes) = cluster(3).await;
+    let mut clients = Vec::new();
+    for number in 0..SESSIONS {
+        let client = nodes[0].bind(&format!("u{number}"), "r").await;
+        client.send("<presence id='p'/>").await;
+        clients.push(client);
+    }
+    let before = queries_when_idle(&nodes[0], &mut clients, 1).await;
+    let node = nodes[1].context.node_id;
+    nodes[1].stop();
+    log.append(None, NodeLeft { node, incarnation: Incarnation(1) });
+    assert_eq!(queries_when_idle(&nodes[0], &mut clients, 2).await, before, "the stop");
+    log.append(None, NodeUp { node, incarnation: Incarnation(2) });
+    assert_eq!(queries_when_idle(&nodes[0], &mut clients, 3).await, before, "the start");
+    lose(&log, &mut nodes[2]);
+    let queries = queries_when_idle(&nodes[0], &mut clients, 4).await - before;
+    assert!((1..SESSIONS / 2).contains(&queries), "{queries} queries after the crash");
+}
+
+/// R21: the store answers slowly, and a second node crashes after the query. Newer messages wait for what both have stored, even
+/// if they are not stored themselves.
+#[actix_rt::test]
+async fn r21_newer_messages_wait_for_the_check_after_each_crash() {
+    let (log, mut nodes) = cluster(3).await;
+    let mut alice = [nodes[0].bind("a", "r").await];
+    let bob = nodes[0].bind("b", "r").await;
+    alice[0].send("<presence id='p'/>").await;
+    queries_when_idle(&nodes[0], &mut alice, 0).await;
+    let (store, own) = (Arc::clone(&nodes[0].store), Arc::clone(&nodes[0].context));
+    let slow = store.mailboxes.lock().await;
+    lose(&log, &mut nodes[1]);
+    own.announced_losses().all(&own).await;
+    alice[0].session.caught_up().await;
+    while store.of_mailboxes.load(Ordering::SeqCst) == 0 {
+        tokio::task::yield_now().await;
+    }
+    store_pending_message(&nodes[2], "a", alice[0].session.index, 1).await;
+    lose(&log, &mut nodes[2]);
+    own.announced_losses().all(&own).await;
+    bob.send(&message("a@localhost/r", "headline", 2)).await;
+    alice[0].session.caught_up().await;
+    drop(slow);
+    alice[0].until("id='n2'", 1).await;
+    assert_eq!(alice[0].ids(), [0, 1, 2]);
+}
+
+/// The other nodes would not look for this message after an orderly stop.
+#[actix_rt::test]
+async fn a_stop_is_not_orderly_while_a_stored_message_is_not_announced() {
+    let (_log, nodes) = cluster(2).await;
+    let (mut alice, bob) = (nodes[0].bind("a", "r").await, nodes[1].bind("b", "r").await);
+    let in_flight = &nodes[1].context.routing().in_flight;
+    assert!(!in_flight.has_unannounced());
+    nodes[0].view.lag(true);
+    nodes[1].bind("c", "r").await;
+    bob.send(&message("a@localhost/r", "chat", 1)).await;
+    busy(&nodes[1]).await;
+    assert!(in_flight.has_unannounced(), "the first node has not executed the notification");
+    nodes[0].view.lag(false);
+    alice.until("id='n1'", 1).await;
+    let announced = async {
+        while in_flight.has_unannounced() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, announced).await.expect("nothing is left to do");
 }

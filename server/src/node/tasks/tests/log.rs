@@ -11,7 +11,8 @@ use althing_cluster::link::Links;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::command::{Bind, Move, Priority, Unbind};
 use althing_cluster::routes::{
-    BindIndex, Bound, Ended, NodeState, Route, RouteCommand, RouteError, RouteReply, RouteTable, Routes,
+    AppliedBatch, BindIndex, Bound, Ended, NodeState, Route, RouteBatch, RouteCommand, RouteError,
+    RouteEvent, RouteReply, RouteTable, Routes,
 };
 use althing_proto::jid::{BareJid, FullJid};
 
@@ -79,11 +80,9 @@ impl View {
         let mut last = None;
         let from = *self.applied.borrow();
         for (index, command) in (1..).zip(entries).skip(usize::try_from(from).unwrap()) {
-            let node = match command {
-                RouteCommand::NodeDown(down) => down.node,
-                _ => self.node,
-            };
-            let reply = self.table.lock().apply(BindIndex::at(index, 0), command.clone());
+            let batch = RouteBatch::new(vec![command.clone()]).unwrap();
+            let AppliedBatch { mut replies, mut events } = self.table.lock().apply_batch(index, batch);
+            let reply = replies.0.remove(0);
             if let Some(links) = self.links.get() {
                 links.set_applied(index);
             }
@@ -91,8 +90,7 @@ impl View {
                 self.losses.fetch_add(1, Ordering::SeqCst);
             }
             self.applied.send_replace(index);
-            if let RouteReply::Ended(sessions) = &reply {
-                let ended = Ended { index, node, sessions: sessions.clone() };
+            if let Some(RouteEvent::Ended(ended)) = events.pop() {
                 match &mut *self.untold.lock() {
                     Some(untold) => untold.push(ended),
                     None => self.ended.try_send(ended).unwrap(),

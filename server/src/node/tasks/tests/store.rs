@@ -23,6 +23,12 @@ pub(crate) struct ObservedStore {
     backend: Arc<dyn StorageBackend>,
     of_logins: AtomicUsize,
     of_rosters: AtomicUsize,
+    /// Number of all queries.
+    pub(crate) queries: AtomicUsize,
+    /// Number of queries for mailboxes that have been read.
+    pub(crate) of_mailboxes: AtomicUsize,
+    /// Answers about mailboxes wait for this lock.
+    pub(crate) mailboxes: tokio::sync::Mutex<()>,
     fault: Mutex<Option<(CommitFault, oneshot::Sender<()>)>>,
 }
 
@@ -34,6 +40,9 @@ impl ObservedStore {
             backend,
             of_logins: AtomicUsize::new(0),
             of_rosters: AtomicUsize::new(0),
+            queries: AtomicUsize::new(0),
+            of_mailboxes: AtomicUsize::new(0),
+            mailboxes: tokio::sync::Mutex::default(),
             fault: Mutex::default(),
         });
         storage.backend = reads.clone();
@@ -73,6 +82,13 @@ impl StorageBackend for ObservedStore {
     }
 
     async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
+        self.queries.fetch_add(1, Ordering::SeqCst);
+        if matches!(query, Query::GetMailboxes(_)) {
+            let answer = self.backend.ask(query).await;
+            self.of_mailboxes.fetch_add(1, Ordering::SeqCst);
+            drop(self.mailboxes.lock().await);
+            return answer;
+        }
         match query {
             Query::Login(_) => drop(self.of_logins.fetch_add(1, Ordering::SeqCst)),
             Query::LoadRoster(_) | Query::GetRosterItem(_) | Query::GetRosterNews(_) => {

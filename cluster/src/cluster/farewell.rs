@@ -1,0 +1,28 @@
+//! The last command of a node that stops.
+
+use crate::link::Links;
+use crate::link::frame::Lane;
+use crate::node_id::NodeId;
+use crate::raft::AppliedRoutes;
+use crate::routes::command::{NodeDown, NodeLeft};
+use crate::routes::{NodeState, RouteCommand};
+
+/// `NodeLeft` if the other nodes have executed everything that this one had for them, and all of them know the command.
+/// Otherwise `NodeDown`, so that they treat the stop as a crash.
+pub(super) fn last_command(links: &Links, table: &AppliedRoutes) -> RouteCommand {
+    let (node, incarnation) = (links.node(), links.incarnation());
+    let left = RouteCommand::from(NodeLeft { node, incarnation });
+    let lacks_tasks = |peer: NodeId| {
+        matches!(table.node(peer), Some(NodeState::Up(_)))
+            && links.status(peer).iter().any(|lane| lane.lane == Lane::Tasks && lane.waiting > 0)
+    };
+    // In this order, because work that ends meanwhile leaves tasks in the links.
+    if links.has_unsent_tasks() || links.peers().into_iter().any(lacks_tasks) {
+        tracing::info!(
+            "some notifications are not delivered: the other nodes look for messages in the store"
+        );
+    } else if links.spoken() >= left.since() {
+        return left;
+    }
+    NodeDown { node, incarnation }.into()
+}

@@ -1,0 +1,61 @@
+//! What the end of a node costs the store, if the sessions of the other nodes are idle.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
+
+use std::time::Duration;
+
+use althing_tests::client::Client;
+use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::deadline::within_time;
+use althing_tests::login::newcomer;
+
+const SESSIONS: usize = 40;
+const READS: &str = "althing_storage_duration_seconds_count{op=\"read\"}";
+
+/// Waits until the first node has logged `event` so many times, and until its sessions have reacted to it: each gets a message
+/// that is not stored, which waits for the session's check of the store.
+async fn until_reacted(cluster: &TestCluster, clients: &mut [Client], event: &str, times: usize) {
+    let logged = within_time(Duration::from_secs(60), event, async {
+        while cluster.node(0).log().matches(event).count() < times {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    });
+    logged.await.unwrap();
+    for client in clients {
+        let message = format!("<message to='{}' type='headline' id='after'/>", client.jid());
+        client.send(&message).await.unwrap();
+        client.recv_until(|stanza| stanza.attr("id") == Some("after")).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sessions_do_not_query_the_store_one_by_one_when_a_node_stops_or_crashes() {
+    let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
+    let mut clients = Vec::new();
+    for _ in 0..SESSIONS {
+        let mut client = newcomer(&cluster.endpoint(0), "idle").await.unwrap();
+        client.come_online().await.unwrap();
+        clients.push(client);
+    }
+    let mut leaving = newcomer(&cluster.endpoint(2), "leaving").await.unwrap();
+    leaving.come_online().await.unwrap();
+    let (down, up) = ("another node is down", "another node is up");
+    let (downs, ups) =
+        (cluster.node(0).log().matches(down).count(), cluster.node(0).log().matches(up).count());
+    until_reacted(&cluster, &mut clients, up, ups).await;
+    let before = cluster.metric(0, READS).await.unwrap();
+
+    assert!(cluster.node_mut(2).terminate().await.unwrap());
+    let log = cluster.node(2).log();
+    assert!(!log.contains("some notifications are not delivered"), "{log}");
+    let stopped = "another node has stopped in order";
+    until_reacted(&cluster, &mut clients, stopped, 1).await;
+    cluster.node_mut(2).restart().await.unwrap();
+    until_reacted(&cluster, &mut clients, up, ups + 1).await;
+    cluster.node_mut(2).kill().unwrap();
+    until_reacted(&cluster, &mut clients, down, downs + 1).await;
+    // The node's background jobs read the store too.
+    let reads = cluster.metric(0, READS).await.unwrap() - before;
+    assert!(reads < SESSIONS as f64, "{reads} reads");
+}

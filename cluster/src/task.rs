@@ -18,7 +18,7 @@ use crate::wire::{self, WireError};
 
 pub use values::{
     NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound, SessionInfo, StreamTaken,
-    TaskAudience,
+    TaskAudience, UploadCopy, UploadsFound,
 };
 
 /// How the receiving node executes a request.
@@ -412,7 +412,7 @@ cluster_tasks! {
         session: Bytes,
     } -> bool, since 1, Aside;
 
-    /// Reads a piece of a file that the node has received from a user. The reply is `None` if the file is not there,
+    /// Reads a piece of an uploaded file on the node's disk. The reply is `None` if the file is not there,
     /// and shorter than requested at its end.
     90 ReadUpload {
         /// The id of the file.
@@ -422,6 +422,39 @@ cluster_tasks! {
         /// Maximum number of bytes.
         length: u32,
     } -> Option<Bytes>, since 2, Aside;
+
+    /// Makes the node copy an uploaded file from the sender. The copy goes on after the reply, and the sender repeats
+    /// the task to learn its result.
+    91 CopyUpload {
+        /// The id of the file.
+        id: [u8; 16],
+        /// Its size in bytes.
+        size: u64,
+    } -> UploadCopy, since 4, Aside;
+
+    /// Asks which of some uploaded files are on the node's disk.
+    92 FindUploads {
+        /// The id and the size of each file.
+        files: Vec<([u8; 16], u64)>,
+    } -> UploadsFound, since 4, Aside;
+
+    /// Begins a backup for a node without a replica. The reply is its header as JSON, or the reason for a refusal.
+    93 BeginBackup {
+        /// The number of the backup.
+        id: u64,
+    } -> Result<String, String>, since 4, Aside;
+
+    /// Reads the next rows of a backup. The reply is `None` after the last ones, or the reason why it has ended.
+    94 ReadBackup {
+        /// The number of the backup.
+        id: u64,
+    } -> Result<Option<Bytes>, String>, since 4, Aside;
+
+    /// Abandons a backup.
+    95 EndBackup {
+        /// The number of the backup.
+        id: u64,
+    } -> (), since 4, Aside;
 
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.

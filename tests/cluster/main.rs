@@ -8,6 +8,7 @@ mod damage;
 mod disk;
 mod disk_full;
 mod down;
+mod files;
 mod init;
 mod leader;
 mod members;

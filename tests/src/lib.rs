@@ -22,6 +22,7 @@
 //! | `skip`     | reports a test that cannot run on this machine                            |
 //! | `friends`  | rosters and presence between clients                                      |
 //! | `rooms`    | creates and enters chat rooms                                             |
+//! | `upload`   | uploads and downloads files                                               |
 //! | `away`     | sends offline messages, and receives them later                           |
 //! | `converse` | numbered messages in both directions                                      |
 //! | `history`  | records messages while nodes fail, and checks the guarantees              |
@@ -67,5 +68,6 @@ pub mod stream;
 pub mod talker;
 pub mod tidy;
 pub mod tls;
+pub mod upload;
 pub mod websocket;
 pub mod witness;

@@ -14,6 +14,7 @@ use althing_tests::friends::{add_contact, roster};
 use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
 use althing_tests::setup::binary;
+use althing_tests::upload::{MIB, get, put, slot};
 use anyhow::{Context, Result, ensure};
 
 /// Maximum time for an answer.
@@ -89,7 +90,7 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
         assert!(made.status.success() && text.contains("of the store group"), "{text}");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let again = althing(cluster.node(2), "backup", &[name]).await.unwrap();
-        assert!(!again.status.success() && said(&again).contains("is there already"), "{}", said(&again));
+        assert!(!again.status.success() && said(&again).contains("Use --replace"), "{}", said(&again));
         refused(cluster.node(0), &file, "the server has accounts").await.unwrap();
         (archived(cluster.node(0), &alice).await.unwrap(), contacts)
     };
@@ -130,6 +131,61 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
     assert_eq!(archived(cluster.node(0), &bob).await.unwrap(), kept);
     take(&cluster.node(0).endpoint(), &bob, kept, LATE).await.unwrap();
     newcomer(&cluster.endpoint(1), "carol").await.unwrap();
+}
+
+#[tokio::test]
+async fn uploaded_files_come_back_with_a_backup() {
+    let keep = tempfile::tempdir().unwrap();
+    let path = |name: &str| keep.path().join(name).to_str().unwrap().to_owned();
+    let succeeds = async |node: &TestNode, command: &str, more: &[&str]| {
+        let output = althing(node, command, more).await.unwrap();
+        assert!(output.status.success(), "{}", said(&output));
+        said(&output)
+    };
+    let old = TestNode::start("").await.unwrap();
+    let mut alice = newcomer(&old.endpoint(), "alice").await.unwrap();
+    let mut files = Vec::new();
+    for size in [1, MIB, 2 * MIB + 5, 7] {
+        let file = slot(&mut alice, size).await;
+        assert_eq!(put(&old.endpoint(), &file, size, || ()).await, 201);
+        files.push((file, size));
+    }
+    let (lost, _) = files.pop().unwrap();
+    std::fs::remove_file(lost.copy_at(&old)).unwrap();
+    let text = succeeds(&old, "backup", &[&path("one"), "--no-files"]).await;
+    assert!(text.contains("not in the backup: 4 uploaded files (--no-files)"), "{text}");
+    std::fs::copy(path("one"), path("small")).unwrap();
+    let text = succeeds(&old, "backup", &[&path("one"), "--replace"]).await;
+    assert!(text.contains("rows, 3 uploaded files") && text.contains("1 uploaded file (lost"), "{text}");
+
+    let dated =
+        || std::fs::read_dir(path("folder")).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
+    succeeds(&old, "backup", &[&path("folder"), "--keep", "1"]).await;
+    let first = dated();
+    succeeds(&old, "backup", &[&path("folder"), "--keep", "1"]).await;
+    let second = dated();
+    assert!(second.len() == 1 && second != first, "{second:?}");
+    // A backup that lacks a file which it may get later takes the place of no other.
+    std::fs::create_dir(lost.copy_at(&old)).unwrap();
+    for more in [&[&path("folder"), "--keep", "1"][..], &[&path("one"), "--replace"]] {
+        let output = althing(&old, "backup", more).await.unwrap();
+        assert!(
+            !output.status.success() && said(&output).contains("1 uploaded file cannot be read"),
+            "{}",
+            said(&output)
+        );
+    }
+    assert!(second[0].exists());
+
+    for (backup, status) in [("one", 200), ("small", 404)] {
+        let new = TestNode::start("").await.unwrap();
+        succeeds(&new, "restore", &[&path(backup)]).await;
+        for (file, size) in &files {
+            let found = get(&new.endpoint(), file).await;
+            assert_eq!(found, (status, (status == 200).then_some(*size)));
+        }
+        assert_eq!(get(&new.endpoint(), &lost).await.0, 404);
+    }
 }
 
 /// After a refused restore, accounts can be created as before.

@@ -4,10 +4,7 @@
 
 use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
-use althing_proto::xml::Element;
-use althing_tests::client::Client;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::component::Component;
 use althing_tests::deadline::within;
@@ -16,103 +13,13 @@ use althing_tests::login::newcomer;
 use althing_tests::node::TestNode;
 use althing_tests::setup::{COMPONENT_SECRET, binary};
 use althing_tests::tls;
-use althing_tests::websocket::{WEB, WEB_TLS, connect};
+use althing_tests::upload::{MIB, Slot, UPLOAD, get, piece, put, slot};
+use althing_tests::websocket::{WEB, WEB_TLS};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use h2::client::SendRequest;
 use hyper::Request;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-
-const UPLOAD: &str = "urn:xmpp:http:upload:0";
-const MIB: u64 = 1 << 20;
-
-/// Size of the pieces in which the test sends and reads a file.
-const PIECE: usize = 64 * 1024;
-
-struct Slot {
-    path: String,
-    authorization: String,
-}
-
-impl Slot {
-    /// The slot in an answer. `None` if it is an error.
-    fn read(answer: &Element) -> Option<Slot> {
-        let slot = answer.get_child("slot", UPLOAD)?;
-        let child = |name| slot.get_child(name, UPLOAD).unwrap();
-        let url = child("get").attr("url").unwrap();
-        let path = url.split_once("/upload/").unwrap().1;
-        let authorization = child("put").children().next().map(Element::text).unwrap();
-        Some(Slot { path: format!("/upload/{path}"), authorization })
-    }
-}
-
-/// The content of all test files. Each position has a value that depends on it.
-fn byte(position: u64) -> u8 {
-    (position % 251) as u8
-}
-
-fn piece(from: u64, length: usize) -> Vec<u8> {
-    (from..).take(length).map(byte).collect()
-}
-
-/// Asks for a slot, until the service has started.
-async fn slot(client: &mut Client, size: u64) -> Slot {
-    let service = format!("upload.{}", client.domain());
-    let request = format!("<request xmlns='{UPLOAD}' filename='film.mp4' size='{size}'/>");
-    for _ in 0..100 {
-        let answer = client.iq("get", Some(&service), &request).await.unwrap();
-        match Slot::read(&answer) {
-            Some(slot) => return slot,
-            None => tokio::time::sleep(Duration::from_millis(100)).await,
-        }
-    }
-    panic!("no slot")
-}
-
-/// Uploads a file over TLS. Returns the status of the answer. `during` is called now and then.
-async fn put(endpoint: &Endpoint, slot: &Slot, size: u64, mut during: impl FnMut()) -> u16 {
-    let mut socket = connect(endpoint, true).await.unwrap();
-    let Slot { path, authorization } = slot;
-    let head = format!(
-        "PUT {path} HTTP/1.1\r\nHost: a\r\nAuthorization: {authorization}\r\nContent-Length: {size}\r\n\r\n"
-    );
-    socket.write_all(head.as_bytes()).await.unwrap();
-    // Each piece repeats after 251 of them, so a large file is made of copies.
-    let pieces: Vec<Vec<u8>> = (0..251).map(|number| piece(number * PIECE as u64, PIECE)).collect();
-    for (number, from) in (0..size).step_by(PIECE).enumerate() {
-        let length = usize::try_from(size - from).unwrap().min(PIECE);
-        socket.write_all(&pieces[number % pieces.len()][..length]).await.unwrap();
-        if number % 64 == 0 {
-            during();
-        }
-    }
-    socket.flush().await.unwrap();
-    let mut start = [0; 12];
-    socket.read_exact(&mut start).await.unwrap();
-    std::str::from_utf8(&start[9..]).unwrap().parse().unwrap()
-}
-
-/// Downloads a file over TLS. Returns the status, and the size if the content is right.
-async fn get(endpoint: &Endpoint, slot: &Slot) -> (u16, Option<u64>) {
-    let mut socket = connect(endpoint, true).await.unwrap();
-    let request = format!("GET {} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n", slot.path);
-    socket.write_all(request.as_bytes()).await.unwrap();
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        head.push(socket.read_u8().await.unwrap());
-    }
-    let status = std::str::from_utf8(&head[9..12]).unwrap().parse().unwrap();
-    let (mut size, mut is_right, mut read) = (0_u64, true, vec![0; PIECE]);
-    loop {
-        let count = socket.read(&mut read).await.unwrap();
-        if count == 0 {
-            return (status, is_right.then_some(size));
-        }
-        is_right &= read[..count] == piece(size, count);
-        size += count as u64;
-    }
-}
 
 /// The size of a file does not matter for the memory of the node. `ALTHING_UPLOAD_MIB` sets another size.
 #[tokio::test]
@@ -222,7 +129,7 @@ async fn a_gateway_uploads_attachments_if_the_operator_allows_it() {
     assert_eq!(get(&endpoint, &file).await, (200, Some(5)));
 }
 
-/// Each node accepts files and serves those of the others. While the node of a file is down, the others say so.
+/// Each node accepts files and serves all of them, also without the node that has received them.
 #[tokio::test]
 async fn a_file_is_served_by_all_nodes() {
     let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
@@ -235,19 +142,21 @@ async fn a_file_is_served_by_all_nodes() {
     for index in 0..3 {
         assert_eq!(get(&cluster.endpoint(index), &file).await, (200, Some(size)), "node {index}");
     }
+    let last = slot(&mut alice, size).await;
+    assert_eq!(put(&cluster.endpoint(1), &last, size, || ()).await, 201);
     cluster.node_mut(1).kill().unwrap();
-    assert_eq!(get(&cluster.endpoint(2), &file).await.0, 503);
+    cluster.until_settled().await.unwrap();
+    for index in [0, 2] {
+        assert_eq!(get(&cluster.endpoint(index), &last).await, (200, Some(size)), "node {index}");
+    }
+    // Only the node that is down has the first file now.
+    for index in [0, 2] {
+        std::fs::remove_file(file.copy_at(cluster.node(index))).unwrap();
+    }
+    assert_eq!(get(&cluster.endpoint(0), &file).await.0, 503);
+    std::fs::remove_file(file.copy_at(cluster.node(1))).unwrap();
     cluster.node_mut(1).restart().await.unwrap();
     cluster.until_settled().await.unwrap();
-    assert_eq!(get(&cluster.endpoint(2), &file).await, (200, Some(size)));
-    // An operator has moved the files to another node.
-    let uploads = |index: usize| cluster.node(index).setup().data().join("uploads");
-    std::fs::remove_dir_all(uploads(2)).unwrap();
-    std::fs::rename(uploads(1), uploads(2)).unwrap();
-    for index in 0..3 {
-        assert_eq!(get(&cluster.endpoint(index), &file).await, (200, Some(size)), "node {index}");
-    }
-    std::fs::remove_dir_all(uploads(2)).unwrap();
     assert_eq!(get(&cluster.endpoint(0), &file).await.0, 404);
 }
 

@@ -41,6 +41,31 @@ pub enum SessionFound {
     Congested,
 }
 
+/// The reply to [`CopyUpload`](super::CopyUpload). New cases are added at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UploadCopy {
+    /// The node has flushed a file with this id and size.
+    Stored {
+        /// The SHA-256 of its content.
+        digest: [u8; 32],
+    },
+    /// The copy is not complete, or has to wait for others.
+    Pending,
+    /// The disk of the node has no room for the file.
+    NoRoom,
+    /// The copy has failed for this reason.
+    Failed(String),
+}
+
+/// The reply to [`FindUploads`](super::FindUploads).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadsFound {
+    /// For each file in the order of the task, whether the node has it with this size.
+    pub has: Vec<bool>,
+    /// Whether the node has a replica of the store, and so keeps its copies.
+    pub is_replica: bool,
+}
+
 /// Information about a session: the reply to [`DescribeSession`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionInfo {

@@ -10,13 +10,13 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use super::backup::{Progress, counted, note, number};
+use super::backup::{Progress, counted, note, number, share};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
 use crate::config::Config;
 use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::{Answer, Request};
-use crate::node::backup::file::{Head, Reader, Totals};
+use crate::node::backup::file::{FilePiece, Head, Reader, Totals};
 
 /// Arguments of `althing restore`.
 #[derive(Debug, Args)]
@@ -26,6 +26,9 @@ pub(super) struct RestoreArgs {
     /// Only say whether the backup is whole, and what it is of; no node is asked
     #[arg(long)]
     check: bool,
+    /// Leave out the uploaded files
+    #[arg(long, conflicts_with = "check")]
+    no_files: bool,
     #[command(flatten)]
     format: Format,
     /// The backup; "-": standard input
@@ -50,8 +53,7 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
         File::open(&args.file).map_err(Into::into)
     };
     let mut file = file.with_context(|| refused(&args.file))?;
-    let checked = Reader::open(BufReader::new(&file)).and_then(Reader::check);
-    let (head, totals) = checked.with_context(|| refused(&args.file))?;
+    let (head, totals) = check(&file).with_context(|| refused(&args.file))?;
     let file_name = args.file.display();
     let (domains, counts) = (head.domains.join(", "), counted(&totals));
     let text = format!("{file_name}: of {domains}, made at {} by {}; {counts}", head.made, head.node);
@@ -62,13 +64,23 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     file.rewind()?;
     actix_rt::System::new().block_on(async {
         let mut node = args.door.connect().await?;
-        take_in(&mut node, file, &head, totals).await.context("the backup is not restored")?;
+        take_in(&mut node, file, totals, args).await.context("the backup is not restored")?;
         note("restored: the server serves");
         if args.format.json {
             args.format.print(&Checked { head: &head, totals }, String::new)?;
         }
         Ok(())
     })
+}
+
+/// Reads a backup to its end.
+fn check(file: &File) -> anyhow::Result<(Head, Totals)> {
+    let (size, mut progress) = (file.metadata()?.len(), Progress::default());
+    let mut reader = Reader::open(BufReader::new(file))?;
+    while reader.next_rows()?.is_some() || reader.next_piece()?.is_some() {
+        progress.tell(|| format!("checking: {}", share(reader.totals().bytes, size)));
+    }
+    Ok(reader.check()?)
 }
 
 fn refused(file: &Path) -> String {
@@ -108,29 +120,51 @@ fn spool(
     free: impl Fn() -> io::Result<u64>,
 ) -> anyhow::Result<()> {
     const STEP: u64 = 8 << 20;
+    let (mut bytes, mut progress) = (0, Progress::default());
     loop {
         ensure!(
             free()? >= SPARE + STEP,
             "it waits beside the node's data until it was checked, and there is not enough room for that: give it as a file"
         );
-        if io::copy(&mut from.by_ref().take(STEP), to)? == 0 {
-            return Ok(());
+        match io::copy(&mut from.by_ref().take(STEP), to)? {
+            0 => return Ok(()),
+            copied => bytes += copied,
         }
+        progress.tell(|| format!("receiving: {} MiB", bytes >> 20));
     }
 }
 
-async fn take_in(node: &mut AdminClient, file: File, head: &Head, all: Totals) -> anyhow::Result<()> {
+async fn take_in(node: &mut AdminClient, file: File, all: Totals, args: &RestoreArgs) -> anyhow::Result<()> {
     let id = number()?;
-    while !done(node, &Request::RestoreBegin { id, head: head.clone() }).await? {}
     let (mut file, mut progress) = (Reader::open(BufReader::new(file))?, Progress::default());
+    while !done(node, &Request::RestoreBegin { id, head: file.head().clone() }).await? {}
     // The checksum is verified again, because the file may have changed.
     while let Some(parts) = file.next_rows()? {
         for rows in parts {
             done(node, &Request::RestoreRows { id, rows }).await?;
         }
-        progress.tell(|| format!("{} of {} rows", file.totals().rows, all.rows));
+        let read = file.totals();
+        progress.tell(|| format!("{} of {} rows: {}", read.rows, all.rows, share(read.bytes, all.bytes)));
+    }
+    while let Some(piece) = file.next_piece()? {
+        if !args.no_files {
+            restore_piece(node, piece).await?;
+        }
+        let read = file.totals();
+        progress.tell(|| {
+            format!("{} of {} uploaded files: {}", read.files, all.files, share(read.bytes, all.bytes))
+        });
     }
     done(node, &Request::RestoreFinish { id }).await?;
+    Ok(())
+}
+
+/// After the last piece of a file, returns when a majority of the replicas has it.
+async fn restore_piece(node: &mut AdminClient, piece: FilePiece) -> anyhow::Result<()> {
+    let is_last = piece.is_last();
+    let FilePiece { file, from, bytes } = piece;
+    done(node, &Request::RestoreFile { file, from, bytes }).await?;
+    while is_last && !done(node, &Request::RestoreCopies { file }).await? {}
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Metrics of uploaded files (XEP-0363).
 
-use prometheus::Result;
+use prometheus::{IntGauge, Result};
 
 use super::Maker;
 use super::labels::{Counters, Direction, FileRequest};
@@ -10,6 +10,8 @@ use super::labels::{Counters, Direction, FileRequest};
 pub struct FileMetrics {
     requests: Counters<FileRequest>,
     bytes: Counters<Direction>,
+    missing: IntGauge,
+    unavailable: IntGauge,
 }
 
 impl FileMetrics {
@@ -17,12 +19,26 @@ impl FileMetrics {
         Ok(FileMetrics {
             requests: make.by_label("althing_file_requests_total")?,
             bytes: make.by_label("althing_file_bytes_total")?,
+            missing: make.gauge("althing_file_copies_missing")?,
+            unavailable: make.gauge("althing_files_unavailable")?,
         })
     }
 
     /// Counts an answer to an HTTP request for a file.
     pub fn request(&self, answer: FileRequest) {
         self.requests.inc(answer);
+    }
+
+    /// Sets the number of files that this node has yet to copy.
+    pub fn set_missing(&self, files: u64) {
+        self.missing.set(i64::try_from(files).unwrap_or(i64::MAX));
+    }
+
+    /// Sets the number of files that no node that is up has. Returns the previous number.
+    pub fn set_unavailable(&self, files: u64) -> u64 {
+        let before = self.unavailable.get();
+        self.unavailable.set(i64::try_from(files).unwrap_or(i64::MAX));
+        before.unsigned_abs()
     }
 
     /// Counts bytes of files that were received from clients or sent to them.

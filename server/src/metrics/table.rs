@@ -96,6 +96,16 @@ pub const METRICS: &[Metric] = &[
         &["direction"],
         "Bytes of uploaded files that were received from clients or sent to them.",
     ),
+    gauge(
+        "althing_file_copies_missing",
+        &[],
+        "Uploaded files of which this node of a cluster has yet to make its copy.",
+    ),
+    gauge(
+        "althing_files_unavailable",
+        &[],
+        "Uploaded files that this node of a cluster cannot copy, because no node that is up has them.",
+    ),
     counter(
         "althing_unreadable_xml_total",
         &[],

@@ -20,6 +20,7 @@ use althing_proto::stream::component::ComponentConfig;
 use althing_proto::xml::limits::Limits;
 
 use super::admin::Health;
+use super::backup::making::CurrentBackup;
 use super::cluster::ClusterPart;
 use super::identity::ensure_alone;
 use super::tasks::NodeExecutor;
@@ -243,5 +244,6 @@ pub(super) fn add_state(
     state.add(AnonymousLogins::default());
     state.add(Offered::before_modules(stream_config(config, tls.is_some(), decoy_secret)?));
     state.add(ServedCertificate::new(tls));
+    state.add(CurrentBackup::default());
     REGISTRY.iter().try_for_each(|module| module.start(config, state))
 }

@@ -37,6 +37,7 @@ use crate::core::published_presence::Avatar;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle};
 use crate::modules::{figures_of_node, rooms, upload};
 use crate::net::hand_over;
+use crate::node::backup::making::CurrentBackup;
 use crate::routing::components::balance::lane_named;
 use crate::routing::rooms::listeners;
 use crate::routing::{
@@ -231,6 +232,20 @@ impl NodeExecutor {
                     let read = upload::read_here(&node, &piece).await;
                     read.map(TaskReply::ReadUpload).map_err(|error| TaskRefusal::Failed(error.to_string()))
                 })));
+            }
+            ClusterTask::CopyUpload(task) => {
+                TaskReply::CopyUpload(upload::copy_here(node, source.node, &task).await)
+            }
+            ClusterTask::FindUploads(task) => TaskReply::FindUploads(upload::find_here(node, task).await),
+            ClusterTask::BeginBackup(task) => {
+                TaskReply::BeginBackup(Box::pin(super::backup::source::begin_here(node, task.id)).await)
+            }
+            ClusterTask::ReadBackup(task) => {
+                TaskReply::ReadBackup(node.state::<CurrentBackup>().next(task.id).await)
+            }
+            ClusterTask::EndBackup(task) => {
+                node.state::<CurrentBackup>().end(task.id);
+                TaskReply::EndBackup(())
             }
             ClusterTask::FanOutPresence(FanOutPresence { recipients, xml }) => {
                 TaskReply::FanOutPresence(presence_broadcast::to_sessions(node, stanza(&xml)?, &recipients))

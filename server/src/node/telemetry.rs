@@ -164,7 +164,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("domains", "list", "Value of `xmpp.domains`."),
     ("error", "text", "The error, followed by its causes."),
     ("expired", "number", "Number of pending messages that were deleted because they have expired."),
-    ("files", "number", "Number of uploaded files that were deleted."),
+    ("files", "number", "Number of uploaded files."),
     ("filter", "text", "The current log filter, in the format of `log.filter`."),
     ("from", "JID", "Sender of the stanza."),
     ("group", "text", "Raft group: `routes` or `store`."),

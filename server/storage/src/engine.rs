@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use althing_cluster::disk::Room as Level;
+use althing_cluster::node_id::NodeId;
 use althing_cluster::store_log::RowReader;
 
 use crate::embedded::{Embedded, Memory};
@@ -92,6 +93,15 @@ impl Engine {
         match self {
             Engine::Memory(_) | Engine::Embedded(_) => true,
             Engine::Replicated(store) => store.log.version() >= version,
+        }
+    }
+
+    /// The nodes with replicas, the leader first; `None` for a single server.
+    #[must_use]
+    pub fn replicas(&self) -> Option<Vec<NodeId>> {
+        match self {
+            Engine::Memory(_) | Engine::Embedded(_) => None,
+            Engine::Replicated(store) => Some(store.log.replicas()),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The uploads that a node receives now: which of them run, which wait, and how much of the disk is promised to them.
+//! The uploads that a node receives now: which of them run, and which wait.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use tokio::time::timeout;
 
 use althing_proto::jid::BareJid;
 
-use super::files::Files;
 use super::http::Refusal;
 use super::slot::Slot;
 use crate::storage::{UploadId, counted_upload_bytes};
@@ -49,10 +48,6 @@ struct Ledger {
     waiting: usize,
     /// Number of requests so far.
     requests: u64,
-    /// Bytes that the running uploads are still to write.
-    promised_bytes: u64,
-    /// Bytes that all uploads have written so far.
-    written_bytes: u64,
 }
 
 /// The request that receives a file.
@@ -132,7 +127,7 @@ impl Admission {
             *bytes += counted_upload_bytes(slot.size);
             *bytes
         });
-        Ok(Some(Running { admission: self, slot, replaced, owner_bytes, promised_bytes: 0 }))
+        Ok(Some(Running { admission: self, slot, replaced, owner_bytes }))
     }
 
     fn begin_waiting<'a>(&'a self, owner: &'a BareJid) -> Option<Waiting<'a>> {
@@ -168,7 +163,6 @@ pub(super) struct Running<'a> {
     replaced: Arc<Notify>,
     /// The size of this file and of those of its kind that the owner was uploading when it began.
     pub(super) owner_bytes: u64,
-    promised_bytes: u64,
 }
 
 impl Running<'_> {
@@ -176,40 +170,12 @@ impl Running<'_> {
     pub(super) async fn replaced(&self) {
         self.replaced.notified().await;
     }
-
-    /// Promises the upload room on the disk, if `reserve_bytes` stay free when all running uploads are complete.
-    ///
-    /// # Errors
-    /// [`Refusal::NoRoom`], or an error of the file system.
-    pub(super) async fn reserve_disk(&mut self, files: &Files, reserve_bytes: u64) -> Result<(), Refusal> {
-        let written_before = self.admission.ledger.lock().written_bytes;
-        let free = files.free().await?;
-        let mut ledger = self.admission.ledger.lock();
-        // Data that was written meanwhile is no longer promised, and may not show in `free` yet.
-        let taken = ledger.promised_bytes + (ledger.written_bytes - written_before);
-        if free.saturating_sub(taken) < reserve_bytes.saturating_add(self.slot.size) {
-            return Err(Refusal::NoRoom);
-        }
-        ledger.promised_bytes += self.slot.size;
-        self.promised_bytes = self.slot.size;
-        Ok(())
-    }
-
-    /// Notes bytes that are on the disk now.
-    pub(super) fn note_written(&mut self, bytes: u64) {
-        let bytes = bytes.min(self.promised_bytes);
-        self.promised_bytes -= bytes;
-        let mut ledger = self.admission.ledger.lock();
-        ledger.promised_bytes -= bytes;
-        ledger.written_bytes += bytes;
-    }
 }
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         let mut ledger = self.admission.ledger.lock();
         ledger.running.remove(&self.slot.id);
-        ledger.promised_bytes -= self.promised_bytes;
         ledger.change_share(&self.slot.user, |share| {
             share.running -= 1;
             share.bytes[usize::from(self.slot.is_lasting)] -= counted_upload_bytes(self.slot.size);

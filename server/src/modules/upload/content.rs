@@ -1,4 +1,4 @@
-//! Reads a file in pieces, from this node or from another one.
+//! Reads a file in pieces, from this node or from another one. If a node fails meanwhile, the rest comes from the next one.
 //!
 //! A download needs no login, and its client decides how long it takes. So it holds no file descriptor between two pieces, and
 //! its pieces are small while its connection or the node has too many bytes that wait to be sent.
@@ -15,9 +15,9 @@ use tracing::warn;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::ReadUpload;
 
-use super::Uploads;
 use super::http::Refusal;
-use super::remote::{self, Holder};
+use super::remote::{self, Location};
+use super::{Uploads, copies};
 use crate::core::context::NodeContext;
 use crate::core::web_body::{Reservation, SMALL_PIECE_BYTES, SendBudget};
 use crate::storage::UploadId;
@@ -31,8 +31,7 @@ const MAX_REQUESTED: usize = 3;
 /// The bytes of a file, in order.
 pub(super) type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
-/// A part of a file, which was on the node `holder` when it was recorded. Returns when the first piece has been read. `budget` is
-/// that of the client's connection.
+/// A part of a file. Returns when the first piece has been read. `budget` is that of the client's connection.
 ///
 /// # Errors
 /// [`Refusal::HolderDown`], [`Refusal::Lost`], or an error of the file system.
@@ -40,59 +39,91 @@ pub(super) async fn open(
     node: &Arc<NodeContext>,
     budget: &SendBudget,
     id: UploadId,
-    holder: u64,
     range: Range<u64>,
 ) -> Result<Pieces, Refusal> {
-    let read_from = |source| {
-        let (node, budget, unread) = (Arc::clone(node), budget.clone(), range.clone());
-        Reader { node, budget, source, id, unread, requested: FuturesOrdered::new() }.start()
+    let mut reader = Reader {
+        node: Arc::clone(node),
+        budget: budget.clone(),
+        source: node.node_id,
+        tried: Vec::new(),
+        failure: None,
+        id,
+        position: range.start,
+        unread: range,
+        requested: FuturesOrdered::new(),
     };
-    match read_from(node.node_id).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        here => return Ok(here?),
-    }
-    match remote::holder(node, holder) {
-        Holder::Up(holder) => match read_from(holder).await {
-            Ok(pieces) => return Ok(pieces),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => {
-                warn!(%error, "another node does not send an uploaded file");
-                return Err(Refusal::HolderDown);
-            }
-        },
-        Holder::Down => return Err(Refusal::HolderDown),
-        Holder::Gone => {}
-    }
-    // An operator may have copied the file to another node, for example after a restore.
-    for other in node.nodes_up().into_iter().filter(|other| *other != node.node_id) {
-        if let Ok(pieces) = read_from(other).await {
-            return Ok(pieces);
-        }
-    }
-    Err(Refusal::Lost)
+    let first = reader.read().await.transpose()?;
+    let rest = stream::unfold(reader, |mut reader| async move {
+        Some((reader.read().await?.map_err(io::Error::other), reader))
+    });
+    Ok(stream::iter(first.map(Ok)).chain(rest).boxed())
 }
 
 struct Reader {
     node: Arc<NodeContext>,
     budget: SendBudget,
-    /// The node that has the file.
+    /// The node from which the file is read.
     source: NodeId,
+    /// The nodes from which it could not be read.
+    tried: Vec<NodeId>,
+    /// The last failure of a node that has the file.
+    failure: Option<Refusal>,
     id: UploadId,
+    /// The position of the next piece that is returned.
+    position: u64,
     /// The bytes that are not requested yet.
     unread: Range<u64>,
     requested: FuturesOrdered<BoxFuture<'static, io::Result<Bytes>>>,
 }
 
 impl Reader {
-    /// Reads the first piece. The error is [`io::ErrorKind::NotFound`] if the source does not have the file.
-    async fn start(mut self) -> io::Result<Pieces> {
-        let first = self.read().await.transpose()?;
-        let rest = stream::unfold(self, |mut reader| async move { Some((reader.read().await?, reader)) });
-        Ok(stream::iter(first.map(Ok)).chain(rest).boxed())
+    /// The next piece. `None` at the end, and after an error.
+    async fn read(&mut self) -> Option<Result<Bytes, Refusal>> {
+        loop {
+            let error = match self.read_from_source().await? {
+                Ok(piece) => {
+                    self.position += piece.len() as u64;
+                    return Some(Ok(piece));
+                }
+                Err(error) => error,
+            };
+            if let Err(refusal) = Box::pin(self.change_source(error)).await {
+                self.unread.start = self.unread.end;
+                return Some(Err(refusal));
+            }
+        }
     }
 
-    /// The next piece. `None` at the end.
-    async fn read(&mut self) -> Option<io::Result<Bytes>> {
+    /// Goes on with another node after `error` of the present one.
+    async fn change_source(&mut self, error: io::Error) -> Result<(), Refusal> {
+        self.requested = FuturesOrdered::new();
+        self.unread.start = self.position;
+        self.tried.push(self.source);
+        let is_here = self.source == self.node.node_id;
+        match error.kind() {
+            io::ErrorKind::NotFound => {}
+            _ if is_here => self.failure = Some(error.into()),
+            _ => {
+                warn!(%error, "another node does not send an uploaded file");
+                self.failure = Some(Refusal::HolderDown);
+            }
+        }
+        self.source = match remote::locate(&self.node, self.id, self.unread.end, &self.tried).await {
+            Location::At(source) => source,
+            Location::Unknown => return Err(self.failure.take().unwrap_or(Refusal::HolderDown)),
+            Location::Nowhere => return Err(self.failure.take().unwrap_or(Refusal::Lost)),
+        };
+        if is_here && let Some(Refusal::Io(error)) = &self.failure {
+            warn!(%error, "an uploaded file cannot be read here: another node sends it");
+        }
+        if is_here && copies::is_replica(&self.node) {
+            self.node.state::<Uploads>().repair.request_round();
+        }
+        Ok(())
+    }
+
+    /// The next piece from the present source. The error is [`io::ErrorKind::NotFound`] if it does not have the file.
+    async fn read_from_source(&mut self) -> Option<io::Result<Bytes>> {
         // Nothing is read from the own disk in advance: a future that nobody polls would keep its turn to open a file.
         let (piece_bytes, most) = match self.source == self.node.node_id {
             true => (LOCAL_PIECE_BYTES, 1),
@@ -117,7 +148,7 @@ impl Reader {
         self.requested.push_back(Box::pin(async move {
             let bytes = match source == node.node_id {
                 true => remote::read_here(&node, &piece).await?,
-                false => remote::read_there(&node, source, piece).await?,
+                false => remote::read_there(&node, source, piece).await.map_err(io::Error::other)?,
             };
             match (bytes, reservation) {
                 (None, _) => Err(io::Error::from(io::ErrorKind::NotFound)),

@@ -1,4 +1,4 @@
-//! The directory with the files that this node has received. A file has its id as its name. Until it is complete and on disk,
+//! The directory with the files of this node. A file has its id as its name. Until it is complete and on disk,
 //! the number of the attempt and `.part` follow, so an attempt is not hindered by what an earlier one has left.
 
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
@@ -16,7 +16,7 @@ use althing_cluster::descriptors::Connection;
 use althing_cluster::durable::create_private;
 
 use super::slot;
-use crate::storage::UploadId;
+use crate::storage::{DiskFile, UploadId};
 
 /// The ending of incomplete files.
 const PART: &str = "part";
@@ -102,14 +102,26 @@ impl Files {
     /// # Errors
     /// [`ErrorKind::AlreadyExists`] if there is such a file; other errors of the file system.
     pub(super) async fn finish(&self, new: NewFile) -> io::Result<()> {
+        // Unlike `rename`, a link does not replace a file that another node has completed in a common directory.
+        self.name(new, |part, path| std::fs::hard_link(part, path)).await
+    }
+
+    /// As [`Files::finish`], in place of a file with this id if there is one.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn replace(&self, new: NewFile) -> io::Result<()> {
+        self.name(new, |part, path| std::fs::rename(part, path)).await
+    }
+
+    async fn name(&self, new: NewFile, give_name: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
         let NewFile { path, part, mut file } = new;
         file.flush().await?;
         file.sync_all().await?;
         drop(file);
         let directory = self.directory.clone();
         self.with_descriptor(move || {
-            // Unlike `rename`, a link does not replace a file that another node has completed in a common directory.
-            std::fs::hard_link(part.path(), path)?;
+            give_name(part.path(), &path)?;
             std::fs::File::open(directory)?.sync_all()
         })
         .await
@@ -121,6 +133,30 @@ impl Files {
     /// An error of the file system.
     pub(super) async fn exists(&self, id: &UploadId) -> io::Result<bool> {
         fs::try_exists(self.path(id)).await
+    }
+
+    /// For each file, whether it is on this node with its size. A file that cannot be examined counts as missing.
+    pub(super) async fn has_each(&self, files: &[DiskFile]) -> Vec<bool> {
+        let wanted: Vec<_> = files.iter().map(|file| (self.path(&file.id), file.size)).collect();
+        let has = |(path, size): (PathBuf, u64)| path.metadata().is_ok_and(|found| found.len() == size);
+        let found = spawn_blocking(move || wanted.into_iter().map(has).collect::<Vec<bool>>()).await;
+        found.unwrap_or_else(|_| vec![false; files.len()])
+    }
+
+    /// The complete files.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn list(&self) -> io::Result<Vec<UploadId>> {
+        let mut entries = match fs::read_dir(&self.directory).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut ids = Vec::new();
+        while let Some(entry) = entries.next_entry().await? {
+            ids.extend(entry.file_name().to_str().and_then(slot::read_id));
+        }
+        Ok(ids)
     }
 
     /// Reads up to `length` bytes of a file, fewer only at its end. `None` if it is not on this node.

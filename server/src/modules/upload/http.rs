@@ -32,9 +32,9 @@ const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, HEAD, GET, PUT")
 pub(super) enum Refusal {
     #[error("there is no such file")]
     NotFound,
-    #[error("the server that had this file does not exist any more")]
+    #[error("the server has lost this file")]
     Lost,
-    #[error("the server that has this file is down: try again later")]
+    #[error("a server that may have this file is down: try again later")]
     HolderDown,
     #[error("this method is not supported")]
     Method,
@@ -235,7 +235,7 @@ async fn get<B>(
     set(answer.headers_mut(), CONTENT_LENGTH, length.into());
     // hyper does not send the body of an answer to `HEAD`, so one byte shows whether the file is there.
     let wanted = if request.method() == Method::HEAD { length.min(1) } else { length };
-    let pieces = content::open(node, budget, id, file.node, first..first + wanted).await?;
+    let pieces = content::open(node, budget, id, first..first + wanted).await?;
     let node = Arc::clone(node);
     let frames = pieces.map_ok(move |piece| {
         node.metrics.files.transferred(Direction::Out, piece.len());

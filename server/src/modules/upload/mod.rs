@@ -8,24 +8,33 @@
 //! | `quota.rs`      | the limits of users and components, and the records of files    |
 //! | `http.rs`       | answers to HTTP requests: refusals and downloads                |
 //! | `receive.rs`    | uploads                                                         |
-//! | `admission.rs`  | which uploads run and wait, and their room on the disk          |
+//! | `admission.rs`  | which uploads run and wait                                      |
+//! | `writer.rs`     | writes a new file, if the disk has room for it                  |
 //! | `headers.rs`    | PURE: the headers of downloads                                  |
 //! | `range.rs`      | PURE: which part of a file is wanted                            |
 //! | `content.rs`    | reads a file in pieces, wherever it is                          |
 //! | `files.rs`      | the directory with the files of this node                       |
 //! | `remote.rs`     | files on the other nodes of a cluster                           |
+//! | `copies.rs`     | copies a new file to the replicas                               |
+//! | `repair.rs`     | makes missing copies, and deletes those that are not needed     |
+//! | `backup.rs`     | reads files for a backup, and writes those of a restore         |
 //! | `bucket.rs`     | files in a bucket (S3) instead of a directory                   |
 //! | `check.rs`      | slots for `althing check`                                       |
 //! | `cleanup.rs`    | deletes old files, and gives back the quota of unused slots     |
 //!
-//! The store records each complete file with its owner and its node (`server/storage/src/concerns/uploads.rs`). A file without
+//! The store records each complete file with its owner (`server/storage/src/concerns/uploads.rs`). A file without
 //! this record does not exist for clients. So the deletion of an account needs no further steps.
+//!
+//! In a cluster, each node with a replica of the store keeps a copy of each file. Nothing records where the copies are: nodes ask
+//! each other.
 
 mod admission;
+mod backup;
 mod bucket;
 mod check;
 mod cleanup;
 mod content;
+mod copies;
 mod files;
 mod headers;
 mod http;
@@ -34,10 +43,12 @@ mod quota;
 mod range;
 mod receive;
 mod remote;
+mod repair;
 mod service;
 mod slot;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,14 +65,20 @@ use crate::core::module::Apply;
 use crate::core::web_body::{NODE_SEND_BYTES, SendBudget};
 use crate::routing::components::host;
 use admission::Admission;
+pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
 use bucket::Bucket;
 pub use check::test_slot;
+use copies::Copies;
+pub use copies::copy_here;
 use files::Files;
 pub use http::answer;
-pub use remote::read_here;
+pub use remote::{find_here, read_here};
+use repair::Repair;
+pub(crate) use repair::lacks;
 pub use service::Granted;
 use service::Service;
 pub use slot::PATH;
+use writer::DiskLedger;
 
 /// The module.
 pub(super) const MODULE: Upload = Upload;
@@ -93,6 +110,9 @@ impl Module for Upload {
 struct Uploads {
     files: Files,
     admission: Admission,
+    disk: DiskLedger,
+    copies: Copies,
+    repair: Repair,
     /// The memory for the downloads of all connections.
     send_budget: SendBudget,
     /// Where new files are stored, instead of the directory.
@@ -104,17 +124,33 @@ impl Uploads {
         Uploads {
             files,
             admission: Admission::default(),
+            disk: DiskLedger::default(),
+            copies: Copies::default(),
+            repair: Repair::default(),
             send_budget: SendBudget::new(NODE_SEND_BYTES),
             bucket: bucket.map(Arc::new).into(),
         }
     }
 }
 
-/// Offers the service to the users of each domain, and deletes old files. Runs until it is dropped.
+/// Offers the service to the users of each domain, deletes old files, and makes missing copies. Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
+    {
+        let n = Arc::clone(&node);
+        tokio::spawn(async move {
+            loop {
+                sleep(Duration::from_secs(1)).await;
+                if n.config().node.data_dir.join("TRY").exists() {
+                    let t = std::time::Instant::now();
+                    let l = lacks(&n).await;
+                    warn!("TRYLACKS {l:?} {:?}", t.elapsed());
+                }
+            }
+        });
+    } // TRY
     let domains = node.config().xmpp.domains.clone();
     let services = domains.iter().map(|domain| serve(&node, domain));
-    tokio::join!(join_all(services), cleanup::run(&node));
+    tokio::join!(join_all(services), cleanup::run(&node), Box::pin(repair::run(&node)));
 }
 
 /// Runs the component of a domain as long as it is configured.

@@ -62,7 +62,7 @@ pub(super) async fn check(
     })
 }
 
-/// Records the file of a slot, which is on the node `holder` or goes to [`IN_BUCKET`]. Returns `false` if it has a record already.
+/// Records the file of a slot, which the node `holder` has received or which goes to [`IN_BUCKET`]. Returns `false` if it has a record already.
 ///
 /// # Errors
 /// [`StorageError::Full`] if it exceeds the limit of its owner; other errors of the store.

@@ -19,18 +19,18 @@ use super::content::{self, Pieces};
 use super::http::{Refusal, find, header};
 use super::media_type::essence;
 use super::slot::{self, Slot, SlotKey};
-use super::{Uploads, quota};
+use super::writer::{self, Digest, FileWriter};
+use super::{Uploads, copies, quota};
 use crate::core::context::NodeContext;
 use crate::core::web_body::{SendBudget, WebBody, whole};
 use crate::metrics::Direction;
+use crate::storage::DiskFile;
 
 /// The time in which a client has to send the next bytes of a file.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Bytes after which an upload looks at the free space again. The store and other nodes may write to the same disk.
-const DISK_CHECK_BYTES: u64 = 8 << 20;
-
-/// Stores a file. The answer follows when it is on disk and recorded (§7: then the server is ready to serve it).
+/// Stores a file. The answer follows when it is on disk, in a cluster on those of a majority of the replicas, and recorded (§7:
+/// then the server is ready to serve it).
 pub(super) async fn put<B>(
     node: &Arc<NodeContext>,
     budget: &SendBudget,
@@ -44,19 +44,23 @@ where
     let running = uploads.admission.enter(&slot).await?;
     let body = pin!(request.into_body());
     let mut incoming = Incoming { node, body, running, left: slot.size };
-    let holder = find(node, slot.id).await?.map(|file| file.node);
-    if holder.is_some() || uploads.files.exists(&slot.id).await? {
+    let is_recorded = find(node, slot.id).await?.is_some();
+    if is_recorded || uploads.files.exists(&slot.id).await? {
         // RFC 9110 §9.2.2: a client that has not got the answer repeats the request, and gets the same answer.
-        let holder_or_own = holder.unwrap_or(node.node_id.get());
-        let stored = content::open(node, budget, slot.id, holder_or_own, 0..slot.size).await?;
+        let stored = content::open(node, budget, slot.id, 0..slot.size).await?;
         incoming.compare(stored).await?;
-        if holder.is_none() {
-            // The first request has ended between the disk and the store.
-            quota::record(node, &slot, holder_or_own).await?;
+        // Without a record, the first request has ended between the disk and the store.
+        if !is_recorded && copies::replicas(node).is_some() {
+            copy_and_record(node, &slot, writer::digest_of(&uploads.files, &slot.id).await?).await?;
+        } else if !is_recorded {
+            quota::record(node, &slot, node.node_id.get()).await?;
         }
     } else {
-        incoming.store(&slot).await?;
-        record(node, &slot).await?;
+        let digest = incoming.store(&slot).await?;
+        match copies::replicas(node) {
+            Some(_) => copy_and_record(node, &slot, digest).await?,
+            None => record(node, &slot).await?,
+        }
     }
     let mut answer = Response::new(whole(""));
     *answer.status_mut() = StatusCode::CREATED;
@@ -117,30 +121,16 @@ impl<B: Body<Data = Bytes, Error: Display>> Incoming<'_, B> {
     }
 
     /// Writes the file to the disk, if the disk and the limit of its owner have room for it and the other running uploads.
-    async fn store(&mut self, slot: &Slot) -> Result<(), Refusal> {
+    async fn store(&mut self, slot: &Slot) -> Result<Digest, Refusal> {
         let node = self.node;
-        let files = &node.state::<Uploads>().files;
         if quota::check(node, &slot.user, self.running.owner_bytes, slot.is_lasting).await?.is_some() {
             return Err(Refusal::Quota);
         }
-        // The store refuses new messages when only the reserve is left, so files leave as much again.
-        let reserve_bytes = node.config().storage.reserve_bytes().saturating_mul(2);
-        let reserve_bytes = reserve_bytes.saturating_add(node.storage.engine.compaction_bytes());
-        self.running.reserve_disk(files, reserve_bytes).await?;
-        let attempt = node.random().map(u64::from_be_bytes).ok_or(Refusal::Unavailable)?;
-        let mut file = files.create(&slot.id, attempt).await?;
-        let mut left_at_check = self.left;
+        let mut file = FileWriter::begin(node, DiskFile { id: slot.id, size: slot.size }).await?;
         while let Some(bytes) = self.read().await? {
-            file.write(&bytes).await?;
-            self.running.note_written(bytes.len() as u64);
-            if left_at_check - self.left >= DISK_CHECK_BYTES {
-                left_at_check = self.left;
-                if files.free().await? < reserve_bytes {
-                    return Err(Refusal::NoRoom);
-                }
-            }
+            file.write(node, &bytes).await?;
         }
-        Ok(files.finish(file).await?)
+        file.finish(node).await
     }
 
     /// Reads the file, and refuses it unless it is the one that is stored. Receivers may have that one already.
@@ -159,6 +149,31 @@ impl<B: Body<Data = Bytes, Error: Display>> Incoming<'_, B> {
         }
         Ok(())
     }
+}
+
+/// Copies a file of this node to the replicas, and records it. This goes on if the client leaves: a file without a record would
+/// take room on all replicas and count towards no limit.
+async fn copy_and_record(node: &Arc<NodeContext>, slot: &Slot, digest: Digest) -> Result<(), Refusal> {
+    let (node, slot) = (Arc::clone(node), slot.clone());
+    let work = tokio::spawn(async move {
+        let uploads = node.state::<Uploads>();
+        let copied =
+            copies::to_majority(&node, DiskFile { id: slot.id, size: slot.size }, Some(digest)).await;
+        if matches!(copied, Err(Refusal::NoRoom)) && find(&node, slot.id).await?.is_none() {
+            uploads.files.delete(&slot.id).await;
+        }
+        copied?;
+        let recorded = record(&node, &slot).await;
+        if !copies::is_replica(&node) {
+            uploads.repair.request_round();
+        }
+        match recorded {
+            // Another node has recorded it. Two majorities have a node in common, so the content is the same.
+            Err(Refusal::Used) => Ok(()),
+            recorded => recorded,
+        }
+    });
+    work.await.unwrap_or(Err(Refusal::Unavailable))
 }
 
 /// Records a file that is on disk. It is deleted at once only if the store refuses it for good. Otherwise a repeated request may

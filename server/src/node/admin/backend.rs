@@ -21,9 +21,10 @@ use crate::auth::{CreateError, create_account, disable_account, enable_account, 
 use crate::core::context::NodeContext;
 use crate::modules::remove_account;
 use crate::modules::rooms::operator as rooms;
-use crate::modules::upload::test_slot;
+use crate::modules::upload::{FileRestore, copy_restored, read_for_backup, test_slot};
 use crate::node::Reloader;
-use crate::node::backup::making::CurrentBackup;
+use crate::node::backup::file::PIECE_BYTES;
+use crate::node::backup::source::BackupSources;
 use crate::node::telemetry::LogFilter;
 use crate::storage::{ListAccounts, ListDisabled, MeasureAccount, PurgedSender, RestoreRows};
 
@@ -80,7 +81,8 @@ pub struct NodeAdmin {
     context: Arc<NodeContext>,
     status: StatusSource,
     reloader: Option<Arc<Reloader>>,
-    making: CurrentBackup,
+    backups: BackupSources,
+    restored_file: FileRestore,
     members: Members,
 }
 
@@ -88,7 +90,14 @@ impl NodeAdmin {
     /// Creates a backend for `context`. `status` returns the status of the cluster, and `reloader` reads the configuration again.
     #[must_use]
     pub fn new(context: Arc<NodeContext>, status: StatusSource, reloader: Option<Arc<Reloader>>) -> Self {
-        NodeAdmin { context, status, reloader, making: CurrentBackup::default(), members: Members::default() }
+        NodeAdmin {
+            context,
+            status,
+            reloader,
+            backups: BackupSources::default(),
+            restored_file: FileRestore::default(),
+            members: Members::default(),
+        }
     }
 
     /// Lets the backend change the members of the cluster, and drain the node.
@@ -153,17 +162,34 @@ impl NodeAdmin {
                 Answer::Purged { messages, accounts, next }
             }
             Request::BackupBegin { id } => {
-                Answer::BackupBegun { head: self.making.begin(&self.context, id).await? }
+                Answer::BackupBegun { head: self.backups.begin(&self.context, id).await? }
             }
             Request::BackupRows { id } => {
-                let rows = self.making.next(id).await.map_err(anyhow::Error::msg)?;
+                let rows = self.backups.next(&self.context, id).await?;
                 Answer::BackupRows { rows: rows.unwrap_or_default() }
             }
+            Request::BackupFile { file, from } => {
+                let range = from..file.size.min(from.saturating_add(PIECE_BYTES));
+                match read_for_backup(&self.context, file.id, range).await? {
+                    Ok(bytes) => Answer::BackupFile { bytes },
+                    Err(absence) => Answer::BackupFileAbsent { absence },
+                }
+            }
             Request::RestoreBegin { id, head } => restore::begin(&self.context, id, &head).await?,
+            Request::RestoreFile { file, from, bytes } => {
+                self.restored_file.write(&self.context, file, from, &bytes).await?;
+                Answer::Done { changed: true }
+            }
+            Request::RestoreCopies { file } => {
+                Answer::Done { changed: copy_restored(&self.context, file).await? }
+            }
             Request::RestoreRows { id, rows } => {
                 restore::step(&self.context, RestoreRows { id, rows }).await?
             }
-            Request::RestoreFinish { id } => restore::finish(&self.context, id).await?,
+            Request::RestoreFinish { id } => {
+                self.restored_file.abandon();
+                restore::finish(&self.context, id).await?
+            }
             Request::UserList { after, disabled } => self.list(after.as_deref(), disabled).await?,
             Request::SessionList { user, domain, after } => {
                 sessions::list(
@@ -329,7 +355,7 @@ impl AdminBackend for NodeAdmin {
     }
 
     fn abandon_backup(&self, id: u64) {
-        self.making.end(id);
+        self.backups.end(&self.context, id);
     }
 }
 

@@ -13,8 +13,9 @@ use althing_proto::sasl::Secret;
 
 use super::status::ClusterStatus;
 use crate::modules::rooms::operator::{Change, RoomDetails, RoomPage};
+use crate::modules::upload::Absence;
 use crate::node::backup::file::Head;
-use crate::storage::Usage;
+use crate::storage::{DiskFile, Usage};
 
 /// Name of the socket's file in `node.data_dir`.
 pub const SOCKET: &str = "admin.sock";
@@ -129,6 +130,14 @@ pub enum Request {
         /// The number of the backup.
         id: u64,
     },
+    /// Returns a piece of an uploaded file for a backup: [`Answer::BackupFile`] or [`Answer::BackupFileAbsent`].
+    #[serde(rename = "backup_file.1")]
+    BackupFile {
+        /// The file.
+        file: DiskFile,
+        /// The position of the first byte.
+        from: u64,
+    },
     /// Begins to restore a backup: [`Answer::Done`]. With `changed: false`, the store is not empty yet, and the client sends the
     /// request again.
     #[serde(rename = "restore_begin.1")]
@@ -147,7 +156,25 @@ pub enum Request {
         #[serde(with = "base64")]
         rows: Bytes,
     },
-    /// Ends a restore after all rows are stored: [`Answer::Done`].
+    /// Stores the next piece of an uploaded file on this node: [`Answer::Done`].
+    #[serde(rename = "restore_file.1")]
+    RestoreFile {
+        /// The file.
+        file: DiskFile,
+        /// The position of the first byte.
+        from: u64,
+        /// The bytes.
+        #[serde(with = "base64")]
+        bytes: Bytes,
+    },
+    /// Copies a restored file to the replicas: [`Answer::Done`]. With `changed: false`, a majority does not have it yet, and the
+    /// client sends the request again.
+    #[serde(rename = "restore_copies.1")]
+    RestoreCopies {
+        /// The file.
+        file: DiskFile,
+    },
+    /// Ends a restore after all rows and files are stored: [`Answer::Done`].
     #[serde(rename = "restore_finish.1")]
     RestoreFinish {
         /// The number of the restore.
@@ -279,6 +306,19 @@ pub enum Answer {
         /// The rows. Empty if there are no more.
         #[serde(with = "base64")]
         rows: Bytes,
+    },
+    /// To [`Request::BackupFile`].
+    #[serde(rename = "backup_file.1")]
+    BackupFile {
+        /// At most 1 MiB.
+        #[serde(with = "base64")]
+        bytes: Bytes,
+    },
+    /// To [`Request::BackupFile`], if no node sends the file.
+    #[serde(rename = "backup_file_absent.1")]
+    BackupFileAbsent {
+        /// The reason.
+        absence: Absence,
     },
     /// To [`Request::SessionList`].
     #[serde(rename = "sessions.1")]

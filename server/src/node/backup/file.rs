@@ -1,9 +1,9 @@
 //! PURE: the file format of a backup.
 //!
-//! The file begins with [`MAGIC`] and the [`VERSION`] (big-endian u32). Frames follow, each with a length (big-endian u32) and
+//! The file begins with [`MAGIC`] and its layout (big-endian u32). Frames follow, each with a length (big-endian u32) and
 //! content. The first frame is the [`Head`] as JSON. The others contain rows, in the format of a snapshot of the store. An empty
-//! frame ends the list. The file ends with the number of rows (big-endian u64) and the SHA-256 of everything before it. Only one
-//! frame is in memory at a time.
+//! frame ends the list. In layout 2, a list of frames with uploaded files follows, see [`FilePiece`]. The file ends with the number
+//! of rows (big-endian u64) and the SHA-256 of everything before it. Only one frame is in memory at a time.
 
 use std::io;
 use std::io::{ErrorKind, Read, Write};
@@ -12,12 +12,17 @@ use bytes::Bytes;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use serde::{Deserialize, Serialize};
 
+use crate::storage::DiskFile;
 use crate::storage::embedded::backup::split_rows;
 
 /// The first bytes of each backup.
 pub const MAGIC: &[u8] = b"althing backup\n";
-/// The version of the file format that this release writes and reads.
-pub const VERSION: u32 = 1;
+/// The layout without uploaded files, which all releases read.
+const ROWS_ONLY: u32 = 1;
+/// The layout with uploaded files, and the latest one.
+pub const VERSION: u32 = 2;
+/// Maximum size of a piece of an uploaded file, in bytes.
+pub const PIECE_BYTES: u64 = 1 << 20;
 /// Maximum length of a frame, in bytes.
 const FRAME_BYTES: usize = 4 << 20;
 
@@ -47,6 +52,45 @@ pub struct Totals {
     pub accounts: u64,
     /// Size of the file in bytes.
     pub bytes: u64,
+    /// Number of complete uploaded files.
+    pub files: u64,
+}
+
+/// A piece of an uploaded file. Its frame has the id of the file, its size and the position (big-endian u64), and the bytes.
+///
+/// The pieces of a file follow each other in order. A file that ends early does not belong to the backup: it was deleted, or its
+/// node failed, while it was read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FilePiece {
+    /// The file.
+    pub file: DiskFile,
+    /// The position of the first byte.
+    pub from: u64,
+    /// The bytes.
+    pub bytes: Bytes,
+}
+
+impl FilePiece {
+    /// The position after the last byte.
+    fn end(&self) -> u64 {
+        self.from.saturating_add(self.bytes.len() as u64)
+    }
+
+    /// Whether it completes its file.
+    #[must_use]
+    pub fn is_last(&self) -> bool {
+        self.end() == self.file.size
+    }
+
+    /// `None` if the frame is no piece of its file.
+    fn read(frame: &Bytes) -> Option<Self> {
+        let (id, rest) = frame.split_first_chunk()?;
+        let (size, rest) = rest.split_first_chunk()?;
+        let (from, bytes) = rest.split_first_chunk()?;
+        let file = DiskFile { id: *id, size: u64::from_be_bytes(*size) };
+        let piece = FilePiece { file, from: u64::from_be_bytes(*from), bytes: frame.slice_ref(bytes) };
+        (piece.end() <= file.size && bytes.len() as u64 <= PIECE_BYTES).then_some(piece)
+    }
 }
 
 /// The reason why a file is not a valid backup.
@@ -57,7 +101,7 @@ pub enum BackupError {
     Foreign,
     /// A later release made the backup.
     #[error(
-        "this backup has the layout {found}, and this release ({release}) reads {VERSION}: restore it with the release that \
+        "this backup has the layout {found}, and this release ({release}) reads up to {VERSION}: restore it with the release that \
          made it, or a later one", release = env!("CARGO_PKG_VERSION")
     )]
     Newer {
@@ -91,17 +135,36 @@ pub struct Writer<W> {
     out: W,
     hash: Context,
     totals: Totals,
+    /// Whether the list of uploaded files is still to begin.
+    awaits_files: bool,
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the header.
+    /// Writes the header of a backup without uploaded files.
     ///
     /// # Errors
     /// Errors of `out`.
     pub fn begin(out: W, head: &Head) -> io::Result<Self> {
-        let mut writer = Writer { out, hash: Context::new(&SHA256), totals: Totals::default() };
+        Self::begin_layout(out, head, ROWS_ONLY)
+    }
+
+    /// Writes the header of a backup in which uploaded files follow the rows.
+    ///
+    /// # Errors
+    /// Errors of `out`.
+    pub fn begin_with_files(out: W, head: &Head) -> io::Result<Self> {
+        Self::begin_layout(out, head, VERSION)
+    }
+
+    fn begin_layout(out: W, head: &Head, layout: u32) -> io::Result<Self> {
+        let mut writer = Writer {
+            out,
+            hash: Context::new(&SHA256),
+            totals: Totals::default(),
+            awaits_files: layout != ROWS_ONLY,
+        };
         writer.write(MAGIC)?;
-        writer.write(&VERSION.to_be_bytes())?;
+        writer.write(&layout.to_be_bytes())?;
         writer.frame(&serde_json::to_vec(head)?)?;
         Ok(writer)
     }
@@ -117,6 +180,21 @@ impl<W: Write> Writer<W> {
         self.frame(rows)
     }
 
+    /// Writes a piece of an uploaded file. Only after [`Writer::begin_with_files`] and the last rows.
+    ///
+    /// # Errors
+    /// Errors of `out`.
+    pub fn piece(&mut self, piece: &FilePiece) -> io::Result<()> {
+        self.end_rows()?;
+        self.totals.files += u64::from(piece.is_last());
+        let (size, from) = (piece.file.size.to_be_bytes(), piece.from.to_be_bytes());
+        self.frame(&[&piece.file.id[..], &size[..], &from[..], &piece.bytes[..]].concat())
+    }
+
+    fn end_rows(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.awaits_files) { self.frame(&[]) } else { Ok(()) }
+    }
+
     /// The size of what was written so far.
     pub fn totals(&self) -> Totals {
         self.totals
@@ -127,6 +205,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// Errors of `out`.
     pub fn finish(mut self) -> io::Result<(W, Totals)> {
+        self.end_rows()?;
         self.frame(&[])?;
         let rows = self.totals.rows.to_be_bytes();
         self.write(&rows)?;
@@ -155,7 +234,18 @@ pub struct Reader<R> {
     hash: Context,
     head: Head,
     totals: Totals,
-    ended: bool,
+    has_files: bool,
+    section: Section,
+    /// The last piece of a file that is not complete.
+    previous: Option<FilePiece>,
+}
+
+/// What a reader reads next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Section {
+    Rows,
+    Files,
+    End,
 }
 
 impl<R: Read> Reader<R> {
@@ -180,11 +270,13 @@ impl<R: Read> Reader<R> {
             index: None,
         };
         let totals = Totals { bytes: MAGIC.len() as u64, ..Totals::default() };
-        let mut reader = Reader { input, hash, head, totals, ended: false };
+        let mut reader =
+            Reader { input, hash, head, totals, has_files: false, section: Section::Rows, previous: None };
         let found = u32::from_be_bytes(reader.array()?);
-        if found != VERSION {
+        if !(ROWS_ONLY..=VERSION).contains(&found) {
             return Err(BackupError::Newer { found });
         }
+        reader.has_files = found != ROWS_ONLY;
         let head = reader.frame()?.unwrap_or_default();
         reader.head = serde_json::from_slice(&head)
             .map_err(|error| reader.damaged(format!("its head cannot be read ({error})")))?;
@@ -196,18 +288,23 @@ impl<R: Read> Reader<R> {
         &self.head
     }
 
+    /// Whether the backup was made with the uploaded files, of which there may be none.
+    pub fn has_files(&self) -> bool {
+        self.has_files
+    }
+
     /// The size of what was read so far.
     pub fn totals(&self) -> Totals {
         self.totals
     }
 
-    /// Reads the next rows, in parts that the store accepts in one command. Returns `None` after the last row, if the checksum is
-    /// right.
+    /// Reads the next rows, in parts that the store accepts in one command. Returns `None` after the last row. Then
+    /// [`Reader::next_piece`] reads the rest.
     ///
     /// # Errors
     /// See [`BackupError`]. The rows that were read before may be damaged too.
     pub fn next_rows(&mut self) -> Result<Option<Vec<Bytes>>, BackupError> {
-        if self.ended {
+        if self.section != Section::Rows {
             return Ok(None);
         }
         if let Some(rows) = self.frame()? {
@@ -216,6 +313,39 @@ impl<R: Read> Reader<R> {
             self.totals.accounts += split.accounts;
             return Ok(Some(split.parts));
         }
+        self.section = Section::Files;
+        if !self.has_files {
+            self.read_end()?;
+        }
+        Ok(None)
+    }
+
+    /// Reads the next piece of an uploaded file, and skips rows before it. Returns `None` at the end, if the checksum is right.
+    ///
+    /// # Errors
+    /// See [`Reader::next_rows`].
+    pub fn next_piece(&mut self) -> Result<Option<FilePiece>, BackupError> {
+        while self.next_rows()?.is_some() {}
+        if self.section == Section::End {
+            return Ok(None);
+        }
+        let Some(frame) = self.frame()? else { return self.read_end().map(|()| None) };
+        let previous = self.previous.take();
+        let follows = |piece: &FilePiece| {
+            piece.from == 0
+                || previous.is_some_and(|last| last.file == piece.file && last.end() == piece.from)
+        };
+        let piece = FilePiece::read(&frame).filter(follows);
+        let piece =
+            piece.ok_or_else(|| self.damaged("a piece of an uploaded file is out of place".to_owned()))?;
+        match piece.is_last() {
+            true => self.totals.files += 1,
+            false => self.previous = Some(piece.clone()),
+        }
+        Ok(Some(piece))
+    }
+
+    fn read_end(&mut self) -> Result<(), BackupError> {
         let rows = u64::from_be_bytes(self.array()?);
         let expected = self.hash.clone().finish();
         let found: [u8; SHA256_OUTPUT_LEN] = self.array()?;
@@ -225,8 +355,8 @@ impl<R: Read> Reader<R> {
         if self.input.read(&mut [0])? > 0 {
             return Err(self.damaged("something follows its end".to_owned()));
         }
-        self.ended = true;
-        Ok(None)
+        self.section = Section::End;
+        Ok(())
     }
 
     /// Reads the whole file to check it, and returns its header and size.
@@ -234,7 +364,7 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// See [`Reader::next_rows`].
     pub fn check(mut self) -> Result<(Head, Totals), BackupError> {
-        while self.next_rows()?.is_some() {}
+        while self.next_piece()?.is_some() {}
         Ok((self.head, self.totals))
     }
 
@@ -271,6 +401,9 @@ impl<R: Read> Reader<R> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
 
     /// The row of an account, in the format of a snapshot.
@@ -291,7 +424,7 @@ mod tests {
         let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
         writer.rows(ROW).unwrap();
         let (bytes, totals) = writer.finish().unwrap();
-        assert_eq!(totals, Totals { rows: 1, accounts: 1, bytes: bytes.len() as u64 });
+        assert_eq!(totals, Totals { rows: 1, accounts: 1, bytes: bytes.len() as u64, files: 0 });
         bytes
     }
 
@@ -306,20 +439,84 @@ mod tests {
         assert_eq!(reader.head(), &head());
         assert_eq!(reader.next_rows().unwrap(), Some(vec![Bytes::from_static(ROW)]));
         assert_eq!(reader.next_rows().unwrap(), None);
-        assert_eq!(reader.check().unwrap().1, Totals { rows: 1, accounts: 1, bytes: bytes.len() as u64 });
+        assert_eq!(
+            reader.check().unwrap().1,
+            Totals { rows: 1, accounts: 1, bytes: bytes.len() as u64, files: 0 }
+        );
+    }
+
+    #[test]
+    fn a_piece_that_does_not_fit_its_file_is_refused() {
+        for pieces in [
+            vec![piece(1, 4, 2, b"cd")],
+            vec![piece(1, 4, 0, b"a"), piece(1, 4, 2, b"cd")],
+            vec![piece(1, 4, 0, b"ab"), piece(2, 4, 2, b"cd")],
+            vec![piece(1, 1, 0, b"ab")],
+        ] {
+            assert!(wrong(&with_files(&pieces)).unwrap().contains("out of place"), "{pieces:?}");
+        }
+    }
+
+    fn piece(id: u8, size: u64, from: u64, bytes: &[u8]) -> FilePiece {
+        FilePiece { file: DiskFile { id: [id; 16], size }, from, bytes: Bytes::copy_from_slice(bytes) }
+    }
+
+    fn with_files(pieces: &[FilePiece]) -> Vec<u8> {
+        let mut writer = Writer::begin_with_files(Vec::new(), &head()).unwrap();
+        writer.rows(ROW).unwrap();
+        pieces.iter().for_each(|piece| writer.piece(piece).unwrap());
+        writer.finish().unwrap().0
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn files_come_back_and_only_complete_ones_count(
+            files in vec((vec(vec(any::<u8>(), 1..9), 1..4), any::<bool>()), 0..5),
+        ) {
+            let mut pieces = Vec::new();
+            for (id, (parts, is_cut)) in (0..).zip(&files) {
+                let (size, mut from) = (parts.concat().len() as u64 + u64::from(*is_cut), 0);
+                for part in parts {
+                    pieces.push(piece(id, size, from, part));
+                    from += part.len() as u64;
+                }
+            }
+            let bytes = with_files(&pieces);
+            let mut reader = Reader::open(&bytes[..]).unwrap();
+            let read: Vec<_> = std::iter::from_fn(|| reader.next_piece().unwrap()).collect();
+            prop_assert_eq!(read, pieces);
+            let complete = files.iter().filter(|(_, is_cut)| !is_cut).count() as u64;
+            prop_assert_eq!(reader.totals(), Totals { rows: 1, accounts: 1, bytes: bytes.len() as u64, files: complete });
+        }
+
+        #[test]
+        fn no_frame_is_a_piece_beyond_its_file(frame in vec(prop_oneof![Just(0), Just(255), any::<u8>()], 0..48)) {
+            let piece = FilePiece::read(&frame.into());
+            prop_assert!(piece.is_none_or(|piece| piece.from <= piece.file.size));
+        }
     }
 
     #[test]
     fn each_damage_is_found_wherever_it_is() {
-        let bytes = backup();
+        assert_damage_is_found(&backup());
+        assert_damage_is_found(&with_files(&[
+            piece(1, 4, 0, b"ab"),
+            piece(1, 4, 2, b"cd"),
+            piece(2, 0, 0, b""),
+        ]));
+    }
+
+    fn assert_damage_is_found(bytes: &[u8]) {
         for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
+            let mut damaged = bytes.to_vec();
             damaged[at] ^= 1;
             assert!(wrong(&damaged).is_some(), "byte {at}");
             assert!(wrong(&bytes[..at]).is_some(), "cut at {at}");
         }
-        assert_eq!(wrong(&bytes), None);
-        assert!(wrong(&[&bytes[..], b"x"].concat()).unwrap().contains("something follows its end"));
+        assert_eq!(wrong(bytes), None);
+        assert!(wrong(&[bytes, b"x"].concat()).unwrap().contains("something follows its end"));
     }
 
     #[test]
@@ -327,8 +524,8 @@ mod tests {
         let bytes = backup();
         assert!(wrong(b"PK\x03\x04").unwrap().contains("no backup of Althing"));
         let mut newer = bytes.clone();
-        newer[MAGIC.len() + 3] = 2;
-        assert!(wrong(&newer).unwrap().contains("has the layout 2, and this release"));
+        newer[MAGIC.len() + 3] = 3;
+        assert!(wrong(&newer).unwrap().contains("has the layout 3, and this release"));
         assert!(wrong(&bytes[..60]).unwrap().contains("not copied to the end"));
         let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
         let later = b"\0\0\0\x01Z\0\0\0\0";

@@ -111,7 +111,7 @@ pub(crate) struct Files(pub(crate) Weak<NodeContext>);
 impl Holdings for Files {
     async fn lacks(&self) -> Option<String> {
         match self.0.upgrade() {
-            Some(_node) => None,
+            Some(node) => crate::modules::upload::lacks(&node).await,
             None => Some("it stops".to_owned()),
         }
     }

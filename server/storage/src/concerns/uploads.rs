@@ -1,4 +1,4 @@
-//! Files that users have uploaded (XEP-0363). The rows say where a file is and to whom it belongs. The contents are
+//! Files that users have uploaded (XEP-0363). The rows say which files exist and to whom they belong. The contents are
 //! elsewhere.
 //!
 //! A row by the id of a file names its owner. The row with the details belongs to the account and is deleted with it, so
@@ -49,7 +49,7 @@ pub struct Upload {
     pub name: String,
     /// Its media type.
     pub media_type: String,
-    /// The node that has the file, or [`IN_BUCKET`].
+    /// The node that has received the file, or [`IN_BUCKET`]. It says nothing about where the copies are.
     pub node: u64,
     /// When it was uploaded.
     pub stored: Timestamp,
@@ -258,6 +258,77 @@ impl Question for FindDueUploads {
     }
 }
 
+/// Lists the files that have not expired, in the order of their ids. It looks at [`MAX_UPLOADS`] files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListUploads {
+    /// [`UploadList::next`] of the previous answer; `None` to begin.
+    pub after: Option<UploadId>,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+/// A file whose content is on the disks of nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskFile {
+    /// Its id.
+    pub id: UploadId,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
+/// Files that have not expired: the answer to [`ListUploads`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadList {
+    /// The files on the disks of nodes.
+    pub files: Vec<DiskFile>,
+    /// The number of files in a bucket.
+    pub in_bucket: u64,
+    /// Where the next query continues; `None` if this was the last one.
+    pub next: Option<UploadId>,
+}
+
+impl UploadList {
+    fn add(&mut self, id: UploadId, upload: &Upload, now: Timestamp) {
+        if upload.expires.is_some_and(|expires| expires <= now) {
+            return;
+        }
+        match upload.node {
+            IN_BUCKET => self.in_bucket += 1,
+            _ => self.files.push(DiskFile { id, size: upload.size }),
+        }
+    }
+
+    /// Adds the files that some rows of a backup describe.
+    ///
+    /// # Errors
+    /// A description of what is wrong with the rows.
+    pub fn add_rows(&mut self, rows: &[u8], now: Timestamp) -> Result<(), String> {
+        let rows = crate::embedded::chunk::rows(rows).ok_or("its rows are cut off")?;
+        for (key, value) in rows.into_iter().filter(|(key, _)| UPLOADS.has(key)) {
+            let damaged = |_| "the record of an uploaded file is damaged";
+            self.add(id_in(key).map_err(damaged)?, &decode(key, value).map_err(damaged)?, now);
+        }
+        Ok(())
+    }
+}
+
+impl Question for ListUploads {
+    type Answer = UploadList;
+
+    fn read(&self, rows: &Rows) -> Result<UploadList, Fault> {
+        let after = self.after.map(|id| owner_key(&id));
+        let seen = rows.scan(&[OWNERS.kind()], after.as_deref(), MAX_UPLOADS, |key, _| id_in(&key))?;
+        let next = seen.last().copied().filter(|_| seen.len() == MAX_UPLOADS);
+        let mut list = UploadList { next, ..UploadList::default() };
+        for id in seen {
+            if let Some(upload) = find(rows, &id)? {
+                list.add(id, &upload, self.now);
+            }
+        }
+        Ok(list)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -307,6 +378,7 @@ mod tests {
         a_file_is_stored_once_and_goes_with_its_account,
         a_user_has_a_limit_for_each_kind,
         files_expire,
+        only_files_that_clients_can_fetch_from_a_disk_are_listed,
         a_long_list_is_read_in_steps,
         earlier_files_are_counted_in_steps,
         a_component_has_files_and_a_limit_without_an_account,
@@ -457,6 +529,18 @@ mod tests {
         assert_eq!(found(&storage, &[1, 2, 3]).await, [false, true, true]);
     }
 
+    async fn only_files_that_clients_can_fetch_from_a_disk_are_listed(storage: Storage) {
+        with_users(&storage).await;
+        store(&storage, 1, upload(1, Some(100)), None).await.unwrap();
+        store(&storage, 2, upload(2, Some(101)), None).await.unwrap();
+        store(&storage, 3, Upload { node: IN_BUCKET, ..upload(3, None) }, None).await.unwrap();
+        let list = || storage.ask(ListUploads { after: None, now: at(100) });
+        let files = vec![DiskFile { id: [2; 16], size: 2 }];
+        assert_eq!(list().await, Ok(UploadList { files, in_bucket: 1, next: None }));
+        storage.run(DeleteAccount { user: juliet() }).await.unwrap();
+        assert_eq!(list().await, Ok(UploadList::default()));
+    }
+
     async fn a_long_list_is_read_in_steps(storage: Storage) {
         with_users(&storage).await;
         for number in 0..=MAX_UPLOADS {
@@ -469,6 +553,9 @@ mod tests {
         assert_eq!(first.ids.len(), MAX_UPLOADS);
         let rest = storage.ask(FindDueUploads { after: first.next, now: at(5) }).await.unwrap();
         assert_eq!((rest.ids.len(), rest.next), (1, None));
+        let first = storage.ask(ListUploads { after: None, now: at(0) }).await.unwrap();
+        let rest = storage.ask(ListUploads { after: first.next, now: at(0) }).await.unwrap();
+        assert_eq!((first.files.len(), rest.files.len(), rest.next), (MAX_UPLOADS, 1, None));
     }
 
     #[test]
@@ -511,12 +598,15 @@ mod tests {
         let queries = [
             (hex("00be01ID"), Query::GetUploads(GetUploads { ids: vec![[2; 16]] })),
             (hex("00bf036a406403010905"), Query::CheckUploadRoom(check)),
+            (hex("00d201ID05"), Query::ListUploads(ListUploads { after: Some([2; 16]), now: at(5) })),
             (hex("00c001ID05"), Query::FindDueUploads(due)),
             (hex("00c101ID05"), Query::FindDueSlots(FindDueSlots { after: Some([2; 16]), now: at(5) })),
         ];
         assert_golden!(Query, queries);
         let slots = DueSlots { open: vec![[2; 16]], closed: Vec::new(), next: None };
+        let list = UploadList { files: vec![DiskFile { id: [2; 16], size: 3 }], in_bucket: 4, next: None };
         let answers = [
+            (hex("00d201ID030400"), Answer::ListUploads(list)),
             (hex("00c101ID0000"), Answer::FindDueSlots(slots)),
             (hex("00be0101fb2c01016e01740705010601"), Answer::GetUploads(vec![Some(upload())])),
             (hex("00bf0105"), Answer::CheckUploadRoom(UploadRoom::At(at(5)))),

@@ -28,7 +28,7 @@
 
 pub mod backup;
 
-mod chunk;
+pub(crate) mod chunk;
 mod disk;
 mod domains;
 pub(crate) mod fault;

@@ -2,7 +2,7 @@
 # Recipes that a fresh machine needs: a Rust toolchain, and python3 with venv for `make test`.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster verify scripts fix wire rows fuzz nemesis nemesis-proof bench tidy clients ops image image-test references third-party
+.PHONY: help run test test-cluster verify scripts fix wire rows fuzz nemesis nemesis-proof journey bench tidy clients ops image image-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -100,6 +100,9 @@ fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
 
 nemesis: $(ALTHING) ## clients on five nodes under faults and changes of members that SEED chooses, for SECONDS (default 60); then all they saw is checked
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q -p althing-tests --test nemesis
+
+journey: $(ALTHING) ## the same clients while one server grows to seven nodes and shrinks to one again
+	@ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q -p althing-tests --test nemesis
 
 # Each must be found by what it breaks, in one of three runs: the faults do not always strike at the right moment.
 NEMESIS_FAULTS := ack-before-commit:wrong_count drain-deletes:lost handled-not-committed:wrong_count

@@ -159,7 +159,11 @@ impl Person {
         let crowd = Arc::clone(&self.crowd);
         let (endpoint, account) =
             (&crowd.endpoints[self.own % crowd.endpoints.len()], &crowd.accounts[self.own]);
-        let mut reader = connect(endpoint, account, "reader").await?;
+        let mut reader = match connect(endpoint, account, "reader").await {
+            Ok(reader) => reader,
+            // The cluster may have shrunk to its first node.
+            Err(_) => connect(&crowd.endpoints[0], account, "reader").await?,
+        };
         for (id, message) in catch_up(&mut reader, None).await?.archived {
             let number = message.attr("id").and_then(|id| id.parse::<Number>().ok());
             if let Some(number) = number.filter(|number| number.to == self.own) {

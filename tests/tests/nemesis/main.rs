@@ -7,6 +7,7 @@
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
+mod journey;
 mod members;
 
 use std::collections::BTreeMap;
@@ -66,12 +67,15 @@ enum Script {
     Fixed,
     /// Faults of five nodes, and changes of the members.
     Members,
+    /// The steps in `journey.rs`.
+    Journey,
 }
 
 impl Script {
     fn chosen() -> Script {
         match std::env::var("ALTHING_NEMESIS_SCENE").as_deref() {
             Ok("fixed") => Script::Fixed,
+            Ok("journey") => Script::Journey,
             _ => Script::Members,
         }
     }
@@ -80,6 +84,7 @@ impl Script {
         match self {
             Script::Fixed => FOUNDERS,
             Script::Members => members::ALL.len(),
+            Script::Journey => journey::NODES,
         }
     }
 }
@@ -89,6 +94,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let network = match (Lab::inside(), Lab::missing()) {
+        _ if Script::chosen() == Script::Journey => None,
         (Some(lab), _) => Some(lab),
         (None, Some(reason)) => {
             println!("the network is left alone: that {reason}");
@@ -214,6 +220,8 @@ struct Scene {
     people: Vec<JoinHandle<Log>>,
     progress: JoinHandle<()>,
     plan: Plan,
+    /// The number of members: the first nodes.
+    nodes: usize,
     /// The number of replicas that the cluster is to have.
     replicas: usize,
     /// The owner of the rooms, who reads them at the end.
@@ -232,11 +240,18 @@ impl Drop for Scene {
 
 impl Scene {
     async fn open(network: Option<Lab>, seed: u64) -> Result<Scene> {
-        let overlay = format!("{SHORT_TIMES}{}", rooms::UNLIMITED);
         let script = Script::chosen();
-        let hosts = network.as_ref().map_or_else(|| loopback_hosts(script.nodes()), |lab| Ok(lab.hosts()))?;
-        let mut cluster = TestCluster::growing(FOUNDERS, &hosts, &overlay).await?;
-        cluster.start_all().await?;
+        let keys = if script == Script::Journey { journey::KEYS } else { "" };
+        let overlay = format!("{SHORT_TIMES}{keys}{}", rooms::UNLIMITED);
+        let cluster = if script == Script::Journey {
+            TestCluster::start_single(script.nodes(), &overlay).await?
+        } else {
+            let hosts =
+                network.as_ref().map_or_else(|| loopback_hosts(script.nodes()), |lab| Ok(lab.hosts()))?;
+            let mut cluster = TestCluster::growing(FOUNDERS, &hosts, &overlay).await?;
+            cluster.start_all().await?;
+            cluster
+        };
         let accounts: Vec<Account> = (0..CLIENTS).map(|_| Account::fresh("person")).collect();
         let owner = Account::fresh("owner");
         for account in accounts.iter().chain([&owner]) {
@@ -273,6 +288,7 @@ impl Scene {
             people,
             progress,
             plan,
+            nodes: if script == Script::Journey { 1 } else { script.nodes() },
             replicas: FOUNDERS,
             owner,
             in_rooms: Report::default(),
@@ -282,8 +298,8 @@ impl Scene {
         Ok(scene)
     }
 
-    /// Causes faults until the time is over, then waits until all messages have arrived.
-    async fn run(&mut self, time: Duration) -> Result<Vec<Log>> {
+    /// Causes faults until the time is over.
+    async fn disturb(&mut self, time: Duration) -> Result<()> {
         let began = Instant::now();
         let is_enough = |faults, crowd: &Crowd| {
             faults >= LEAST_FAULTS && crowd.progress().acknowledged >= LEAST_ACKNOWLEDGED
@@ -296,6 +312,15 @@ impl Scene {
             let struck = self.crowd.now();
             self.strike(fault).await.with_context(|| format!("{fault:?}"))?;
             self.faults.push((struck, self.crowd.now()));
+        }
+        Ok(())
+    }
+
+    /// Plays the script, then waits until all messages have arrived.
+    async fn run(&mut self, time: Duration) -> Result<Vec<Log>> {
+        match Script::chosen() {
+            Script::Journey => Box::pin(self.journey()).await?,
+            Script::Fixed | Script::Members => Box::pin(self.disturb(time)).await?,
         }
         self.stage.send_replace(Stage::Settle);
         self.until(HEAL, "all that was written acknowledged", |crowd| {
@@ -374,8 +399,8 @@ impl Scene {
 
     /// Waits until all nodes are members, the lowest names have the seats, and all clients are served.
     async fn until_healed(&mut self) -> Result<()> {
-        let (healed, all) = (self.crowd.now(), &members::ALL[..Script::chosen().nodes()]);
-        self.cluster.until_members(all, &all[..self.replicas]).await?;
+        let (healed, all) = (self.crowd.now(), (0..self.nodes).collect::<Vec<_>>());
+        self.cluster.until_members(&all, &all[..self.replicas.min(self.nodes)]).await?;
         self.until_served(healed).await
     }
 

@@ -135,19 +135,6 @@ impl Uploads {
 
 /// Offers the service to the users of each domain, deletes old files, and makes missing copies. Runs until it is dropped.
 pub async fn run(node: Arc<NodeContext>) {
-    {
-        let n = Arc::clone(&node);
-        tokio::spawn(async move {
-            loop {
-                sleep(Duration::from_secs(1)).await;
-                if n.config().node.data_dir.join("TRY").exists() {
-                    let t = std::time::Instant::now();
-                    let l = lacks(&n).await;
-                    warn!("TRYLACKS {l:?} {:?}", t.elapsed());
-                }
-            }
-        });
-    } // TRY
     let domains = node.config().xmpp.domains.clone();
     let services = domains.iter().map(|domain| serve(&node, domain));
     tokio::join!(join_all(services), cleanup::run(&node), Box::pin(repair::run(&node)));

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use althing_cluster::members::{Change, Group, GroupError, GroupName, GroupView};
 use althing_cluster::node_id::NodeId;
-use althing_cluster::raft::{LogOptions, LogStore, Member, RaftGroup, RouteGroup, RouteStateMachine};
-use althing_cluster::routes::RouteTable;
+use althing_cluster::raft::{
+    LogOptions, LogStore, Member, RaftGroup, RouteGroup, RouteSnapshot, RouteStateMachine,
+};
 use openraft::alias::{SnapshotOf, VoteOf};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -52,7 +53,7 @@ fn gone(error: &impl std::error::Error) -> Unreachable<RouteGroup> {
 }
 
 impl RaftNetworkV2<RouteGroup> for Wire {
-    type SnapshotData = RouteTable;
+    type SnapshotData = RouteSnapshot;
 
     async fn append_entries(
         &mut self,
@@ -73,7 +74,7 @@ impl RaftNetworkV2<RouteGroup> for Wire {
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<RouteGroup>,
-        snapshot: SnapshotOf<RouteGroup, RouteTable>,
+        snapshot: SnapshotOf<RouteGroup, RouteSnapshot>,
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<RouteGroup>, StreamingError<RouteGroup>> {

@@ -10,7 +10,7 @@ use super::*;
 
 /// Lets `node` follow the leader. It has a seat while `voters` contains it.
 fn follow(node: &Node, all: &[Node], voters: &Arc<Mutex<BTreeSet<NodeId>>>) {
-    all.iter().for_each(|other| dial(&node.links, other.id, &other.member));
+    all.iter().for_each(|other| dial::<crate::raft::RouteGroup>(&node.links, other.id, &other.member));
     let (own, voters) = (node.id, voters.clone());
     let others = move || {
         let voters = voters.lock();

@@ -96,7 +96,7 @@ pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     let seated = status.members.iter().filter(|member| member.role == Some(Role::Replica));
     let names: Vec<&str> = seated.map(|member| member.name.as_str()).collect();
     say(format_args!("{replicas} replicas; copies are on {}", names.join(", ")))?;
-    if status.members.len() < replicas.into() {
+    if status.members.len() < usize::from(replicas) {
         say(format_args!("the number applies in full once the cluster has {replicas} members"))?;
     }
     Ok(())

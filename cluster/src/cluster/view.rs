@@ -80,9 +80,10 @@ impl Cluster {
         let picture = self.steward.picture();
         let is_there =
             |node| picture.is_reliable(node) && (node == self.node() || self.parts.links.is_connected(node));
-        let groups = [&self.parts.route_group.numbers().voters.into_iter().collect(), &picture.roster.seats];
-        groups
-            .into_iter()
+        let mut majorities = self.parts.route_group.majorities();
+        majorities.push(picture.roster.seats.clone());
+        majorities
+            .iter()
             .filter(|voters| !voters.is_empty())
             .map(|voters| quorum::may_fail(voters, is_there))
             .min()

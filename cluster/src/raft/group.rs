@@ -1,7 +1,7 @@
 //! Creates one Raft group of this node from its log, state machine, network, proposer and barrier.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -337,6 +337,14 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     /// The reason why the entry may not have been written.
     pub async fn write_once(&self, batch: C::D) -> Result<(), String> {
         self.raft.client_write(batch).await.map(|_| ()).map_err(|error| error.to_string())
+    }
+
+    /// The sets of voters that each need a majority: two during a joint change, and the earlier ones until a change is committed.
+    #[must_use]
+    pub fn majorities(&self) -> Vec<BTreeSet<NodeId>> {
+        let metrics = self.metrics();
+        let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+        memberships.into_iter().flat_map(|stored| stored.membership().get_joint_config().clone()).collect()
     }
 
     /// The metrics of the group.

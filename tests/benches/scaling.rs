@@ -57,8 +57,7 @@ struct User {
 }
 
 impl User {
-    async fn log_in(cluster: &TestCluster, nodes: usize, accounts: &[Account], index: usize) -> Result<User> {
-        let mut client = connect(&cluster.endpoint(index % nodes), &accounts[index], "bench").await?;
+    async fn come_online(mut client: Client, accounts: &[Account], index: usize) -> Result<User> {
         client.send(&format!("<enable xmlns='{}' resume='true'/><presence/>", ns::STREAM_MANAGEMENT)).await?;
         client.recv_until(|element| element.name() == "enabled").await?;
         let neighbours = (1..=NEIGHBOURS).flat_map(|step| [index + step, index + USERS - step]);
@@ -176,13 +175,18 @@ async fn measure(cluster: &TestCluster, nodes: usize, users: &mut [User], load: 
     Ok(used)
 }
 
-/// Logs all users in, one after another.
+/// Logs all users in. They come online only when all are connected, since they answer no requests before that.
 async fn log_in(cluster: &TestCluster, nodes: usize, accounts: &[Account]) -> Result<Vec<User>> {
-    let mut users = Vec::new();
-    for index in 0..USERS {
-        users.push(User::log_in(cluster, nodes, accounts, index).await?);
+    let (endpoints, mut clients) = (cluster.endpoints(), Vec::new());
+    for some in accounts.chunks(nodes) {
+        let logins =
+            some.iter().zip(&endpoints).map(|(account, endpoint)| connect(endpoint, account, "bench"));
+        clients.extend(try_join_all(logins).await?);
     }
-    Ok(users)
+    try_join_all(
+        clients.into_iter().enumerate().map(|(index, client)| User::come_online(client, accounts, index)),
+    )
+    .await
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -204,3 +204,31 @@ async fn the_files_of_an_earlier_release_are_copied_after_the_upgrade() {
     let everywhere = |file: &Slot| (0..3).all(|index| has(cluster.node(index), file));
     until("three copies", async || files.iter().all(everywhere)).await;
 }
+
+#[tokio::test]
+async fn try_lacks() {
+    let (cluster, replicas, spare) = with_a_spare("").await;
+    let flag = cluster.node(spare).setup().data().join("TRY");
+    std::fs::write(&flag, "").unwrap();
+    until("empty", async || cluster.node(spare).log().contains("TRYLACKS")).await;
+    std::fs::remove_file(&flag).unwrap();
+    println!("{}", cluster.node(spare).log());
+    drop((cluster, replicas));
+    let (cluster, replicas, spare) = with_a_spare("").await;
+    let mut alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
+    let mut files = Vec::new();
+    for _ in 0..40 {
+        files.push(upload(&mut alice, cluster.node(0)).await);
+    }
+    let lost = files.remove(0);
+    replicas.iter().for_each(|index| std::fs::remove_file(lost.copy_at(cluster.node(*index))).unwrap());
+    let flag = cluster.node(spare).setup().data().join("TRY");
+    std::fs::write(&flag, "").unwrap();
+    until("none", async || cluster.node(spare).log().contains("TRYLACKS None")).await;
+    assert!(files.iter().all(|file| has(cluster.node(spare), file)));
+    std::fs::remove_file(&flag).unwrap();
+    tokio::time::sleep(Duration::from_secs(100)).await;
+    assert!(files.iter().all(|file| has(cluster.node(spare), file)));
+    until("gone", async || !files.iter().any(|file| has(cluster.node(spare), file))).await;
+    println!("{}", cluster.node(spare).log());
+}

@@ -12,8 +12,8 @@ use althing_proto::ns;
 use althing_tests::client::Client;
 use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::number;
-use althing_tests::growing::{FOUNDERS, found, grow};
 use althing_tests::login::{Account, connect, register_at};
+use althing_tests::members::FOUNDERS;
 use althing_tests::setup::DOMAIN;
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
@@ -200,7 +200,7 @@ async fn main() -> Result<()> {
         "{USERS} users with {contacts} contacts; each second {} messages and {presences} changes of presence",
         load.rate
     );
-    let mut cluster = found(NODES, "[auth]\nscram_iterations = 4096\n").await?;
+    let mut cluster = TestCluster::founded(NODES, "[auth]\nscram_iterations = 4096\n").await?;
     let accounts: Vec<Account> = (0..USERS).map(|_| Account::fresh("user")).collect();
     for account in &accounts {
         register_at(&cluster.endpoint(0), account).await?;
@@ -210,7 +210,7 @@ async fn main() -> Result<()> {
     let three = measure(&cluster, FOUNDERS, &mut users, load).await?;
     try_join_all(users.into_iter().map(User::log_out)).await?;
 
-    grow(&mut cluster).await?;
+    cluster.start_all().await?;
     let mut users = log_in(&cluster, NODES, &accounts).await?;
     let six = measure(&cluster, NODES, &mut users, load).await?;
 

@@ -9,7 +9,6 @@ use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
-use althing_tests::setup::binary;
 use althing_tests::skip::skip;
 use althing_tests::upload::{MIB, Slot, get, get_during, piece, put, slot};
 
@@ -41,21 +40,16 @@ fn has(node: &TestNode, file: &Slot) -> bool {
 }
 
 async fn althing(node: &TestNode, arguments: &[&str]) -> String {
-    let mut command = tokio::process::Command::new(binary().unwrap());
-    let output = command.args(arguments).arg("--config").arg(node.setup().file()).output().await.unwrap();
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{text}");
-    text
+    let (code, said) = node.run(arguments).await.unwrap();
+    assert_eq!(code, 0, "{said}");
+    said
 }
 
-/// Starts six nodes. Returns them with the indexes of the replicas and of a node without one.
+/// Starts four nodes. Returns them with the indexes of the replicas and of the node without one.
 async fn with_a_spare(overlay: &str) -> (TestCluster, Vec<usize>, usize) {
-    let mut cluster = TestCluster::prepare(6, overlay).await.unwrap();
+    let mut cluster = TestCluster::founded(4, overlay).await.unwrap();
     cluster.start_all().await.unwrap();
-    let voters = cluster.status(0).await.unwrap().group("routes").unwrap().voters.clone();
-    let (replicas, spares): (Vec<usize>, Vec<usize>) =
-        (0..6).partition(|index| voters.contains(&cluster.node(*index).setup().name));
-    (cluster, replicas, *spares.last().unwrap())
+    (cluster, vec![0, 1, 2], 3)
 }
 
 #[tokio::test]
@@ -203,32 +197,4 @@ async fn the_files_of_an_earlier_release_are_copied_after_the_upgrade() {
     }
     let everywhere = |file: &Slot| (0..3).all(|index| has(cluster.node(index), file));
     until("three copies", async || files.iter().all(everywhere)).await;
-}
-
-#[tokio::test]
-async fn try_lacks() {
-    let (cluster, replicas, spare) = with_a_spare("").await;
-    let flag = cluster.node(spare).setup().data().join("TRY");
-    std::fs::write(&flag, "").unwrap();
-    until("empty", async || cluster.node(spare).log().contains("TRYLACKS")).await;
-    std::fs::remove_file(&flag).unwrap();
-    println!("{}", cluster.node(spare).log());
-    drop((cluster, replicas));
-    let (cluster, replicas, spare) = with_a_spare("").await;
-    let mut alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
-    let mut files = Vec::new();
-    for _ in 0..40 {
-        files.push(upload(&mut alice, cluster.node(0)).await);
-    }
-    let lost = files.remove(0);
-    replicas.iter().for_each(|index| std::fs::remove_file(lost.copy_at(cluster.node(*index))).unwrap());
-    let flag = cluster.node(spare).setup().data().join("TRY");
-    std::fs::write(&flag, "").unwrap();
-    until("none", async || cluster.node(spare).log().contains("TRYLACKS None")).await;
-    assert!(files.iter().all(|file| has(cluster.node(spare), file)));
-    std::fs::remove_file(&flag).unwrap();
-    tokio::time::sleep(Duration::from_secs(100)).await;
-    assert!(files.iter().all(|file| has(cluster.node(spare), file)));
-    until("gone", async || !files.iter().any(|file| has(cluster.node(spare), file))).await;
-    println!("{}", cluster.node(spare).log());
 }

@@ -58,7 +58,7 @@ async fn c3_a_single_server_becomes_a_cluster_with_its_data() {
     cluster.nodes_mut()[..3].iter_mut().try_for_each(|node| node.spawn()).unwrap();
     cluster.node(0).until_cluster_init().await.unwrap();
     cluster.until_settled().await.unwrap();
-    cluster.until_voters(3).await.unwrap();
+    cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
 
     check_without_founder(&mut cluster, &data).await;
     cluster.start_all().await.unwrap();
@@ -74,7 +74,7 @@ async fn a_cluster_from_a_server_that_stopped_in_order_survives_its_founder() {
     let mut cluster = TestCluster::start_single(3, SHORT_TIMES).await.unwrap();
     let data = fill(&cluster).await;
     cluster.become_cluster(3).await.unwrap();
-    cluster.until_voters(3).await.unwrap();
+    cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
     check_without_founder(&mut cluster, &data).await;
 }
 
@@ -100,6 +100,6 @@ async fn a_crash_during_the_command_loses_nothing() {
         delay = delay * 5 / 4;
     }
     cluster.start_all().await.unwrap();
-    cluster.until_voters(3).await.unwrap();
+    cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
     check_without_founder(&mut cluster, &data).await;
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use althing_tests::away::{Writer, take};
-use althing_tests::cluster::{SHORT_TIMES, TestCluster, loopback_hosts};
+use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::login::{Account, newcomer, register_at};
 use althing_tests::{rooms, skip};
 
@@ -15,10 +15,7 @@ const MESSAGES: usize = 5;
 /// A cluster that three nodes found. `size` nodes are prepared.
 async fn founded(size: usize, keys: &str) -> TestCluster {
     let overlay = format!("{SHORT_TIMES}{keys}\n[auth]\nscram_iterations = 4096\n");
-    let mut cluster = TestCluster::growing(3, &loopback_hosts(size).unwrap(), &overlay).await.unwrap();
-    cluster.start_nodes(&[0, 1, 2]).await.unwrap();
-    cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
-    cluster
+    TestCluster::founded(size, &overlay).await.unwrap()
 }
 
 /// An account that is offline, and the messages that were acknowledged for it.

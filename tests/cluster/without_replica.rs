@@ -9,13 +9,12 @@ use althing_tests::archive::catch_up;
 use althing_tests::cluster::TestCluster;
 use althing_tests::converse::{Speaker, round};
 use althing_tests::deadline::step;
-use althing_tests::growing::{found, grow};
 use althing_tests::login::newcomer;
 use althing_tests::{admin, friends};
 use anyhow::Result;
 
 /// The node without a replica.
-const SPARE: usize = 5;
+const SPARE: usize = 3;
 /// Number of messages in each direction before both sides wait for each other.
 const ROUND: usize = 50;
 /// Maximum time for a round or a read during which the leader fails. A node that waited for its timeouts would need longer.
@@ -46,8 +45,8 @@ async fn fail_leader(cluster: &mut TestCluster, leader: usize, kills: bool) -> R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_are_stored_in_batches_once_and_in_order_while_leaders_of_the_store_fail() {
-    let mut cluster = found(SPARE + 1, "[auth]\nscram_iterations = 4096\n").await.unwrap();
-    grow(&mut cluster).await.unwrap();
+    let mut cluster = TestCluster::founded(SPARE + 1, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    cluster.start_all().await.unwrap();
     assert_eq!(cluster.metric(SPARE, "althing_raft_is_voter{group=\"store\"}").await.unwrap(), 0.0);
     let endpoint = cluster.endpoint(SPARE);
     let alice = newcomer(&endpoint, "alice").await.unwrap();

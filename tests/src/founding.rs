@@ -1,19 +1,10 @@
 //! A single server that becomes a cluster, as an operator does it.
-//!
-//! ```text
-//! let mut cluster = TestCluster::start_single(5, SHORT_TIMES).await?; // only node-0 runs, as a single server
-//! cluster.become_cluster(3).await?;                                   // node-0 to node-2
-//! cluster.until_voters(3).await?;
-//! cluster.start_all().await?;                                         // node-3 and node-4 join
-//! ```
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
-use crate::admin::GroupStatus;
-use crate::cluster::{TestCluster, View};
-use crate::deadline::within_time;
+use crate::cluster::TestCluster;
 use crate::node::{POLL, START, TestNode};
-use crate::setup::{Membership, binary};
+use crate::setup::Membership;
 
 impl TestCluster {
     /// Prepares `size` nodes, and starts the first one as a single server.
@@ -40,7 +31,7 @@ impl TestCluster {
     }
 
     /// Restarts the single server for a cluster of the first `size` nodes, starts the others, and runs `althing cluster
-    /// init`. Returns when all of them serve. Only the first one votes then.
+    /// init`. Returns when all of them serve.
     ///
     /// # Errors
     /// A step fails, or takes too long.
@@ -56,33 +47,6 @@ impl TestCluster {
         }
         self.until_settled().await
     }
-
-    /// Waits until all nodes that answer know of `voters` voters in both groups.
-    ///
-    /// # Errors
-    /// It takes too long.
-    pub async fn until_voters(&mut self, voters: usize) -> Result<()> {
-        let waited = self.wait_until(START, "the number of voters", |view| {
-            let mut groups = view.iter().flatten().flat_map(|status| &status.groups).peekable();
-            // A node without a replica knows no voters of `store`.
-            groups.peek().is_some() && groups.all(|group| [0, voters].contains(&group.voters.len()))
-        });
-        waited.await?;
-        // A change of voters has two entries, and the status shows the new voters from the first one on. The leader writes
-        // the second when the first is committed.
-        for _ in 0..2 {
-            for name in ["routes", "store"] {
-                let groups = |view: &View| -> Vec<GroupStatus> {
-                    let all = view.iter().flatten().filter_map(|status| status.group(name));
-                    all.filter(|group| !group.voters.is_empty()).cloned().collect()
-                };
-                let goal = groups(&self.view().await).iter().filter_map(|group| group.last_log).max();
-                let has_all = |view: &View| groups(view).iter().all(|group| group.applied >= goal);
-                self.wait_until(START, "a complete change of voters", has_all).await?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl TestNode {
@@ -91,14 +55,7 @@ impl TestNode {
     /// # Errors
     /// The command cannot be started, or does not end in time.
     pub async fn cluster_init(&self) -> Result<(i32, String)> {
-        let mut command = tokio::process::Command::new(binary()?);
-        command.args(["cluster", "init", "--config"]).arg(self.setup().file()).kill_on_drop(true);
-        within_time(START, "cluster init", async {
-            let output = command.output().await?;
-            let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-            Ok((output.status.code().context("killed")?, said))
-        })
-        .await
+        self.run(&["cluster", "init"]).await
     }
 
     /// Repeats `althing cluster init` until it succeeds, since the nodes may be starting.

@@ -6,7 +6,6 @@
 //! | `node`     | a node as a process: start, kill, pause, restart with the same data       |
 //! | `cluster`  | several nodes that form a cluster                                         |
 //! | `members`  | changes the members of a cluster with the command line                   |
-//! | `growing`  | a cluster that three nodes found, and that further nodes join             |
 //! | `founding` | a single server that becomes a cluster                                    |
 //! | `lab`      | network namespaces for the nodes, with a network that can be disturbed    |
 //! | `admin`    | requests to the admin socket of a node                                    |
@@ -48,7 +47,6 @@ pub mod disk;
 pub mod endpoint;
 pub mod founding;
 pub mod friends;
-pub mod growing;
 pub mod history;
 pub mod lab;
 pub mod login;

@@ -3,14 +3,28 @@
 use anyhow::{Result, ensure};
 
 use crate::admin::ClusterStatus;
-use crate::cluster::TestCluster;
+use crate::cluster::{TestCluster, loopback_hosts};
 use crate::node::START;
+
+/// The number of nodes in `cluster.initial` of [`TestCluster::founded`].
+pub const FOUNDERS: usize = 3;
 
 fn names(nodes: &[usize]) -> Vec<String> {
     nodes.iter().map(|node| format!("node-{node}")).collect()
 }
 
 impl TestCluster {
+    /// Prepares `size` nodes, and starts the first three, which found the cluster. The others join when they are started.
+    ///
+    /// # Errors
+    /// See [`TestCluster::start`].
+    pub async fn founded(size: usize, overlay: &str) -> Result<TestCluster> {
+        let mut cluster = TestCluster::growing(FOUNDERS, &loopback_hosts(size)?, overlay).await?;
+        cluster.start_nodes(&[0, 1, 2]).await?;
+        cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await?;
+        Ok(cluster)
+    }
+
     /// Runs `althing` with these arguments on a node, and returns its output.
     ///
     /// # Errors

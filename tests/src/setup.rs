@@ -13,7 +13,7 @@ pub const DOMAIN: &str = "localhost";
 /// Prefix of the second domain that some test nodes have, below [`DOMAIN`]. The certificates include it.
 pub const HOST_LABEL: &str = "quick";
 /// Port for connections between nodes.
-pub(crate) const LINKS: u16 = 5275;
+const LINKS: u16 = 5275;
 /// Port for external components.
 pub const COMPONENTS: u16 = 5347;
 /// Port for external components with direct TLS.

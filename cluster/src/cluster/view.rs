@@ -71,7 +71,13 @@ impl Cluster {
     /// The present metrics of the groups. This is cheap.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupNumbers> {
-        vec![self.parts.route_group.numbers(), self.parts.store_group.numbers()]
+        let (mut store, seats) = (self.parts.store_group.numbers(), self.parts.table.seats());
+        if !seats.is_empty() && !seats.contains(&self.node()) {
+            // The log of this node is empty, outdated, or still being copied.
+            store.learners.retain(|learner| !seats.contains(learner));
+            store.voters = seats;
+        }
+        vec![self.parts.route_group.numbers(), store]
     }
 
     /// How many replicas may still fail; negative if this node reaches no majority. `None` until the node knows its cluster.

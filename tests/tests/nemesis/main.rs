@@ -21,6 +21,7 @@ use althing_tests::cluster::{CLOSE, DOWN, SHORT_TIMES, TestCluster, loopback_hos
 use althing_tests::deadline::{number, within_time};
 use althing_tests::lab::Lab;
 use althing_tests::login::{Account, connect};
+use althing_tests::members::FOUNDERS;
 use althing_tests::nemesis::checker::{Breach, Figures, Rules, check};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::log::Log;
@@ -34,8 +35,6 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Number of nodes in `cluster.initial`.
-const FOUNDERS: usize = 3;
 const CLIENTS: usize = 9;
 /// Number of clients that also talk in rooms. A room without a node delays all their stanzas; the others keep sending meanwhile.
 const OCCUPANTS: usize = 6;

@@ -65,7 +65,9 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
     {
         // A log that this node has from an earlier seat is outdated.
         let (voters, learners) = (names(&mut seats.iter()), names(&mut wanted.difference(seats)));
-        return GroupStatus { name, leader: None, term: 0, last_log: None, applied: None, voters, learners };
+        let leader = group.leader.filter(|leader| seats.contains(leader) && is_connected(view, *leader));
+        let leader = leader.map(|leader| view.picture.name(leader));
+        return GroupStatus { name, leader, term: 0, last_log: None, applied: None, voters, learners };
     }
     // Without a majority, Raft keeps the name of the last leader.
     let is_leading = |leader: &NodeId| {

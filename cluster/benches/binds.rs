@@ -139,6 +139,7 @@ fn node(number: usize, dir: &Path) {
         tls: LinkTls::from_pem(&read("ca.pem".to_owned()), &certificate, &key).unwrap(),
         groups: GroupTimes::default(),
         lease: LeaseTimes::default(),
+        known: Vec::new(),
         limits: althing_cluster::steward::MemberLimits::default(),
         fresh: ClusterId(number as u128 + 1),
     };

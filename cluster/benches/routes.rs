@@ -127,6 +127,7 @@ fn measure_join(dir: &Path, runtime: &tokio::runtime::Runtime) {
             tls: LinkTls::from_pem(ca.as_bytes(), certificate.as_bytes(), key.as_bytes()).unwrap(),
             groups: GroupTimes::default(),
             lease: LeaseTimes::default(),
+            known: Vec::new(),
             limits: althing_cluster::steward::MemberLimits::default(),
             fresh: ClusterId(number.into()),
         };

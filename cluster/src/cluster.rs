@@ -63,6 +63,8 @@ pub struct ClusterConfig {
     pub address: String,
     /// The nodes in `cluster.initial`.
     pub initial: Vec<Seed>,
+    /// Further nodes that can be asked for the cluster, besides those in the log.
+    pub known: Vec<Seed>,
     /// The directory of the logs. It is created if it does not exist.
     pub dir: PathBuf,
     /// The certificates for links.

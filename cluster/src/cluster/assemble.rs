@@ -15,7 +15,7 @@ use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, Links};
 use crate::members::founder::Founder;
 use crate::members::group::{Group as MemberGroup, GroupName};
-use crate::members::{Discovery, IdentityFile, NodeAddress, Seed, Settle, SettleError};
+use crate::members::{Discovery, IdentityFile, NodeAddress, Settle, SettleError};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::fatal;
 use crate::raft::group::GroupParts;
@@ -216,9 +216,6 @@ fn background(
         Arc::new(Granting::new(route_group.clone(), table.clone(), links.clone(), config.lease, on_down));
     granting.set(grants.clone());
 
-    let known = route_group.metrics();
-    let known = known.membership_config.nodes().filter(|(node, _)| **node != config.node);
-    let known = known.map(|(_, member)| Seed { name: member.name.clone(), address: member.address.clone() });
     let status = watch::Sender::new("the cluster".to_owned());
     let (waiting, failed) = (status.subscribe(), watch::Sender::new(None));
     let failure = failed.subscribe();
@@ -240,7 +237,7 @@ fn background(
         own: NodeAddress { node: config.node, name: config.name.clone(), address: config.address.clone() },
         incarnation,
         initial: config.initial.clone(),
-        known: known.collect(),
+        known: config.known.clone(),
         groups,
         identity: identity.clone(),
         asker: links.clone(),
@@ -279,6 +276,9 @@ fn background(
             }
         };
         tokio::spawn(steward.clone().run());
+        if settle.initial.iter().all(|seed| seed.name == settle.own.name) {
+            tokio::spawn(membership::warn_of_founding_again(steward.clone()));
+        }
         tokio::spawn(grants.run());
         let mut leaving = leaving.subscribe();
         tokio::spawn(async move {

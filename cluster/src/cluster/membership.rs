@@ -88,3 +88,14 @@ async fn refusal(settle: &Settle, cluster: ClusterId, lease: &Lease, mut must_as
         must_ask = lease.standing() == Standing::Lost;
     }
 }
+
+/// For a node that is the only one in `cluster.initial`. With an empty disk it would ask nobody, and found a second cluster.
+pub(super) async fn warn_of_founding_again(steward: Arc<Steward>) {
+    while steward.picture().members.len() < 2 {
+        tokio::time::sleep(ASK).await;
+    }
+    tracing::warn!(
+        "cluster.initial names only this node: add other members to it. Otherwise this node founds a second cluster if it loses \
+         its disk"
+    );
+}

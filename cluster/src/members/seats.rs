@@ -40,11 +40,11 @@ pub fn wanted(picture: &Picture, seated: &BTreeSet<NodeId>) -> BTreeSet<NodeId> 
     let full = count(picture.roster.replicas, candidates.len());
     let stays_up = |node: NodeId| picture.is_up(node) && picture.leave(node).is_none();
     candidates.retain(|node| seated.contains(node) || stays_up(*node));
-    if full == 1 || full < seated.len() {
+    let possible = count(picture.roster.replicas, candidates.len()).min(candidates.len());
+    if possible == 1 || full < seated.len() {
         // The sort is stable. Fewer seats go to nodes that can vote, and a sole voter passes its seat on before it stops.
         candidates.sort_by_key(|node| !stays_up(*node));
     }
-    let possible = count(picture.roster.replicas, candidates.len()).min(candidates.len());
     if possible < full && possible < seated.len() {
         // The missing members are only down. No copy is given up for that.
         return seated.clone();
@@ -92,7 +92,10 @@ mod tests {
 
     #[test]
     fn only_a_sole_voter_passes_its_seat_on_before_it_stops() {
-        check(3, &[("Wu", "1"), ("Wd", "0"), ("Ww", "0"), ("wU", "1"), ("uU", "0"), ("WUUu", "012")]);
+        check(
+            3,
+            &[("Wu", "1"), ("Wud", "1"), ("Wd", "0"), ("Ww", "0"), ("wU", "1"), ("uU", "0"), ("WUUu", "012")],
+        );
     }
 
     proptest! {

@@ -111,7 +111,7 @@ pub struct Settle {
     pub incarnation: Incarnation,
     /// The nodes in `cluster.initial`. The entry of this node itself is not asked.
     pub initial: Vec<Seed>,
-    /// The members that this node has stored on its disk.
+    /// Further nodes that can be asked, besides the members of `routes`.
     pub known: Vec<Seed>,
     /// The groups that this node has to join. `routes` is the first.
     pub groups: Vec<Arc<dyn Group>>,
@@ -216,19 +216,22 @@ impl Settle {
     }
 
     /// All nodes that can be asked, with each name once.
-    fn seeds(&self) -> Vec<&Seed> {
-        let mut seeds: BTreeMap<&str, &Seed> = BTreeMap::new();
+    fn seeds(&self) -> Vec<Seed> {
+        let members = self.groups.first().map(|routes| routes.view().members).unwrap_or_default();
+        let members = members.into_values().map(|Member { name, address }| Seed { name, address });
+        let mut seeds = BTreeMap::new();
         // The configured addresses come first, because the stored ones may be outdated.
-        for seed in self.initial.iter().chain(&self.known).filter(|seed| seed.name != self.own.name) {
-            seeds.entry(&seed.name).or_insert(seed);
+        for seed in self.initial.iter().cloned().chain(members).chain(self.known.iter().cloned()) {
+            seeds.entry(seed.name.clone()).or_insert(seed);
         }
+        seeds.remove(&self.own.name);
         seeds.into_values().collect()
     }
 
     /// Asks all known nodes who they are.
     pub(super) async fn hear(&self) -> BTreeMap<String, Said> {
         let asked = self.seeds().into_iter().map(async |seed| {
-            let said = match self.asker.ask(seed, &Question::Whoami).await {
+            let said = match self.asker.ask(&seed, &Question::Whoami).await {
                 Ok(Answer::Iam(iam)) => match iam.cluster {
                     Some(cluster) => {
                         let mut leaders = iam.leaders.into_iter();
@@ -275,7 +278,7 @@ impl Settle {
                 }
                 continue;
             }
-            let by_turn = seeds.get(turn % seeds.len().max(1)).map(|seed| (*seed).clone());
+            let by_turn = seeds.get(turn % seeds.len().max(1)).cloned();
             turn += 1;
             let Some(seed) = hint.take().or(by_turn) else {
                 waiting.pause("there is nobody to ask").await;

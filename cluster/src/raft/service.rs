@@ -187,6 +187,14 @@ where
         if Arc::strong_count(&self.takes_in) > 1 {
             return Err(failed("this node takes in another snapshot"));
         }
+        // The rest of a transfer from a former leader may take the space that this one needs.
+        self.incoming.lock().retain(|from, incoming| {
+            let is_running = incoming.reported.elapsed() < 3 * REPORT_INTERVAL;
+            if !is_running {
+                drop(std::fs::remove_file(self.dir.join(format!("{INCOMING}{from}-{}", incoming.transfer))));
+            }
+            is_running
+        });
         let gate = self.gate.clone();
         let spare = tokio::task::spawn_blocking(move || gate.spare()).await.map_err(failed)?;
         // The smallest snapshot has one piece.

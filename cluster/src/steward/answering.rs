@@ -51,7 +51,7 @@ impl Steward {
                 let why = format!("no member besides {name} is up and could take its place: start one first");
                 return Ok(Verdict::Refused(why));
             }
-            if !picture.is_up(node) && !self.answers(node) {
+            if !picture.is_up(node) && node != self.own() {
                 // Older releases know this entry too. So a dead node of such a release does not hold the upgrade back.
                 self.ban(node).await?;
             } else if picture.roster.has_begun() {
@@ -67,7 +67,10 @@ impl Steward {
         }
         Ok(Verdict::Wait(match self.seats_wait(&self.picture()).await {
             Some(what) => what,
-            None if picture.is_up(node) => format!("{name} to hand its sessions over"),
+            None if picture.is_up(node) => {
+                let lacks = self.lacking(&picture.roster.seats).await;
+                lacks.unwrap_or_else(|| format!("{name} to hand its sessions over"))
+            }
             None => format!("{name} to leave the group routes"),
         }))
     }
@@ -127,6 +130,12 @@ impl Steward {
             routes.fit.retain(|other| *other == self.own() || self.reach.links.is_connected(*other));
             if let Err(what) = can_spare(&self.picture(), node, &[routes, store.quorum]) {
                 return Ok(Verdict::Wait(what));
+            }
+            // A former sole replica has the only copy of the files that arrived while its heir was copying.
+            if picture.roster.seats.len() == 1
+                && let Some(lacks) = self.lacking(&picture.roster.seats).await
+            {
+                return Ok(Verdict::Wait(lacks));
             }
         }
         if is_up {

@@ -32,9 +32,21 @@ impl Steward {
             if view.leads && view.committed_at.is_some() {
                 let step = Led { view: &view, quorum: &Quorum::of(&view, self.alive), picture: &picture }
                     .routes_step();
+                if let Step::Change(Change::Remove(node)) = step
+                    && self.may_vote_in_store(node).await
+                {
+                    continue;
+                }
                 self.take(&*self.route_members, &view, step).await;
             }
         }
+    }
+
+    /// The roster does not show a change of `store` that is half done. A node that it needs must not be told to discard its log.
+    async fn may_vote_in_store(&self, node: NodeId) -> bool {
+        self.store_report()
+            .await
+            .is_none_or(|store| store.quorum.voters.iter().any(|voters| voters.contains(&node)))
     }
 
     /// Runs until it is dropped.
@@ -80,7 +92,12 @@ impl Steward {
         if let Step::Change(Change::Voters(voters)) = &next
             && !view.is_joint()
         {
-            if let Some(lacks) = self.lacking(voters).await {
+            // A replica that stays may need files from one that goes. If that one is down, only the new ones are asked: a full disk
+            // of another replica must not keep a lost one from being replaced.
+            let gives_up = view.voters.difference(voters).any(|node| picture.is_up(*node));
+            if let Some(lacks) =
+                self.lacking(&if gives_up { voters.clone() } else { voters - &view.voters }).await
+            {
                 return Some(lacks);
             }
             // The answers took time, in which a node may have failed or got the permission to stop.
@@ -92,7 +109,7 @@ impl Steward {
     }
 
     /// What the first of these nodes still has to fetch. All of them are asked, so that they fetch at the same time.
-    async fn lacking(&self, voters: &BTreeSet<NodeId>) -> Option<String> {
+    pub(super) async fn lacking(&self, voters: &BTreeSet<NodeId>) -> Option<String> {
         let picture = self.picture();
         let asked = voters.iter().filter(|node| picture.is_up(**node)).map(async |node| {
             self.lacks_of(*node).await.map(|lacks| format!("{}: {lacks}", picture.name(*node)))

@@ -17,16 +17,20 @@ use tokio::sync::watch;
 
 use crate::lease::Lease;
 use crate::link::Links;
-use crate::members::picture::Picture;
+use crate::members::picture::{LAST_INCARNATION, Picture};
 use crate::members::{Group, GroupName, seats};
 use crate::node_id::NodeId;
 use crate::raft::{
     AppliedRoutes, GroupHandle, RaftGroup, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
 };
+use crate::routes::command::NodeDown;
 pub use petition::{Petition, Verdict};
 
 /// Interval between two checks.
 const PERIOD: Duration = Duration::from_millis(250);
+
+/// Maximum time to wait until the ban of this node is applied.
+const BAN: Duration = Duration::from_secs(4);
 
 /// The limits that an operator sets for members. Those of the leader of `routes` apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -105,7 +109,7 @@ impl Steward {
 
     /// Runs until it is dropped. Each part has its own loop, because a change of one group may take long.
     pub(crate) async fn run(self: Arc<Self>) {
-        tokio::join!(self.follow(), self.keep_roster(), self.keep_routes(), self.keep_store());
+        tokio::join!(self.follow(), self.retire(), self.keep_roster(), self.keep_routes(), self.keep_store());
     }
 
     /// The members, as far as this node has applied the log.
@@ -143,12 +147,32 @@ impl Steward {
             links.set_agreed(picture.roster.version);
             let is_gone = |node: &NodeId| picture.is_banned(*node) && !picture.members.contains_key(node);
             links.peers().into_iter().filter(is_gone).for_each(|node| links.forget(node));
-            let votes = picture.roster.seats.contains(&own) || self.route_members.view().votes(own);
-            if picture.roster.retiring.contains(&own) && !votes && self.reach.lease.holds() {
-                self.meet(Fate::Retired);
-            }
             self.waits_for_seat();
             tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    /// The steps of this node's own removal. It bans itself: the leader cannot tell its last step from a restart.
+    async fn retire(&self) {
+        loop {
+            tokio::time::sleep(PERIOD).await;
+            let (picture, own) = (self.picture(), self.own());
+            if !picture.roster.retiring.contains(&own) || picture.is_banned(own) {
+                continue;
+            }
+            let (seats, fate) = (&picture.roster.seats, *self.fate.borrow());
+            let votes = seats.contains(&own) || self.route_members.view().votes(own);
+            if fate == Fate::Retired && !picture.is_up(own) {
+                let ban = NodeDown { node: own, incarnation: LAST_INCARNATION };
+                if let Err(error) = self.reach.routes.proposer.propose(ban.into(), BAN).await {
+                    tracing::debug!(%error, "the removal of this node is not recorded yet");
+                }
+            } else if fate == Fate::Member && !votes && self.reach.lease.holds() {
+                // This node may have the only copy of a file.
+                if self.lacking(seats).await.is_none() {
+                    self.meet(Fate::Retired);
+                }
+            }
         }
     }
 }

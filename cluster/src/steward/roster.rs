@@ -18,6 +18,8 @@ use crate::routes::{Amend, RouteCommand};
 const WISH: Duration = Duration::from_secs(5);
 /// The same for a permission.
 const PERMISSION: Duration = Duration::from_secs(30);
+/// A retiring member that is down for this time is banned without having handed everything over.
+const RESTART: Duration = Duration::from_secs(60);
 /// Maximum time to wait until an entry is applied.
 const WRITE: Duration = Duration::from_secs(4);
 
@@ -25,12 +27,15 @@ impl Steward {
     /// Runs until it is dropped.
     pub(super) async fn keep_roster(&self) {
         let mut absences = Absences::default();
+        // Since when each retiring member has been down.
+        let mut gone = BTreeMap::new();
         loop {
             let mut asked = self.asked.lock().await;
             if self.reach.routes.leadership().is_none() {
                 absences = Absences::default();
+                gone.clear();
                 asked.clear();
-            } else if let Err(error) = self.tend(&mut asked, &mut absences).await {
+            } else if let Err(error) = self.tend(&mut asked, (&mut absences, &mut gone)).await {
                 // The next check tries it again.
                 tracing::debug!(%error, "the roster is not changed");
             }
@@ -42,7 +47,7 @@ impl Steward {
     async fn tend(
         &self,
         asked: &mut BTreeMap<NodeId, Duration>,
-        absences: &mut Absences,
+        (absences, gone): (&mut Absences, &mut BTreeMap<NodeId, Duration>),
     ) -> Result<(), String> {
         let (picture, now) = (self.current_picture().await?, boot_time());
         let (roster, routes) = (&picture.roster, self.route_members.view());
@@ -51,6 +56,7 @@ impl Steward {
             let replicas = seats::first_replicas(routes.voters.len());
             return self.write(Amend::Version { version, replicas }.into()).await;
         }
+        gone.retain(|node, _| roster.retiring.contains(node));
         asked.retain(|node, _| roster.leaving.contains_key(node));
         for node in roster.leaving.keys().copied() {
             let silence = now.saturating_sub(*asked.entry(node).or_insert(now));
@@ -65,9 +71,13 @@ impl Steward {
             if picture.is_banned(node) {
                 return self.write(Amend::Forget(node).into()).await;
             }
-            // With a seat, the node may have the only copy of files. It must be able to come up again.
+            // With a seat, the node may be the only replica. It must be able to come up again.
             if !picture.is_up(node) && !roster.seats.contains(&node) {
-                return self.ban(node).await;
+                if now.saturating_sub(*gone.entry(node).or_insert(now)) > RESTART {
+                    return self.ban(node).await;
+                }
+            } else {
+                gone.remove(&node);
             }
         }
         if let Some(limit) = self.limits.remove_after

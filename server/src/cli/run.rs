@@ -14,7 +14,7 @@ use althing_cluster::descriptors;
 use super::ConfigFile;
 use super::signals::{EndSignals, end_at_second_interrupt, hang_ups, parent_gone};
 use crate::config::Config;
-use crate::node::{Node, Source, rejoin, telemetry};
+use crate::node::{Node, Source, telemetry};
 
 /// Timeout for stopping a node that has failed.
 const FAILED_STOP: Duration = Duration::from_secs(30);
@@ -94,7 +94,7 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
     let reason = tokio::select! {
         () = reload => "no signals come any more",
         () = node.drain_on_request() => "the node is drained",
-        () = node.must_rejoin() => return start_again(&node.context().config().node.data_dir),
+        marked = node.must_rejoin() => return marked.and_then(|()| start_again()),
         signal = signals.next() => signal,
         () = parent => "the parent process has ended it",
         why = node.failed() => {
@@ -112,8 +112,7 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
 
 /// Replaces this process by a new one with the same arguments and process id, which discards the data of the removed node. Nothing
 /// has to be closed in order before that. Returns only after a failure.
-fn start_again(data_dir: &Path) -> anyhow::Result<()> {
-    rejoin::mark(data_dir)?;
+fn start_again() -> anyhow::Result<()> {
     let error = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
     Err(error).context("this node was removed from its cluster: start it again, and it joins as a new member")
 }

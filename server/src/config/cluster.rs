@@ -25,8 +25,8 @@ section! {
         /// `host:port` at which other nodes reach this one. If it is not set, the address of `node.name` in `initial` is
         /// used.
         advertise: Option<String> = None, like "\"node-3.althing.internal:5275\"";
-        /// The nodes that create the cluster, as `name=host:port`. The list is the same on all nodes and never changes,
-        /// even if nodes are added or removed. A node that is not in the list uses it to find the cluster.
+        /// The nodes that create the cluster, as `name=host:port`. The list is the same on all nodes. A node with an empty
+        /// disk uses it to find the cluster, so it must name a running member besides the node itself.
         initial: Vec<String> = Vec::new();
         /// PEM file with the certificate of the cluster's CA. Everybody with a certificate from this CA can join the
         /// cluster.

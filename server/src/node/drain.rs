@@ -97,13 +97,8 @@ impl Node {
         std::future::pending().await
     }
 
-    /// Returns if this node has started with the data of a removed member. It can only join again without them.
-    pub async fn must_rejoin(&self) {
-        self.reaches(|fate| fate == Fate::Returning).await;
-    }
-
     /// Returns when `is_meant` accepts the fate of this node. Never returns for a single server.
-    async fn reaches(&self, is_meant: impl Fn(Fate) -> bool) {
+    pub(super) async fn reaches(&self, is_meant: impl Fn(Fate) -> bool) {
         if let Some(cluster) = &self.cluster
             && cluster.fate().wait_for(|fate| is_meant(*fate)).await.is_ok()
         {

@@ -7,7 +7,7 @@ pub mod cluster;
 pub mod drain;
 pub mod identity;
 mod parts;
-pub mod rejoin;
+mod rejoin;
 mod reload;
 mod renewal;
 mod retention;

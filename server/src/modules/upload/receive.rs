@@ -159,7 +159,10 @@ async fn copy_and_record(node: &Arc<NodeContext>, slot: &Slot, digest: Digest) -
         let uploads = node.state::<Uploads>();
         let copied =
             copies::to_majority(&node, DiskFile { id: slot.id, size: slot.size }, Some(digest)).await;
-        if matches!(copied, Err(Refusal::NoRoom)) && find(&node, slot.id).await?.is_none() {
+        // After `Used` the replicas have another content, and this copy must not be served in its place.
+        if matches!(copied, Err(Refusal::Used))
+            || (matches!(copied, Err(Refusal::NoRoom)) && find(&node, slot.id).await?.is_none())
+        {
             uploads.files.delete(&slot.id).await;
         }
         copied?;

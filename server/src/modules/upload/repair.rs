@@ -98,6 +98,9 @@ impl fmt::Display for Amount {
 #[derive(Default)]
 struct Progress {
     calls: Option<Calls>,
+    /// The replicas and the nodes that were up at the last call. A round says nothing about the files of other nodes, or about
+    /// uploads to earlier replicas.
+    nodes: (Vec<NodeId>, Vec<NodeId>),
     /// The last round that was to copy files.
     last_round: Option<Round>,
     /// The files that are known to be missing.
@@ -118,8 +121,9 @@ struct Round {
 }
 
 impl Progress {
-    fn note_call(&mut self, now: Instant) {
-        let series = self.calls.filter(|_| self.is_called_within(SERIES_GAP, now));
+    fn note_call(&mut self, now: Instant, nodes: (Vec<NodeId>, Vec<NodeId>)) {
+        let is_same = std::mem::replace(&mut self.nodes, nodes) == self.nodes;
+        let series = self.calls.filter(|_| is_same && self.is_called_within(SERIES_GAP, now));
         self.calls = Some(Calls { first: series.map_or(now, |calls| calls.first), last: now });
     }
 
@@ -147,14 +151,14 @@ impl Progress {
 /// Prepares this node for a seat: it copies the files that it does not have, and keeps them for a while. Returns within a second.
 ///
 /// `None` if a round that began during this series of calls has found no file that only other reachable nodes have. Otherwise what
-/// is missing, for the operator. A series ends after [`SERIES_GAP`] without a call.
+/// is missing, for the operator. A series ends after [`SERIES_GAP`] without a call, and when the replicas or the nodes that are up
+/// change.
 pub(crate) async fn lacks(node: &Arc<NodeContext>) -> Option<String> {
     let uploads = node.state::<Uploads>();
-    if !node.config().upload.enabled || uploads.bucket.load().is_some() || copies::replicas(node).is_none() {
-        return None;
-    }
+    let mut replicas = copies::replicas(node)?;
+    replicas.sort_unstable();
     let repair = &uploads.repair;
-    repair.progress.lock().note_call(Instant::now());
+    repair.progress.lock().note_call(Instant::now(), (replicas, node.nodes_up()));
     repair.asked.notify_one();
     let has_answer = || repair.progress.lock().fresh_round().is_some();
     // After the timeout, the answer says how far the round is.
@@ -433,7 +437,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut progress =
             Progress { last_round: Some(Round { began: at(0), problem: None }), ..Progress::default() };
-        progress.note_call(at(1));
+        progress.note_call(at(1), Default::default());
         assert_eq!(progress.lack().unwrap(), "the uploaded files are being checked");
         progress.missing = Amount { files: 412, bytes: 1_300_000_000 };
         assert_eq!(progress.lack().unwrap(), "412 uploaded files (1.2 GiB) are still to copy");
@@ -442,12 +446,15 @@ mod tests {
         assert_eq!(progress.lack().unwrap(), "1 uploaded file (1 MiB) is still to copy: no room");
         progress.last_round = Some(Round { began: at(2), problem: None });
         for second in 2..60 {
-            progress.note_call(at(second));
+            progress.note_call(at(second), Default::default());
             assert_eq!(progress.lack(), None);
         }
         assert!(progress.is_called_within(CANDIDATE_PERIOD, at(100)));
-        progress.note_call(at(100));
+        progress.note_call(at(100), Default::default());
         assert!(progress.lack().is_some(), "files may have arrived since the last change of the seats");
+        progress.last_round = Some(Round { began: at(100), problem: None });
+        progress.note_call(at(101), (vec![NodeId::new(1)], Vec::new()));
+        assert!(progress.lack().is_some(), "the former replica may have received files during the round");
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 
-use althing_cluster::cluster::Cluster;
+use althing_cluster::cluster::{Cluster, GroupNumbers};
 use althing_cluster::lease::Standing;
 use althing_cluster::steward::{Petition, Verdict};
 
@@ -42,7 +42,12 @@ impl Members {
                 None => Verdict::AllStop,
             };
             match verdict {
-                // Nodes of an older release know no permissions. The upgrade must be possible all the same.
+                // Nodes of an older release know no permissions, so this node decides by what it sees itself.
+                Verdict::TooOld(_) if self.is_last_of_majority() => {
+                    return progress(Verdict::Wait(
+                        "a replica that is down: the others are no majority without this node".to_owned(),
+                    ));
+                }
                 Verdict::Done | Verdict::TooOld(_) => self.drain.begin(true),
                 Verdict::AllStop => self.drain.begin(false),
                 Verdict::NoLeader(_) if node.lease.standing() == Standing::Lost => self.drain.begin(false),
@@ -56,6 +61,14 @@ impl Members {
             (_, sessions) => Some(format!("{sessions} sessions to move")),
         };
         Ok(Answer::Progress { waiting_for })
+    }
+
+    fn is_last_of_majority(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| {
+            let is_one_of_several =
+                |routes: &GroupNumbers| routes.voters.len() > 1 && routes.voters.contains(&cluster.node());
+            cluster.groups().first().is_some_and(is_one_of_several) && cluster.may_fail() == Some(0)
+        })
     }
 
     async fn change(&self, petition: Petition) -> anyhow::Result<Answer> {

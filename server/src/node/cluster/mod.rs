@@ -133,6 +133,7 @@ fn cluster_config(
         name,
         address,
         initial: initial.map(|node| Seed { name: node.name, address: node.address }).collect(),
+        known: super::rejoin::seeds(&config.node.data_dir).context("node.data_dir cannot be read")?,
         dir: config.node.data_dir.join(CLUSTER_DIRECTORY),
         tls,
         groups: GroupTimes { heartbeat: cluster.heartbeat(), election: cluster.election() },

@@ -194,6 +194,28 @@ impl Database {
     }
 }
 
+/// Deletes the store below `dir`, of whichever engine. The next start creates an empty one. It can be repeated after a crash.
+///
+/// # Errors
+/// The store is open, or an error of the file system.
+pub fn discard(dir: &Path) -> Result<(), StorageError> {
+    let lock = lock(dir, dir)?;
+    for name in [keys::DIRECTORY, keys::FJALL_DIRECTORY, keys::COPY, keys::OLD] {
+        match std::fs::remove_dir_all(dir.join(name)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(io(&dir.join(name), "remove", &error));
+            }
+            _ => {}
+        }
+    }
+    // Otherwise the missing rows would count as damage.
+    let unused = File::open(dir)
+        .and_then(|dir| dir.sync_all())
+        .and_then(|()| lock.set_len(0))
+        .and_then(|()| lock.sync_all());
+    unused.map_err(|error| io(&dir.join(keys::LOCK_FILE), "write", &error))
+}
+
 /// The folder in which an engine keeps the store of a data directory.
 fn folder(dir: &Path, engine: StorageEngine) -> PathBuf {
     dir.join(match engine {

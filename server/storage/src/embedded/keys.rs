@@ -12,9 +12,6 @@ pub(crate) const FJALL_DIRECTORY: &str = "store-fjall";
 pub(crate) const COPY: &str = "store-fjall.new";
 pub(crate) const OLD: &str = "store-sled.old";
 
-/// All directories below the data directory that can contain rows.
-pub const DIRECTORIES: [&str; 4] = [DIRECTORY, FJALL_DIRECTORY, COPY, OLD];
-
 /// The file in the directory that sled locks.
 pub(crate) const DATABASE_FILE: &str = "db";
 

@@ -228,7 +228,7 @@ impl Cluster {
     /// The reason why the node does not serve yet; `None` if it does.
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
-        if *self.steward.fate.borrow() >= Fate::Removed {
+        if *self.steward.fate.borrow() == Fate::Removed {
             return Some(
                 "a restart: this node was removed from the cluster, and would join it again".to_owned(),
             );

@@ -167,7 +167,7 @@ async fn a_node_without_a_replica_deletes_nothing_in_a_common_directory() {
     let mut alice = newcomer(&cluster.endpoint(spare), "alice").await.unwrap();
     let file = upload(&mut alice, cluster.node(spare)).await;
     until("a round", async || cluster.node(spare).log().contains("shares upload.directory")).await;
-    for index in 0..6 {
+    for index in 0..=spare {
         assert_eq!(get(&cluster.endpoint(index), &file).await, (200, Some(SIZE)), "node {index}");
     }
 }

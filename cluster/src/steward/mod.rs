@@ -125,7 +125,9 @@ impl Steward {
         }
         let (picture, own) = (self.picture(), self.own());
         let seated = &picture.roster.seats;
-        let has_seat = seated.contains(&own) && self.route_members.view().voters.contains(&own);
+        // Until a change is complete, the former voters are needed too, and one of them may be gone.
+        let has_seat = seated.contains(&own)
+            && self.reach.routes.majorities().iter().all(|voters| voters.contains(&own));
         let waits = !has_seat && seats::wanted(&picture, seated).contains(&own);
         self.was_ready.fetch_or(!waits, Ordering::Relaxed);
         waits
@@ -143,7 +145,7 @@ impl Steward {
     /// Applies the roster to this node.
     async fn follow(&self) {
         loop {
-            let (picture, links, own) = (self.picture(), &self.reach.links, self.own());
+            let (picture, links) = (self.picture(), &self.reach.links);
             links.set_agreed(picture.roster.version);
             let is_gone = |node: &NodeId| picture.is_banned(*node) && !picture.members.contains_key(node);
             links.peers().into_iter().filter(is_gone).for_each(|node| links.forget(node));

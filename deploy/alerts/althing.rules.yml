@@ -13,7 +13,7 @@ groups:
       - record: job:althing_raft_voters:max
         expr: max by (job, namespace) (althing_raft_voters{group="routes"})
       # Nodes without a vote do not help a majority. A node that does not report this counts as a voter.
-      - record: job:althing_raft_voters_up:sum
+      - record: job:althing_raft_is_voter:sum
         expr: >-
           sum by (job, namespace) (up{job=~".*althing.*"} unless on (job, namespace, instance)
           althing_raft_is_voter{group="routes"} == 0)
@@ -47,7 +47,7 @@ groups:
           runbook: deploy/alerts/README.md#althingrafttwoleaders
       - alert: AlthingRaftQuorumLost
         expr: >-
-          job:althing_raft_voters_up:sum < on (job, namespace)
+          job:althing_raft_is_voter:sum < on (job, namespace)
           floor(job:althing_raft_voters:max / 2) + 1
         for: 1m
         labels: { severity: critical }
@@ -56,7 +56,7 @@ groups:
           runbook: deploy/alerts/README.md#althingraftquorumlost
       - alert: AlthingRaftNoFaultTolerance
         expr: >-
-          (job:althing_raft_voters_up:sum == on (job, namespace)
+          (job:althing_raft_is_voter:sum == on (job, namespace)
           floor(job:althing_raft_voters:max / 2) + 1) and on (job, namespace) job:althing_raft_voters:max > 1
         for: 10m
         labels: { severity: warning }

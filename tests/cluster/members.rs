@@ -60,7 +60,7 @@ async fn until_waiting(cluster: &mut TestCluster, node: usize, what: &str) {
     assert_eq!(cluster.node(node).http("/readyz").await.unwrap().0, 503);
 }
 
-/// C1: seven nodes have three replicas. C4: a further node is refused.
+/// C1, C4: seven nodes have three replicas, and a node beyond `cluster.max_members` is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_were_scaled_away_are_forgotten_and_may_return() {
     let mut cluster = founded(8, "remove_after_s = 4\nmax_members = 7").await;

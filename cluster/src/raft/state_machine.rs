@@ -369,8 +369,9 @@ impl RaftStateMachine<RouteGroup> for RouteStateMachine {
         meta: &RouteSnapshotMeta,
         snapshot: RouteSnapshot,
     ) -> io::Result<()> {
-        let RouteSnapshot::Table(table) = snapshot else {
-            return Err(io::Error::other("a snapshot of the routes was not received"));
+        let table = match snapshot {
+            RouteSnapshot::Table(table) => table,
+            RouteSnapshot::Own(routes) => Box::new(routes.table()),
         };
         self.unread = None;
         self.snapshots.store(meta.clone(), RouteTable::clone(&table)).await?;

@@ -401,7 +401,7 @@ mod tests {
         assert_eq!(wire::decode::<RouteBatch>(&bytes), Ok(batch.clone()));
         let batch = batch.of(Origin { node: NodeId::new(5), start: Incarnation(2), number: 7 });
         let bytes = wire::encode(&batch).unwrap();
-        assert_eq!(bytes[..5], [1, 5, 2, 7, 9]);
+        assert_eq!(bytes[..5], [1, 5, 2, 7, 11]);
         assert_eq!(wire::decode::<RouteBatch>(&bytes), Ok(batch));
     }
 

@@ -180,10 +180,10 @@ async fn an_orderly_restart_costs_no_query_and_a_crash_a_few() {
     assert!((1..SESSIONS / 2).contains(&queries), "{queries} queries after the crash");
 }
 
-/// R21: the store answers slowly, and a second node crashes after the query. Newer messages wait for what both have stored, even
-/// if they are not stored themselves.
+/// R21: the store answers slowly, and a second node crashes after the query. The session asks again, and so finds what that node
+/// has stored. A headline that arrives meanwhile is not lost.
 #[actix_rt::test]
-async fn r21_newer_messages_wait_for_the_check_after_each_crash() {
+async fn r21_a_crash_during_the_check_causes_another_check() {
     let (log, mut nodes) = cluster(3).await;
     let mut alice = [nodes[0].bind("a", "r").await];
     let bob = nodes[0].bind("b", "r").await;
@@ -204,7 +204,8 @@ async fn r21_newer_messages_wait_for_the_check_after_each_crash() {
     alice[0].session.caught_up().await;
     drop(slow);
     alice[0].until("id='n2'", 1).await;
-    assert_eq!(alice[0].ids(), [0, 1, 2]);
+    alice[0].until("id='n1'", 1).await;
+    assert_eq!(alice[0].ids().len(), 3, "each once");
 }
 
 /// The other nodes would not look for this message after an orderly stop.

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use althing_tests::away::{Writer, take};
-use althing_tests::cluster::{SHORT_TIMES, TestCluster};
+use althing_tests::cluster::{CLOSE, SHORT_TIMES, TestCluster};
 use althing_tests::login::{Account, newcomer, register_at};
 use althing_tests::{rooms, skip};
 
@@ -187,6 +187,9 @@ async fn a_cluster_shrinks_to_any_one_member_and_grows_again() {
     cluster.until_members(&[2], &[2]).await.unwrap();
     let (code, said) = cluster.node(2).run(&["cluster", "remove", "node-2"]).await.unwrap();
     assert!(code == 1 && said.contains("no member besides node-2"), "{said}");
+    // The leases from before the change are over after this time.
+    tokio::time::sleep(CLOSE).await;
+    mailbox.write_at(&cluster, 2).await;
     for node in 0..3 {
         assert!(cluster.node_mut(node).terminate().await.unwrap());
     }

@@ -317,7 +317,11 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let leads = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
+        // openraft records a confirmation only when another member answers. A sole voter needs none.
+        let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+        let is_alone = memberships.iter().all(|stored| stored.voter_ids().eq([metrics.id]));
         let acked = metrics.last_quorum_acked.as_ref().map(|instant| instant.elapsed());
+        let acked = if is_alone { Some(Duration::ZERO) } else { acked };
         leads.then_some(Leadership { term: metrics.current_term, acked })
     }
 

@@ -54,6 +54,9 @@ impl Steward {
             if !picture.is_up(node) && node != self.own() {
                 // Older releases know this entry too. So a dead node of such a release does not hold the upgrade back.
                 self.ban(node).await?;
+            } else if node != self.own() && !(self.answers(node) && self.reach.links.is_connected(node)) {
+                // It has probably just failed, and can hand nothing over.
+                return Ok(Verdict::Wait(format!("{name} to answer, or to be declared down")));
             } else if picture.roster.has_begun() {
                 self.write(Amend::Retire(node).into()).await?;
             } else {

@@ -5,7 +5,8 @@
 use std::process::Command;
 
 use althing_tests::client::{Client, stanza_error};
-use althing_tests::cluster::TestCluster;
+use althing_tests::cluster::{TestCluster, View};
+use althing_tests::deadline::step;
 use althing_tests::friends::{add_contact, subscribe};
 use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
@@ -42,7 +43,7 @@ fn user_command(node: &TestNode, words: &[&str]) -> String {
 
 #[tokio::test]
 async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
-    let cluster = TestCluster::start(3, "[offline]\nmessages = 100\n").await.unwrap();
+    let mut cluster = TestCluster::start(3, "[offline]\nmessages = 100\n").await.unwrap();
     let absent = Account::fresh("juliet");
     register_at(&cluster.endpoint(0), &absent).await.unwrap();
     let to = absent.bare("localhost");
@@ -50,6 +51,10 @@ async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
     let mut juliet = connect(&cluster.endpoint(0), &absent, "phone").await.unwrap();
     add_contact(&mut juliet, friend.bare(), "/>").await.unwrap();
     juliet.close().await.unwrap();
+    // The shares apply to absent users, and a session ends a moment after its stream.
+    let is_alone =
+        |view: &View| view.iter().all(|status| status.as_ref().is_some_and(|status| status.sessions == 1));
+    cluster.wait_until(step(), "the end of her session", is_alone).await.unwrap();
 
     let mut spammers = Vec::new();
     for (node, share) in [(0, 20), (1, 20), (2, 0)] {

@@ -35,7 +35,7 @@ test: first-build $(ALTHING) $(VENV)/.installed ## run the tests of every day: R
 
 test-cluster: $(ALTHING) ## run the tests that need root, minutes, or a machine with nothing else to do
 	@tests/steps cluster='$(CARGO) test -p althing-tests --no-fail-fast --test cluster' \
-		nemesis='$(MAKE) nemesis SEED=13 SECONDS=60'
+		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis SEED=13 SECONDS=60'
 
 verify: ## check format, lints, the tidy rules, and dependencies when cargo-deny is installed
 	$(CARGO) fmt --all --check
@@ -101,8 +101,10 @@ fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
 nemesis: $(ALTHING) ## clients on five nodes under faults and changes of members that SEED chooses, for SECONDS (default 60); then all they saw is checked
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q -p althing-tests --test nemesis
 
-journey: $(ALTHING) ## the same clients while one server grows to seven nodes and shrinks to one again
-	@ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q -p althing-tests --test nemesis
+# Optimized, because seven debug builds are too many for a small machine.
+journey: ## the same clients while one server grows to seven nodes and shrinks to one again
+	$(CARGO) build --release -p althing-server --bin althing
+	@ALTHING_BIN=$(CURDIR)/target/release/althing ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q -p althing-tests --test nemesis
 
 # Each must be found by what it breaks, in one of three runs: the faults do not always strike at the right moment.
 NEMESIS_FAULTS := ack-before-commit:wrong_count drain-deletes:lost handled-not-committed:wrong_count

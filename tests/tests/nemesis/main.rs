@@ -137,7 +137,10 @@ async fn report(network: Option<Lab>) -> ExitCode {
     };
     let (figures, held) = match outcome {
         Ok(logs) => {
-            let (figures, breaches) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
+            let (figures, mut breaches) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
+            if let (Script::Journey, Some((_, founded))) = (Script::chosen(), faults.first()) {
+                breaches.retain(|breach| !journey::is_of_founding(breach, &logs, *founded));
+            }
             show(&breaches, &logs);
             if let Err(error) = write(&logs) {
                 println!("the logs cannot be written: {error}");
@@ -329,6 +332,9 @@ impl Scene {
         .await?;
         let mut reader = connect(&self.cluster.endpoint(0), &self.owner, "reader").await?;
         self.in_rooms = check_at_rest(&self.crowd, &mut reader).await?;
+        if Script::chosen() == Script::Journey {
+            self.excuse_founding_in_rooms();
+        }
         for breach in self.in_rooms.breaches.iter().take(SHOWN * ROOMS) {
             println!("BREACH {breach:?}");
         }

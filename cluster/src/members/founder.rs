@@ -23,10 +23,10 @@ use super::plan;
 use super::settle::{Settle, SettleError, Settled, Waiting};
 use crate::raft::Member;
 
-/// What a node with the rows of a single server answers in discovery. All releases wait for a node that does not say
+/// The discovery answer of a node with the rows of a single server. All releases wait for a node that does not say
 /// that it is empty.
 pub(super) const HAS_ROWS: &str = "it has the data of a single server, and waits for `althing cluster init`";
-/// What that node itself waits for.
+/// The reason for waiting that this node reports.
 const AWAITED: &str = "`althing cluster init` on this node, which has the data of a single server";
 
 /// The replica and the log of `store` on the founding node.

@@ -57,7 +57,7 @@ pub fn all_leave(picture: &Picture) -> bool {
 /// Decides whether both groups can spare `node`.
 ///
 /// # Errors
-/// What the node has to wait for, for an operator.
+/// The reason for waiting, for an operator.
 pub fn can_spare(picture: &Picture, node: NodeId, groups: &[Quorum]) -> Result<(), String> {
     let seated = &picture.roster.seats;
     let wanted = seats::wanted(picture, seated);

@@ -22,7 +22,7 @@ use crate::node_id::NodeId;
 
 /// Interval between two decisions.
 const TICK: Duration = Duration::from_millis(200);
-/// What an entry costs on disk and at a restart besides its content, in bytes.
+/// The cost of an entry on disk and at a restart besides its content, in bytes.
 const ENTRY_OVERHEAD: u64 = 256;
 /// Time after which a snapshot that was requested and not taken is requested again.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -84,7 +84,7 @@ enum Release {
     TooLarge,
 }
 
-/// What is to be done.
+/// The next action.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Steps {
     takes_snapshot: bool,

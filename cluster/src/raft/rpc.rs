@@ -67,7 +67,7 @@ pub(crate) enum SnapshotRequest {
 /// The first protocol version that knows [`SnapshotRequest::Installation`].
 pub(crate) const INSTALLATION_SINCE: u16 = 4;
 
-/// What has become of a snapshot after its last piece.
+/// The state of a snapshot after its last piece.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Installation {
     /// The node does not have the last piece, or it was restarted since.

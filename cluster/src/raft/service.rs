@@ -51,7 +51,7 @@ pub(crate) trait Serve: Send + Sync {
     /// Accepts a piece of a snapshot.
     async fn take_piece(&self, from: NodeId, piece: SnapshotPiece) -> Result<Bytes, TaskRefusal>;
 
-    /// What has become of a snapshot after its last piece.
+    /// The state of a snapshot after its last piece.
     fn installation(&self, from: NodeId, transfer: u64) -> Installation;
 }
 

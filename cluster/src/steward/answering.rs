@@ -89,7 +89,7 @@ impl Steward {
         Ok(self.seats_wait(&self.picture()).await.map_or(Verdict::Done, Verdict::Wait))
     }
 
-    /// What is missing until the right members vote in both groups.
+    /// The reason why the wanted members do not vote in both groups yet.
     async fn seats_wait(&self, picture: &Picture) -> Option<String> {
         let (seated, staying) = (&picture.roster.seats, picture.staying());
         let wanted = seats::wanted(picture, seated);
@@ -113,7 +113,7 @@ impl Steward {
         node: NodeId,
         incarnation: Incarnation,
     ) -> Result<Verdict, String> {
-        // Nobody counts on a node that is not up, so it needs no entry.
+        // A node that is not up counts for no majority, so it needs no entry.
         let is_up = picture.states.get(&node) == Some(&NodeState::Up(incarnation));
         let amend = |permitted| Amend::Leave(node, Leave { incarnation, permitted }).into();
         if is_up && picture.leave(node).is_none() {

@@ -108,7 +108,7 @@ impl Steward {
         self.take(&*self.store_members, view, next).await
     }
 
-    /// What the first of these nodes still has to fetch. All of them are asked, so that they fetch at the same time.
+    /// The data that the first of these nodes still lacks. All of them are asked, so that they fetch at the same time.
     pub(super) async fn lacking(&self, voters: &BTreeSet<NodeId>) -> Option<String> {
         let picture = self.picture();
         let asked = voters.iter().filter(|node| picture.is_up(**node)).map(async |node| {

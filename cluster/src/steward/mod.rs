@@ -84,7 +84,7 @@ pub(crate) struct Steward {
     pub(crate) fate: watch::Sender<Fate>,
     /// Whether this process was ready once. From then on, a seat that becomes free does not make it unready.
     was_ready: AtomicBool,
-    /// What the seats are waiting for, while this node leads `store`.
+    /// The reason why the seats do not change yet, while this node leads `store`.
     store_waits: Mutex<Option<String>>,
     /// When each member last asked for the permission to stop, while this node leads `routes`. The lock is held from a decision
     /// until its entry is applied, so that the next decision sees it.

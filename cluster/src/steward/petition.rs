@@ -64,7 +64,7 @@ enum Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoreReport {
     pub(super) quorum: Quorum,
-    /// What the next change of the seats waits for.
+    /// The reason why the seats do not change yet.
     pub(super) waits: Option<String>,
 }
 

@@ -27,21 +27,22 @@ TABLES := xeps:docs/specifications.md
 help: ## list these doors
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-run: first-build $(ALTHING) ## build, then run three nodes as one server with the accounts alice and bob; Ctrl-C stops them
+run: first-build ## build, then run three nodes as one server with the accounts alice and bob; Ctrl-C stops them
+	$(CARGO) build -p althing-server --bin althing
 	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
 
 test: first-build $(ALTHING) $(VENV)/.installed ## run the tests of every day: Rust, wire scripts on one node and on three, slixmpp
 	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
 
 test-cluster: $(ALTHING) ## run the tests that need root, minutes, or a machine with nothing else to do
-	@tests/steps cluster='$(CARGO) test -p althing-tests --no-fail-fast --test cluster' \
+	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis SEED=13 SECONDS=60'
 
 verify: ## check format, lints, the tidy rules, and dependencies when cargo-deny is installed
 	$(CARGO) fmt --all --check
 	rustfmt --check $(MODULES)
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) test -q -p althing-tests --test tidy
+	$(CARGO) test -q --workspace --test tidy
 	@if command -v cargo-deny >/dev/null; then \
 		$(CARGO) deny check bans licenses sources; \
 	else \
@@ -81,13 +82,13 @@ third-party: ## write the list of libraries in deploy/THIRD-PARTY.md anew
 	@mv deploy/THIRD-PARTY.md.new deploy/THIRD-PARTY.md
 
 wire: $(ALTHING) ## run the wire scripts only
-	$(CARGO) test -p althing-tests --test wire
+	$(CARGO) test --workspace --test wire
 
 tidy: ## let the house read itself
-	$(CARGO) test -q -p althing-tests --test tidy
+	$(CARGO) test -q --workspace --test tidy
 
 rows: ## list the behaviours that are owed, each with the tests that name it
-	$(CARGO) test -q -p althing-tests --test rows -- --nocapture
+	$(CARGO) test -q --workspace --test rows -- --nocapture
 
 fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
 	@command -v cargo-fuzz >/dev/null || $(CARGO) install --locked cargo-fuzz
@@ -99,12 +100,12 @@ fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
 	done
 
 nemesis: $(ALTHING) ## clients on five nodes under faults and changes of members that SEED chooses, for SECONDS (default 60); then all they saw is checked
-	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q -p althing-tests --test nemesis
+	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test nemesis
 
 # Optimized, because seven debug builds are too many for a small machine.
 journey: ## the same clients while one server grows to seven nodes and shrinks to one again
 	$(CARGO) build --release -p althing-server --bin althing
-	@ALTHING_BIN=$(CURDIR)/target/release/althing ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q -p althing-tests --test nemesis
+	@ALTHING_BIN=$(CURDIR)/target/release/althing ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q --workspace --test nemesis
 
 # Each must be found by what it breaks, in one of three runs: the faults do not always strike at the right moment.
 NEMESIS_FAULTS := ack-before-commit:wrong_count drain-deletes:lost handled-not-committed:wrong_count
@@ -119,7 +120,7 @@ nemesis-proof: ## make mistakes on purpose, in a build of its own, and see that 
 		for seed in $(SEED) $$(($(SEED) + 1)) $$(($(SEED) + 2)) none; do \
 			if [ $$seed = none ]; then echo "NOT found by $$breach: $$fault"; exit 1; fi; \
 			ALTHING_NEMESIS_SCENE=fixed ALTHING_FAULT=$$fault ALTHING_BIN=$(CURDIR)/target/faults/althing ALTHING_NEMESIS_SEED=$$seed \
-				ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q -p althing-tests --test nemesis > $$log 2>&1 || true; \
+				ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test nemesis > $$log 2>&1 || true; \
 			grep '^nemesis ' $$log; \
 			if grep '^breaches in all' $$log | grep "\"$$breach\""; then break; fi; \
 		done; \
@@ -148,10 +149,11 @@ image-test: $(VENV)/.ops ## build the image, run three containers as a cluster, 
 first-build:
 	@test -x $(ALTHING) || echo "the first build takes 4 to 9 minutes on two cores"
 
-# Cargo knows best what has changed, so it is always asked.
+# Cargo knows what has changed, so it is always asked. With the whole workspace and a test, the libraries get the same
+# features as for all tests, and are compiled once.
 .PHONY: $(ALTHING)
 $(ALTHING):
-	$(CARGO) build -p althing-server --bin althing
+	$(CARGO) build --workspace --bin althing --test tidy
 
 # Made anew when the pins change.
 $(VENV)/.installed: tests/python/requirements.txt

@@ -1,0 +1,87 @@
+{{/* The keys that the chart sets, as YAML. */}}
+{{- define "althing.settings" -}}
+{{- $name := include "althing.fullname" . -}}
+node:
+  data_dir: /var/lib/althing
+xmpp:
+  domains: {{ prepend .Values.extraDomains (include "althing.domain" .) | uniq | toJson }}
+listen:
+  web_tls: ["[::]:5281"]
+  http: 0.0.0.0:5280
+  {{- if .Values.ingress.enabled }}
+  web: ["[::]:5282"]
+  {{- end }}
+  {{- if .Values.remoteAdmin }}
+  admin: ["0.0.0.0:5276"]
+  {{- end }}
+  {{- with .Values.proxyProtocol.trustedNetworks }}
+  proxy_protocol: {{ toJson . }}
+  {{- end }}
+tls:
+  certificate: /etc/althing/tls/tls.crt
+  key: /etc/althing/tls/tls.key
+cluster:
+  enabled: true
+  listen: 0.0.0.0:5275
+  initial:
+    {{- range until 3 }}
+    - {{ $name }}-{{ . }}={{ $name }}-{{ . }}.{{ $name }}-headless:5275
+    {{- end }}
+  ca: /etc/althing/cluster/ca.pem
+  ca_key: /etc/althing/cluster/ca.key
+log:
+  format: json
+{{- if not (or .Values.singleNode .Values.resources) }}
+# A quarter of the default memory.
+storage:
+  cache_mib: 512
+{{- end }}
+{{- if .Values.ingress.enabled }}
+web:
+  websocket_url: wss://{{ include "althing.webHost" . }}/xmpp-websocket
+  trusted_proxies: {{ toJson .Values.ingress.trustedProxies }}
+{{- end }}
+{{- if or .Values.ingress.enabled .Values.upload.bucket.url }}
+upload:
+  {{- if .Values.ingress.enabled }}
+  url: https://{{ include "althing.webHost" . }}
+  {{- end }}
+  {{- if .Values.upload.bucket.url }}
+  bucket_url: {{ .Values.upload.bucket.url | quote }}
+  bucket_region: {{ .Values.upload.bucket.region | quote }}
+  bucket_secret_file: /etc/althing/bucket/AWS_SECRET_ACCESS_KEY
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* A value in TOML. Helm's toToml is of no use here: it writes 512 from a values file as 512.0. */}}
+{{- define "althing.tomlValue" -}}
+{{- $parts := list -}}
+{{- if kindIs "map" . -}}
+{{- range $key, $value := . }}{{ $parts = append $parts (printf "%s = %s" $key (include "althing.tomlValue" $value)) }}{{ end -}}
+{{- printf "{ %s }" (join ", " $parts) -}}
+{{- else if kindIs "slice" . -}}
+{{- range . }}{{ $parts = append $parts (include "althing.tomlValue" .) }}{{ end -}}
+{{- printf "[%s]" (join ", " $parts) -}}
+{{- else -}}
+{{- toJson . -}}
+{{- end -}}
+{{- end }}
+
+{{/* althing.toml. A key that is null in `config` is left out. */}}
+{{- define "althing.toml" -}}
+{{- $sections := include "althing.settings" . | fromYaml -}}
+{{- range $section, $keys := .Values.config -}}
+{{- $merged := get $sections $section | default dict -}}
+{{- range $key, $value := $keys }}{{ $_ := set $merged $key $value }}{{ end -}}
+{{- $_ := set $sections $section $merged -}}
+{{- end -}}
+{{- range $section, $keys := $sections }}
+[{{ $section }}]
+{{- range $key, $value := $keys }}
+{{- if not (kindIs "invalid" $value) }}
+{{ $key }} = {{ include "althing.tomlValue" $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

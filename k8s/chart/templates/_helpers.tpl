@@ -1,0 +1,71 @@
+{{/* 40 characters leave room for the suffixes of CronJobs and their pods. */}}
+{{- define "althing.fullname" -}}
+{{- $name := ternary .Release.Name (printf "%s-althing" .Release.Name) (contains "althing" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 40 | trimSuffix "-" -}}
+{{- end }}
+
+{{/* The labels of all pods of the release, also those of jobs. */}}
+{{- define "althing.releaseLabels" -}}
+app.kubernetes.io/name: althing
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* Selects the servers, and no pod of a job. */}}
+{{- define "althing.selectorLabels" -}}
+{{ include "althing.releaseLabels" . }}
+app.kubernetes.io/component: server
+{{- end }}
+
+{{- define "althing.labels" -}}
+{{ include "althing.releaseLabels" . }}
+app.kubernetes.io/part-of: althing
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{- define "althing.domain" -}}
+{{- required "domain is not set: add --set domain=example.org" .Values.domain -}}
+{{- end }}
+
+{{- define "althing.webHost" -}}
+{{- .Values.ingress.host | default .Values.domain -}}
+{{- end }}
+
+{{/* The names in the certificate for clients, with commas between them. */}}
+{{- define "althing.certificateNames" -}}
+{{- $names := prepend .Values.extraDomains (include "althing.domain" .) -}}
+{{- if and .Values.ingress.enabled (not .Values.ingress.tlsSecret) -}}
+{{- $names = append $names (include "althing.webHost" .) -}}
+{{- end -}}
+{{- $names | uniq | join "," -}}
+{{- end }}
+
+{{/* cert-manager gets a Secret of its own, so that Helm does not delete it with the self-signed one. */}}
+{{- define "althing.tlsSecret" -}}
+{{- $suffix := ternary "tls" "issued-tls" (empty .Values.tls.certManager.issuer) -}}
+{{- .Values.tls.existingSecret | default (printf "%s-%s" (include "althing.fullname" .) $suffix) -}}
+{{- end }}
+
+{{- define "althing.caSecret" -}}
+{{- .Values.clusterCA.existingSecret | default (printf "%s-ca" (include "althing.fullname" .)) -}}
+{{- end }}
+
+{{- define "althing.backupClaim" -}}
+{{- .Values.backup.volume.existingClaim | default (printf "%s-backup" (include "althing.fullname" .)) -}}
+{{- end }}
+
+{{/* The folder or the prefix in a bucket that contains the backups. */}}
+{{- define "althing.backupLocation" -}}
+{{- .Values.backup.bucket.url | default "/backups" | trimSuffix "/" -}}
+{{- end }}
+
+{{- define "althing.serviceType" -}}
+{{- .Values.service.type | default (ternary "ClusterIP" "LoadBalancer" .Values.singleNode) -}}
+{{- end }}
+
+{{/* The TCP port of a URL. */}}
+{{- define "althing.urlPort" -}}
+{{- $url := urlParse . -}}
+{{- regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (ternary "80" "443" (eq $url.scheme "http")) -}}
+{{- end }}

@@ -1,0 +1,143 @@
+{{/* What the pods of servers and jobs have in common. */}}
+{{- define "althing.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+serviceAccountName: {{ include "althing.fullname" . }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $key }}
+{{ dict $key . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "althing.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{/* The configuration: these variables, and the files of the next two templates. */}}
+{{- define "althing.env" -}}
+- name: ALTHING_CONFIG
+  value: /etc/althing/config/althing.toml
+{{- if .Values.upload.bucket.url }}
+- name: ALTHING__UPLOAD__BUCKET_KEY_ID
+  valueFrom:
+    secretKeyRef:
+      name: {{ required "upload.bucket.url needs upload.bucket.existingSecret" .Values.upload.bucket.existingSecret }}
+      key: AWS_ACCESS_KEY_ID
+{{- end }}
+{{- with .Values.extraEnv }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{- define "althing.mounts" -}}
+- { name: config, mountPath: /etc/althing/config, readOnly: true }
+- { name: tls, mountPath: /etc/althing/tls, readOnly: true }
+- { name: cluster, mountPath: /etc/althing/cluster, readOnly: true }
+{{- if .Values.upload.bucket.url }}
+- { name: bucket, mountPath: /etc/althing/bucket, readOnly: true }
+{{- end }}
+{{- range $number, $name := .Values.extraSecrets }}
+- { name: secret-{{ $number }}, mountPath: /etc/althing/secrets/{{ $name }}, readOnly: true }
+{{- end }}
+{{- end }}
+
+{{/* Kubernetes adds the permission to read for the fsGroup of the pod. */}}
+{{- define "althing.volumes" -}}
+- name: config
+  configMap:
+    name: {{ include "althing.fullname" . }}-config
+- name: tls
+  secret:
+    secretName: {{ include "althing.tlsSecret" . }}
+    defaultMode: 0400
+- name: cluster
+  secret:
+    secretName: {{ include "althing.caSecret" . }}
+    defaultMode: 0400
+    items:
+      - { key: {{ .Values.clusterCA.certificateKey | quote }}, path: ca.pem }
+      - { key: {{ .Values.clusterCA.privateKeyKey | quote }}, path: ca.key }
+{{- if .Values.upload.bucket.url }}
+- name: bucket
+  secret:
+    secretName: {{ .Values.upload.bucket.existingSecret }}
+    defaultMode: 0400
+{{- end }}
+{{- range $number, $name := .Values.extraSecrets }}
+- name: secret-{{ $number }}
+  secret:
+    secretName: {{ $name }}
+    defaultMode: 0400
+{{- end }}
+{{- end }}
+
+{{/*
+The pod of a job that runs one command against the servers.
+Takes `root`, `component`, `args`, and `backups` if the command needs the volume or bucket with the backups.
+*/}}
+{{- define "althing.jobPod" -}}
+{{- $root := .root -}}
+{{- $bucket := $root.Values.backup.bucket -}}
+{{- $hasVolume := and .backups (not $bucket.url) -}}
+{{- if not $root.Values.remoteAdmin }}{{ fail "backups and restores need remoteAdmin=true" }}{{ end -}}
+restartPolicy: Never
+{{ include "althing.pod" $root }}
+containers:
+  - name: {{ .component }}
+    {{- include "althing.container" $root | nindent 4 }}
+    args: {{ toJson .args }}
+    env:
+      {{- include "althing.env" $root | nindent 6 }}
+      - name: ALTHING_SERVER
+        value: {{ include "althing.fullname" $root }}-headless:5276
+      {{- if and .backups $bucket.url }}
+      - name: AWS_REGION
+        value: {{ $bucket.region | quote }}
+      {{- with $bucket.endpoint }}
+      - name: AWS_ENDPOINT_URL
+        value: {{ quote . }}
+      {{- end }}
+    envFrom:
+      - secretRef:
+          name: {{ required "backup.bucket.url needs backup.bucket.existingSecret" $bucket.existingSecret }}
+      {{- end }}
+    resources:
+      {{- toYaml $root.Values.backup.resources | nindent 6 }}
+    volumeMounts:
+      {{- include "althing.mounts" $root | nindent 6 }}
+      {{- if $hasVolume }}
+      - { name: backups, mountPath: /backups }
+      {{- end }}
+volumes:
+  {{- include "althing.volumes" $root | nindent 2 }}
+  {{- if $hasVolume }}
+  - name: backups
+    persistentVolumeClaim:
+      claimName: {{ include "althing.backupClaim" $root }}
+  {{- end }}
+{{- end }}
+
+{{/* The same as the template of a Job. */}}
+{{- define "althing.jobTemplate" -}}
+metadata:
+  labels:
+    {{- include "althing.releaseLabels" .root | nindent 4 }}
+    app.kubernetes.io/component: {{ .component }}
+spec:
+  {{- include "althing.jobPod" . | nindent 2 }}
+{{- end }}

@@ -1,0 +1,30 @@
+{{- if .Values.autoscaling.enabled }}
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata:
+  name: {{ include "althing.fullname" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+spec:
+  scaleTargetRef: { apiVersion: apps/v1, kind: StatefulSet, name: {{ include "althing.fullname" . }} }
+  minReplicas: {{ .Values.autoscaling.minPods }}
+  maxReplicas: {{ .Values.autoscaling.maxPods }}
+  metrics:
+    {{- with .Values.autoscaling.metrics }}
+    {{- toYaml . | nindent 4 }}
+    {{- else }}
+    - type: Resource
+      resource:
+        name: cpu
+        target: { type: Utilization, averageUtilization: {{ .Values.autoscaling.cpuPercent }} }
+    {{- end }}
+  # Each change moves sessions, which costs CPU itself. Small steps keep that from causing the next change.
+  behavior:
+    scaleUp:
+      stabilizationWindowSeconds: 120
+      policies: [{ type: Pods, value: 2, periodSeconds: 120 }]
+    scaleDown:
+      stabilizationWindowSeconds: 1800
+      policies: [{ type: Pods, value: 1, periodSeconds: 600 }]
+{{- end }}

@@ -1,0 +1,106 @@
+{{- if .Values.networkPolicy.enabled }}
+{{- $policy := .Values.networkPolicy }}
+# The servers. Probes come from the pod's own node, which network plugins let through.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "althing.fullname" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "althing.selectorLabels" . | nindent 6 }}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - ports:
+        - { protocol: TCP, port: c2s }
+        - { protocol: TCP, port: c2s-tls }
+        - { protocol: TCP, port: web-tls }
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "althing.selectorLabels" . | nindent 14 }}
+      ports:
+        - { protocol: TCP, port: cluster }
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: {{ $policy.monitoringNamespace | quote }}
+      ports:
+        - { protocol: TCP, port: http }
+    {{- if .Values.remoteAdmin }}
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "althing.releaseLabels" . | nindent 14 }}
+      ports:
+        - { protocol: TCP, port: admin }
+    {{- end }}
+    {{- if .Values.ingress.enabled }}
+    - from:
+        {{- with $policy.ingressNamespace }}
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: {{ quote . }}
+        {{- else }}
+        - namespaceSelector: {}
+        {{- end }}
+      ports:
+        - { protocol: TCP, port: web }
+    {{- end }}
+    {{- with $policy.extraIngress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+  egress:
+    - to:
+        - podSelector:
+            matchLabels:
+              {{- include "althing.selectorLabels" . | nindent 14 }}
+      ports:
+        - { protocol: TCP, port: cluster }
+    - ports:
+        - { protocol: UDP, port: 53 }
+        - { protocol: TCP, port: 53 }
+    {{- with dig "upload" "bucket_url" .Values.upload.bucket.url .Values.config }}
+    # The bucket for uploads. A policy cannot name a host.
+    - ports:
+        - { protocol: TCP, port: {{ include "althing.urlPort" . }} }
+    {{- end }}
+    {{- with $policy.extraEgress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+---
+# The jobs.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "althing.fullname" . }}-jobs
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "althing.releaseLabels" . | nindent 6 }}
+    matchExpressions:
+      - { key: app.kubernetes.io/component, operator: In, values: [backup, restore, test] }
+  policyTypes: [Ingress, Egress]
+  egress:
+    - to:
+        - podSelector:
+            matchLabels:
+              {{- include "althing.selectorLabels" . | nindent 14 }}
+    - ports:
+        - { protocol: UDP, port: 53 }
+        - { protocol: TCP, port: 53 }
+    {{- if .Values.backup.bucket.url }}
+    # The bucket for backups.
+    - ports:
+        - { protocol: TCP, port: {{ include "althing.urlPort" .Values.backup.bucket.endpoint }} }
+    {{- end }}
+    {{- with $policy.extraEgress }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+{{- end }}

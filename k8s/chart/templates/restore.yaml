@@ -1,0 +1,18 @@
+{{- if .Values.restore.from }}
+{{- $args := list "restore" (printf "%s/%s" (include "althing.backupLocation" .) .Values.restore.from) }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "althing.fullname" . }}-restore
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: post-install
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  # The first attempts can come before the nodes have formed their cluster.
+  backoffLimit: 5
+  template:
+    {{- include "althing.jobTemplate" (dict "root" . "component" "restore" "args" $args "backups" true) | nindent 4 }}
+{{- end }}

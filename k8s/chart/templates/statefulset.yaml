@@ -1,0 +1,145 @@
+{{- $name := include "althing.fullname" . -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+spec:
+  # An upgrade repeats the present number. Without the field, Kubernetes would go back to one pod.
+  replicas: {{ dig "spec" "replicas" .Values.initialPods $running }}
+  serviceName: {{ $name }}-headless
+  # With OrderedReady, a stopped cluster never starts: the first pod waits for a majority, and the others for the first.
+  podManagementPolicy: Parallel
+  minReadySeconds: 20
+  updateStrategy:
+    type: RollingUpdate
+  # The volume holds the node's Raft log and vote.
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  selector:
+    matchLabels:
+      {{- include "althing.selectorLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "althing.selectorLabels" . | nindent 8 }}
+        app.kubernetes.io/part-of: althing
+      annotations:
+        checksum/config: {{ include "althing.toml" . | sha256sum }}
+        {{- if not .Values.monitoring.enabled }}
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "5280"
+        prometheus.io/path: /metrics
+        {{- end }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      {{- include "althing.pod" . | nindent 6 }}
+      # The drain, and a minute for the stop after SIGTERM.
+      terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 60 }}
+      affinity:
+        podAntiAffinity:
+          {{- if or .Values.singleNode (eq .Values.antiAffinity "preferred") }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    {{- include "althing.selectorLabels" . | nindent 20 }}
+          {{- else }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  {{- include "althing.selectorLabels" . | nindent 18 }}
+          {{- end }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "althing.selectorLabels" . | nindent 14 }}
+      containers:
+        - name: althing
+          {{- include "althing.container" . | nindent 10 }}
+          args: [run]
+          env:
+            {{- include "althing.env" . | nindent 12 }}
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: ALTHING__NODE__NAME
+              value: $(POD_NAME)
+            - name: ALTHING__CLUSTER__ADVERTISE
+              value: $(POD_NAME).{{ $name }}-headless:5275
+          ports:
+            - { name: c2s, containerPort: 5222 }
+            - { name: c2s-tls, containerPort: 5223 }
+            - { name: web-tls, containerPort: 5281 }
+            - { name: cluster, containerPort: 5275 }
+            - { name: http, containerPort: 5280 }
+            {{- if .Values.ingress.enabled }}
+            - { name: web, containerPort: 5282 }
+            {{- end }}
+            {{- if .Values.remoteAdmin }}
+            - { name: admin, containerPort: 5276 }
+            {{- end }}
+          # Ten minutes, to replay the log or to receive a snapshot.
+          startupProbe:
+            httpGet: { path: /startupz, port: http }
+            periodSeconds: 5
+            timeoutSeconds: 3
+            failureThreshold: 120
+            terminationGracePeriodSeconds: 30
+          # Checks this process only. A stuck process cannot drain, so it gets a short grace period.
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 3
+            terminationGracePeriodSeconds: 30
+          # Affects new connections only. 15 s are longer than an election.
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 5
+            timeoutSeconds: 3
+            failureThreshold: 3
+          lifecycle:
+            # Waits until the majority can spare this node, then hands its sessions over.
+            preStop:
+              exec:
+                command: [/usr/bin/althing, drain, --timeout, "{{ int .Values.drainTimeoutSeconds }}"]
+          resources:
+            {{- if .Values.resources }}
+            {{- toYaml .Values.resources | nindent 12 }}
+            {{- else if .Values.singleNode }}
+            requests: { cpu: 100m, memory: 256Mi }
+            limits: { memory: 1Gi }
+            {{- else }}
+            requests: { cpu: "1", memory: 2Gi }
+            limits: { memory: 2Gi }
+            {{- end }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/althing }
+            {{- include "althing.mounts" . | nindent 12 }}
+      volumes:
+        {{- include "althing.volumes" . | nindent 8 }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size }}

@@ -1,0 +1,165 @@
+# The domain of the accounts: example.org for alice@example.org. Required.
+domain: ""
+# Further domains.
+extraDomains: []
+
+# For kind or minikube: the three pods may share a node and request little, and the Service needs no load balancer.
+singleNode: false
+
+# The number of pods of a new installation. Afterwards, use `kubectl scale` or `autoscaling`.
+initialPods: 3
+
+# `make image` builds althing:dev.
+image:
+  repository: althing
+  tag: dev
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Replaces RELEASE-althing in all names. The nodes know each other by name, so it cannot be changed later.
+fullnameOverride: ""
+
+# Further keys of althing.toml, by section: docs/reference/config.md. They win over those that the chart sets.
+# A change restarts the pods one at a time. Example: { xmpp: { admins: [alice@example.org] } }
+config: {}
+# Secrets whose keys become the files /etc/althing/secrets/SECRET/KEY, for keys such as `secret_file`.
+extraSecrets: []
+# Further environment variables of the servers and jobs.
+extraEnv: []
+
+# The certificate for clients. Without a Secret or an issuer, the chart makes a self-signed one for a trial.
+tls:
+  # A Secret with tls.crt and tls.key.
+  existingSecret: ""
+  certManager:
+    # The name of an issuer of cert-manager.
+    issuer: ""
+    kind: ClusterIssuer
+
+# The CA with which the nodes authenticate each other. The chart makes it once, and keeps it after an uninstall.
+clusterCA:
+  # Your own Secret. Required with `helm template` and Argo CD, which would make a new CA each time.
+  existingSecret: ""
+  certificateKey: ca.pem
+  privateKeyKey: ca.key
+
+# Lets the jobs (helm test, backup, restore) administer the nodes on port 5276, with a certificate of the cluster's CA.
+remoteAdmin: false
+
+# The volume of each pod. Kubernetes does not allow changing these values later.
+persistence:
+  size: 20Gi
+  # Empty: the default class.
+  storageClass: ""
+
+# Empty: 1 CPU and 2Gi of memory, or less with `singleNode`. Set no CPU limit: a throttled node misses heartbeats.
+resources: {}
+
+# `required`: each pod needs a node of its own, and stays Pending without one.
+# `preferred`: pods share a node if necessary. The loss of that node can then stop the service.
+antiAffinity: required
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+
+# How long a pod that has to stop waits until the cluster can spare it. After that, it stops anyway.
+drainTimeoutSeconds: 900
+
+podDisruptionBudget:
+  enabled: true
+
+# A HorizontalPodAutoscaler. It needs the metrics server.
+autoscaling:
+  enabled: false
+  minPods: 3
+  maxPods: 9
+  # In percent of the requested CPU.
+  cpuPercent: 70
+  # Metrics of autoscaling/v2 to use instead of CPU.
+  metrics: []
+
+# The Service for clients: ports 5222, 5223 and 5281.
+service:
+  # Empty: LoadBalancer, or ClusterIP with `singleNode`.
+  type: ""
+  annotations: {}
+  # `Local` keeps the addresses of clients, if the load balancer does.
+  externalTrafficPolicy: Local
+  loadBalancerSourceRanges: []
+
+proxyProtocol:
+  # The networks of a load balancer that sends a PROXY header. Every connection from there must begin with one.
+  trustedNetworks: []
+
+# WebSocket, host-meta and uploads on port 443.
+ingress:
+  enabled: false
+  className: ""
+  # Empty: the domain.
+  host: ""
+  # Empty: the certificate for clients.
+  tlsSecret: ""
+  # The controller must allow bodies of 100 MiB and idle WebSockets.
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-body-size: 100m
+    nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-read-timeout: "600"
+  # The networks of the controller's pods. Their X-Forwarded headers are trusted.
+  trustedProxies: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, "fc00::/7"]
+
+# Uploaded files are on the volumes of the pods, unless there is a bucket: docs/upload.md.
+upload:
+  bucket:
+    # https://BUCKET.HOST or https://HOST/BUCKET
+    url: ""
+    region: us-east-1
+    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    existingSecret: ""
+
+# Scheduled backups: to the bucket if it has a URL, otherwise to a volume.
+backup:
+  enabled: false
+  # In UTC.
+  schedule: "0 3 * * *"
+  keep: 7
+  volume:
+    size: 50Gi
+    storageClass: ""
+    # Your own claim. The one that the chart makes stays after an uninstall.
+    existingClaim: ""
+  bucket:
+    # s3://BUCKET/PREFIX
+    url: ""
+    # Empty: Amazon S3.
+    endpoint: ""
+    region: us-east-1
+    # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    existingSecret: ""
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 512Mi }
+
+restore:
+  # The name of a backup in the volume or bucket of `backup`. `helm install` restores it; `helm upgrade` never does.
+  from: ""
+
+networkPolicy:
+  enabled: true
+  # The namespace that may read the metrics.
+  monitoringNamespace: monitoring
+  # The namespace of the Ingress controller. Empty: all namespaces.
+  ingressNamespace: ""
+  # Further rules. The ports in the URLs of the buckets are open already.
+  extraIngress: []
+  extraEgress: []
+
+# PodMonitor, PrometheusRule and the dashboard. They need the Prometheus operator.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects PodMonitors and rules.
+  labels: {}
+  interval: 15s
+  # The labels by which Grafana finds dashboards.
+  dashboardLabels:
+    grafana_dashboard: "1"

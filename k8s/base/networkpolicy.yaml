@@ -40,3 +40,6 @@ spec:
     - ports:
         - { protocol: UDP, port: 53 }
         - { protocol: TCP, port: 53 }
+    # HTTPS, for a bucket with uploaded files. A policy cannot name a host.
+    - ports:
+        - { protocol: TCP, port: 443 }

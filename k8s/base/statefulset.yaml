@@ -3,6 +3,8 @@ kind: StatefulSet
 metadata:
   name: althing
 spec:
+  # Removing this field from a StatefulSet that was applied with it sets the number to one. So the base keeps it, and
+  # components/scalable removes it on request.
   replicas: 3
   serviceName: althing-headless
   # All at once. With OrderedReady a stopped cluster would never start again: the first pod waits for a majority,
@@ -12,7 +14,7 @@ spec:
   minReadySeconds: 20
   updateStrategy:
     type: RollingUpdate
-  # A volume is a node's memory of its votes: never delete it because a pod went.
+  # The volume holds the node's Raft log and vote.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
@@ -30,9 +32,8 @@ spec:
       automountServiceAccountToken: false
       # Variables about services would be of no use here.
       enableServiceLinks: false
-      # preStop, farewell of all sessions, the store's last flush, and as much again. A node that needs more is
-      # killed; what it has acknowledged is on disk.
-      terminationGracePeriodSeconds: 60
+      # The drain, and a minute for the stop after SIGTERM.
+      terminationGracePeriodSeconds: 960
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -61,7 +62,7 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [run]
           env:
-            # For `run`, and for whoever enters the pod: `kubectl exec -it althing-0 -- althing cluster status`.
+            # For `run`, and for commands: `kubectl exec -it althing-0 -- althing cluster status`.
             - name: ALTHING_CONFIG
               value: /etc/althing/config/althing.toml
             # The node's name is the pod's: stable, and what the node's certificate bears.
@@ -89,12 +90,14 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 120
-          # Of this process only, never of the others: else a network that is split would restart half the cluster.
+            terminationGracePeriodSeconds: 30
+          # Checks this process only. A stuck process cannot drain, so it gets a short grace period.
           livenessProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
+            terminationGracePeriodSeconds: 30
           # Steers new clients only; streams that are open stay. 15 s outlast the election of a leader.
           readinessProbe:
             httpGet: { path: /readyz, port: http }
@@ -102,10 +105,11 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 3
           lifecycle:
+            # Waits until the majority can spare this node, then hands its sessions over.
             preStop:
-              # The pod is taken off the services meanwhile; then SIGTERM comes.
-              sleep: { seconds: 5 }
-          # No limit on CPU: a node that is throttled misses its heartbeats. Memory that is promised is there.
+              exec:
+                command: [/usr/bin/althing, drain, --timeout, "900"]
+          # No limit on CPU: a throttled node misses heartbeats.
           resources:
             requests: { cpu: "1", memory: 2Gi }
             limits: { memory: 2Gi }

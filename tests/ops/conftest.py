@@ -8,6 +8,8 @@ import pytest
 import yaml
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+# The oldest version that the manifests support, one in between, and the latest.
+KUBERNETES = ["1.30", "1.33", "1.37"]
 
 
 def run(*command, **options):

@@ -6,10 +6,8 @@ import tomllib
 import pytest
 import yaml
 
-from conftest import ROOT, run
+from conftest import KUBERNETES, ROOT, run
 
-# preStop.sleep is on by default from 1.30.
-KUBERNETES = ["1.30", "1.33", "1.37"]
 # What `Node::stop` may take, in seconds: farewell, sockets, HTTP; and the store's last flush.
 STOP_S = 10 + 2 + 1 + 5
 
@@ -90,8 +88,17 @@ def test_probes_ask_for_what_the_server_answers(container):
 
 
 def test_the_node_ends_before_it_is_killed(pod, container):
-    slept = container["lifecycle"]["preStop"]["sleep"]["seconds"]
-    assert pod["terminationGracePeriodSeconds"] >= 2 * (slept + STOP_S)
+    *command, timeout = container["lifecycle"]["preStop"]["exec"]["command"]
+    assert command == ["/usr/bin/althing", "drain", "--timeout"]
+    assert pod["terminationGracePeriodSeconds"] >= int(timeout) + 2 * STOP_S
+    assert container["livenessProbe"]["terminationGracePeriodSeconds"] <= 60, (
+        "a stuck process must not wait for a drain"
+    )
+
+
+def test_the_base_keeps_its_number_of_pods(stateful_set):
+    """`kubectl apply` resets a field that is removed, which would leave existing clusters with one pod."""
+    assert stateful_set["replicas"] == 3
 
 
 def test_services_lead_to_ports_of_the_pod(manifests, container):

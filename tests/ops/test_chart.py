@@ -1,0 +1,234 @@
+"""k8s/chart: what it renders for each group of values, and that it agrees with the Kustomize base."""
+
+import json
+import os
+import subprocess
+import tomllib
+
+import pytest
+import yaml
+
+from conftest import KUBERNETES, ROOT, run
+
+CHART = ROOT / "k8s/chart"
+NAME = "chat-althing"
+TO_VOLUME = {"backup": {"enabled": True}, "restore": {"from": "old.backup"}, "remoteAdmin": True}
+EVERYTHING = {
+    "remoteAdmin": True,
+    "extraDomains": ["example.net"],
+    "extraSecrets": ["gateway"],
+    "extraEnv": [{"name": "SSL_CERT_FILE", "value": "/etc/althing/secrets/gateway/ca.pem"}],
+    "imagePullSecrets": [{"name": "registry"}],
+    "nodeSelector": {"disk": "fast"},
+    "priorityClassName": "high",
+    "antiAffinity": "preferred",
+    "tls": {"existingSecret": "public"},
+    "clusterCA": {"existingSecret": "own", "certificateKey": "tls.crt", "privateKeyKey": "tls.key"},
+    "autoscaling": {"enabled": True},
+    "proxyProtocol": {"trustedNetworks": ["192.0.2.0/24"]},
+    "ingress": {"enabled": True, "host": "chat.example.org", "className": "nginx"},
+    "upload": {"bucket": {"url": "https://files.example.org/uploads", "existingSecret": "uploads"}},
+    "backup": {
+        "enabled": True,
+        "bucket": {"url": "s3://backups/chat/", "endpoint": "http://s3.example.org:9000", "existingSecret": "backups"},
+    },
+    "restore": {"from": "old.backup"},
+}
+TEMPLATE = ["helm", "template", "chat", str(CHART), "--kube-version", KUBERNETES[0], "--values", "-"]
+
+
+def by_name(text):
+    return {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(text) if one}
+
+
+def render(values):
+    return by_name(run(*TEMPLATE, input=json.dumps({"domain": "example.org"} | values)))
+
+
+def configuration(objects):
+    (text,) = [one["data"]["althing.toml"] for one in objects.values() if "althing.toml" in one.get("data", {})]
+    return tomllib.loads(text)
+
+
+def job_pods(objects):
+    """The pods that are no servers, by the name of their object."""
+    pods = {}
+    for (kind, name), one in objects.items():
+        if kind == "CronJob":
+            pods[name] = one["spec"]["jobTemplate"]["spec"]["template"]
+        elif kind in ("Job", "Pod"):
+            pods[name] = one["spec"].get("template", one)
+    return pods
+
+
+def open_ports(policy):
+    """The TCP ports to which a NetworkPolicy allows connections on any host."""
+    ports = [port for rule in policy["spec"]["egress"] if "to" not in rule for port in rule["ports"]]
+    return {port["port"] for port in ports if port["protocol"] == "TCP"}
+
+
+@pytest.fixture(scope="module")
+def default():
+    return render({})
+
+
+@pytest.fixture(scope="module")
+def to_volume():
+    return render(TO_VOLUME)
+
+
+@pytest.fixture(scope="module")
+def everything():
+    return render(EVERYTHING)
+
+
+@pytest.fixture(scope="module")
+def with_components(tmp_path_factory):
+    """The base with both components, as k8s/README.md recommends it."""
+    folder = tmp_path_factory.mktemp("overlay")
+    k8s = os.path.relpath(ROOT / "k8s", folder)
+    overlay = {"resources": [f"{k8s}/base"], "components": [f"{k8s}/components/{n}" for n in ("scalable", "shared-ca")]}
+    (folder / "kustomization.yaml").write_text(json.dumps(overlay))
+    return by_name(run("kubectl", "kustomize", folder))
+
+
+def test_lint():
+    run("helm", "lint", "--strict", CHART, "--kube-version", KUBERNETES[0], "--set", "domain=example.org")
+
+
+@pytest.mark.parametrize("version", [KUBERNETES[0], KUBERNETES[-1]])
+def test_schemas_hold(to_volume, everything, with_components, version):
+    import kubernetes_validate
+
+    scaler = with_components["HorizontalPodAutoscaler", "althing"]
+    for one in [*to_volume.values(), *everything.values(), scaler]:
+        kubernetes_validate.validate(one, version, strict=True)
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"domain": ""}, "--set domain="),
+        ({"domain": "https://example.org"}, "domain"),
+        ({"replicas": 5}, "replicas"),
+        ({"initialPods": 1}, "initialPods"),
+        ({"autoscaling": {"minPods": 2}}, "minPods"),
+        ({"tls": {"existingSecret": "a", "certManager": {"issuer": "b"}}}, "either"),
+        ({"upload": {"bucket": {"url": "https://example.org/a"}}}, "upload.bucket.existingSecret"),
+        ({"backup": {"enabled": True}, "remoteAdmin": False}, "remoteAdmin=true"),
+    ],
+)
+def test_mistakes_are_named(values, message):
+    text = json.dumps({"domain": "example.org"} | values)
+    done = subprocess.run(TEMPLATE, input=text, capture_output=True, text=True, timeout=120)
+    assert done.returncode != 0 and message in done.stderr
+
+
+def test_chart_and_base_run_the_same_servers(with_components):
+    chart = render({"fullnameOverride": "althing", "remoteAdmin": False})
+    assert configuration(chart) == configuration(with_components) | {
+        "cluster": configuration(with_components)["cluster"] | {"ca_key": "/etc/althing/cluster/ca.key"}
+    }
+
+    def comparable(value):
+        """Without what differs on purpose: labels, the image, the names of files, and the order of variables."""
+        if isinstance(value, list):
+            return [comparable(one) for one in value]
+        if not isinstance(value, dict):
+            return value
+        ignored = {"metadata", "selector", "matchLabels", "image", "replicas", "configMap", "secretName", "items"}
+        kept = {key: comparable(one) for key, one in value.items() if key not in ignored}
+        if "env" in kept:
+            kept["env"] = {one["name"]: one for one in kept["env"] if one["name"] != "ALTHING__CLUSTER__CA_KEY"}
+        return kept
+
+    for kind, name in [("StatefulSet", "althing"), ("PodDisruptionBudget", "althing"), ("Service", "althing-headless")]:
+        assert comparable(chart[kind, name]) == comparable(with_components[kind, name])
+    assert comparable(chart["Service", "althing"]) == comparable(with_components["Service", "althing-c2s"])
+    ours, theirs = (comparable(one["NetworkPolicy", "althing"])["spec"] for one in (chart, with_components))
+    # The base cannot know whether there is a bucket.
+    ours["egress"].append({"ports": [{"protocol": "TCP", "port": 443}]})
+    assert ours == theirs
+
+
+def test_the_components_leave_the_number_of_pods_alone(with_components):
+    assert "replicas" not in with_components["StatefulSet", "althing"]["spec"]
+    scaler = with_components["HorizontalPodAutoscaler", "althing"]["spec"]
+    assert scaler["minReplicas"] == 3
+    assert [one["selectPolicy"] for one in scaler["behavior"].values()] == ["Disabled", "Disabled"]
+
+
+def test_jobs_get_no_clients_and_do_not_count_as_servers(to_volume):
+    selectors = [one["spec"]["selector"] for (kind, _), one in to_volume.items() if kind == "Service"]
+    selectors += [
+        to_volume[kind, NAME]["spec"]["selector"]["matchLabels"] for kind in ("StatefulSet", "PodDisruptionBudget")
+    ]
+    server = to_volume["StatefulSet", NAME]["spec"]["template"]["metadata"]["labels"]
+    jobs = job_pods(to_volume)
+    assert {f"{NAME}-backup", f"{NAME}-restore", f"{NAME}-test"} <= set(jobs)
+    for selector in selectors:
+        assert selector.items() <= server.items()
+        assert not [name for name, pod in jobs.items() if selector.items() <= pod["metadata"]["labels"].items()]
+
+
+def test_the_ca_and_the_backups_outlive_an_uninstall(to_volume):
+    for key in (("Secret", f"{NAME}-ca"), ("PersistentVolumeClaim", f"{NAME}-backup")):
+        assert to_volume[key]["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+
+
+def test_own_secrets_make_the_output_repeatable(everything):
+    assert render(EVERYTHING) == everything
+    assert "Secret" not in {kind for kind, _ in everything}
+
+
+def test_cert_manager_fills_the_secret_of_the_pods():
+    objects = render(
+        {"tls": {"certManager": {"issuer": "public"}}, "ingress": {"enabled": True, "host": "web.example.org"}}
+    )
+    certificate = objects["Certificate", NAME]["spec"]
+    assert certificate["dnsNames"] == ["example.org", "web.example.org"]
+    volumes = {one["name"]: one for one in objects["StatefulSet", NAME]["spec"]["template"]["spec"]["volumes"]}
+    assert volumes["tls"]["secret"]["secretName"] == certificate["secretName"]
+    assert ("Secret", certificate["secretName"]) not in objects
+
+
+def test_single_node_needs_one_small_node_and_no_load_balancer():
+    objects = render({"singleNode": True})
+    pod = objects["StatefulSet", NAME]["spec"]["template"]["spec"]
+    assert list(pod["affinity"]["podAntiAffinity"]) == ["preferredDuringSchedulingIgnoredDuringExecution"]
+    assert pod["containers"][0]["resources"]["requests"] == {"cpu": "100m", "memory": "256Mi"}
+    assert objects["Service", NAME]["spec"]["type"] == "ClusterIP"
+
+
+def test_extra_configuration_arrives_with_its_types_and_restarts_the_pods(default):
+    extra = {
+        "limits": {"connections": 2000000},
+        "cluster": {"balance": False},
+        "components": {"external": [{"domain": "bot.example.org", "name": 'A "bot" <ü>', "upload": True}]},
+    }
+    objects = render({"config": extra})
+    found = configuration(objects)
+    assert repr(found["limits"]) == repr(extra["limits"]), "a whole number must not become a float"
+    assert found["components"] == extra["components"]
+    assert found["cluster"] == configuration(default)["cluster"] | {"balance": False}
+    before, after = (one["StatefulSet", NAME]["spec"]["template"]["metadata"] for one in (default, objects))
+    assert before != after
+
+
+def test_servers_and_jobs_reach_their_own_buckets(default, everything):
+    assert open_ports(default["NetworkPolicy", NAME]) == {53}
+    assert open_ports(everything["NetworkPolicy", NAME]) == {53, 443}
+    assert open_ports(everything["NetworkPolicy", f"{NAME}-jobs"]) == {53, 9000}
+    commands = {name: pod["spec"]["containers"][0]["args"] for name, pod in job_pods(everything).items()}
+    assert commands[f"{NAME}-backup"] == ["backup", "--keep", "7", "s3://backups/chat"]
+    assert commands[f"{NAME}-restore"] == ["restore", "s3://backups/chat/old.backup"]
+
+
+def test_the_port_without_tls_is_for_the_ingress_only(everything):
+    found = configuration(everything)
+    assert found["upload"]["url"] == "https://chat.example.org"
+    assert found["web"]["websocket_url"] == "wss://chat.example.org/xmpp-websocket"
+    (rule,) = everything["Ingress", NAME]["spec"]["rules"]
+    assert {path["backend"]["service"]["name"] for path in rule["http"]["paths"]} == {f"{NAME}-web"}
+    assert [port["port"] for port in everything["Service", f"{NAME}-web"]["spec"]["ports"]] == [5282]
+    assert [port["port"] for port in everything["Service", NAME]["spec"]["ports"]] == [5222, 5223, 5281]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, Subcommand};
 use futures_util::stream;
 use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -13,6 +13,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use hyper::{Request as HttpRequest, Response, StatusCode};
 use serde::Serialize;
 
+use super::check_chat::{ChatArgs, check_chat};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
 use crate::core::http_client::{HttpClient, HttpError, RequestBody, empty};
@@ -26,7 +27,10 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Arguments of `althing check`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(super) struct CheckArgs {
+    #[command(subcommand)]
+    command: Option<CheckCommand>,
     /// PEM file with a certificate authority to trust besides those of this system
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
@@ -34,6 +38,12 @@ pub(super) struct CheckArgs {
     door: NodeDoor,
     #[command(flatten)]
     format: Format,
+}
+
+#[derive(Debug, Subcommand)]
+enum CheckCommand {
+    /// Create a temporary account, log in, send a message, see it arrive, and delete the account
+    Chat(ChatArgs),
 }
 
 /// The result for one domain.
@@ -54,6 +64,13 @@ struct Step {
 }
 
 pub(super) fn check(args: &CheckArgs) -> anyhow::Result<()> {
+    match &args.command {
+        Some(CheckCommand::Chat(args)) => check_chat(args),
+        None => check_upload(args),
+    }
+}
+
+fn check_upload(args: &CheckArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
         let Answer::UploadChecks { domains } = args.door.connect().await?.ask(&Request::UploadCheck).await?
         else {

@@ -1,16 +1,27 @@
 //! Access to the accounts, through the running node or in the store of a single server that is not running.
 
 use anyhow::{bail, ensure};
+use clap::Args;
 
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 
 use super::accounts::Accounts;
-use super::{ConfigFile, OTHER_ANSWER};
+use super::{ConfigFile, OTHER_ANSWER, ServerOption};
 use crate::config::Config;
 use crate::node::admin::protocol::{Answer, DataUsage, Request};
+use crate::node::admin::remote::RemoteServer;
 use crate::node::admin::{AdminClient, account_address};
 use crate::storage::PurgedSender;
+
+/// The options that say where the accounts are.
+#[derive(Debug, Args)]
+pub(super) struct AccountOptions {
+    #[command(flatten)]
+    config: ConfigFile,
+    #[command(flatten)]
+    server: ServerOption,
+}
 
 /// How the accounts are accessed.
 enum AccountSource {
@@ -27,12 +38,16 @@ pub(super) struct AccountAccess {
 }
 
 impl AccountAccess {
-    /// Opens the access with the configuration in `file`.
+    /// Opens the access that `options` name. With `--server`, no store is ever opened.
     ///
     /// # Errors
     /// See [`AccountAccess::by`]. It also fails if the configuration is invalid.
-    pub(super) async fn open(file: &ConfigFile) -> anyhow::Result<Self> {
-        Self::by(&Config::load(&file.path)?).await
+    pub(super) async fn open(options: &AccountOptions) -> anyhow::Result<Self> {
+        let file = &options.config.path;
+        let Some(name) = options.server.name() else { return Self::by(&Config::load(file)?).await };
+        let config = Config::load_for_command(file)?;
+        let node = RemoteServer::new(name, &config)?.connect().await?;
+        Ok(AccountAccess { way: AccountSource::Node(node.client), domains: config.xmpp.domains })
     }
 
     /// Connects to the node, if it is running. Otherwise this opens its store, but only that of a single server: in a cluster,

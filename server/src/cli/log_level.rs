@@ -29,7 +29,7 @@ struct Shown<'a> {
 pub(super) fn log_level(args: &LogLevelArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
         let request = Request::LogFilter { filter: args.filter.clone() };
-        let Answer::LogFilter { filter } = args.door.connect().await?.ask(&request).await? else {
+        let Answer::LogFilter { filter } = args.door.connect_to_one().await?.ask(&request).await? else {
             bail!(OTHER_ANSWER);
         };
         args.format.print(&Shown { filter: &filter }, || match &args.filter {

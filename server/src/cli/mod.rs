@@ -5,6 +5,7 @@ mod announce;
 mod backup;
 mod cert;
 mod check;
+mod check_chat;
 mod check_config;
 mod cluster;
 mod console;
@@ -34,6 +35,7 @@ use clap_complete::Shell;
 use crate::config::Config;
 use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::SOCKET;
+use crate::node::admin::remote::RemoteServer;
 use console::{OutputClosed, say};
 
 /// The path of the configuration, unless an option or the environment contains another one.
@@ -58,7 +60,7 @@ enum Command {
     Dev(dev::DevArgs),
     /// Say whether a configuration can be used, and if not, everything that is wrong with it
     CheckConfig(check_config::CheckConfigArgs),
-    /// Test whether users can upload and download files, on the way that their clients take
+    /// Test whether users can upload and download files, or with `chat` whether they can chat, as their clients do
     Check(check::CheckArgs),
     /// Make, change, list and delete accounts, through the running node; in the store of a single node that is down
     #[command(subcommand)]
@@ -111,18 +113,54 @@ struct ConfigFile {
     path: PathBuf,
 }
 
-/// The options that name a running node of this machine.
+/// The option that names nodes on other machines.
+#[derive(Debug, Args)]
+struct ServerOption {
+    /// Ask a node of a cluster at its listen.admin, with the certificates of the cluster; HOST may have several addresses
+    #[arg(long, value_name = "HOST:PORT", env = "ALTHING_SERVER", value_parser = host_and_port)]
+    server: Option<String>,
+}
+
+impl ServerOption {
+    fn name(&self) -> Option<&str> {
+        self.server.as_deref()
+    }
+}
+
+fn host_and_port(text: &str) -> Result<String, String> {
+    crate::config::check_address(text).map(|()| text.to_owned())
+}
+
+/// The options that name a running node.
 #[derive(Debug, Args)]
 struct NodeDoor {
     #[command(flatten)]
     config: ConfigFile,
     /// The admin socket of the node, instead of the one in the data directory that --config names
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "server")]
     socket: Option<PathBuf>,
+    #[command(flatten)]
+    server: ServerOption,
 }
 
 impl NodeDoor {
+    fn remote(&self) -> anyhow::Result<Option<RemoteServer>> {
+        let open = |name| RemoteServer::new(name, &Config::load_for_command(&self.config.path)?);
+        self.server.name().map(open).transpose()
+    }
+
+    /// Connects for a command that acts on one node, which therefore must not be chosen by chance.
+    async fn connect_to_one(&self) -> anyhow::Result<AdminClient> {
+        match self.remote()? {
+            Some(remote) => Ok(remote.connect_to_one().await?.client),
+            None => self.connect().await,
+        }
+    }
+
     async fn connect(&self) -> anyhow::Result<AdminClient> {
+        if let Some(remote) = self.remote()? {
+            return Ok(remote.connect().await?.client);
+        }
         let path = match &self.socket {
             Some(socket) => socket.clone(),
             None => Config::data_dir(&self.config.path)?.join(SOCKET),

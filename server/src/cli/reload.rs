@@ -21,7 +21,7 @@ pub(super) struct ReloadArgs {
 /// If the node refuses the configuration, this returns an error, and the exit code is 1.
 pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
     actix_rt::System::new().block_on(async {
-        let Answer::Reloaded(report) = args.door.connect().await?.ask(&Request::Reload).await? else {
+        let Answer::Reloaded(report) = args.door.connect_to_one().await?.ask(&Request::Reload).await? else {
             bail!(OTHER_ANSWER);
         };
         args.format.print(&report, || text(&report))?;

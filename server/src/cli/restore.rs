@@ -92,6 +92,7 @@ fn refused(file: &Path) -> String {
 fn from_input(args: &RestoreArgs) -> anyhow::Result<File> {
     let dir = match &args.door.socket {
         Some(socket) => socket.parent().map(Path::to_owned).unwrap_or_default(),
+        None if args.door.server.name().is_some() => std::env::temp_dir(),
         None => match Config::data_dir(&args.door.config.path) {
             Err(_) if args.check => std::env::temp_dir(),
             dir => dir?,

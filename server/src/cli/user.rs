@@ -9,9 +9,8 @@ use serde::Serialize;
 
 use althing_proto::sasl::Secret as Password;
 
-use super::ConfigFile;
 use super::console::{Format, say, say_next};
-use super::door::AccountAccess;
+use super::door::{AccountAccess, AccountOptions};
 use super::table::table;
 use crate::config::decode_text;
 use crate::node::admin::protocol::DataUsage;
@@ -47,7 +46,7 @@ pub(super) enum UserCommand {
 #[derive(Debug, Args)]
 pub(super) struct Sender {
     #[command(flatten)]
-    config: ConfigFile,
+    config: AccountOptions,
     /// Address of the sender, who needs no account: user@domain, or a domain for all its addresses
     sender: String,
 }
@@ -56,7 +55,7 @@ pub(super) struct Sender {
 #[derive(Debug, Args)]
 pub(super) struct Which {
     #[command(flatten)]
-    config: ConfigFile,
+    config: AccountOptions,
     /// Only those that are disabled
     #[arg(long)]
     disabled: bool,
@@ -74,7 +73,7 @@ struct Account<'a> {
 #[derive(Debug, Args)]
 pub(super) struct Whom {
     #[command(flatten)]
-    config: ConfigFile,
+    config: AccountOptions,
     /// Address of the account: user@domain
     jid: String,
 }

@@ -148,7 +148,7 @@ pub fn is_cluster_name(name: &str) -> bool {
 }
 
 /// `host:port`; a host of IPv6 stands in brackets.
-fn check_address(text: &str) -> Result<(), String> {
+pub(crate) fn check_address(text: &str) -> Result<(), String> {
     let wrong = |why: &str| Err(format!("\"{text}\" is no host:port: {why}"));
     let Some((host, port)) = text.rsplit_once(':') else { return wrong("there is no port") };
     if !port.parse::<u16>().is_ok_and(|port| port > 0) {
@@ -168,6 +168,13 @@ impl Config {
     pub(super) fn check_cluster(&self, found: &mut Vec<Finding>) {
         self.check_times(found);
         if !self.cluster.enabled {
+            if !self.listen.admin.is_empty() {
+                found.push(finding(
+                    "listen.admin",
+                    "has an address, but cluster.enabled is false: the port needs the CA of a cluster",
+                    "an empty list on a single server",
+                ));
+            }
             return;
         }
         if !is_cluster_name(&self.node.name) {

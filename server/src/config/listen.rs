@@ -27,6 +27,9 @@ section! {
         /// Metrics and health checks over HTTP, without TLS and without a login. Everybody who can reach the address can
         /// read them, so use a loopback address, or an address inside your network if Prometheus runs on another machine.
         http: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 5280)), example "\"127.0.0.1:5280\"";
+        /// Administration from other machines, for commands with `--server`; usually port 5276. It needs a cluster: both
+        /// sides use TLS with certificates of `cluster.ca`. Keep it inside your network. May be empty.
+        admin: Vec<SocketAddr> = Vec::new();
     }
 }
 

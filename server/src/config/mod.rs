@@ -36,6 +36,7 @@ use serde::{Deserialize, Serialize};
 
 pub use access::{Auth, MECHANISMS, Registration, Search};
 pub use change::{Change, needs_restart};
+pub(crate) use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
 pub use components::{Components, External, LEAST_SECRET};
 pub use contact::Contact;
@@ -162,6 +163,12 @@ fn find_key(section: &str, name: &str) -> Option<&'static Key> {
     SECTIONS.iter().find(|info| info.name == section)?.keys.iter().find(|key| key.name == name)
 }
 
+/// The variables of this process.
+fn environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
+}
+
 impl Config {
     /// Reads `file`, lays the environment of this process over it and checks the result.
     ///
@@ -171,10 +178,19 @@ impl Config {
     ///
     /// Every problem found, each with the file or variable it stands in, the key, and what is allowed.
     pub fn load(file: &Path) -> Result<Config, ConfigError> {
-        let variables = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
-        });
-        Config::load_with(file, variables)
+        Config::load_with(file, environment())
+    }
+
+    /// As [`Config::load`], without the rules for running a node: a command on another machine has no node name or address.
+    ///
+    /// # Errors
+    ///
+    /// A file that cannot be read, unknown keys, or values of the wrong type.
+    pub fn load_for_command(file: &Path) -> Result<Config, ConfigError> {
+        let (mut config, _) = sources::read(file, environment())?;
+        config.prepare_addresses();
+        config.resolve_paths(file.parent().unwrap_or(Path::new("")));
+        Ok(config)
     }
 
     /// `node.data_dir` alone: to find a running node, whose file may have become wrong in other places.

@@ -111,7 +111,7 @@ pub(crate) fn read_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedK
 }
 
 /// Reads all certificates of a PEM file, in their order. There is at least one.
-fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let content = |what: String| TlsError::Content { path: path.to_owned(), what };
     let chain = CertificateDer::pem_slice_iter(&read(path)?)
         .collect::<Result<Vec<_>, _>>()

@@ -7,6 +7,7 @@ pub mod listener;
 pub mod login;
 pub mod resume;
 pub mod tls;
+pub(crate) mod trust;
 pub mod web;
 
 pub(crate) use resume::hand_over;

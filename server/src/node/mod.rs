@@ -50,7 +50,8 @@ use crate::net::listener;
 use crate::session::{handoff, node_loss};
 use crate::storage::StorageError;
 use admin::members::Members;
-use admin::{AdminSocket, Health, NodeAdmin, status};
+use admin::port::AdminPort;
+use admin::{AdminBackend, AdminSocket, Health, NodeAdmin, status};
 use drain::{Drain, DrainStage};
 use identity::Identity;
 pub(crate) use parts::component_config;
@@ -66,7 +67,7 @@ pub struct Node {
     health: Arc<Health>,
     http: ServerHandle,
     /// `None` if the store is in memory, because the node has no data directory then.
-    admin: Option<AdminSocket>,
+    admin: Option<AdminListeners>,
     /// `None` if the node is not part of a cluster.
     cluster: Option<Arc<Cluster>>,
     arbiters: Mutex<Vec<Arbiter>>,
@@ -79,6 +80,13 @@ pub struct Node {
     drain: Drain,
     /// `None` if the source of the configuration is not known.
     reloader: Option<Arc<Reloader>>,
+}
+
+/// The listeners for commands. Dropping them closes their connections.
+struct AdminListeners {
+    _socket: AdminSocket,
+    /// `None` if the node is not part of a cluster.
+    _port: Option<AdminPort>,
 }
 
 impl Node {
@@ -239,7 +247,8 @@ impl Node {
         let drain = Drain::default();
         let members =
             Members { cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)), drain: drain.clone() };
-        let admin = open_admin(&context, members, reloader.clone())?;
+        let admin_tls = part.as_ref().map(|part| part.certificate.admin.clone());
+        let admin = open_admin(&context, members, reloader.clone(), admin_tls)?;
         health.set_started();
         health.set_listening(true);
         if part.is_none() {
@@ -358,12 +367,13 @@ fn log_serving(context: &NodeContext) {
     info!(node = %config.node.name, domains = ?config.xmpp.domains, "node serves");
 }
 
-/// Opens the admin socket. A node without a data directory has none.
+/// Opens the admin socket and the admin port. A node without a data directory has neither.
 fn open_admin(
     context: &Arc<NodeContext>,
     members: Members,
     reloader: Option<Arc<Reloader>>,
-) -> anyhow::Result<Option<AdminSocket>> {
+    tls: Option<cluster::AdminTls>,
+) -> anyhow::Result<Option<AdminListeners>> {
     if context.config().storage.backend == Backend::Memory {
         return Ok(None);
     }
@@ -372,7 +382,10 @@ fn open_admin(
         None => status::single(context),
     };
     let backend = NodeAdmin::new(Arc::clone(context), status, reloader).with_members(members);
-    AdminSocket::open(&context.config().node.data_dir, Arc::new(backend)).map(Some)
+    let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());
+    let socket = AdminSocket::open(&config.node.data_dir, Arc::clone(&backend))?;
+    let port = tls.map(|tls| AdminPort::open(&config.listen.admin, tls, backend, context.metrics.clone()));
+    Ok(Some(AdminListeners { _socket: socket, _port: port.transpose()? }))
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub(super) async fn follow_node_certificate(
     mut current: NodeCertificate,
     metrics: ClusterMetrics,
 ) {
-    let (mut files, links) = (FileWatch::default(), current.tls.clone());
+    let (mut files, links, admin) = (FileWatch::default(), current.tls.clone(), current.admin.clone());
     repeat(move || {
         let (config, now) = (node.config(), clock::now());
         if !files.should_load(NodeCertificate::hash_files(&config), current.files, current.is_due(now)) {
@@ -72,6 +72,7 @@ pub(super) async fn follow_node_certificate(
         match loaded {
             Ok(new) => {
                 links.replace(&new.tls);
+admin.replace(&new.admin);
                 metrics.certificate_expires(new.until);
                 info!(until = %new.until.to_xep0082(), "certificate for other nodes replaced");
                 current = new;

@@ -15,7 +15,7 @@ pub(in crate::cli) struct InitArgs {
 }
 
 pub(super) async fn init(args: &InitArgs) -> anyhow::Result<()> {
-    let Answer::Done { .. } = args.door.connect().await?.ask(&Request::ClusterInit).await? else {
+    let Answer::Done { .. } = args.door.connect_to_one().await?.ask(&Request::ClusterInit).await? else {
         bail!(OTHER_ANSWER);
     };
     Ok(say(

@@ -126,7 +126,7 @@ fn find<'a>(status: &'a ClusterStatus, name: &str) -> anyhow::Result<&'a MemberS
 
 pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
-        let mut node = args.waiting.door.connect().await?;
+        let mut node = args.waiting.door.connect_to_one().await?;
         args.waiting.until_done(&mut node, &Request::Drain).await?;
         Ok(say("the node is drained and can be stopped; it serves again after a restart")?)
     })

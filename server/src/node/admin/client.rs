@@ -1,11 +1,11 @@
-//! The client of the admin socket, for the command line.
+//! The client of the admin socket and the admin port, for the command line.
 
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use tokio::io::BufReader;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -15,13 +15,23 @@ use super::protocol::{ANSWER_BYTES, Answer, ROOM_ANSWER_BYTES, Request, SOCKET, 
 /// Timeout for an answer. It is longer than the node's own timeout for a request.
 const PATIENCE: Duration = Duration::from_secs(40);
 
+/// A stream of bytes in both directions: a Unix socket, TCP or TLS.
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Transport for T {}
+
 /// A connection to a running node.
 #[derive(Debug)]
 pub struct AdminClient {
-    stream: BufReader<UnixStream>,
+    stream: BufReader<Box<dyn Transport>>,
 }
 
 impl AdminClient {
+    /// Uses an open connection.
+    pub(super) fn over(transport: impl Transport + 'static) -> Self {
+        AdminClient { stream: BufReader::new(Box::new(transport)) }
+    }
+
     /// Connects to the node whose `node.data_dir` is `dir`. Returns `None` if no node runs there.
     ///
     /// # Errors
@@ -36,7 +46,7 @@ impl AdminClient {
     /// See [`AdminClient::connect`].
     pub async fn connect_to(path: &Path) -> anyhow::Result<Option<Self>> {
         match UnixStream::connect(path).await {
-            Ok(stream) => Ok(Some(AdminClient { stream: BufReader::new(stream) })),
+            Ok(stream) => Ok(Some(AdminClient::over(stream))),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
                 Ok(None)
             }

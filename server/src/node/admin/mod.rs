@@ -1,4 +1,4 @@
-//! The administration interfaces: metrics and health checks over HTTP, and requests over a Unix socket.
+//! The administration interfaces: metrics and health checks over HTTP, and requests over a Unix socket or mutual TLS.
 
 pub mod backend;
 pub mod client;
@@ -6,8 +6,10 @@ pub mod health;
 pub mod http;
 pub mod line;
 pub mod members;
+pub(crate) mod port;
 pub mod probe;
 pub mod protocol;
+pub(crate) mod remote;
 pub mod restore;
 pub mod sessions;
 pub mod socket;

@@ -14,12 +14,13 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::io::BufReader;
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::backend::AdminBackend;
+use super::client::Transport;
 use super::line;
 use super::protocol::{Answer, REQUEST_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
 
@@ -114,7 +115,11 @@ async fn accept(listener: UnixListener, backend: Arc<dyn AdminBackend>) {
     }
 }
 
-async fn serve_connection(stream: UnixStream, backend: &dyn AdminBackend) -> std::io::Result<()> {
+/// Answers the requests of one connection until it ends.
+pub(super) async fn serve_connection(
+    stream: impl Transport,
+    backend: &dyn AdminBackend,
+) -> std::io::Result<()> {
     let silent = |_| Error::from(ErrorKind::TimedOut);
     let mut stream = BufReader::new(stream);
     let mut left = BackupGuard { backend, backup: None };
@@ -173,6 +178,7 @@ fn encode(answer: &Answer) -> std::io::Result<Vec<u8>> {
 mod tests {
     use async_trait::async_trait;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
+    use tokio::net::UnixStream;
 
     use super::*;
     use crate::node::admin::client::AdminClient;

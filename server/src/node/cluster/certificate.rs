@@ -14,6 +14,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use althing_cluster::link::LinkTls;
 use althing_proto::time::Timestamp;
 
+use super::AdminTls;
 use super::issuer::{self, PemPair};
 use crate::config::Config;
 use crate::net::certificate::{FilesHash, parse, read, read_pair, validity};
@@ -23,6 +24,8 @@ use crate::net::certificate::{FilesHash, parse, read, read_pair, validity};
 pub(crate) struct NodeCertificate {
     /// The TLS configuration for the links.
     pub(crate) tls: LinkTls,
+    /// The TLS configuration for `listen.admin`.
+    pub(crate) admin: AdminTls,
     /// When the certificate, or one between it and the CA, expires.
     pub(crate) until: Timestamp,
     /// The reason why other nodes would refuse the certificate now.
@@ -53,6 +56,7 @@ impl NodeCertificate {
             }
         };
         let tls = LinkTls::from_pem(&ca, &pair.certificate, &pair.key).context("[cluster]")?;
+        let admin = AdminTls::new(&ca, &pair).context("[cluster]")?;
         let chain: Vec<_> = CertificateDer::pem_slice_iter(&pair.certificate).flatten().collect();
         let ends = chain.iter().filter_map(|der| Some(validity(&parse(der).ok()?).1));
         let until = ends.min().unwrap_or(Timestamp::from_millis(0));
@@ -64,7 +68,7 @@ impl NodeCertificate {
                  constraints: make a CA with `althing cert cluster`"
             ));
         }
-        Ok(NodeCertificate { tls, until, refused, files, issued })
+        Ok(NodeCertificate { tls, admin, until, refused, files, issued })
     }
 
     /// The present hash of the files that [`NodeCertificate::load`] reads. Blocks.

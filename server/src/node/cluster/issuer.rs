@@ -25,6 +25,9 @@ const VALIDITY: Duration = DAY.saturating_mul(90);
 /// The age at which it is replaced.
 const RENEWAL_AGE: Duration = DAY.saturating_mul(30);
 
+/// How long the certificate of a command is valid. It is checked only when a connection begins.
+const COMMAND_VALIDITY: Duration = Duration::from_secs(60 * 60);
+
 /// A certificate and its key as PEM. They are never written to disk.
 pub(super) struct PemPair {
     pub(super) certificate: Vec<u8>,
@@ -46,8 +49,27 @@ pub(super) fn issue(bundle: &[u8], key_file: &Path, name: &str, now: Timestamp) 
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    sign(&params, &issuer)
+}
+
+/// Issues a certificate for a command with `--server`. It has no DNS name, so no node accepts it on a link.
+///
+/// # Errors
+/// See [`issue`].
+pub(super) fn issue_for_command(bundle: &[u8], key_file: &Path, now: Timestamp) -> anyhow::Result<PemPair> {
+    let issuer = load(bundle, key_file).context("cluster.ca_key")?;
+    let now = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(now.as_millis());
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "althing command");
+    (params.not_before, params.not_after) = (now - DAY, now + COMMAND_VALIDITY);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    sign(&params, &issuer)
+}
+
+fn sign(params: &CertificateParams, issuer: &Issuer<'_, CaKey>) -> anyhow::Result<PemPair> {
     let key = KeyPair::generate()?;
-    let certificate = params.signed_by(&key, &issuer).context("cluster.ca_key cannot sign")?;
+    let certificate = params.signed_by(&key, issuer).context("cluster.ca_key cannot sign")?;
     Ok(PemPair { certificate: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() })
 }
 

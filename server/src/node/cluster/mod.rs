@@ -1,5 +1,6 @@
 //! Connects the crate `cluster` to the node's store, sessions, metrics and admin socket.
 
+mod admin_tls;
 pub(crate) mod balance;
 pub mod certificate;
 pub mod events;
@@ -35,6 +36,7 @@ use crate::metrics::{ClusterCollector, ClusterMetrics};
 use crate::storage::embedded::{Embedded, EmbeddedReplica};
 use crate::storage::replicated::Replicated;
 use crate::storage::{EmbeddedOptions, Storage};
+pub(crate) use admin_tls::{AdminTls, admin_connector};
 pub(crate) use certificate::NodeCertificate;
 pub(crate) use events::follow;
 pub(crate) use journal::{follow_standing, log_changes};

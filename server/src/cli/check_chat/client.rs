@@ -1,0 +1,176 @@
+//! A small XMPP client: it logs in, binds a resource, and exchanges a message (RFC 6120).
+
+use anyhow::{Context, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use minidom::Element;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use althing_proto::ns;
+use althing_proto::sasl::client::{ClientBinding, ScramClient};
+use althing_proto::sasl::{Mechanism, Secret};
+use althing_proto::xml::limits::Limits;
+use althing_proto::xml::reader::{StreamReader, XmlEvent};
+use althing_proto::xml::writer::write_attr_value;
+
+use super::random_text;
+use crate::net::web::a_label;
+use crate::node::admin::client::Transport;
+
+/// How a client reaches the server.
+pub(super) struct Target {
+    /// `host:port`.
+    pub(super) address: String,
+    pub(super) domain: String,
+    /// `None` for a server without a certificate.
+    pub(super) tls: Option<TlsConnector>,
+    /// Whether the port begins with TLS (XEP-0368) instead of STARTTLS.
+    pub(super) is_direct_tls: bool,
+}
+
+/// A stream to the server. No method has a timeout of its own.
+pub(super) struct Client {
+    socket: BufReader<Box<dyn Transport>>,
+    reader: StreamReader,
+    domain: String,
+}
+
+impl Client {
+    /// Connects and negotiates TLS.
+    pub(super) async fn connect(target: &Target) -> anyhow::Result<Self> {
+        let tcp = TcpStream::connect(&target.address).await?;
+        tcp.set_nodelay(true)?;
+        let mut client = Client::over(tcp, &target.domain);
+        let Some(tls) = &target.tls else { return Ok(client) };
+        if !target.is_direct_tls {
+            ensure!(client.open_stream().await?.has_child("starttls", ns::TLS), "STARTTLS is not offered");
+            client.send(&format!("<starttls xmlns='{}'/>", ns::TLS)).await?;
+            client.expect("proceed").await?;
+        }
+        let name = ServerName::try_from(a_label(&target.domain).trim_matches(['[', ']']).to_owned())?;
+        let stream = Box::pin(tls.connect(name, client.socket.into_inner())).await.context("TLS")?;
+        Ok(Client::over(stream, &target.domain))
+    }
+
+    fn over(transport: impl Transport + 'static, domain: &str) -> Self {
+        let reader = StreamReader::new(Limits::AFTER_LOGIN);
+        Client { socket: BufReader::new(Box::new(transport)), reader, domain: domain.to_owned() }
+    }
+
+    /// Authenticates and binds a resource. Returns the full JID.
+    pub(super) async fn log_in(&mut self, user: &str, password: &Secret) -> anyhow::Result<String> {
+        let features = self.open_stream().await?;
+        let offered = features.get_child("mechanisms", ns::SASL).into_iter().flat_map(Element::children);
+        let offered: Vec<String> = offered.map(Element::text).collect();
+        let mut known = offered.iter().filter_map(|name| Mechanism::from_name(name));
+        if let Some(scram) = known.find(|mechanism| mechanism.hash().is_some() && !mechanism.is_plus()) {
+            let (binding, nonce) = (ClientBinding::Unsupported, random_text()?);
+            let client = ScramClient::new(scram, user, password.expose(), None, binding, &nonce)?;
+            self.send_auth(scram.name(), &client.first()).await?;
+            let (verify, proof) = client.respond(&BASE64.decode(self.expect("challenge").await?.text())?)?;
+            self.send(&format!("<response xmlns='{}'>{}</response>", ns::SASL, BASE64.encode(proof))).await?;
+            verify.finish(&BASE64.decode(self.expect("success").await?.text())?)?;
+        } else {
+            ensure!(
+                offered.iter().any(|name| name == "PLAIN"),
+                "this check needs PLAIN, or SCRAM without channel binding, but the server offers [{}]",
+                offered.join(", ")
+            );
+            self.send_auth("PLAIN", format!("\0{user}\0{}", password.expose()).as_bytes()).await?;
+            self.expect("success").await?;
+        }
+        self.open_stream().await?;
+        self.send(&format!("<iq type='set' id='bind'><bind xmlns='{}'/></iq>", ns::BIND)).await?;
+        let result = self.expect("iq").await?;
+        let jid = result.get_child("bind", ns::BIND).and_then(|bind| bind.get_child("jid", ns::BIND));
+        Ok(jid.context("the server has bound no resource")?.text())
+    }
+
+    /// Sends a chat message. `body` needs no escaping.
+    pub(super) async fn send_message(&mut self, to: &str, body: &str) -> anyhow::Result<()> {
+        self.send(&format!("<message type='chat' to='{}'><body>{body}</body></message>", escaped(to))).await
+    }
+
+    /// Waits for a message with this body, and skips other stanzas. An error of the server ends the wait.
+    pub(super) async fn receive_message(&mut self, body: &str) -> anyhow::Result<()> {
+        while self.element().await?.get_child("body", ns::CLIENT).is_none_or(|found| found.text() != body) {}
+        Ok(())
+    }
+
+    /// Ends the stream, and waits until the server has ended its own.
+    pub(super) async fn close(mut self) -> anyhow::Result<()> {
+        self.send("</stream:stream>").await?;
+        while !matches!(self.event().await?, XmlEvent::StreamEnd) {}
+        Ok(())
+    }
+
+    /// Begins a new stream, and returns its features.
+    async fn open_stream(&mut self) -> anyhow::Result<Element> {
+        self.reader = StreamReader::new(Limits::AFTER_LOGIN);
+        let (client, stream, to) = (ns::CLIENT, ns::STREAM, escaped(&self.domain));
+        self.send(&format!(
+            "<stream:stream xmlns='{client}' xmlns:stream='{stream}' to='{to}' version='1.0'>"
+        ))
+        .await?;
+        self.expect("features").await
+    }
+
+    async fn send_auth(&mut self, mechanism: &str, data: &[u8]) -> anyhow::Result<()> {
+        let data = BASE64.encode(data);
+        self.send(&format!("<auth xmlns='{}' mechanism='{mechanism}'>{data}</auth>", ns::SASL)).await
+    }
+
+    async fn send(&mut self, xml: &str) -> anyhow::Result<()> {
+        self.socket.write_all(xml.as_bytes()).await?;
+        Ok(self.socket.flush().await?)
+    }
+
+    async fn expect(&mut self, name: &str) -> anyhow::Result<Element> {
+        let element = self.element().await?;
+        ensure!(element.name() == name, "the server sends <{}/> instead of <{name}/>", element.name());
+        Ok(element)
+    }
+
+    /// The next element. A stream error, a SASL failure and a stanza error are errors.
+    async fn element(&mut self) -> anyhow::Result<Element> {
+        let element = loop {
+            match self.event().await? {
+                XmlEvent::StreamStart(_) => {}
+                XmlEvent::Element(element) => break element,
+                XmlEvent::StreamEnd => bail!("the server has ended the stream"),
+            }
+        };
+        let error = match element.name() {
+            "error" | "failure" => Some(&element),
+            _ => element.get_child("error", ns::CLIENT),
+        };
+        if let Some(error) = error {
+            bail!("the server answers with {}", error.children().next().map_or("an error", Element::name));
+        }
+        Ok(element)
+    }
+
+    async fn event(&mut self) -> anyhow::Result<XmlEvent> {
+        // The first pass has no new bytes: the reader may have another event from earlier ones.
+        loop {
+            let mut input = self.socket.buffer();
+            let before = input.len();
+            let event = self.reader.next(&mut input).context("the answer is not an XMPP stream")?;
+            let consumed = before - input.len();
+            self.socket.consume(consumed);
+            if let Some(event) = event {
+                return Ok(event);
+            }
+            ensure!(!self.socket.fill_buf().await?.is_empty(), "the server has closed the connection");
+        }
+    }
+}
+
+fn escaped(value: &str) -> String {
+    let mut out = Vec::new();
+    write_attr_value(value, &mut out);
+    String::from_utf8_lossy(&out).into_owned()
+}

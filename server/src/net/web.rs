@@ -35,7 +35,7 @@ use crate::core::web_body::{self, CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, Send
 use crate::metrics::WebAnswer;
 use crate::modules::upload;
 use progress::{Progress, Tracked, TrackedBody};
-pub(super) use request::a_label;
+pub(crate) use request::a_label;
 use request::{Answer, Client};
 
 /// Maximum size of a request head, in bytes.

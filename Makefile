@@ -2,7 +2,7 @@
 # Recipes that a fresh machine needs: a Rust toolchain, and python3 with venv for `make test`.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster verify scripts fix wire rows fuzz nemesis nemesis-proof journey bench tidy clients ops image image-test references third-party
+.PHONY: help run test test-cluster verify scripts fix wire rows fuzz nemesis nemesis-proof journey bench tidy clients ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -53,6 +53,7 @@ scripts: $(VENV)/.lint ## check the scripts: ruff, mypy, shellcheck
 	$(VENV)/bin/ruff check tests
 	$(VENV)/bin/ruff format --check tests
 	MYPYPATH=tests/python $(VENV)/bin/mypy $(TOOLS)
+	$(VENV)/bin/mypy tests/kubernetes
 	shellcheck $(SHELL_SCRIPTS)
 
 fix: ## format, apply lint suggestions, write the reference pages anew
@@ -143,6 +144,9 @@ image: ## build the runtime image althing:dev around a static binary (profile di
 image-test: $(VENV)/.ops ## build the image, run three containers as a cluster, let two clients talk (root, Docker)
 	tests/ops/tools image
 	$(VENV)/bin/python tests/image/run.py
+
+kubernetes-test: $(VENV)/.ops ## install, scale, restart and restore the chart on the cluster of kubectl while clients chat; STEPS selects steps
+	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python tests/kubernetes/run.py $(STEPS)
 
 # On two cores. Later builds take seconds.
 .PHONY: first-build

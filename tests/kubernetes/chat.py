@@ -1,0 +1,255 @@
+"""Clients that send numbered messages, resume their streams (XEP-0198), and check what arrives.
+
+Each client writes to the next one and to a room, at a fixed rate. A message is due at a fixed time, also while its
+sender has no connection. So the time from then to its arrival is the pause that a user would notice.
+"""
+
+import threading
+import time
+from collections import Counter, deque
+from dataclasses import dataclass, field
+from xml.etree.ElementTree import Element
+
+from stream import DOMAIN, MAM, ROOM, Server, Stream, archive_query, name_of, text_of
+
+USERS = [f"user{number}" for number in range(6)]
+INTERVALS_S = {"chat": 0.5, "groupchat": 2.0}
+# A machine that is switched off closes no connection.
+SILENCE_TIMEOUT_S = 6
+RETRY_DELAY_S = 0.2
+SM = "urn:xmpp:sm:3"
+
+
+@dataclass(frozen=True)
+class Series:
+    """The messages of one type from one user."""
+
+    sender: str
+    kind: str
+
+
+@dataclass
+class Observations:
+    """What the clients have seen during one step."""
+
+    arrived: int = 0
+    longest_pause_s: float = 0
+    resumed: int = 0
+    not_resumed: int = 0
+    # Second copies with the same stanza-id on a new stream. docs/delivery.md permits them after a failure.
+    copies: int = 0
+    breaches: list[str] = field(default_factory=list)
+
+
+class Chat:
+    """All clients. `name` tells their messages from those of an earlier chat."""
+
+    def __init__(self, server: Server, name: str) -> None:
+        self.server, self.name = server, name
+        self.began = time.monotonic()
+        self.stopped = threading.Event()
+        self.lock = threading.Lock()
+        self.seen = Observations()
+        self.log: list[str] = []
+        self.clients = [Client(self, user) for user in USERS]
+        for client in self.clients:
+            client.start()
+
+    def due(self, kind: str, moment: float) -> int:
+        """The number of messages of a series that are due until this moment."""
+        return int((moment - self.began) / INTERVALS_S[kind])
+
+    def missing(self, moment: float) -> list[str]:
+        """The series of which a message was due until this moment and has not arrived."""
+        return [
+            f"{client.user} has {client.received[series]} of {due} {series.kind} messages of {series.sender}"
+            for client in self.clients
+            for series in client.expected
+            if client.received[series] < (due := self.due(series.kind, moment))
+        ]
+
+    def take_observations(self) -> Observations:
+        with self.lock:
+            seen, self.seen = self.seen, Observations()
+        return seen
+
+    def reconnect(self) -> None:
+        """Makes each client drop its connection, so that the Service chooses a pod again."""
+        for client in self.clients:
+            client.must_reconnect = True
+
+    def stop(self) -> None:
+        self.stopped.set()
+        for client in self.clients:
+            client.join()
+
+
+class Client(threading.Thread):
+    """One user with one device."""
+
+    def __init__(self, chat: Chat, user: str) -> None:
+        super().__init__(daemon=True)
+        self.chat, self.user = chat, user
+        place = USERS.index(user)
+        self.receivers = {"chat": f"{USERS[(place + 1) % len(USERS)]}@{DOMAIN}", "groupchat": ROOM}
+        self.expected = [Series(USERS[place - 1], "chat"), *(Series(sender, "groupchat") for sender in USERS)]
+        self.sent: Counter[str] = Counter()
+        self.received: Counter[Series] = Counter()
+        # The number of the stream on which each stanza-id arrived last.
+        self.stanza_ids: dict[str, int] = {}
+        self.streams = 0
+        self.must_reconnect = False
+        self.stream_id = ""
+        self.handled = self.acknowledged = 0
+        self.unacknowledged: deque[str] = deque()
+        self.last_room_id = ""
+        # Messages of the room wait here while a new stream reads what it has missed from the archive.
+        self.held: list[Element] | None = None
+
+    def run(self) -> None:
+        while not self.chat.stopped.is_set():
+            try:
+                stream = Stream(self.chat.server, self.user)
+                with stream.socket:
+                    if not self.resume(stream):
+                        self.begin(stream)
+                    self.talk(stream)
+                    stream.close()
+            except OSError as error:
+                self.note(repr(error))
+                self.chat.stopped.wait(RETRY_DELAY_S)
+
+    def note(self, text: str) -> None:
+        self.chat.log.append(f"{time.strftime('%H:%M:%S', time.gmtime())} {self.user}: {text}")
+
+    def report(self, breach: str) -> None:
+        self.note(breach)
+        with self.chat.lock:
+            self.chat.seen.breaches.append(f"{self.user}: {breach}")
+
+    def resume(self, stream: Stream) -> bool:
+        if not self.stream_id:
+            return False
+        stream.send(f"<resume xmlns='{SM}' previd='{self.stream_id}' h='{self.handled}'/>")
+        answer = stream.expect("resumed", "failed")
+        self.note(f"{name_of(answer)} h={answer.get('h')}")
+        if "h" in answer.attrib:
+            self.acknowledge(answer)
+        with self.chat.lock:
+            if name_of(answer) == "failed":
+                self.chat.seen.not_resumed += 1
+                self.stream_id = ""
+                return False
+            self.chat.seen.resumed += 1
+        stream.send("".join(self.unacknowledged))
+        return True
+
+    def begin(self, stream: Stream) -> None:
+        """Starts a session, enters the room, and repeats the messages that the last session has not handled."""
+        stream.bind("phone")
+        stream.send(f"<enable xmlns='{SM}' resume='true'/>")
+        self.stream_id = stream.expect("enabled").attrib["id"]
+        self.streams += 1
+        self.handled = self.acknowledged = 0
+        self.held = []
+        repeated = [stanza for stanza in self.unacknowledged if stanza.startswith("<message")]
+        self.unacknowledged.clear()
+        join = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>"
+        self.send(stream, "<presence/>", f"<presence to='{ROOM}/{self.user}'>{join}</presence>", *repeated)
+
+    def send(self, stream: Stream, *stanzas: str) -> None:
+        self.unacknowledged.extend(stanzas)
+        stream.send("".join(stanzas) + f"<r xmlns='{SM}'/>")
+
+    def acknowledge(self, answer: Element) -> None:
+        count = int(answer.attrib["h"])
+        if not 0 <= count - self.acknowledged <= len(self.unacknowledged):
+            self.report(f"h={count} after h={self.acknowledged} and {len(self.unacknowledged)} further stanzas")
+            return
+        for _ in range(count - self.acknowledged):
+            self.unacknowledged.popleft()
+        self.acknowledged = count
+
+    def talk(self, stream: Stream) -> None:
+        heard = time.monotonic()
+        while not self.chat.stopped.is_set():
+            for kind, receiver in self.receivers.items():
+                while self.sent[kind] < self.chat.due(kind, time.monotonic()):
+                    self.sent[kind] += 1
+                    text = f"{self.chat.name} {self.user} {kind} {self.sent[kind]}"
+                    content = f"<body>{text}</body><origin-id xmlns='urn:xmpp:sid:0' id='{text}'/>"
+                    self.send(stream, f"<message type='{kind}' to='{receiver}' id='{text}'>{content}</message>")
+            if self.must_reconnect:
+                self.must_reconnect = False
+                raise ConnectionError("the client has dropped the connection")
+            element = stream.poll(0.1)
+            if element is not None:
+                heard = time.monotonic()
+                self.handle(stream, element)
+            elif self.unacknowledged and time.monotonic() - heard > SILENCE_TIMEOUT_S:
+                raise TimeoutError("the server is silent")
+        stream.send(f"<a xmlns='{SM}' h='{self.handled}'/>")
+
+    def handle(self, stream: Stream, element: Element) -> None:
+        name = name_of(element)
+        if name == "r":
+            stream.send(f"<a xmlns='{SM}' h='{self.handled}'/>")
+            return
+        if name == "a":
+            self.acknowledge(element)
+            return
+        self.handled += 1
+        is_own_presence = element.find(".//{*}status[@code='110']") is not None
+        if element.get("type") == "error" or (is_own_presence and element.get("type") == "unavailable"):
+            self.report(f"got {text_of(element)}")
+        elif is_own_presence and self.held is not None:
+            self.ask_archive(stream, self.last_room_id)
+        elif (end := element.find(f"{{{MAM}}}fin")) is not None:
+            if end.get("complete") != "true":
+                self.ask_archive(stream, end.findtext(".//{*}last", ""))
+                return
+            held, self.held = self.held or [], None
+            for message in held:
+                if stanza_id(message) not in self.stanza_ids:
+                    self.record(message, stanza_id(message))
+        elif (result := element.find(f"{{{MAM}}}result")) is not None:
+            self.record(result, result.attrib["id"])
+        elif element.get("type") == "groupchat" and self.held is not None:
+            self.held.append(element)
+        elif name == "message":
+            self.record(element, stanza_id(element))
+
+    def ask_archive(self, stream: Stream, after: str) -> None:
+        self.send(stream, f"<iq type='set' id='archive' to='{ROOM}'>{archive_query(after)}</iq>")
+
+    def record(self, message: Element, identifier: str) -> None:
+        """Checks that this is the next message of its series."""
+        text = message.findtext(".//{*}body", "")
+        if not text.startswith(f"{self.chat.name} "):
+            return
+        _, sender, kind, digits = text.split()
+        series, number = Series(sender, kind), int(digits)
+        earlier_stream = self.stanza_ids.get(identifier)
+        is_archived = name_of(message) == "result"
+        # The archive can be ahead of the room's messages on the same stream: 0 stands for it.
+        self.stanza_ids[identifier] = 0 if is_archived else self.streams
+        if earlier_stream == 0:
+            return
+        if earlier_stream is not None and earlier_stream != self.streams:
+            with self.chat.lock:
+                self.chat.seen.copies += 1
+            return
+        if number != self.received[series] + 1:
+            self.report(f"got '{text}' after number {self.received[series]}")
+        self.received[series] = max(number, self.received[series])
+        if kind == "groupchat":
+            self.last_room_id = identifier
+        pause_s = time.monotonic() - self.chat.began - number * INTERVALS_S[kind]
+        with self.chat.lock:
+            self.chat.seen.arrived += 1
+            self.chat.seen.longest_pause_s = max(self.chat.seen.longest_pause_s, pause_s)
+
+
+def stanza_id(message: Element) -> str:
+    element = message.find("{urn:xmpp:sid:0}stanza-id")
+    return "" if element is None else element.attrib["id"]

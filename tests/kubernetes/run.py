@@ -1,0 +1,352 @@
+"""Installs the chart, and scales, restarts, damages and restores it while clients chat.
+
+`make kubernetes-test` runs it. docs/testing.md explains the steps and the environment variables.
+"""
+
+import argparse
+import os
+import re
+import secrets
+import shlex
+import shutil
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+
+from chat import USERS, Chat, Series
+from monitoring import Prometheus
+from release import CHART, DEADLINE_S, HELM, NAME, RELEASE, Failed, Release, require, run, wait_until
+from stream import DOMAIN, ROOM, Server, read_archive, upload
+
+LOGS = CHART.parents[1] / "target/kubernetes-test"
+FIRST_POD = f"{NAME}-0"
+DATA_VOLUMES = f"app.kubernetes.io/instance={RELEASE},app.kubernetes.io/component=server"
+# While a node is off, the first alert must fire. The second must be pending: it waits longer than this test.
+UNREACHABLE_ALERT = "AlthingNodeUnreachable"
+NO_TOLERANCE_ALERT = "AlthingRaftNoFaultTolerance"
+# The alerts that are true after the failure of a pod.
+FAILURE_ALERTS = {UNREACHABLE_ALERT, NO_TOLERANCE_ALERT, "AlthingNodesDown"}
+# The other nodes declare a silent node down after 12 s; then its clients log in again.
+FAILURE_PAUSE_S = 45
+# Longer than a pod needs to stop if nothing holds it back.
+ROLLOUT_WAIT_S = 45
+UNINSTALL_S = 60
+
+
+class Skipped(Exception):
+    """A step lacks something that the environment has to provide."""
+
+
+def setting(name: str, default: str = "") -> str:
+    return os.environ.get(f"ALTHING_K8S_{name}", default)
+
+
+class Trial:
+    """The steps. Each begins and ends with three ready pods, so any selection of them can run."""
+
+    def __init__(self, release: Release, cleanup: ExitStack) -> None:
+        self.release, self.cleanup = release, cleanup
+        self.password = secrets.token_hex(12)
+        self.file = secrets.token_bytes(100_000)
+        self.file_url = ""
+        self.chat: Chat | None = None
+        self.prometheus: Prometheus | None = None
+        # The texts that must be in the backup, by the owner of the archive.
+        self.saved: dict[str, list[str]] = {}
+
+    def server(self) -> Server:
+        service = self.release.get("service", NAME)
+        balancers = service["status"].get("loadBalancer", {}).get("ingress", [])
+        hosts = [entry.get("ip") or entry["hostname"] for entry in balancers] + [service["spec"]["clusterIP"]]
+        tls = ssl.create_default_context(cadata=self.release.certificate())
+        tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        return Server(setting("ADDRESS", hosts[0]), tls, self.password)
+
+    def start_chat(self, name: str) -> None:
+        self.chat = Chat(self.server(), name)
+        self.catch_up()
+        # The first login is no pause.
+        require(not (breaches := self.chat.take_observations().breaches), "; ".join(breaches))
+
+    def catch_up(self) -> None:
+        """Waits for all messages that are due, including some that are sent from now on."""
+        if (chat := self.chat) is not None:
+            moment = time.monotonic() + 2
+            wait_until("all messages have arrived", lambda: require_none(chat.missing(moment)), 2 * FAILURE_PAUSE_S)
+
+    def stop_chat(self) -> None:
+        if (chat := self.chat) is not None:
+            self.chat = None
+            chat.stop()
+            (LOGS / f"clients-{chat.name}.log").write_text("\n".join(chat.log))
+
+    def check_file(self) -> None:
+        require(self.server().fetch("GET", self.file_url) == self.file, "the uploaded file has changed")
+
+    def install_chart(self, *arguments: str) -> None:
+        repository, _, tag = setting("IMAGE", "althing:dev").rpartition(":")
+        values = f"domain={DOMAIN},singleNode=true,backup.enabled=true,image.repository={repository}"
+        arguments += ("--set", values, "--set-string", f"image.tag={tag}", *shlex.split(setting("HELM_ARGS")))
+        self.release.helm("install", RELEASE, str(CHART), *arguments)
+
+    def install(self) -> None:
+        if shutil.which(os.environ.get("PROMETHEUS", "prometheus")):
+            self.prometheus = self.cleanup.enter_context(Prometheus(self.release.namespace, RELEASE, LOGS))
+        self.install_chart()
+        self.release.settle(3)
+        for user in USERS:
+            self.release.althing(FIRST_POD, "user", "add", "--password-stdin", f"{user}@{DOMAIN}", stdin=self.password)
+        self.release.althing(FIRST_POD, "room", "create", ROOM, "--owner", f"{USERS[0]}@{DOMAIN}")
+        self.start_chat("first")
+        self.file_url = upload(self.server(), USERS[0], self.file)
+        self.check_file()
+
+    def helm_test(self) -> None:
+        output = self.release.helm("test", RELEASE)
+        require("Succeeded" in output, f"helm has run no test: {output}")
+
+    def scale_up(self) -> None:
+        self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=6")
+        self.release.settle(6)
+        states = [member["state"] for member in self.release.status(FIRST_POD)["members"]]
+        require(states == ["up"] * 6, f"the members are {states}")
+        before = {pod.uid for pod in self.release.pods().values()}
+        self.release.helm("upgrade", RELEASE, str(CHART), "--reuse-values")
+        require(self.release.get("statefulset", NAME)["spec"]["replicas"] == 6, "helm upgrade has changed the scale")
+        self.release.settle(6)
+        require({pod.uid for pod in self.release.pods().values()} == before, "helm upgrade has replaced pods")
+
+    def scale(self) -> None:
+        self.scale_up()
+        wait_until("a client uses a new pod", self.move_client)
+        self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=3")
+        self.release.settle(3)
+
+    def move_client(self) -> bool:
+        """Makes the clients reconnect, unless one of the new pods has a session that it must hand over later."""
+        members = self.release.status(FIRST_POD)["members"]
+        if any(member["sessions"] for member in members if int(member["name"].rpartition("-")[2]) >= 3):
+            return True
+        if self.chat is not None:
+            self.chat.reconnect()
+        return False
+
+    def rollout(self) -> None:
+        before = {pod.uid for pod in self.release.pods().values()}
+        self.release.kubectl("rollout", "restart", f"statefulset/{NAME}")
+        self.release.settle(3)
+        require(not before & {pod.uid for pod in self.release.pods().values()}, "a pod was not replaced")
+
+    def backup(self) -> None:
+        if self.chat is not None:
+            sender, receiver = self.chat.clients[:2]
+            for owner, kind in ((f"{receiver.user}@{DOMAIN}", "chat"), (ROOM, "groupchat")):
+                count = receiver.received[Series(sender.user, kind)]
+                self.saved[owner] = [f"{self.chat.name} {sender.user} {kind} {n + 1}" for n in range(count)]
+        self.release.kubectl("create", "job", "backup-now", f"--from=cronjob/{NAME}-backup")
+        self.release.finish_job("backup-now")
+
+    def lose_volume(self) -> None:
+        pod, claim = f"{NAME}-1", f"data-{NAME}-1"
+        member = self.release.status(pod)["node"]["id"]
+        self.release.kubectl("delete", "pvc", claim, "--wait=false")
+        # A pod without its disk hands nothing over.
+        self.release.kubectl("delete", "pod", pod, "--grace-period=0", "--force")
+        wait_until("the pod is a new member", lambda: self.release.status(pod)["node"]["id"] != member)
+        self.release.settle(3)
+        self.check_file()
+
+    def roll_out_without_node(self) -> None:
+        off, on = shlex.split(setting("NODE_OFF")), shlex.split(setting("NODE_ON"))
+        if not off or not on:
+            raise Skipped("ALTHING_K8S_NODE_OFF and ALTHING_K8S_NODE_ON are not set")
+        pods = self.release.pods()
+        nodes = [pod.node for pod in pods.values()]
+        # The rollout begins with the last pod, so another one must be missing.
+        victim = next((pods[f"{NAME}-{n}"] for n in (1, 0) if nodes.count(pods[f"{NAME}-{n}"].node) == 1), None)
+        if victim is None:
+            raise Skipped("neither of the first two pods has a node to itself")
+        others = [pod for pod in pods.values() if pod != victim]
+        began = time.time()
+        run(*off, victim.node)
+        try:
+            wait_until("the cluster misses the pod", lambda: self.release.status(others[0].name)["may_fail"] == 0)
+            self.release.kubectl("rollout", "restart", f"statefulset/{NAME}")
+            end = time.monotonic() + ROLLOUT_WAIT_S
+            while time.monotonic() < end:
+                self.catch_up()
+            if (prometheus := self.prometheus) is not None:
+                wait_until(
+                    f"{UNREACHABLE_ALERT} fires",
+                    lambda: UNREACHABLE_ALERT in prometheus.alerts_between(began, time.time()),
+                )
+                pending = prometheus.pending_between(time.time() - 15, time.time())
+                require(NO_TOLERANCE_ALERT in pending, f"{NO_TOLERANCE_ALERT} is not pending")
+            now = self.release.pods()
+            for pod in others:
+                require(pod.name in now and now[pod.name].uid == pod.uid, f"the rollout has stopped {pod.name}")
+            require(now[f"{NAME}-2"].is_terminating, "the rollout has not begun, so its waiting was not tested")
+        finally:
+            run(*on, victim.node)
+        self.release.settle(3)
+
+    def check_dashboard(self) -> None:
+        if (prometheus := self.prometheus) is None:
+            raise Skipped("no Prometheus: set PROMETHEUS")
+        wait_until("each query has data", lambda: require_none(prometheus.queries_without_data()), 30)
+
+    def restore(self) -> None:
+        if not self.saved:
+            raise Skipped("the step backup has not run")
+        names = re.findall(r"althing-\w+\.backup", self.release.kubectl("logs", "job/backup-now"))
+        require(names, "the log of the job does not name its backup")
+        self.uninstall()
+        self.release.kubectl("delete", "pvc", f"--selector={DATA_VOLUMES}")
+        claims = [claim["metadata"]["name"] for claim in self.release.get("pvc")["items"]]
+        require(not any(name.startswith("data-") for name in claims), f"old volumes are left: {claims}")
+        self.install_chart("--set", f"restore.from={names[0]}")
+        self.release.settle(3)
+        server = self.server()
+        for owner, texts in self.saved.items():
+            prefix = texts[0].removesuffix("1")
+            found = [text for text in read_archive(server, USERS[1], owner) if text.startswith(prefix)]
+            require(found[: len(texts)] == texts, f"the archive of {owner} has {len(found)} of {len(texts)} messages")
+        self.check_file()
+        self.start_chat("restored")
+
+    def uninstall(self) -> None:
+        self.stop_chat()
+        self.release.helm("uninstall", RELEASE)
+        wait_until("all pods are gone", lambda: not self.release.pods(), UNINSTALL_S)
+
+
+def require_none(problems: list[str]) -> bool:
+    require(not problems, "; ".join(problems))
+    return True
+
+
+@dataclass(frozen=True)
+class Step:
+    name: str
+    action: Callable[[Trial], None]
+    # A failure may end streams and raise FAILURE_ALERTS. A planned step may not.
+    is_failure: bool = False
+    # Alerts are right while the whole service is stopped on purpose.
+    stops_service: bool = False
+    # Later steps can run even if this one fails.
+    only_checks: bool = False
+
+
+# Failures come after the planned steps, because their alerts go on for some minutes.
+STEPS = [
+    Step("install", Trial.install),
+    Step("helm-test", Trial.helm_test, only_checks=True),
+    Step("scale", Trial.scale),
+    Step("rollout", Trial.rollout),
+    Step("backup", Trial.backup),
+    Step("dashboard", Trial.check_dashboard, only_checks=True),
+    Step("lost-volume", Trial.lose_volume, is_failure=True),
+    Step("node-off", Trial.roll_out_without_node, is_failure=True),
+    Step("restore", Trial.restore, stops_service=True),
+    Step("uninstall", Trial.uninstall, stops_service=True),
+]
+
+
+def judge(trial: Trial, step: Step, began: float) -> tuple[str, list[str]]:
+    """The figures of a step that has ended, and the promises that it has broken."""
+    figures, problems = [], []
+    if trial.chat is not None:
+        trial.catch_up()
+        seen = trial.chat.take_observations()
+        figures.append(
+            f"{seen.arrived} messages, longest pause {seen.longest_pause_s:.1f} s, {seen.resumed} streams resumed,"
+            f" {seen.not_resumed} not resumed, {seen.copies} permitted copies"
+        )
+        problems += seen.breaches
+        limit_s = FAILURE_PAUSE_S if step.is_failure else float(setting("PAUSE_S", "5"))
+        if seen.longest_pause_s > limit_s:
+            problems.append(f"a pause was longer than {limit_s} s")
+        if not step.is_failure and seen.not_resumed + seen.copies:
+            problems.append("a planned step has ended a stream")
+    if not step.is_failure:
+        problems += [f"{pod.name} has crashed" for pod in trial.release.pods().values() if pod.restarts]
+    if trial.prometheus is not None and not step.stops_service:
+        firing = trial.prometheus.alerts_between(began, time.time())
+        pending = trial.prometheus.pending_between(began, time.time()) - firing
+        figures.append(f"alerts firing: {', '.join(sorted(firing)) or 'none'}")
+        figures.append(f"pending: {', '.join(sorted(pending)) or 'none'}")
+        problems += [f"{alert} has fired" for alert in firing if not (step.is_failure and alert in FAILURE_ALERTS)]
+    return "; ".join(figures), problems
+
+
+def save_events(release: Release, step: Step) -> None:
+    with suppress(Failed):
+        (LOGS / f"{step.name}-events.log").write_text(release.kubectl("get", "pods,pvc,jobs,events"))
+
+
+def play(trial: Trial, steps: list[Step]) -> bool:
+    """Runs the steps. A broken promise fails the test; a step that cannot finish also ends it."""
+    passed = True
+    for step in steps:
+        began, is_stuck = time.time(), False
+        try:
+            step.action(trial)
+            figures, problems = judge(trial, step, began)
+        except Skipped as reason:
+            print(f"SKIPPED {step.name}: {reason}", flush=True)
+            continue
+        except (Failed, OSError, subprocess.TimeoutExpired) as error:
+            figures, problems, is_stuck = "", [str(error)], not step.only_checks
+        print(f"{'FAILED' if problems else 'ok':7} {step.name:12} {time.time() - began:4.0f} s  {figures}", flush=True)
+        if problems:
+            print("".join(f"        {problem}\n" for problem in problems[:20]) + f"        logs: {LOGS}", flush=True)
+            save_events(trial.release, step)
+            passed = False
+        if is_stuck:
+            break
+    return passed
+
+
+def missing_prerequisite() -> str | None:
+    for program in ("kubectl", HELM):
+        if not shutil.which(program):
+            return f"{program} is not installed"
+    try:
+        run("kubectl", "get", "--raw=/readyz", "--request-timeout=10s")
+    except Failed:
+        return "kubectl reaches no cluster"
+    return None
+
+
+def main() -> int:
+    names = [step.name for step in STEPS]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("steps", nargs="*", help=f"some of {', '.join(names[1:])}; install always runs")
+    chosen = parser.parse_args().steps or names
+    if unknown := set(chosen) - set(names):
+        parser.error(f"no step {', '.join(unknown)}; the steps are {', '.join(names)}")
+    if reason := missing_prerequisite():
+        print(f"SKIPPED kubernetes-test: {reason}")
+        return 0
+    shutil.rmtree(LOGS, ignore_errors=True)
+    LOGS.mkdir(parents=True)
+    release = Release(f"althing-test-{secrets.token_hex(3)}")
+    print(f"namespace {release.namespace} of {run('kubectl', 'config', 'current-context').strip()}", flush=True)
+    release.kubectl("create", "namespace", release.namespace)
+    with ExitStack() as cleanup:
+        cleanup.callback(release.kubectl, "delete", "namespace", release.namespace, f"--timeout={DEADLINE_S}s")
+        cleanup.enter_context(release.follow_logs(LOGS))
+        trial = Trial(release, cleanup)
+        cleanup.callback(trial.stop_chat)
+        passed = play(trial, [step for step in STEPS if step.name in ("install", *chosen)])
+        if trial.prometheus is None:
+            print("SKIPPED alerts: no Prometheus: set PROMETHEUS")
+    return 0 if passed else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

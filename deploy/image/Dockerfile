@@ -8,7 +8,7 @@ USER 10001:10001
 # Folders that the user owns: volumes that are mounted there for the first time take this from the image.
 COPY --chown=10001:10001 rootfs/ /
 COPY althing /usr/bin/althing
-# For the requests of the server itself: to a bucket with uploaded files, and those of `althing check`.
+# For the requests of the server itself: to buckets with uploaded files or backups, and those of `althing check`.
 COPY ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 
 ENV ALTHING_CONFIG=/etc/althing/althing.toml PATH=/usr/bin

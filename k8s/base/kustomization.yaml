@@ -1,5 +1,5 @@
 # A cluster of three nodes. Needs the secrets `althing-tls` and `althing-cluster`: k8s/README.md says how to make
-# them. Set namespace, image and domains in an overlay.
+# them. Set namespace, image, domains and the components in an overlay.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 labels:

@@ -1,5 +1,5 @@
-# A StatefulSet without `replicas` begins with one pod. This raises it to three, and changes no other number except
-# two. It needs no metrics server for that, and leaves a StatefulSet with 0 pods alone.
+# A StatefulSet without `replicas` begins with one pod. This autoscaler raises one or two pods to three, and leaves
+# all other numbers alone, also 0. It needs no metrics server for that.
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:

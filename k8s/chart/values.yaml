@@ -6,6 +6,12 @@ extraDomains: []
 # For kind or minikube: the three pods may share a node and request little, and the Service needs no load balancer.
 singleNode: false
 
+# For a cluster whose pods have no IPv4 addresses.
+ipv6Only: false
+
+# The user and group of the pods. `null` leaves the choice to the platform, as OpenShift requires.
+userId: 10001
+
 # The number of pods of a new installation. Afterwards, use `kubectl scale` or `autoscaling`.
 initialPods: 3
 

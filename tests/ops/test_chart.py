@@ -211,8 +211,20 @@ def test_extra_configuration_arrives_with_its_types_and_restarts_the_pods(defaul
     assert repr(found["limits"]) == repr(extra["limits"]), "a whole number must not become a float"
     assert found["components"] == extra["components"]
     assert found["cluster"] == configuration(default)["cluster"] | {"balance": False}
-    before, after = (one["StatefulSet", NAME]["spec"]["template"]["metadata"] for one in (default, objects))
+    before, after = (one["StatefulSet", NAME]["spec"]["template"]["spec"]["volumes"][0] for one in (default, objects))
     assert before != after
+    old_map = default["ConfigMap", before["configMap"]["name"]]
+    assert old_map["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep", "old pods may restart"
+
+
+def test_numbers_stay_texts_and_the_platform_can_choose_the_user():
+    labels = {"enabled": True, "dashboardLabels": {"grafana_dashboard": 1}}
+    objects = render({"image": {"tag": 20270131}, "monitoring": labels, "userId": None, "ipv6Only": True})
+    pod = objects["StatefulSet", NAME]["spec"]["template"]["spec"]
+    assert pod["containers"][0]["image"] == "althing:20270131"
+    assert objects["ConfigMap", f"{NAME}-dashboard"]["metadata"]["labels"]["grafana_dashboard"] == "1"
+    assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(pod["securityContext"])
+    assert configuration(objects)["cluster"]["listen"] == "[::]:5275"
 
 
 def test_servers_and_jobs_reach_their_own_buckets(default, everything):

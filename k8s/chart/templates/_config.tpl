@@ -1,18 +1,19 @@
 {{/* The keys that the chart sets, as YAML. */}}
 {{- define "althing.settings" -}}
 {{- $name := include "althing.fullname" . -}}
+{{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6Only -}}
 node:
   data_dir: /var/lib/althing
 xmpp:
   domains: {{ prepend .Values.extraDomains (include "althing.domain" .) | uniq | toJson }}
 listen:
   web_tls: ["[::]:5281"]
-  http: 0.0.0.0:5280
+  http: "{{ $any }}:5280"
   {{- if .Values.ingress.enabled }}
   web: ["[::]:5282"]
   {{- end }}
   {{- if .Values.remoteAdmin }}
-  admin: ["0.0.0.0:5276"]
+  admin: ["{{ $any }}:5276"]
   {{- end }}
   {{- with .Values.proxyProtocol.trustedNetworks }}
   proxy_protocol: {{ toJson . }}
@@ -22,7 +23,7 @@ tls:
   key: /etc/althing/tls/tls.key
 cluster:
   enabled: true
-  listen: 0.0.0.0:5275
+  listen: "{{ $any }}:5275"
   initial:
     {{- range until 3 }}
     - {{ $name }}-{{ . }}={{ $name }}-{{ . }}.{{ $name }}-headless:5275

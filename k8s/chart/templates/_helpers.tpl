@@ -1,7 +1,23 @@
 {{/* 40 characters leave room for the suffixes of CronJobs and their pods. */}}
 {{- define "althing.fullname" -}}
 {{- $name := ternary .Release.Name (printf "%s-althing" .Release.Name) (contains "althing" .Release.Name) -}}
-{{- .Values.fullnameOverride | default $name | trunc 40 | trimSuffix "-" -}}
+{{- $name = .Values.fullnameOverride | default $name -}}
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$" $name) -}}
+{{- fail (printf "%q cannot name a Service: set fullnameOverride to at most 40 letters, digits and hyphens, with a letter first" $name) -}}
+{{- end -}}
+{{- $name -}}
+{{- end }}
+
+{{/* The name changes with the content, so a pod that restarts during a rollout keeps the configuration that it had. */}}
+{{- define "althing.configMap" -}}
+{{- printf "%s-config-%s" (include "althing.fullname" .) (include "althing.toml" . | sha256sum | trunc 10) -}}
+{{- end }}
+
+{{/* The labels of a map, with each value as a text: `--set` makes a number of 1. */}}
+{{- define "althing.textLabels" -}}
+{{- range $key, $value := . }}
+{{ $key }}: {{ toString $value | quote }}
+{{- end }}
 {{- end }}
 
 {{/* The labels of all pods of the release, also those of jobs. */}}

@@ -5,9 +5,11 @@ enableServiceLinks: false
 serviceAccountName: {{ include "althing.fullname" . }}
 securityContext:
   runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
+  {{- with .Values.userId }}
+  runAsUser: {{ int64 . }}
+  runAsGroup: {{ int64 . }}
+  fsGroup: {{ int64 . }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
@@ -19,7 +21,8 @@ securityContext:
 {{- end }}
 
 {{- define "althing.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag }}"
+{{- $tag := .Values.image.tag -}}
+image: "{{ .Values.image.repository }}:{{ ternary $tag (int64 $tag) (kindIs "string" $tag) }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -60,7 +63,7 @@ securityContext:
 {{- define "althing.volumes" -}}
 - name: config
   configMap:
-    name: {{ include "althing.fullname" . }}-config
+    name: {{ include "althing.configMap" . }}
 - name: tls
   secret:
     secretName: {{ include "althing.tlsSecret" . }}

@@ -5,7 +5,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ include "althing.fullname" . }}-backup
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
@@ -25,7 +25,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ include "althing.backupClaim" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
   annotations:
@@ -47,7 +47,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ include "althing.fullname" . }}-bind-{{ sha256sum $pod | trunc 8 }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
 spec:

@@ -8,9 +8,9 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- toYaml $operatorLabels | nindent 4 }}
+    {{- include "althing.textLabels" $operatorLabels | trim | nindent 4 }}
 spec:
   selector:
     matchLabels:
@@ -36,9 +36,9 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- toYaml $operatorLabels | nindent 4 }}
+    {{- include "althing.textLabels" $operatorLabels | trim | nindent 4 }}
 spec:
   {{- /* Each release has its own rules. They read only its series, so that no alert is reported twice. */}}
   {{- $scope := printf "job=%q, namespace=%q" $job .Release.Namespace }}
@@ -57,9 +57,9 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-dashboard
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- toYaml (merge (dict) (.Values.monitoring.dashboardLabels | default dict) $labels) | nindent 4 }}
+    {{- include "althing.textLabels" (merge (dict) (.Values.monitoring.dashboardLabels | default dict) $labels) | trim | nindent 4 }}
 data:
   {{ .Release.Namespace }}-{{ $name }}.json: {{ toJson $dashboard | quote }}
 {{- end }}

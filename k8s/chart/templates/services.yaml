@@ -4,7 +4,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "althing.fullname" . }}-headless
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
@@ -21,7 +21,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "althing.fullname" . }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
   {{- with .Values.service.annotations }}
@@ -34,6 +34,7 @@ spec:
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}
   {{- with .Values.service.loadBalancerSourceRanges }}
+  {{- if ne $type "LoadBalancer" }}{{ fail "service.loadBalancerSourceRanges needs service.type=LoadBalancer" }}{{ end }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
   ipFamilyPolicy: PreferDualStack

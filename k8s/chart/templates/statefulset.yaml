@@ -4,7 +4,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
@@ -29,7 +29,7 @@ spec:
         {{- include "althing.selectorLabels" . | nindent 8 }}
         app.kubernetes.io/part-of: althing
       annotations:
-        checksum/config: {{ include "althing.toml" . | sha256sum }}
+        kubectl.kubernetes.io/default-container: althing
         {{- if not .Values.monitoring.enabled }}
         prometheus.io/scrape: "true"
         prometheus.io/port: "5280"

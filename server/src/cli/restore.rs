@@ -1,7 +1,7 @@
 //! `althing restore`: restores a backup, either completely or not at all.
 
 use std::fs::{File, OpenOptions};
-use std::io::{BufReader, Read, Seek as _, Write};
+use std::io::{BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -10,6 +10,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use super::backup::bucket::Place;
 use super::backup::{Progress, counted, note, number, share};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
@@ -31,7 +32,7 @@ pub(super) struct RestoreArgs {
     no_files: bool,
     #[command(flatten)]
     format: Format,
-    /// The backup; "-": standard input
+    /// The backup; "-": standard input. s3://BUCKET/PREFIX/NAME: an object in a bucket; without NAME, the backups there are listed
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -47,13 +48,19 @@ struct Checked<'a> {
 
 /// Reads the whole file to check it before anything is changed, and then reads it again to restore it.
 pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
+    if let Some(place) = Place::open(&args.file)? {
+        return restore_from(place.open_backup().with_context(|| refused(&args.file))?, args);
+    }
     let file = if args.file.as_os_str() == "-" {
         from_input(args)
     } else {
         File::open(&args.file).map_err(Into::into)
     };
-    let mut file = file.with_context(|| refused(&args.file))?;
-    let (head, totals) = check(&file).with_context(|| refused(&args.file))?;
+    restore_from(file.with_context(|| refused(&args.file))?, args)
+}
+
+fn restore_from(mut file: impl Read + Seek, args: &RestoreArgs) -> anyhow::Result<()> {
+    let (head, totals) = check(&mut file).with_context(|| refused(&args.file))?;
     let file_name = args.file.display();
     let (domains, counts) = (head.domains.join(", "), counted(&totals));
     let text = format!("{file_name}: of {domains}, made at {} by {}; {counts}", head.made, head.node);
@@ -74,8 +81,13 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
 }
 
 /// Reads a backup to its end.
-fn check(file: &File) -> anyhow::Result<(Head, Totals)> {
-    let (size, mut progress) = (file.metadata()?.len(), Progress::default());
+fn check(file: &mut (impl Read + Seek)) -> anyhow::Result<(Head, Totals)> {
+    // A pipe has no size, but can be checked.
+    let size = file.seek(SeekFrom::End(0)).unwrap_or(0);
+    if size > 0 {
+        file.rewind()?;
+    }
+    let mut progress = Progress::default();
     let mut reader = Reader::open(BufReader::new(file))?;
     while reader.next_rows()?.is_some() || reader.next_piece()?.is_some() {
         progress.tell(|| format!("checking: {}", share(reader.totals().bytes, size)));
@@ -135,7 +147,12 @@ fn spool(
     }
 }
 
-async fn take_in(node: &mut AdminClient, file: File, all: Totals, args: &RestoreArgs) -> anyhow::Result<()> {
+async fn take_in(
+    node: &mut AdminClient,
+    file: impl Read,
+    all: Totals,
+    args: &RestoreArgs,
+) -> anyhow::Result<()> {
     let id = number()?;
     let (mut file, mut progress) = (Reader::open(BufReader::new(file))?, Progress::default());
     while !done(node, &Request::RestoreBegin { id, head: file.head().clone() }).await? {}

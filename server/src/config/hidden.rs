@@ -37,6 +37,12 @@ impl Hidden {
     }
 }
 
+impl From<String> for Hidden {
+    fn from(secret: String) -> Self {
+        Hidden(secret)
+    }
+}
+
 impl fmt::Debug for Hidden {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Hidden(..)")

@@ -26,6 +26,7 @@ pub mod published_presence;
 pub mod rate_limit;
 pub mod room_events;
 pub mod roster_pushes;
+pub mod s3;
 pub mod session;
 pub mod session_handle;
 pub mod shared_stanza;

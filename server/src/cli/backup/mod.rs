@@ -1,5 +1,7 @@
 //! `althing backup`: writes a copy of all data of a running server.
 
+pub(super) mod bucket;
+mod s3_client;
 mod target;
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
@@ -10,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use ring::rand::{SecureRandom, SystemRandom};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::{NodeDoor, OTHER_ANSWER};
 use crate::core::clock;
@@ -18,6 +21,7 @@ use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::{Answer, Request};
 use crate::node::backup::file::{FilePiece, Head, Totals, Writer};
 use crate::storage::{DiskFile, UploadList};
+use bucket::Place;
 use target::PartialFile;
 
 /// How often the progress is shown on a terminal, where one line is overwritten.
@@ -35,19 +39,23 @@ pub(super) struct BackupArgs {
     /// Replace FILE if it exists, when the new backup is complete
     #[arg(long, conflicts_with = "keep")]
     replace: bool,
-    /// FILE is a folder: write a file with the date in its name, then delete all but the last N of them
+    /// FILE is a folder or a bucket: write a file with the date in its name, then delete all but the last N of them
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
     /// Leave out the uploaded files
     #[arg(long)]
     no_files: bool,
-    /// Where the backup is written; only its owner may read it. "-": standard output
+    /// Where the backup is written; only its owner may read it. "-": standard output. s3://BUCKET/PREFIX: an object with the
+    /// date in its name, with the key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
 /// Writes its messages to standard error, because the backup may go to standard output.
 pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
+    if let Some(place) = Place::open(&args.file)? {
+        return actix_rt::System::new().block_on(backup_to_bucket(&place, args));
+    }
     let is_output = args.file.as_os_str() == "-";
     ensure!(
         !is_output || (!args.replace && args.keep.is_none()),
@@ -77,6 +85,33 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
         }
         Ok(())
     })
+}
+
+/// Writes a backup with a dated name below `place`.
+async fn backup_to_bucket(place: &Place, args: &BackupArgs) -> anyhow::Result<()> {
+    ensure!(
+        !args.replace,
+        "a backup in a bucket has the date in its name: use --keep 1 instead of --replace"
+    );
+    let mut node = args.door.connect().await?;
+    let mut upload = place.begin_backup().context(NOT_WRITTEN)?;
+    // The default action of these signals would leave the uploaded parts in the bucket.
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let copied = tokio::select! {
+        biased;
+        _ = interrupt.recv() => bail!("{NOT_WRITTEN}: interrupted"),
+        _ = terminate.recv() => bail!("{NOT_WRITTEN}: terminated"),
+        copied = copy(&mut node, &mut upload, args) => copied?,
+    };
+    let new = upload.finish().context(NOT_WRITTEN)?;
+    note(format_args!("written to {}", place.url(&new.key)));
+    copied.report(args)?;
+    match args.keep {
+        Some(keep) => place
+            .delete_old(&new, keep.get())
+            .context("the backup is complete, but older ones cannot be deleted"),
+        None => Ok(()),
+    }
 }
 
 /// A backup that was written to its end.

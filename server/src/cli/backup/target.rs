@@ -1,7 +1,7 @@
 //! Where a backup is written: a file that appears when it is complete, or a folder that keeps the last backups.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, BufReader, ErrorKind};
+use std::io::{self, BufReader, ErrorKind, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,19 +12,19 @@ use althing_cluster::durable::create_private;
 use althing_proto::time::Timestamp;
 
 use crate::core::clock;
-use crate::node::backup::file::Reader;
+use crate::node::backup::file::{BackupError, Reader};
 
 /// The form of the names in a folder: each `0` stands for a digit of the time in UTC.
 const DATED_NAME: &str = "althing-00000000T000000Z.backup";
 
 /// PURE: the name of a backup that begins at `now`.
-fn dated_name(now: Timestamp) -> String {
+pub(super) fn dated_name(now: Timestamp) -> String {
     let time = now.to_xep0082().replace(['-', ':'], "");
     format!("althing-{}Z.backup", time.split('.').next().unwrap_or_default())
 }
 
 /// PURE: whether [`dated_name`] makes such a name.
-fn is_dated(name: &str) -> bool {
+pub(super) fn is_dated(name: &str) -> bool {
     let fits = |(found, form): (u8, u8)| if form == b'0' { found.is_ascii_digit() } else { found == form };
     name.len() == DATED_NAME.len() && name.bytes().zip(DATED_NAME.bytes()).all(fits)
 }
@@ -45,7 +45,7 @@ pub(super) fn dated_path(folder: &Path) -> anyhow::Result<PathBuf> {
 
 /// The domains of a backup, and whether it has uploaded files. A backup takes the place only of those of its kind.
 #[derive(PartialEq, Eq)]
-struct Kind {
+pub(super) struct Kind {
     domains: Vec<String>,
     has_files: bool,
 }
@@ -53,10 +53,15 @@ struct Kind {
 impl Kind {
     /// `None` if the file is no backup that this release can read.
     fn of(path: &Path) -> Option<Kind> {
-        let reader = Reader::open(BufReader::new(File::open(path).ok()?)).ok()?;
+        Kind::read(BufReader::new(File::open(path).ok()?)).ok()
+    }
+
+    /// Reads the head of a backup.
+    pub(super) fn read(backup: impl Read) -> Result<Kind, BackupError> {
+        let reader = Reader::open(backup)?;
         let mut domains = reader.head().domains.clone();
         domains.sort_unstable();
-        Some(Kind { domains, has_files: reader.has_files() })
+        Ok(Kind { domains, has_files: reader.has_files() })
     }
 }
 

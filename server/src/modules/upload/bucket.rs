@@ -1,41 +1,28 @@
 //! Files in a bucket with the interface of Amazon S3. Clients upload and download them there, with URLs that the server has signed,
 //! so their bytes do not pass the server.
-//!
-//! The signatures are those of AWS Signature Version 4 in query parameters. Only few operations are needed, and ring has the
-//! hash functions already.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use http_body_util::{BodyExt as _, Limited};
 use hyper::header::RANGE;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, StatusCode};
-use percent_encoding::utf8_percent_encode;
-use ring::{digest, hmac};
-use tokio::time::timeout;
 use tracing::warn;
 
 use althing_proto::time::Timestamp;
 
-use super::slot::{ESCAPED, Slot};
+use super::slot::Slot;
 use super::{headers, media_type, slot};
 use crate::config::{Hidden, Upload as Settings};
 use crate::core::http_client::{HttpClient, HttpError, empty};
+use crate::core::s3::{self, Location, REQUEST_VALIDITY, Signed, Signer};
 use crate::storage::{Upload, UploadId};
 
 /// The validity of a URL for a download. It is used at once.
 const DOWNLOAD_VALIDITY: Duration = Duration::from_secs(300);
 
-/// The validity of a URL that the server uses itself. The clock of the bucket may be ahead.
-const REQUEST_VALIDITY: Duration = Duration::from_secs(300);
-
 /// The timeout for a request of the server to the bucket.
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Maximum size of the answer that describes an error.
-const MAX_ERROR_BYTES: usize = 16 * 1024;
 
 /// Why a request to the bucket has failed.
 #[derive(Debug, thiserror::Error)]
@@ -64,64 +51,11 @@ fn advice(code: &str) -> &'static str {
     }
 }
 
-/// PURE: the code in the XML that describes an error.
-fn error_code(body: &str) -> Option<&str> {
-    let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
-    (code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric())).then_some(code)
-}
-
-/// The URL of a bucket in the form in which clients send it (RFC 3986 §6.2.2, §6.2.3). The signature covers host and path, so it
-/// would not fit if a client changed anything.
-#[derive(Debug)]
-struct Location {
-    scheme: String,
-    /// In lower case, and with a port only if it is not the default.
-    host: String,
-    /// Empty, or with a slash at the beginning.
-    path: String,
-}
-
-impl Location {
-    /// PURE: normalizes a URL. `None` if it has no scheme.
-    fn parse(url: &str) -> Option<Self> {
-        let (scheme, rest) = url.split_once("://")?;
-        let mut parts = rest.trim_end_matches('/').split('/');
-        let authority = parts.next()?.to_ascii_lowercase();
-        let default_port = if scheme == "https" { 443 } else { 80 };
-        let host = match authority.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
-            Some((host, Ok(port))) if port == default_port => host.to_owned(),
-            Some((host, Ok(port))) => format!("{host}:{port}"),
-            _ => authority.trim_end_matches(':').to_owned(),
-        };
-        let mut segments = Vec::new();
-        for segment in parts {
-            match segment {
-                "." => {}
-                ".." => drop(segments.pop()),
-                _ => segments.push(format!("/{}", utf8_percent_encode(segment, ESCAPED))),
-            }
-        }
-        Some(Location { scheme: scheme.to_owned(), host, path: segments.concat() })
-    }
-}
-
 /// A bucket, and the key to it.
 #[derive(Debug)]
 pub(super) struct Bucket {
-    location: Location,
-    region: String,
-    key_id: String,
-    secret: Hidden,
+    signer: Signer,
     client: HttpClient,
-}
-
-/// What a signature covers besides the path.
-#[derive(Default)]
-struct Signed<'a> {
-    /// Headers that the client has to send like this, sorted by name.
-    headers: Vec<(&'a str, String)>,
-    /// Query parameters, sorted by name. They come after those of the signature.
-    query: Vec<(&'a str, String)>,
 }
 
 impl Bucket {
@@ -139,65 +73,14 @@ impl Bucket {
         let secret = secret.context("upload.bucket_secret_file: there is no secret")?;
         let location = Location::parse(url).context("upload.bucket_url is no URL")?;
         let client = HttpClient::new(None).context("the certificates of this system cannot be read")?;
-        if location.scheme == "https" && !client.has_authorities() {
+        if location.is_https() && !client.has_authorities() {
             warn!(
                 "this system has no certificate authorities, so files in the bucket cannot be deleted: install them, or \
                  set SSL_CERT_FILE"
             );
         }
-        Ok(Some(Bucket {
-            location,
-            region: settings.bucket_region.clone(),
-            key_id: key_id.clone(),
-            secret,
-            client,
-        }))
-    }
-
-    /// A URL with which everybody can do `method` with the object `key`.
-    fn sign(
-        &self,
-        method: &Method,
-        key: &str,
-        signed: &Signed<'_>,
-        now: Timestamp,
-        valid: Duration,
-    ) -> String {
-        let Location { scheme, host, path } = &self.location;
-        let (host, path) = (host.as_str(), format!("{path}/{key}"));
-        let time: String =
-            now.to_xep0082().chars().take(19).filter(|c| !"-:".contains(*c)).collect::<String>() + "Z";
-        let day = &time[..8];
-        let scope = format!("{day}/{}/s3/aws4_request", self.region);
-        let names: Vec<&str> = signed.headers.iter().map(|(name, _)| *name).chain(["host"]).collect();
-        let own = [
-            ("X-Amz-Algorithm", "AWS4-HMAC-SHA256".to_owned()),
-            ("X-Amz-Credential", format!("{}/{scope}", self.key_id)),
-            ("X-Amz-Date", time.clone()),
-            ("X-Amz-Expires", valid.as_secs().to_string()),
-            ("X-Amz-SignedHeaders", names.join(";")),
-        ];
-        let parameters = own.iter().chain(&signed.query);
-        let query: Vec<String> = parameters
-            .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, ESCAPED)))
-            .collect();
-        let query = query.join("&");
-        let mut headers = String::new();
-        for (name, value) in
-            signed.headers.iter().map(|(name, value)| (*name, value.as_str())).chain([("host", host)])
-        {
-            // Writing to a string cannot fail.
-            let _ = writeln!(headers, "{name}:{}", value.trim());
-        }
-        let request = format!("{method}\n{path}\n{query}\n{headers}\n{}\nUNSIGNED-PAYLOAD", names.join(";"));
-        let hash = hex(digest::digest(&digest::SHA256, request.as_bytes()).as_ref());
-        let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
-        let first = format!("AWS4{}", self.secret.expose()).into_bytes();
-        let steps = [day, &self.region, "s3", "aws4_request", &text];
-        let signature = steps.iter().fold(first, |key, step| {
-            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), step.as_bytes()).as_ref().to_vec()
-        });
-        format!("{scheme}://{host}{path}?{query}&X-Amz-Signature={}", hex(&signature))
+        let (region, key_id) = (settings.bucket_region.clone(), key_id.clone());
+        Ok(Some(Bucket { signer: Signer { location, region, key_id, secret, session_token: None }, client }))
     }
 
     /// The URL for the upload of a file of exactly its size. The type is not signed, because HTTP libraries change its spelling
@@ -205,7 +88,7 @@ impl Bucket {
     pub(super) fn upload_url(&self, slot: &Slot, now: Timestamp) -> String {
         let headers = vec![("content-length", slot.size.to_string())];
         let signed = Signed { headers, query: Vec::new() };
-        self.sign(&Method::PUT, &slot::id_text(&slot.id), &signed, now, slot.valid_until.since(now))
+        self.signer.sign(&Method::PUT, &slot::id_text(&slot.id), &signed, now, slot.valid_until.since(now))
     }
 
     /// The URL for the download of a file.
@@ -223,7 +106,7 @@ impl Bucket {
         let signed = Signed { headers: Vec::new(), query };
         // §5.3: a file is not available after it has expired. A bucket refuses a validity of 0.
         let valid = file.expires.map_or(DOWNLOAD_VALIDITY, |expires| expires.since(now));
-        self.sign(
+        self.signer.sign(
             method,
             &slot::id_text(id),
             &signed,
@@ -237,7 +120,8 @@ impl Bucket {
     /// # Errors
     /// The bucket does not answer or refuses the request.
     pub(super) async fn delete(&self, id: UploadId, now: Timestamp) -> Result<(), BucketError> {
-        let url = self.sign(&Method::DELETE, &slot::id_text(&id), &Signed::default(), now, REQUEST_VALIDITY);
+        let url =
+            self.signer.sign(&Method::DELETE, &slot::id_text(&id), &Signed::default(), now, REQUEST_VALIDITY);
         self.send(Request::delete(url)).await.map(|_existed| ())
     }
 
@@ -247,7 +131,8 @@ impl Bucket {
     /// The bucket does not answer or refuses the request.
     pub(super) async fn exists(&self, id: UploadId, now: Timestamp) -> Result<bool, BucketError> {
         // The answer to `HEAD` has no body, so it would not say whether the file or the bucket is missing.
-        let url = self.sign(&Method::GET, &slot::id_text(&id), &Signed::default(), now, REQUEST_VALIDITY);
+        let url =
+            self.signer.sign(&Method::GET, &slot::id_text(&id), &Signed::default(), now, REQUEST_VALIDITY);
         self.send(Request::get(url).header(RANGE, "bytes=0-0")).await
     }
 
@@ -259,19 +144,11 @@ impl Bucket {
         if status.is_success() {
             return Ok(true);
         }
-        let body = timeout(TIMEOUT, Limited::new(answer.into_body(), MAX_ERROR_BYTES).collect()).await;
-        // An error whose description cannot be read is reported by its status.
-        let body =
-            body.map_err(|_| HttpError::Timeout(TIMEOUT))?.map(|body| body.to_bytes()).unwrap_or_default();
-        match error_code(&String::from_utf8_lossy(&body)).unwrap_or_default() {
+        match s3::error_code_of(answer, TIMEOUT).await?.as_str() {
             "NoSuchKey" if status == StatusCode::NOT_FOUND => Ok(false),
             code => Err(BucketError::Refused { status, code: code.to_owned() }),
         }
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -298,7 +175,13 @@ pub(super) mod tests {
     fn the_signature_is_that_of_the_documentation() {
         let bucket = bucket("https://examplebucket.s3.amazonaws.com/");
         let now = Timestamp::from_xep0082("2013-05-24T00:00:00Z").unwrap();
-        let url = bucket.sign(&Method::GET, "test.txt", &Signed::default(), now, Duration::from_secs(86_400));
+        let url = bucket.signer.sign(
+            &Method::GET,
+            "test.txt",
+            &Signed::default(),
+            now,
+            Duration::from_secs(86_400),
+        );
         assert_eq!(
             url,
             "https://examplebucket.s3.amazonaws.com/test.txt?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=\
@@ -310,8 +193,9 @@ pub(super) mod tests {
 
     #[test]
     fn the_url_is_signed_as_clients_send_it() {
-        let signed =
-            |url| bucket(url).sign(&Method::PUT, "a", &Signed::default(), Timestamp::from_millis(0), TIMEOUT);
+        let signed = |url| {
+            bucket(url).signer.sign(&Method::PUT, "a", &Signed::default(), Timestamp::from_millis(0), TIMEOUT)
+        };
         for (configured, sent) in [
             ("https://S3.Example:443/Files/", "https://s3.example/Files"),
             ("http://s3.example:80", "http://s3.example"),
@@ -330,7 +214,8 @@ pub(super) mod tests {
     #[test]
     fn a_bucket_can_be_a_part_of_the_path() {
         let bucket = bucket("https://minio.example:9000/files");
-        let url = bucket.sign(&Method::GET, "a", &Signed::default(), Timestamp::from_millis(0), TIMEOUT);
+        let url =
+            bucket.signer.sign(&Method::GET, "a", &Signed::default(), Timestamp::from_millis(0), TIMEOUT);
         assert!(url.starts_with("https://minio.example:9000/files/a?X-Amz-Algorithm="), "{url}");
         assert!(!format!("{bucket:?}").contains("EXAMPLEKEY"));
     }

@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "the whole file is a test")]
 
+mod proxy_protocol;
+
 use std::time::Duration;
 
 use althing_proto::ns;

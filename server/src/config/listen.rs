@@ -1,6 +1,6 @@
 //! Sections `[listen]`, `[tls]` and `[http]`: listeners, the certificate for clients, and HTTP connections.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use super::section::{section, words};
@@ -24,12 +24,24 @@ section! {
         /// The same without TLS, on loopback addresses or behind a proxy of `web.trusted_proxies` that terminates TLS. May
         /// be empty.
         web: Vec<SocketAddr> = Vec::new();
+        /// Addresses or networks (`10.0.0.0/8`) of load balancers that use the PROXY protocol, version 1 or 2. Their
+        /// connections to `c2s`, `c2s_tls`, `web` and `web_tls` must begin with its header, which has the client's address.
+        /// Everybody in these networks can claim any address.
+        proxy_protocol: Vec<String> = Vec::new();
         /// Metrics and health checks over HTTP, without TLS and without a login. Everybody who can reach the address can
         /// read them, so use a loopback address, or an address inside your network if Prometheus runs on another machine.
         http: SocketAddr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 5280)), example "\"127.0.0.1:5280\"";
         /// Administration from other machines, for commands with `--server`; usually port 5276. It needs a cluster: both
         /// sides use TLS with certificates of `cluster.ca`. Keep it inside your network. May be empty.
         admin: Vec<SocketAddr> = Vec::new();
+    }
+}
+
+impl Listen {
+    /// Whether connections from `peer` begin with a header of the PROXY protocol.
+    #[must_use]
+    pub fn expects_proxy_header(&self, peer: IpAddr) -> bool {
+        super::network::contains(&self.proxy_protocol, peer)
     }
 }
 

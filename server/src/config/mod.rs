@@ -15,6 +15,7 @@ mod limits;
 mod listen;
 mod log_filter;
 mod messages;
+mod network;
 mod node;
 mod pubsub;
 pub mod reference;

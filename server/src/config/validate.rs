@@ -56,6 +56,7 @@ impl Config {
         self.check_tls(&mut found);
         self.check_auth(&mut found);
         self.check_web(&mut found);
+        super::network::check("listen.proxy_protocol", &self.listen.proxy_protocol, &mut found);
         self.check_upload(&mut found);
         self.check_limits(&mut found);
         self.check_cluster(&mut found);

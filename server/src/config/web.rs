@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use super::Config;
 use super::section::section;
 use super::validate::{Finding, finding};
+use super::{Config, network};
 
 section! {
     /// Service for web clients at `listen.web` and `listen.web_tls`: WebSocket streams (RFC 7395) at `/xmpp-websocket`, and
@@ -27,38 +27,7 @@ impl Web {
     /// Whether `peer` is one of the proxies that are believed.
     #[must_use]
     pub fn trusts(&self, peer: IpAddr) -> bool {
-        let peer = peer.to_canonical();
-        self.trusted_proxies.iter().filter_map(|text| Network::parse(text)).any(|network| network.has(peer))
-    }
-}
-
-/// Addresses that begin with the same bits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Network {
-    address: IpAddr,
-    prefix: u8,
-}
-
-impl Network {
-    /// `192.0.2.1`, `10.0.0.0/8`, `2001:db8::/32`.
-    fn parse(text: &str) -> Option<Network> {
-        let (address, prefix) = match text.split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix.parse().ok()?)),
-            None => (text, None),
-        };
-        let address: IpAddr = address.parse().ok()?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.unwrap_or(most);
-        (prefix <= most).then_some(Network { address, prefix })
-    }
-
-    fn has(self, other: IpAddr) -> bool {
-        let differing = match (self.address, other) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => (u32::from(own) ^ u32::from(other)).leading_zeros(),
-            (IpAddr::V6(own), IpAddr::V6(other)) => (u128::from(own) ^ u128::from(other)).leading_zeros(),
-            _ => return false,
-        };
-        differing >= u32::from(self.prefix)
+        network::contains(&self.trusted_proxies, peer)
     }
 }
 
@@ -83,13 +52,7 @@ impl Config {
             // XEP-0156 §2.2: clients may use no other.
             found.push(finding("web.websocket_url", format!("\"{url}\" is none"), "a URL with wss://"));
         }
-        for proxy in web.trusted_proxies.iter().filter(|proxy| Network::parse(proxy).is_none()) {
-            found.push(finding(
-                "web.trusted_proxies",
-                format!("\"{proxy}\" is no address"),
-                "IP addresses, or networks such as 10.0.0.0/8",
-            ));
-        }
+        network::check("web.trusted_proxies", &web.trusted_proxies, found);
         if web.trusted_proxies.is_empty() {
             for address in self.listen.web.iter().filter(|address| !address.ip().is_loopback()) {
                 found.push(finding(
@@ -127,7 +90,7 @@ mod tests {
         assert!(!web(&[]).trusts("127.0.0.1".parse().unwrap()));
         assert!(web(&["0.0.0.0/0"]).trusts("127.0.0.1".parse().unwrap()));
         for bad in ["10.0.0.0/33", "x", "10.0.0.0/", "2001:db8::/129"] {
-            assert_eq!(Network::parse(bad), None);
+            assert_eq!(network::Network::parse(bad), None);
         }
     }
 

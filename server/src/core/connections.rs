@@ -35,13 +35,21 @@ impl Connections {
         most: usize,
         most_by_address: usize,
     ) -> Result<Admitted, Rejection> {
+        let mut admitted = self.admit_without_address(most)?;
+        admitted.count_for(peer, most_by_address)?;
+        Ok(admitted)
+    }
+
+    /// Counts a new connection in the total only. [`Admitted::count_for`] follows when the client's address is known.
+    ///
+    /// # Errors
+    /// The limit is reached.
+    pub fn admit_without_address(self: &Arc<Self>, most: usize) -> Result<Admitted, Rejection> {
         if self.total.fetch_add(1, Ordering::Relaxed) >= most {
             self.total.fetch_sub(1, Ordering::Relaxed);
             return Err(Rejection::Limit);
         }
-        let total = Total(Arc::clone(self));
-        let by_address = self.admit_address(peer, most_by_address)?;
-        Ok(Admitted { _total: total, _by_address: by_address })
+        Ok(Admitted { total: Total(Arc::clone(self)), _by_address: None })
     }
 
     /// Counts a connection for its address only. Used for clients behind a proxy, whose connection is already in the total.
@@ -66,8 +74,19 @@ impl Connections {
 /// A counted connection. Dropping it reduces the counts.
 #[derive(Debug)]
 pub struct Admitted {
-    _total: Total,
-    _by_address: ByAddress,
+    total: Total,
+    _by_address: Option<ByAddress>,
+}
+
+impl Admitted {
+    /// Counts the connection for the address of its client.
+    ///
+    /// # Errors
+    /// The limit is reached.
+    pub fn count_for(&mut self, peer: IpAddr, most: usize) -> Result<(), Rejection> {
+        self._by_address = Some(self.total.0.admit_address(peer, most)?);
+        Ok(())
+    }
 }
 
 #[derive(Debug)]

@@ -60,6 +60,8 @@ labels! {
         Limit = "limit",
         /// `limits.connections_per_ip` was reached.
         PerIpLimit = "per_ip_limit",
+        /// A connection from a network of `listen.proxy_protocol` did not begin with a valid header in time.
+        ProxyHeader = "proxy_header",
     }
     /// The result of storing a message.
     pub StoreResult {

@@ -87,7 +87,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_connections_rejected_total",
         &["reason"],
-        "Connections that were closed immediately, because a limit was reached.",
+        "Connections that were closed immediately, because a limit was reached or a PROXY header was missing.",
     ),
     counter("althing_web_requests_total", &["answer"], "Requests to `listen.web` and `listen.web_tls`."),
     counter("althing_file_requests_total", &["answer"], "HTTP requests for uploaded files (XEP-0363)."),

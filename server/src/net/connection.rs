@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -50,10 +50,11 @@ use crate::{auth, modules, routing};
 /// Timeout if the state machine has set no timer. It is longer than any login.
 const NEVER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Serves one accepted connection of a client to its end.
-pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Listener) {
+/// Serves one accepted connection of a client to its end. Behind a load balancer, `source` is not the peer of the socket.
+pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) {
+    let peer = source.ip();
     debug!(%peer, listener = listener.name(), "connection accepted");
-    if let Err(error) = Connection::run(node, tcp, peer, listener).await {
+    if let Err(error) = Connection::run(node, tcp, source, listener).await {
         debug!(%peer, %error, "connection lost");
     }
 }
@@ -82,14 +83,19 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Listener) -> io::Result<()> {
+    async fn run(
+        node: Arc<NodeContext>,
+        tcp: TcpStream,
+        source: SocketAddr,
+        listener: Listener,
+    ) -> io::Result<()> {
         let (mut began, mut opened) = (Instant::now(), node.now());
         let config = Arc::clone(&node.config());
         let limits = &config.limits;
         prepare(&tcp, Duration::from_secs(limits.tcp_keepalive_s))?;
         let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
         let patience = Duration::from_secs(limits.login_timeout_s);
-        let mut port = tcp.peer_addr().ok().map(|address| address.port());
+        let mut port = Some(source.port());
         let (mut socket, tls) = match listener {
             Listener::C2s | Listener::Web | Listener::Component => (Socket::Plain(tcp), None),
             Listener::C2sTls | Listener::WebTls | Listener::ComponentTls => {
@@ -98,7 +104,7 @@ impl Connection {
                 (Socket::Tls(stream), Some(info))
             }
         };
-        let (mut peer, mut first, mut by_address) = (peer, Vec::new(), None);
+        let (mut peer, mut first, mut by_address) = (source.ip(), Vec::new(), None);
         let transport = match (listener, tls) {
             (Listener::Web | Listener::WebTls, tls) => {
                 let accepted = Accepted {

@@ -12,7 +12,8 @@ use tracing::warn;
 
 use althing_cluster::descriptors::Connection;
 
-use super::{component, connection};
+use super::{component, connection, proxy_protocol};
+use crate::config::Config;
 use crate::core::connections::Admitted;
 use crate::core::context::NodeContext;
 use crate::core::throttle::BurstThrottle;
@@ -79,9 +80,9 @@ pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listene
             Ok((tcp, peer)) => {
                 is_failing = false;
                 // On a socket for both protocols, an IPv4 client has a mapped IPv6 address.
-                let peer = peer.ip().to_canonical();
+                let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 let admitted = match Connection::Client.admits(&tcp) {
-                    true => admit(&node, peer, kind),
+                    true => admit(&node, peer.ip(), kind),
                     false => Err(Rejection::Limit),
                 };
                 match admitted {
@@ -104,20 +105,39 @@ pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listene
     }
 }
 
-/// Checks a connection against the limits of its listener, and counts it.
-fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, Rejection> {
+/// Whether a connection begins with a header of the PROXY protocol.
+fn has_proxy_header(config: &Config, peer: IpAddr, kind: Listener) -> bool {
     match kind {
         Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls => {
-            let config = node.config();
-            let limits = &config.limits;
-            // The address of a proxy says nothing about its clients. They are counted as soon as the proxy has sent their
-            // addresses.
-            let proxy = kind == Listener::Web && config.web.trusts(peer);
-            let most_by_address = if proxy { usize::MAX } else { limits.connections_per_ip };
-            node.connections.admit(peer, limits.connections, most_by_address)
+            config.listen.expects_proxy_header(peer)
+        }
+        Listener::Component | Listener::ComponentTls => false,
+    }
+}
+
+/// The maximum number of connections from `peer` to the ports for clients.
+fn most_by_address(config: &Config, peer: IpAddr, kind: Listener) -> usize {
+    // The address of an HTTP proxy says nothing about its clients. They are counted as soon as the proxy has sent their
+    // addresses.
+    if kind == Listener::Web && config.web.trusts(peer) {
+        usize::MAX
+    } else {
+        config.limits.connections_per_ip
+    }
+}
+
+/// Checks a connection against the limits of its listener, and counts it.
+fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, Rejection> {
+    let config = node.config();
+    if has_proxy_header(&config, peer, kind) {
+        return node.connections.admit_without_address(config.limits.connections);
+    }
+    match kind {
+        Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls => {
+            node.connections.admit(peer, config.limits.connections, most_by_address(&config, peer, kind))
         }
         Listener::Component | Listener::ComponentTls => {
-            let most = node.config().components.connections;
+            let most = config.components.connections;
             node.components().connections.admit(peer, most, most)
         }
     }
@@ -128,7 +148,23 @@ struct ConnectionGuard {
     node: Arc<NodeContext>,
     kind: Listener,
     _by_arbiter: CountGuard,
-    _admitted: Admitted,
+    admitted: Admitted,
+}
+
+impl ConnectionGuard {
+    /// Returns the address of the client. Behind a load balancer, this reads it from the PROXY header and counts the connection
+    /// for it. `None` if the connection is to be closed.
+    async fn identify(&mut self, tcp: &mut TcpStream, peer: SocketAddr) -> Option<SocketAddr> {
+        if !has_proxy_header(&self.node.config(), peer.ip(), self.kind) {
+            return Some(peer);
+        }
+        // Boxed, so that it uses no memory afterwards.
+        let client = Box::pin(proxy_protocol::client(&self.node, tcp, peer, self.kind)).await?;
+        let most = most_by_address(&self.node.config(), client.ip(), self.kind);
+        let counted = self.admitted.count_for(client.ip(), most);
+        counted.map_err(|rejection| self.node.metrics.connection_rejected(rejection)).ok()?;
+        Some(client)
+    }
 }
 
 impl Drop for ConnectionGuard {
@@ -141,7 +177,7 @@ impl Drop for ConnectionGuard {
 fn hand_over(
     node: &Arc<NodeContext>,
     (tcp, place): (TcpStream, Option<OwnedSemaphorePermit>),
-    peer: IpAddr,
+    peer: SocketAddr,
     admitted: Admitted,
     kind: Listener,
     workers: &Workers,
@@ -149,8 +185,7 @@ fn hand_over(
     let Some(worker) = workers.least_loaded() else { return };
     let (by_arbiter, on_its_way) = (CountGuard::of(&worker.carried), CountGuard::of(&worker.on_their_way));
     node.metrics.connection_opened(kind);
-    let carried =
-        ConnectionGuard { node: Arc::clone(node), kind, _by_arbiter: by_arbiter, _admitted: admitted };
+    let mut carried = ConnectionGuard { node: Arc::clone(node), kind, _by_arbiter: by_arbiter, admitted };
     let tcp = match tcp.into_std() {
         Ok(tcp) => tcp,
         Err(error) => return warn!(%error, "connection not handed over"),
@@ -162,10 +197,11 @@ fn hand_over(
             // connections.
             drop(on_its_way);
             drop(place);
-            let tcp = match TcpStream::from_std(tcp) {
+            let mut tcp = match TcpStream::from_std(tcp) {
                 Ok(tcp) => tcp,
                 Err(error) => return warn!(%error, "connection not served"),
             };
+            let Some(peer) = carried.identify(&mut tcp, peer).await else { return };
             let node = Arc::clone(&carried.node);
             // Boxed, so that it uses no memory before its turn.
             match kind {
@@ -173,7 +209,7 @@ fn hand_over(
                     Box::pin(connection::serve(node, tcp, peer, kind)).await;
                 }
                 Listener::Component | Listener::ComponentTls => {
-                    Box::pin(component::serve(node, tcp, peer, kind)).await;
+                    Box::pin(component::serve(node, tcp, peer.ip(), kind)).await;
                 }
             }
             drop(carried);

@@ -5,6 +5,7 @@ pub mod component;
 pub mod connection;
 pub mod listener;
 pub mod login;
+mod proxy_protocol;
 pub mod resume;
 pub mod tls;
 pub(crate) mod trust;

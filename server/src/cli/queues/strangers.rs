@@ -6,6 +6,7 @@ use super::{Queue, queue};
 pub(crate) const STRANGERS: &[Queue] = &[
     queue("open connections", "`limits.connections`; `limits.connections_per_ip`, except for loopback addresses; the limit of open files, minus a reserve for the server itself (`cluster/src/descriptors.rs`)", "The new connection is closed immediately, without a stream error.", "`althing_connections_rejected_total`"),
     queue("connections that the server has not accepted yet", "`BACKLOG` 1,024 in `server/src/net/listener.rs`", "The kernel drops further connection attempts, and the clients repeat them.", "none"),
+    queue("header of the PROXY protocol", "4 KiB, in `server/src/net/proxy_protocol.rs`; `limits.login_timeout_s`", "The connection is closed.", "`althing_connections_rejected_total`"),
     queue("header of an HTTP request from a client", "8 KiB and 64 fields, in `server/src/net/web.rs`; `limits.login_timeout_s`", "The request is answered with status 431. If the time is over, the connection is closed.", "`althing_web_requests_total`"),
     queue("requests on one HTTP/2 connection; bytes that it buffers", "32 at the same time; 256 KiB received, in `server/src/net/web.rs`", "The client may send no more until the server has answered or processed the others.", "none"),
     queue("a WebSocket message and its frames", "the size of one element, see the rows below; 1,024 frames, in `proto/src/stream/frames.rs`", "The stream ends with `policy-violation` as soon as the header of a frame announces too many bytes.", "`althing_stream_errors_total`"),

@@ -1,0 +1,52 @@
+//! Lists of IP addresses and networks in the configuration.
+
+use std::net::IpAddr;
+
+use super::validate::{Finding, finding};
+
+/// Whether `peer` is in one of `networks`.
+pub(super) fn contains(networks: &[String], peer: IpAddr) -> bool {
+    let peer = peer.to_canonical();
+    networks.iter().filter_map(|text| Network::parse(text)).any(|network| network.has(peer))
+}
+
+/// Reports the entries of the list `key` that are neither an address nor a network.
+pub(super) fn check(key: &'static str, networks: &[String], found: &mut Vec<Finding>) {
+    for text in networks.iter().filter(|text| Network::parse(text).is_none()) {
+        found.push(finding(
+            key,
+            format!("\"{text}\" is no address"),
+            "IP addresses, or networks such as 10.0.0.0/8",
+        ));
+    }
+}
+
+/// Addresses that begin with the same bits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Network {
+    address: IpAddr,
+    prefix: u8,
+}
+
+impl Network {
+    /// `192.0.2.1`, `10.0.0.0/8`, `2001:db8::/32`.
+    pub(super) fn parse(text: &str) -> Option<Network> {
+        let (address, prefix) = match text.split_once('/') {
+            Some((address, prefix)) => (address, Some(prefix.parse().ok()?)),
+            None => (text, None),
+        };
+        let address: IpAddr = address.parse().ok()?;
+        let most = if address.is_ipv4() { 32 } else { 128 };
+        let prefix = prefix.unwrap_or(most);
+        (prefix <= most).then_some(Network { address, prefix })
+    }
+
+    fn has(self, other: IpAddr) -> bool {
+        let differing = match (self.address, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => (u32::from(own) ^ u32::from(other)).leading_zeros(),
+            (IpAddr::V6(own), IpAddr::V6(other)) => (u128::from(own) ^ u128::from(other)).leading_zeros(),
+            _ => return false,
+        };
+        differing >= u32::from(self.prefix)
+    }
+}

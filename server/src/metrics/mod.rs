@@ -94,6 +94,7 @@ pub struct NodeMetrics {
     storage_free: IntGauge,
     storage_full: IntGauge,
     storage_errors: IntCounter,
+    storage_unavailable: IntCounter,
     storage_duration: Vec<Histogram>,
 }
 
@@ -178,6 +179,7 @@ impl NodeMetrics {
             storage_free: make.gauge("althing_storage_free_bytes")?,
             storage_full: make.gauge("althing_storage_full")?,
             storage_errors: make.counter("althing_storage_errors_total")?,
+            storage_unavailable: make.counter("althing_storage_unavailable_total")?,
             storage_duration: make.histograms::<StoreOp>("althing_storage_duration_seconds")?,
             logins: make.logins()?,
             stanza_errors: make.by_label("althing_stanza_errors_total")?,

@@ -36,6 +36,10 @@ impl Meter for NodeMetrics {
     fn failed(&self) {
         self.storage_errors.inc();
     }
+
+    fn record_unavailable(&self) {
+        self.storage_unavailable.inc();
+    }
 }
 
 #[cfg(test)]
@@ -57,8 +61,8 @@ mod tests {
     #[actix_rt::test]
     async fn reads_writes_and_failures_are_counted_apart() {
         let registry = Registry::new();
-        let metrics = NodeMetrics::register(&registry, "node-0").unwrap();
-        let storage = Storage::memory().metered(Arc::new(metrics));
+        let metrics = Arc::new(NodeMetrics::register(&registry, "node-0").unwrap());
+        let storage = Storage::memory().metered(Arc::clone(&metrics) as Arc<_>);
         let user = BareJid::new("a@b").unwrap();
         assert_eq!(storage.ask(GetAccount { user: user.clone() }).await, Ok(None));
         let refused = storage
@@ -75,6 +79,9 @@ mod tests {
         assert!(shows(&registry, "althing_storage_errors_total 0"), "the caller was wrong, not the store");
         storage.close().await.unwrap();
         assert_eq!(storage.ask(GetAccount { user: user.clone() }).await, Err(StorageError::Closed));
+        assert!(shows(&registry, "althing_storage_unavailable_total 1"));
+        assert!(shows(&registry, "althing_storage_errors_total 0"), "a node that stops has no failure");
+        metrics.failed();
         assert!(shows(&registry, "althing_storage_errors_total 1"));
     }
 }

@@ -293,6 +293,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Reads and writes of the store that failed, because of the disk, damaged data or a full queue.",
     ),
+    counter(
+        "althing_storage_unavailable_total",
+        &[],
+        "Reads and writes of the store that got no result, because the cluster did not answer or this node was stopping.",
+    ),
     histogram(
         "althing_storage_duration_seconds",
         DISK,

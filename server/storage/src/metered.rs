@@ -20,6 +20,10 @@ pub trait Meter: Send + Sync {
 
     /// An operation failed because of the store, not because of the request.
     fn failed(&self);
+
+    /// An operation got no result, because the store was closed or its Raft group did not answer. This is normal while a node
+    /// starts or stops.
+    fn record_unavailable(&self);
 }
 
 /// Waits for the answer of the store, and reports it to `meter`.
@@ -32,29 +36,65 @@ pub(crate) async fn measure<T>(
     let began = Instant::now();
     let answer = answer.await;
     meter.record_duration(work, began.elapsed().as_secs_f64());
-    if answer.as_ref().is_err_and(is_failure) {
-        meter.failed();
+    if let Err(error) = &answer {
+        record_error(meter, error);
     }
     answer
 }
 
-/// Whether the error is a failure of the store, not of the request.
-fn is_failure(error: &StorageError) -> bool {
+/// Reports the error to `meter`, unless the request caused it.
+fn record_error(meter: &dyn Meter, error: &StorageError) {
     match error {
-        StorageError::TooLarge { .. } | StorageError::Full { .. } | StorageError::UnknownUser { .. } => false,
+        StorageError::TooLarge { .. } | StorageError::Full { .. } | StorageError::UnknownUser { .. } => {}
         // The metric for free space reports these.
-        StorageError::NoRoom { .. } | StorageError::NoRoomInGroup => false,
+        StorageError::NoRoom { .. } | StorageError::NoRoomInGroup => {}
         StorageError::Io { .. }
         | StorageError::Corrupt { .. }
         | StorageError::UnreadableXml
         | StorageError::Busy
-        | StorageError::Closed
         | StorageError::WrongVersion { .. }
         | StorageError::LaterRelease { .. }
         | StorageError::Locked { .. }
-        | StorageError::OtherEngine { .. }
-        | StorageError::Unavailable { .. }
-        | StorageError::Unknown => true,
-        StorageError::Restoring | StorageError::Backup { .. } => false,
+        | StorageError::OtherEngine { .. } => meter.failed(),
+        StorageError::Closed | StorageError::Unavailable { .. } | StorageError::Unknown => {
+            meter.record_unavailable();
+        }
+        StorageError::Restoring | StorageError::Backup { .. } => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Counts {
+        failed: AtomicUsize,
+        unavailable: AtomicUsize,
+    }
+
+    impl Meter for Counts {
+        fn record_duration(&self, _: Work, _: f64) {}
+
+        fn failed(&self) {
+            self.failed.fetch_add(1, Ordering::Relaxed);
+        }
+
+        fn record_unavailable(&self) {
+            self.unavailable.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn a_cluster_without_a_leader_is_no_failure_of_the_disk() {
+        let counts = Counts::default();
+        record_error(&counts, &StorageError::Unavailable { why: "no leader".to_owned() });
+        record_error(&counts, &StorageError::Unknown);
+        assert_eq!(counts.failed.load(Ordering::Relaxed), 0);
+        record_error(&counts, &StorageError::Io { path: "store".into(), what: "read", error: String::new() });
+        assert_eq!(counts.failed.load(Ordering::Relaxed), 1);
+        assert_eq!(counts.unavailable.load(Ordering::Relaxed), 2);
     }
 }

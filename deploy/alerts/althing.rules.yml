@@ -1,243 +1,295 @@
-# Recording and alerting rules for Prometheus. What each alert means and what to do: README.md beside this file, one
-# section an alert. Tests: althing.test.yml; `make ops` runs them.
+# Recording and alerting rules for Prometheus. README.md explains each alert, and althing.test.yml tests it.
 #
-# The scrape job's name must contain `althing`. Outside of Kubernetes there is no label `namespace`; the rules work
-# without it.
+# The labels `job` and `namespace` identify a cluster. The job can have any name, and `namespace` can be missing.
+# Each selector contains job!="", which the chart replaces with the job of its release.
 groups:
   - name: althing.recording
-    interval: 30s
     rules:
-      - record: job:althing_sessions:sum
-        expr: sum by (job, namespace) (althing_sessions)
-      # Every node knows the voters of `routes`: the value is there while there is no leader.
-      - record: job:althing_raft_voters:max
-        expr: max by (job, namespace) (althing_raft_voters{group="routes"})
-      # Nodes without a vote do not help a majority. A node that does not report this counts as a voter.
-      - record: job:althing_raft_is_voter:sum
+      - record: instance:althing_up:max
+        # The targets that are nodes: those that are labelled so, and those that have answered as one within a day.
         expr: >-
-          sum by (job, namespace) (up{job=~".*althing.*"} unless on (job, namespace, instance)
-          althing_raft_is_voter{group="routes"} == 0)
+          max by (job, namespace, instance) (up{job!="", job="althing"} or up{job!="", app_kubernetes_io_name="althing"}
+          or up{job!=""}
+          and on (job, namespace, instance) last_over_time(althing_build_info{job!=""}[1d]))
+      - record: instance:althing_uptime_seconds:min
+        expr: >-
+          time() - max by (job, namespace, instance) (process_start_time_seconds{job!=""}
+          and on (job, namespace, instance) althing_build_info{job!=""})
+      - record: job:althing_nodes:count
+        expr: >-
+          count by (job, namespace) (instance:althing_up:max{job!=""})
+      - record: job:althing_first_start:info
+        # Exists for up to five minutes while the nodes of a new cluster wait for each other.
+        expr: >-
+          group by (job, namespace) (max by (job, namespace) (instance:althing_uptime_seconds:min{job!=""}) < 300)
+          unless on (job, namespace) max_over_time(althing_cluster_serving{job!=""}[10m]) == 1
+      - record: job:althing_sessions:sum
+        expr: >-
+          sum by (job, namespace) (althing_sessions{job!=""})
+      - record: job:althing_raft_voters:max
+        # Each node knows the voters of `routes`, also without a leader.
+        expr: >-
+          max by (job, namespace) (althing_raft_voters{job!="", group="routes"})
+      - record: job:althing_raft_is_voter:sum
+        # The replicas that answer. A node of a release without this metric counts as one.
+        expr: >-
+          sum by (job, namespace) (instance:althing_up:max{job!=""}
+          unless on (job, namespace, instance) althing_raft_is_voter{job!="", group="routes"} == 0)
 
   - name: althing.raft
     rules:
       - alert: AlthingRaftNoLeader
         expr: >-
-          max by (job, namespace, group) (althing_raft_has_leader) == 0
+          max by (job, namespace, group) (althing_raft_has_leader{job!=""}) == 0
+          unless on (job, namespace) job:althing_first_start:info{job!=""}
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "No node of {{ $labels.job }} knows a leader of the group {{ $labels.group }}"
+          summary: "The Raft group {{ $labels.group }} of {{ $labels.job }} has no leader"
           runbook: deploy/alerts/README.md#althingraftnoleader
       - alert: AlthingRaftNodeWithoutLeader
         expr: >-
-          althing_raft_has_leader == 0 and on (job, namespace, group) max by (job, namespace, group)
-          (althing_raft_has_leader) == 1
+          althing_raft_has_leader{job!=""} == 0
+          and on (job, namespace, group) max by (job, namespace, group) (althing_raft_has_leader{job!=""}) == 1
+          unless on (job, namespace, instance) instance:althing_uptime_seconds:min{job!=""} < 300
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} knows no leader of {{ $labels.group }}, others do"
+          summary: "{{ $labels.instance }} has no contact with the leader of the Raft group {{ $labels.group }}"
           runbook: deploy/alerts/README.md#althingraftnodewithoutleader
       - alert: AlthingRaftTwoLeaders
         expr: >-
-          sum by (job, namespace, group) (althing_raft_is_leader) > 1
+          sum by (job, namespace, group) (althing_raft_is_leader{job!=""}) > 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Two nodes of {{ $labels.job }} lead the group {{ $labels.group }}"
+          summary: "The Raft group {{ $labels.group }} of {{ $labels.job }} has two leaders"
           runbook: deploy/alerts/README.md#althingrafttwoleaders
       - alert: AlthingRaftQuorumLost
+        # The nodes know best. For releases without their metric, the replicas that answer are counted.
         expr: >-
-          job:althing_raft_is_voter:sum < on (job, namespace)
-          floor(job:althing_raft_voters:max / 2) + 1
+          (max by (job, namespace) (althing_cluster_replicas_may_fail{job!=""}) < 0 or
+          (job:althing_raft_is_voter:sum{job!=""} < on (job, namespace) floor(job:althing_raft_voters:max{job!=""} / 2)
+          + 1 unless max by (job, namespace) (althing_cluster_replicas_may_fail{job!=""})))
+          unless on (job, namespace) job:althing_first_start:info{job!=""}
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Fewer nodes of {{ $labels.job }} are up than a majority of the voters"
+          summary: "{{ $labels.job }} has lost the majority of its replicas"
           runbook: deploy/alerts/README.md#althingraftquorumlost
       - alert: AlthingRaftNoFaultTolerance
+        # In a rollout, one replica after the other is away. So the ten minutes begin again when a node starts.
         expr: >-
-          (job:althing_raft_is_voter:sum == on (job, namespace)
-          floor(job:althing_raft_voters:max / 2) + 1) and on (job, namespace) job:althing_raft_voters:max > 1
+          (max by (job, namespace) (althing_cluster_replicas_may_fail{job!=""}) == 0 or
+          (job:althing_raft_is_voter:sum{job!=""} == on (job, namespace) floor(job:althing_raft_voters:max{job!=""} / 2)
+          + 1 unless max by (job, namespace) (althing_cluster_replicas_may_fail{job!=""})))
+          and on (job, namespace) job:althing_raft_voters:max{job!=""} > 1
+          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 120
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One more node of {{ $labels.job }} lost, and no majority is left"
+          summary: "{{ $labels.job }} stops if one more replica fails"
           runbook: deploy/alerts/README.md#althingraftnofaulttolerance
       - alert: AlthingRaftLeaderFlapping
+        # A node that stops hands its leadership over, so the changes of a rollout do not count.
         expr: >-
-          max by (job, namespace, group) (increase(althing_raft_leader_changes_total[15m])) >= 4
+          max by (job, namespace, group) (increase(althing_raft_leader_changes_total{job!=""}[15m])) >= 4
+          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 900
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The leader of {{ $labels.group }} changed four times or more in 15 minutes"
+          summary: "The leader of the Raft group {{ $labels.group }} changed at least 4 times in 15 minutes"
           runbook: deploy/alerts/README.md#althingraftleaderflapping
       - alert: AlthingRaftFollowerLag
         expr: >-
-          max by (job, namespace, group) (althing_raft_last_log_index) - on (job, namespace, group)
-          group_right () althing_raft_applied_index > 10000
-          unless on (job, namespace, instance, group) althing_raft_is_voter{group="store"} == 0
+          max by (job, namespace, group) (althing_raft_last_log_index{job!=""}) - on (job, namespace, group) group_right
+          () althing_raft_applied_index{job!=""} > 10000
+          unless on (job, namespace, instance, group) althing_raft_is_voter{job!="", group="store"} == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has 10000 entries of {{ $labels.group }} or more yet to apply"
+          summary: "{{ $labels.instance }} is more than 10,000 entries behind in the Raft group {{ $labels.group }}"
           runbook: deploy/alerts/README.md#althingraftfollowerlag
       - alert: AlthingRaftProposalSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, namespace, group, le)
-          (rate(althing_raft_proposal_duration_seconds_bucket[5m]))) > 0.5
+          (rate(althing_raft_proposal_duration_seconds_bucket{job!=""}[5m]))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One proposal in a hundred of {{ $labels.group }} takes more than half a second"
+          summary: "1% of the commits in the Raft group {{ $labels.group }} take more than 0.5 s"
           runbook: deploy/alerts/README.md#althingraftproposalslow
 
   - name: althing.cluster
     rules:
       - alert: AlthingMemberMissing
+        # After scaling down, each node stays a member for `cluster.remove_after_s` (10 minutes).
         expr: >-
-          max by (job, namespace) (althing_cluster_members) > on (job, namespace) count by (job, namespace)
-          (up{job=~".*althing.*"})
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "More members than watched nodes in {{ $labels.job }}: scaled down without removing the member"
-          runbook: deploy/alerts/README.md#althingmembermissing
-      - alert: AlthingNobodyServes
-        expr: >-
-          max by (job, namespace) (althing_cluster_serving) == 0
-        for: 30s
-        labels: { severity: critical }
-        annotations:
-          summary: "No node of {{ $labels.job }} serves its clients"
-          runbook: deploy/alerts/README.md#althingnobodyserves
-      - alert: AlthingNodeNotServing
-        expr: >-
-          althing_cluster_serving == 0
-        for: 30s
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} has no lease and serves nobody"
-          runbook: deploy/alerts/README.md#althingnodenotserving
-      - alert: AlthingNodeSuspendedOften
-        expr: >-
-          increase(althing_cluster_suspensions_total[15m]) >= 3
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} lost its lease three times or more in 15 minutes"
-          runbook: deploy/alerts/README.md#althingnodesuspendedoften
-      - alert: AlthingNodesDown
-        expr: >-
-          max by (job, namespace) (increase(althing_cluster_nodes_down_total[30m])) >= 2
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.job }} gave two nodes up, or one twice, within 30 minutes"
-          runbook: deploy/alerts/README.md#althingnodesdown
-      - alert: AlthingLinkDown
-        expr: >-
-          min by (job, namespace, instance, peer) (althing_link_up) == 0
+          max by (job, namespace) (althing_cluster_members{job!=""}) > on (job, namespace)
+          max_over_time(job:althing_nodes:count{job!=""}[15m])
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} lacks a link to {{ $labels.peer }}"
-          runbook: deploy/alerts/README.md#althinglinkdown
-      - alert: AlthingLinkFlapping
+          summary: "{{ $labels.job }} has more members than Prometheus has targets"
+          runbook: deploy/alerts/README.md#althingmembermissing
+      - alert: AlthingNobodyServes
         expr: >-
-          increase(althing_link_connects_total[15m]) > 10
-        for: 5m
-        labels: { severity: warning }
+          max by (job, namespace) (althing_cluster_serving{job!=""}) == 0
+          unless on (job, namespace) job:althing_first_start:info{job!=""}
+        for: 30s
+        labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} connects to {{ $labels.peer }} (lane {{ $labels.lane }}) again and again"
-          runbook: deploy/alerts/README.md#althinglinkflapping
-      - alert: AlthingLinkCongested
+          summary: "No node of {{ $labels.job }} serves clients"
+          runbook: deploy/alerts/README.md#althingnobodyserves
+      - alert: AlthingNodeNotServing
+        # A node has no lease before it has joined, and between its drain and its stop.
         expr: >-
-          althing_link_waiting_bytes > 8388608
+          althing_cluster_serving{job!=""} == 0
+          unless on (job, namespace, instance) instance:althing_uptime_seconds:min{job!=""} < 300
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "More than 8 MiB wait on {{ $labels.instance }} for {{ $labels.peer }} (lane {{ $labels.lane }})"
+          summary: "{{ $labels.instance }} does not serve clients"
+          runbook: deploy/alerts/README.md#althingnodenotserving
+      - alert: AlthingNodeSuspendedOften
+        expr: >-
+          increase(althing_cluster_suspensions_total{job!=""}[15m]) >= 3
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lost contact with the cluster at least 3 times in 15 minutes"
+          runbook: deploy/alerts/README.md#althingnodesuspendedoften
+      - alert: AlthingNodesDown
+        # Only the leader counts, and only nodes that did not stop in order.
+        expr: >-
+          sum by (job, namespace) (increase(althing_cluster_nodes_down_total{job!=""}[30m])) >= 2
+        labels: { severity: warning }
+        annotations:
+          summary: "Nodes of {{ $labels.job }} failed at least twice in 30 minutes"
+          runbook: deploy/alerts/README.md#althingnodesdown
+      - alert: AlthingLinkDown
+        # Only for a peer that runs: one that was scaled away stays a member for some minutes.
+        expr: >-
+          min by (job, namespace, instance, peer) (althing_link_up{job!=""}) == 0
+          and on (job, namespace, peer) label_replace(althing_node_info{job!=""}, "peer", "$1", "node", "(.+)")
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to {{ $labels.peer }}"
+          runbook: deploy/alerts/README.md#althinglinkdown
+      - alert: AlthingLinkFlapping
+        expr: >-
+          increase(althing_link_connects_total{job!=""}[15m]) > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps reconnecting to {{ $labels.peer }} (lane {{ $labels.lane }})"
+          runbook: deploy/alerts/README.md#althinglinkflapping
+      - alert: AlthingLinkCongested
+        expr: >-
+          althing_link_waiting_bytes{job!=""} > 8388608
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than 8 MiB wait on {{ $labels.instance }} to be sent to {{ $labels.peer }} (lane {{ $labels.lane }})"
           runbook: deploy/alerts/README.md#althinglinkcongested
       - alert: AlthingTasksRefused
+        # Each restart causes a few refusals, which are a large share on an idle server.
         expr: >-
-          sum by (job, namespace) (rate(althing_tasks_run_total{outcome="refused"}[5m])) / sum by (job,
-          namespace) (rate(althing_tasks_run_total[5m])) > 0.01
+          sum by (job, namespace) (rate(althing_tasks_run_total{job!="", outcome="refused"}[5m])) / sum
+          by (job, namespace) (rate(althing_tasks_run_total{job!=""}[5m])) > 0.01 and sum by (job, namespace)
+          (rate(althing_tasks_run_total{job!="", outcome="refused"}[5m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "More than one in a hundred tasks between nodes of {{ $labels.job }} is refused"
+          summary: "The nodes of {{ $labels.job }} refuse more than 1% of the tasks from other nodes"
           runbook: deploy/alerts/README.md#althingtasksrefused
       - alert: AlthingRoutesDiffer
         expr: >-
-          max by (job, namespace) (althing_routes) - min by (job, namespace) (althing_routes) > 100 + 0.1 *
-          max by (job, namespace) (althing_routes)
+          max by (job, namespace) (althing_routes{job!=""}) - min by (job, namespace) (althing_routes{job!=""}
+          unless on (job, namespace, instance) althing_cluster_serving{job!=""} == 0) > 100 + 0.1 * max
+          by (job, namespace) (althing_routes{job!=""})
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The nodes of {{ $labels.job }} do not have the same sessions in their route tables"
+          summary: "The route tables of the nodes of {{ $labels.job }} differ"
           runbook: deploy/alerts/README.md#althingroutesdiffer
 
   - name: althing.service
     rules:
       - alert: AlthingAbsent
         expr: >-
-          absent(up{job=~".*althing.*"} == 1)
+          group by (job, namespace) (last_over_time(althing_build_info{job!=""}[6h]))
+          unless on (job, namespace) althing_build_info{job!=""}
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "No node of Althing answers Prometheus"
+          summary: "No node of {{ $labels.job }} answers Prometheus any more"
           runbook: deploy/alerts/README.md#althingabsent
+      - alert: AlthingNotScraped
+        # After an installation, Prometheus has the rules before the first node runs.
+        expr: >-
+          absent(althing_build_info{job!=""})
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus has no metrics of Althing"
+          runbook: deploy/alerts/README.md#althingnotscraped
       - alert: AlthingNodeUnreachable
         expr: >-
-          up{job=~".*althing.*"} == 0
+          instance:althing_up:max{job!=""} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus"
           runbook: deploy/alerts/README.md#althingnodeunreachable
       - alert: AlthingRestartsOften
+        # With the label `pod_uid` of the chart, a new pod has a new series: rollouts do not count.
         expr: >-
-          changes(process_start_time_seconds{job=~".*althing.*"}[30m]) >= 3
+          max by (job, namespace, instance) (changes(process_start_time_seconds{job!=""}[30m])) >= 3
+          and on (job, namespace, instance) instance:althing_up:max{job!=""}
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} started three times or more in 30 minutes"
+          summary: "{{ $labels.instance }} restarted at least 3 times in 30 minutes"
           runbook: deploy/alerts/README.md#althingrestartsoften
       - alert: AlthingVersionSkew
         expr: >-
-          count by (job, namespace) (count by (job, namespace, version) (althing_build_info)) > 1
+          count by (job, namespace) (count by (job, namespace, version) (althing_build_info{job!=""})) > 1
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "Two versions of {{ $labels.job }} run side by side for an hour"
+          summary: "The nodes of {{ $labels.job }} have run different versions for an hour"
           runbook: deploy/alerts/README.md#althingversionskew
       - alert: AlthingReloadFailed
         expr: >-
-          althing_config_last_reload_successful == 0
+          althing_config_last_reload_successful{job!=""} == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has refused its configuration and goes on with the old one"
+          summary: "{{ $labels.instance }} refused its new configuration and uses the old one"
           runbook: deploy/alerts/README.md#althingreloadfailed
       - alert: AlthingConfigurationsDiffer
         expr: >-
-          max by (job, namespace) (althing_config_hash) != min by (job, namespace) (althing_config_hash)
+          max by (job, namespace) (althing_config_hash{job!=""}) != min by (job, namespace)
+          (althing_config_hash{job!=""})
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "The nodes of {{ $labels.job }} run by different configurations for half an hour"
+          summary: "The nodes of {{ $labels.job }} have had different configurations for 30 minutes"
           runbook: deploy/alerts/README.md#althingconfigurationsdiffer
       - alert: AlthingSessionsFell
         expr: >-
-          job:althing_sessions:sum < 0.7 * (job:althing_sessions:sum offset 10m) and (job:althing_sessions:sum
-          offset 10m) > 100
+          job:althing_sessions:sum{job!=""} < 0.7 * (job:althing_sessions:sum{job!=""} offset 10m) and
+          (job:althing_sessions:sum{job!=""} offset 10m) > 100
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }} lost three in ten sessions or more within 10 minutes"
+          summary: "{{ $labels.job }} lost more than 30% of its sessions in 10 minutes"
           runbook: deploy/alerts/README.md#althingsessionsfell
       - alert: AlthingLoginsFail
         expr: >-
-          sum by (job, namespace) (rate(althing_logins_total{result="failure"}[5m])) / sum by (job, namespace)
-          (rate(althing_logins_total[5m])) > 0.5 and sum by (job, namespace) (rate(althing_logins_total[5m]))
-          > 1
+          sum by (job, namespace) (rate(althing_logins_total{job!="", result="failure"}[5m])) / sum by (job, namespace)
+          (rate(althing_logins_total{job!=""}[5m])) > 0.5 and sum by (job, namespace)
+          (rate(althing_logins_total{job!=""}[5m])) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -245,7 +297,7 @@ groups:
           runbook: deploy/alerts/README.md#althingloginsfail
       - alert: AlthingLoginsUnavailable
         expr: >-
-          sum by (job, namespace) (rate(althing_logins_total{result="unavailable"}[5m])) > 0.1
+          sum by (job, namespace) (rate(althing_logins_total{job!="", result="unavailable"}[5m])) > 0.1
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -254,32 +306,32 @@ groups:
       - alert: AlthingSessionSetupSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, namespace, le)
-          (rate(althing_session_setup_duration_seconds_bucket[5m]))) > 2.5
+          (rate(althing_session_setup_duration_seconds_bucket{job!=""}[5m]))) > 2.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One login in a hundred to {{ $labels.job }} takes more than 2.5 seconds"
+          summary: "1% of the logins to {{ $labels.job }} take more than 2.5 s"
           runbook: deploy/alerts/README.md#althingsessionsetupslow
       - alert: AlthingConnectionChurn
         expr: >-
-          sum by (job, namespace) (rate(althing_connections_accepted_total[5m])) / sum by (job, namespace)
-          (althing_connections) > 0.1 and sum by (job, namespace) (althing_connections) > 100
+          sum by (job, namespace) (rate(althing_connections_accepted_total{job!=""}[5m])) / sum by (job, namespace)
+          (althing_connections{job!=""}) > 0.1 and sum by (job, namespace) (althing_connections{job!=""}) > 100
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Every second one in ten connections to {{ $labels.job }} is new"
+          summary: "More than 10% of the connections to {{ $labels.job }} are replaced each second"
           runbook: deploy/alerts/README.md#althingconnectionchurn
       - alert: AlthingConnectionsRejected
         expr: >-
-          rate(althing_connections_rejected_total[5m]) > 0
+          rate(althing_connections_rejected_total{job!=""}[5m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} turns connections away ({{ $labels.reason }})"
+          summary: "{{ $labels.instance }} rejects connections ({{ $labels.reason }})"
           runbook: deploy/alerts/README.md#althingconnectionsrejected
       - alert: AlthingStanzasDropped
         expr: >-
-          rate(althing_stanzas_dropped_total{reason=~"mailbox_full|loop"}[5m]) > 0
+          rate(althing_stanzas_dropped_total{job!="", reason=~"mailbox_full|loop"}[5m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -287,24 +339,24 @@ groups:
           runbook: deploy/alerts/README.md#althingstanzasdropped
       - alert: AlthingMailboxesFull
         expr: >-
-          rate(althing_mailbox_full_total[5m]) > 1
+          rate(althing_mailbox_full_total{job!=""}[5m]) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Stanzas meet full mailboxes on {{ $labels.instance }}"
+          summary: "Mailboxes of sessions on {{ $labels.instance }} are full"
           runbook: deploy/alerts/README.md#althingmailboxesfull
       - alert: AlthingSlowConsumers
         expr: >-
-          increase(althing_slow_consumers_total[15m]) > 10 + 0.01 * althing_sessions
+          increase(althing_slow_consumers_total{job!=""}[15m]) > 10 + 0.01 * althing_sessions{job!=""}
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} closed one in a hundred clients or more in 15 minutes: they read too slowly"
+          summary: "{{ $labels.instance }} disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
           runbook: deploy/alerts/README.md#althingslowconsumers
       - alert: AlthingRoomRequestsWait
         # More than one second's messages of all rooms: on a busy server, some requests always wait for their commit.
         expr: >-
-          althing_room_requests_waiting > on (job, namespace) group_left ()
-          sum by (job, namespace) (rate(althing_room_messages_total[5m]))
+          althing_room_requests_waiting{job!=""} > on (job, namespace) group_left () sum by (job, namespace)
+          (rate(althing_room_messages_total{job!=""}[5m]))
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -312,40 +364,51 @@ groups:
           runbook: deploy/alerts/README.md#althingroomrequestswait
       - alert: AlthingCertificateExpires
         expr: >-
-          (althing_tls_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 24 * 3600
+          (althing_tls_certificate_expiry_timestamp_seconds{job!=""} > 0) - time() < 7 * 24 * 3600
         for: 1h
         labels: { severity: critical }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within a week, or has"
+          summary: "The certificate for clients on {{ $labels.instance }} has less than 7 days left"
           runbook: deploy/alerts/README.md#althingcertificateexpires
       - alert: AlthingClusterCertificateExpires
         expr: >-
-          (althing_cluster_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 24 * 3600
+          (althing_cluster_certificate_expiry_timestamp_seconds{job!=""} > 0) - time() < 14 * 24 * 3600
         for: 1h
         labels: { severity: critical }
         annotations:
-          summary: "The certificate that {{ $labels.instance }} shows to other nodes expires within two weeks, or has"
+          summary: "The certificate for other nodes on {{ $labels.instance }} has less than 14 days left"
           runbook: deploy/alerts/README.md#althingclustercertificateexpires
 
   - name: althing.store
     rules:
       - alert: AlthingStorageErrors
         expr: >-
-          increase(althing_storage_errors_total[5m]) > 0
+          increase(althing_storage_errors_total{job!=""}[5m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "The store of {{ $labels.instance }} fails"
+          summary: "Reads or writes of the store fail on {{ $labels.instance }}"
           runbook: deploy/alerts/README.md#althingstorageerrors
+      - alert: AlthingStorageUnavailable
+        # A few requests get no result while a node starts or the leader changes.
+        expr: >-
+          rate(althing_storage_unavailable_total{job!=""}[5m]) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} gets no answers from the replicas of the store"
+          runbook: deploy/alerts/README.md#althingstorageunavailable
       - alert: AlthingStorageFull
         expr: >-
-          althing_storage_full > 0
+          althing_storage_full{job!=""} > 0
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
           runbook: deploy/alerts/README.md#althingstoragefull
       - alert: AlthingStorageFillsUp
+        # The first hour of a node allows no prediction: it creates its files, or gets its copy.
         expr: >-
-          predict_linear(althing_storage_free_bytes[6h], 24 * 3600) < 0 and althing_storage_free_bytes > 0
+          predict_linear(althing_storage_free_bytes{job!=""}[6h], 24 * 3600) < 0 and althing_storage_free_bytes{job!=""}
+          > 0 and althing_storage_free_bytes{job!=""} offset 1h
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -354,25 +417,43 @@ groups:
       - alert: AlthingStorageSlow
         expr: >-
           histogram_quantile(0.99, sum by (instance, job, namespace, le)
-          (rate(althing_storage_duration_seconds_bucket{op="write"}[5m]))) > 0.5
+          (rate(althing_storage_duration_seconds_bucket{job!="", op="write"}[5m]))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "One write in a hundred on {{ $labels.instance }} takes more than half a second"
+          summary: "1% of the writes on {{ $labels.instance }} take more than 0.5 s"
           runbook: deploy/alerts/README.md#althingstorageslow
       - alert: AlthingStorageQueueLong
         expr: >-
-          althing_storage_queue_commands > 8192
+          althing_storage_queue_commands{job!=""} > 8192
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The queue of writes on {{ $labels.instance }} is half full"
+          summary: "The write queue of {{ $labels.instance }} is half full"
           runbook: deploy/alerts/README.md#althingstoragequeuelong
-      - alert: AlthingFileDescriptorsNearLimit
+      - alert: AlthingFileCopiesMissing
+        # A new replica may copy for hours. That is healthy while the number falls.
         expr: >-
-          process_open_fds{job=~".*althing.*"} / process_max_fds > 0.8
+          althing_file_copies_missing{job!=""} > 0 unless delta(althing_file_copies_missing{job!=""}[10m]) < 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lacks copies of uploaded files and does not catch up"
+          runbook: deploy/alerts/README.md#althingfilecopiesmissing
+      - alert: AlthingFilesUnavailable
+        expr: >-
+          max by (job, namespace) (althing_files_unavailable{job!=""}) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} uses more than eight in ten of its file descriptors"
+          summary: "No running node of {{ $labels.job }} has some of the uploaded files"
+          runbook: deploy/alerts/README.md#althingfilesunavailable
+      - alert: AlthingFileDescriptorsNearLimit
+        expr: >-
+          process_open_fds{job!=""} / process_max_fds{job!=""} > 0.8
+          and on (job, namespace, instance) althing_build_info{job!=""}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 80% of its file descriptors"
           runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit

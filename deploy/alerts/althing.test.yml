@@ -16,7 +16,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, group: routes }
             exp_annotations:
-              summary: "No node of althing knows a leader of the group routes"
+              summary: "The Raft group routes of althing has no leader"
               runbook: deploy/alerts/README.md#althingraftnoleader
 
   - name: "AlthingRaftNodeWithoutLeader: one node of three is alone"
@@ -32,7 +32,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, group: routes }
             exp_annotations:
-              summary: "a knows no leader of routes, others do"
+              summary: "a has no contact with the leader of the Raft group routes"
               runbook: deploy/alerts/README.md#althingraftnodewithoutleader
 
   - name: "AlthingRaftTwoLeaders: a change of leader that overlaps in two scrapes is none; two for longer are"
@@ -48,7 +48,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, group: routes }
             exp_annotations:
-              summary: "Two nodes of althing lead the group routes"
+              summary: "The Raft group routes of althing has two leaders"
               runbook: deploy/alerts/README.md#althingrafttwoleaders
 
   - name: "AlthingRaftQuorumLost: three voters, one of them is left"
@@ -66,7 +66,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "Fewer nodes of althing are up than a majority of the voters"
+              summary: "althing has lost the majority of its replicas"
               runbook: deploy/alerts/README.md#althingraftquorumlost
 
   - name: "AlthingRaftNoFaultTolerance: three voters, two of them are left"
@@ -85,8 +85,46 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "One more node of althing lost, and no majority is left"
+              summary: "althing stops if one more replica fails"
               runbook: deploy/alerts/README.md#althingraftnofaulttolerance
+
+  - name: "All replicas answer Prometheus, but first one and then all are cut off from the others"
+    interval: 1m
+    input_series:
+      - { series: 'althing_cluster_replicas_may_fail{job="althing",namespace="chat",instance="a"}', values: '1x4 0x14 -1x10' }
+      - { series: 'althing_cluster_replicas_may_fail{job="althing",namespace="chat",instance="b"}', values: '1x4 -1x25' }
+      - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x30' }
+      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x30' }
+      - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x30' }
+      - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '1x30' }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: AlthingRaftNoFaultTolerance, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: AlthingRaftNoFaultTolerance
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "althing stops if one more replica fails"
+              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
+      - { eval_time: 19m, alertname: AlthingRaftQuorumLost, exp_alerts: [] }
+      - eval_time: 23m
+        alertname: AlthingRaftQuorumLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "althing has lost the majority of its replicas"
+              runbook: deploy/alerts/README.md#althingraftquorumlost
+
+  - name: "The majority is not lost if only Prometheus cannot reach it"
+    interval: 1m
+    input_series:
+      - { series: 'althing_cluster_replicas_may_fail{job="althing",namespace="chat",instance="a"}', values: '1x20' }
+      - { series: 'althing_raft_voters{job="althing",namespace="chat",instance="a",group="routes"}', values: '3x20' }
+      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x20' }
+      - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '0x20' }
+      - { series: 'up{job="althing",namespace="chat",instance="c"}', values: '0x20' }
+    alert_rule_test:
+      - { eval_time: 15m, alertname: AlthingRaftQuorumLost, exp_alerts: [] }
 
   - name: "A node without a replica neither lags behind the store nor stands in for a voter"
     interval: 1m
@@ -107,7 +145,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "One more node of althing lost, and no majority is left"
+              summary: "althing stops if one more replica fails"
               runbook: deploy/alerts/README.md#althingraftnofaulttolerance
 
   - name: "AlthingRaftLeaderFlapping: a change of leader every two minutes"
@@ -122,7 +160,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, group: routes }
             exp_annotations:
-              summary: "The leader of routes changed four times or more in 15 minutes"
+              summary: "The leader of the Raft group routes changed at least 4 times in 15 minutes"
               runbook: deploy/alerts/README.md#althingraftleaderflapping
 
   - name: "AlthingRaftFollowerLag: a follower that stands still while the log grows by 2000 entries a minute"
@@ -139,7 +177,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: b, group: routes }
             exp_annotations:
-              summary: "b has 10000 entries of routes or more yet to apply"
+              summary: "b is more than 10,000 entries behind in the Raft group routes"
               runbook: deploy/alerts/README.md#althingraftfollowerlag
 
   - name: "AlthingRaftProposalSlow: half of the proposals take more than a second"
@@ -155,7 +193,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, group: routes }
             exp_annotations:
-              summary: "One proposal in a hundred of routes takes more than half a second"
+              summary: "1% of the commits in the Raft group routes take more than 0.5 s"
               runbook: deploy/alerts/README.md#althingraftproposalslow
 
   - name: "AlthingMemberMissing: five members, scaled down to three pods"
@@ -175,7 +213,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "More members than watched nodes in althing: scaled down without removing the member"
+              summary: "althing has more members than Prometheus has targets"
               runbook: deploy/alerts/README.md#althingmembermissing
 
   - name: "AlthingNobodyServes: the last node loses its lease"
@@ -191,7 +229,39 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "No node of althing serves its clients"
+              summary: "No node of althing serves clients"
+              runbook: deploy/alerts/README.md#althingnobodyserves
+
+  - name: "AlthingNobodyServes: a new cluster gets five minutes to form"
+    interval: 1m
+    input_series:
+      - { series: 'althing_cluster_serving{job="althing",namespace="chat",instance="a"}', values: '0x10' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x10' }
+      - { series: 'process_start_time_seconds{job="althing",namespace="chat",instance="a"}', values: '0x10' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: AlthingNobodyServes, exp_alerts: [] }
+      - eval_time: 7m
+        alertname: AlthingNobodyServes
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "No node of althing serves clients"
+              runbook: deploy/alerts/README.md#althingnobodyserves
+
+  - name: "AlthingNobodyServes: a cluster that has served gets no time after a restart"
+    interval: 1m
+    input_series:
+      - { series: 'althing_cluster_serving{job="althing",namespace="chat",instance="a"}', values: '1x9 0x10' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x20' }
+      - { series: 'process_start_time_seconds{job="althing",namespace="chat",instance="a"}', values: '0x9 600x10' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: AlthingNobodyServes, exp_alerts: [] }
+      - eval_time: 11m
+        alertname: AlthingNobodyServes
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "No node of althing serves clients"
               runbook: deploy/alerts/README.md#althingnobodyserves
 
   - name: "AlthingNodeNotServing: a node without a lease"
@@ -207,7 +277,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a has no lease and serves nobody"
+              summary: "a does not serve clients"
               runbook: deploy/alerts/README.md#althingnodenotserving
 
   - name: "AlthingNodeSuspendedOften: three suspensions in six minutes"
@@ -221,14 +291,14 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a lost its lease three times or more in 15 minutes"
+              summary: "a lost contact with the cluster at least 3 times in 15 minutes"
               runbook: deploy/alerts/README.md#althingnodesuspendedoften
 
-  - name: "AlthingNodesDown: one node is given up, ten minutes later another"
+  - name: "AlthingNodesDown: a node fails, and ten minutes later one under another leader"
     interval: 1m
     input_series:
-      - { series: 'althing_cluster_nodes_down_total{job="althing",namespace="chat",instance="a"}', values: '0x5 1x10 2x20' }
-      - { series: 'althing_cluster_nodes_down_total{job="althing",namespace="chat",instance="b"}', values: '0x5 1x10 2x20' }
+      - { series: 'althing_cluster_nodes_down_total{job="althing",namespace="chat",instance="a"}', values: '0x5 1x30' }
+      - { series: 'althing_cluster_nodes_down_total{job="althing",namespace="chat",instance="b"}', values: '0x16 1x20' }
     alert_rule_test:
       - { eval_time: 14m, alertname: AlthingNodesDown, exp_alerts: [] }
       - eval_time: 20m
@@ -236,14 +306,16 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "althing gave two nodes up, or one twice, within 30 minutes"
+              summary: "Nodes of althing failed at least twice in 30 minutes"
               runbook: deploy/alerts/README.md#althingnodesdown
 
-  - name: "AlthingLinkDown: one lane of four stays down"
+  - name: "AlthingLinkDown: one lane to a running peer stays down; another peer was scaled away"
     interval: 1m
     input_series:
       - { series: 'althing_link_up{job="althing",namespace="chat",instance="a",peer="b",lane="tasks"}', values: '1x3 0x20' }
       - { series: 'althing_link_up{job="althing",namespace="chat",instance="a",peer="b",lane="routes"}', values: '1x23' }
+      - { series: 'althing_link_up{job="althing",namespace="chat",instance="a",peer="c",lane="tasks"}', values: '0x23' }
+      - { series: 'althing_node_info{job="althing",namespace="chat",instance="b",node="b"}', values: '1x23' }
     alert_rule_test:
       - { eval_time: 4m, alertname: AlthingLinkDown, exp_alerts: [] }
       - eval_time: 7m
@@ -251,7 +323,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b }
             exp_annotations:
-              summary: "a lacks a link to b"
+              summary: "a cannot connect to b"
               runbook: deploy/alerts/README.md#althinglinkdown
 
   - name: "AlthingLinkFlapping: a link that is made anew every minute; six connects at the start are none"
@@ -266,7 +338,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b, lane: tasks }
             exp_annotations:
-              summary: "a connects to b (lane tasks) again and again"
+              summary: "a keeps reconnecting to b (lane tasks)"
               runbook: deploy/alerts/README.md#althinglinkflapping
 
   - name: "AlthingLinkCongested: a peer that takes nothing any more"
@@ -281,7 +353,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b, lane: tasks }
             exp_annotations:
-              summary: "More than 8 MiB wait on a for b (lane tasks)"
+              summary: "More than 8 MiB wait on a to be sent to b (lane tasks)"
               runbook: deploy/alerts/README.md#althinglinkcongested
 
   - name: "AlthingTasksRefused: one task in twenty is refused"
@@ -296,7 +368,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "More than one in a hundred tasks between nodes of althing is refused"
+              summary: "The nodes of althing refuse more than 1% of the tasks from other nodes"
               runbook: deploy/alerts/README.md#althingtasksrefused
 
   - name: "AlthingRoutesDiffer: a table that lost half of its sessions"
@@ -312,22 +384,38 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "The nodes of althing do not have the same sessions in their route tables"
+              summary: "The route tables of the nodes of althing differ"
               runbook: deploy/alerts/README.md#althingroutesdiffer
 
-  - name: "AlthingAbsent: the only node that was watched is gone"
+  - name: "AlthingAbsent: one of two clusters is gone"
     interval: 1m
     input_series:
-      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x3 0x20' }
+      - { series: 'althing_build_info{job="xmpp",namespace="chat",instance="a"}', values: '1x3 stale' }
+      - { series: 'althing_build_info{job="other",namespace="chat",instance="a"}', values: '1x20' }
     alert_rule_test:
-      - { eval_time: 3m, alertname: AlthingAbsent, exp_alerts: [] }
+      - { eval_time: 5m, alertname: AlthingAbsent, exp_alerts: [] }
       - eval_time: 8m
         alertname: AlthingAbsent
         exp_alerts:
+          - exp_labels: { severity: critical, job: xmpp, namespace: chat }
+            exp_annotations:
+              summary: "No node of xmpp answers Prometheus any more"
+              runbook: deploy/alerts/README.md#althingabsent
+
+  - name: "AlthingNotScraped: Prometheus has the rules, but never finds a node"
+    interval: 1m
+    input_series:
+      - { series: 'up{job="database",namespace="chat",instance="a"}', values: '1x20' }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: AlthingNotScraped, exp_alerts: [] }
+      - { eval_time: 14m, alertname: AlthingAbsent, exp_alerts: [] }
+      - eval_time: 16m
+        alertname: AlthingNotScraped
+        exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations:
-              summary: "No node of Althing answers Prometheus"
-              runbook: deploy/alerts/README.md#althingabsent
+              summary: "Prometheus has no metrics of Althing"
+              runbook: deploy/alerts/README.md#althingnotscraped
 
   - name: "AlthingNodeUnreachable: one of two nodes does not answer"
     interval: 1m
@@ -344,18 +432,52 @@ tests:
               summary: "a does not answer Prometheus"
               runbook: deploy/alerts/README.md#althingnodeunreachable
 
-  - name: "AlthingRestartsOften: a process that does not last"
+  - name: "AlthingNodeUnreachable: a node in a job with any name, but not another program in that job"
     interval: 1m
     input_series:
-      - { series: 'process_start_time_seconds{job="althing",namespace="chat",instance="a"}', values: '0x5 300x3 480x3 660x30' }
+      - { series: 'up{job="xmpp",namespace="chat",instance="a"}', values: '1x3 0x20' }
+      - { series: 'althing_build_info{job="xmpp",namespace="chat",instance="a"}', values: '1x3 stale' }
+      - { series: 'up{job="xmpp",namespace="chat",instance="database"}', values: '0x24' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: AlthingNodeUnreachable, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: AlthingNodeUnreachable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a does not answer Prometheus"
+              runbook: deploy/alerts/README.md#althingnodeunreachable
+
+  - name: "AlthingNodeUnreachable: a pod that crashes before its first answer"
+    interval: 1m
+    input_series:
+      - { series: 'up{job="xmpp",namespace="chat",instance="a",app_kubernetes_io_name="althing"}', values: '0x10' }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: AlthingNodeUnreachable, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: AlthingNodeUnreachable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a does not answer Prometheus"
+              runbook: deploy/alerts/README.md#althingnodeunreachable
+
+  - name: "AlthingRestartsOften: a crash loop, but not that of another program"
+    interval: 1m
+    input_series:
+      - { series: 'process_start_time_seconds{job="xmpp",namespace="chat",instance="a",pod_uid="1"}', values: '0x5 300x3 480x3 660x30' }
+      - { series: 'althing_build_info{job="xmpp",namespace="chat",instance="a"}', values: '1x40' }
+      - { series: 'up{job="xmpp",namespace="chat",instance="a"}', values: '1x40' }
+      - { series: 'process_start_time_seconds{job="xmpp",namespace="chat",instance="database"}', values: '0+60x40' }
+      - { series: 'up{job="xmpp",namespace="chat",instance="database"}', values: '1x40' }
     alert_rule_test:
       - { eval_time: 9m, alertname: AlthingRestartsOften, exp_alerts: [] }
       - eval_time: 14m
         alertname: AlthingRestartsOften
         exp_alerts:
-          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+          - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a started three times or more in 30 minutes"
+              summary: "a restarted at least 3 times in 30 minutes"
               runbook: deploy/alerts/README.md#althingrestartsoften
 
   - name: "AlthingVersionSkew: a rollout that stopped half way"
@@ -370,7 +492,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "Two versions of althing run side by side for an hour"
+              summary: "The nodes of althing have run different versions for an hour"
               runbook: deploy/alerts/README.md#althingversionskew
 
   - name: "AlthingReloadFailed: a file with a wrong key"
@@ -385,7 +507,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a has refused its configuration and goes on with the old one"
+              summary: "a refused its new configuration and uses the old one"
               runbook: deploy/alerts/README.md#althingreloadfailed
       - { eval_time: 30m, alertname: AlthingReloadFailed, exp_alerts: [] }
 
@@ -402,7 +524,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "The nodes of althing run by different configurations for half an hour"
+              summary: "The nodes of althing have had different configurations for 30 minutes"
               runbook: deploy/alerts/README.md#althingconfigurationsdiffer
 
   - name: "AlthingSessionsFell: half of the sessions are gone at once"
@@ -418,7 +540,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
-              summary: "althing lost three in ten sessions or more within 10 minutes"
+              summary: "althing lost more than 30% of its sessions in 10 minutes"
               runbook: deploy/alerts/README.md#althingsessionsfell
 
   - name: "AlthingLoginsFail: three logins in four fail, four a second"
@@ -464,7 +586,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "One login in a hundred to althing takes more than 2.5 seconds"
+              summary: "1% of the logins to althing take more than 2.5 s"
               runbook: deploy/alerts/README.md#althingsessionsetupslow
 
   - name: "AlthingConnectionChurn: a thousand connections, two hundred new ones a second"
@@ -479,7 +601,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
-              summary: "Every second one in ten connections to althing is new"
+              summary: "More than 10% of the connections to althing are replaced each second"
               runbook: deploy/alerts/README.md#althingconnectionchurn
 
   - name: "AlthingConnectionsRejected: a full node"
@@ -493,7 +615,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, reason: limit }
             exp_annotations:
-              summary: "a turns connections away (limit)"
+              summary: "a rejects connections (limit)"
               runbook: deploy/alerts/README.md#althingconnectionsrejected
 
   - name: "AlthingStanzasDropped: presences that meet full mailboxes; what the rules ask to drop is no matter"
@@ -522,7 +644,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "Stanzas meet full mailboxes on a"
+              summary: "Mailboxes of sessions on a are full"
               runbook: deploy/alerts/README.md#althingmailboxesfull
 
   - name: "AlthingSlowConsumers: a hundred of a thousand clients within five minutes"
@@ -537,7 +659,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a closed one in a hundred clients or more in 15 minutes: they read too slowly"
+              summary: "a disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
               runbook: deploy/alerts/README.md#althingslowconsumers
 
   - name: "AlthingRoomRequestsWait: a lasting queue, but not a takeover, a busy node or an idle server"
@@ -573,7 +695,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "The certificate of a expires within a week, or has"
+              summary: "The certificate for clients on a has less than 7 days left"
               runbook: deploy/alerts/README.md#althingcertificateexpires
 
   - name: "AlthingClusterCertificateExpires: a certificate for 13 days more, and one for 15"
@@ -588,7 +710,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "The certificate that a shows to other nodes expires within two weeks, or has"
+              summary: "The certificate for other nodes on a has less than 14 days left"
               runbook: deploy/alerts/README.md#althingclustercertificateexpires
 
   - name: "AlthingStorageErrors: one failed write"
@@ -602,8 +724,23 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "The store of a fails"
+              summary: "Reads or writes of the store fail on a"
               runbook: deploy/alerts/README.md#althingstorageerrors
+
+  - name: "AlthingStorageUnavailable: lasting timeouts, but not those of a start"
+    interval: 1m
+    input_series:
+      - { series: 'althing_storage_unavailable_total{job="althing",namespace="chat",instance="a"}', values: '0+60x20' }
+      - { series: 'althing_storage_unavailable_total{job="althing",namespace="chat",instance="b"}', values: '0 200x20' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: AlthingStorageUnavailable, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: AlthingStorageUnavailable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a gets no answers from the replicas of the store"
+              runbook: deploy/alerts/README.md#althingstorageunavailable
 
   - name: "AlthingStorageFull: the reserve is reached, and given back"
     interval: 1m
@@ -650,7 +787,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "One write in a hundred on a takes more than half a second"
+              summary: "1% of the writes on a take more than 0.5 s"
               runbook: deploy/alerts/README.md#althingstorageslow
 
   - name: "AlthingStorageQueueLong: a disk that stands still"
@@ -665,14 +802,44 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "The queue of writes on a is half full"
+              summary: "The write queue of a is half full"
               runbook: deploy/alerts/README.md#althingstoragequeuelong
+
+  - name: "AlthingFileCopiesMissing: a replica that is stuck, but not one that catches up"
+    interval: 1m
+    input_series:
+      - { series: 'althing_file_copies_missing{job="althing",namespace="chat",instance="a"}', values: '40x30' }
+      - { series: 'althing_file_copies_missing{job="althing",namespace="chat",instance="b"}', values: '9000-100x30' }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: AlthingFileCopiesMissing, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: AlthingFileCopiesMissing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a lacks copies of uploaded files and does not catch up"
+              runbook: deploy/alerts/README.md#althingfilecopiesmissing
+
+  - name: "AlthingFilesUnavailable: the only node with some files restarts, and later fails"
+    interval: 1m
+    input_series:
+      - { series: 'althing_files_unavailable{job="althing",namespace="chat",instance="a"}', values: '0 2 2 0x6 2x20' }
+    alert_rule_test:
+      - { eval_time: 15m, alertname: AlthingFilesUnavailable, exp_alerts: [] }
+      - eval_time: 22m
+        alertname: AlthingFilesUnavailable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "No running node of althing has some of the uploaded files"
+              runbook: deploy/alerts/README.md#althingfilesunavailable
 
   - name: "AlthingFileDescriptorsNearLimit: nine in ten descriptors are open"
     interval: 1m
     input_series:
       - { series: 'process_open_fds{job="althing",namespace="chat",instance="a"}', values: '100x5 18000x60' }
       - { series: 'process_max_fds{job="althing",namespace="chat",instance="a"}', values: '20000x65' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x65' }
     alert_rule_test:
       - { eval_time: 4m, alertname: AlthingFileDescriptorsNearLimit, exp_alerts: [] }
       - { eval_time: 10m, alertname: AlthingFileDescriptorsNearLimit, exp_alerts: [] }
@@ -681,5 +848,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a uses more than eight in ten of its file descriptors"
+              summary: "a uses more than 80% of its file descriptors"
               runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit

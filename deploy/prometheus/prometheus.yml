@@ -7,7 +7,7 @@ global:
 rule_files: [../alerts/althing.rules.yml]
 
 scrape_configs:
-  # The rules find the nodes by the word `althing` in the name of the job.
+  # The job can have any name. Give each cluster its own.
   - job_name: althing
     static_configs:
       - targets: ["127.0.0.1:5280", "127.0.0.1:5380", "127.0.0.1:5480"]

@@ -9,6 +9,9 @@
 It runs on this machine, which must reach the addresses of the pods. The release does not have to exist yet, and needs
 neither `monitoring.enabled` nor the operator. The program is $PROMETHEUS or `prometheus`, built with the discovery of
 Kubernetes (Debian's is not). The chart is rendered by $HELM or `helm`.
+
+The rules keep their real times. If the machine of a replica is off, AlthingNodeUnreachable fires after two minutes,
+while AlthingRaftNoFaultTolerance stays pending for ten.
 """
 
 import json

@@ -5,7 +5,7 @@
     tests/ops/live.py --single 127.0.0.1:5280
 
 Fails when an expression or a rule is refused, or when a panel stays empty. With --single the panels of the rows
-"Cluster" and "Links and tasks" may be empty: one node has no cluster. Needs `prometheus` (tests/ops/tools).
+"Cluster", "Balance" and "Links and tasks" may be empty. Needs `prometheus` (tests/ops/tools).
 """
 
 import argparse
@@ -21,7 +21,7 @@ import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 VARIABLES = {"$__rate_interval": "10s", "$job": "althing", "$namespace": ".*", "$instance": ".*"}
-OF_THE_CLUSTER = {"Cluster", "Links and tasks"}
+OF_THE_CLUSTER = {"Cluster", "Balance", "Links and tasks"}
 WAIT_S = 60
 
 

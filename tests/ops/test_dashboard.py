@@ -20,7 +20,7 @@ def expressions():
 
 def test_each_row_has_panels():
     rows = [panel["title"] for panel in DASHBOARD["panels"] if panel["type"] == "row"]
-    assert rows == ["Service", "Cluster", "Store", "Links and tasks", "Rooms", "System"]
+    assert rows == ["Service", "Cluster", "Balance", "Store", "Links and tasks", "Rooms", "Uploads", "System"]
     kinds = [panel["type"] == "row" for panel in DASHBOARD["panels"]]
     assert kinds[0] and not kinds[-1] and (True, True) not in zip(kinds, kinds[1:])
 

@@ -1,7 +1,8 @@
-# Tests of the alerts: each is quiet before its time and fires after it. Run by `make ops`, or
+# Tests of the alerts: each has a case in which it is quiet, and one in which it fires. Run by `make ops`, or
 #   promtool test rules deploy/alerts/althing.test.yml
 rule_files: [althing.rules.yml]
-evaluation_interval: 30s
+evaluation_interval: 1m
+group_eval_order: [althing.recording, althing.raft, althing.cluster, althing.service, althing.store]
 
 tests:
   - name: "AlthingRaftNoLeader: the last node loses sight of the leader"
@@ -43,7 +44,7 @@ tests:
     alert_rule_test:
       - { eval_time: 3m, alertname: AlthingRaftTwoLeaders, exp_alerts: [] }
       - { eval_time: 4m, alertname: AlthingRaftTwoLeaders, exp_alerts: [] }
-      - eval_time: 9m
+      - eval_time: 11m
         alertname: AlthingRaftTwoLeaders
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat, group: routes }

@@ -90,6 +90,8 @@ def planned_operations() -> list[dict]:
                 f'process_start_time_seconds{{pod_uid="{life.start}",': life.start * STEP_S,
                 "althing_build_info{": 1,
                 f'althing_node_info{{node="pod-{pod}",': 1,
+                "althing_config_hash{": 7 * has_joined,
+                "althing_config_last_reload_successful{": has_joined,
                 "althing_cluster_serving{": serves,
                 "althing_cluster_members{": len(members) * has_joined,
                 "althing_cluster_replicas_may_fail{": (not 10 * MINUTE <= step < 28 * MINUTE) if has_joined else -1,
@@ -98,6 +100,9 @@ def planned_operations() -> list[dict]:
                 'althing_raft_is_voter{group="routes",': has_joined and pod < 3,
                 'althing_raft_leader_changes_total{group="routes",': min(step - life.start, 3),
                 "althing_storage_unavailable_total{": min(step - life.start, 2),
+                # The only write is the first one, which waits for the cluster.
+                'althing_storage_duration_seconds_bucket{op="write",le="1",': 0,
+                'althing_storage_duration_seconds_bucket{op="write",le="+Inf",': has_joined,
             }
             for peer in set(members) - {pod}:
                 values[f'althing_link_up{{peer="pod-{peer}",lane="tasks",'] = runs(peer, step)

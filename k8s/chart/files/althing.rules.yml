@@ -58,9 +58,10 @@ groups:
           summary: "{{ $labels.instance }} has no contact with the leader of the Raft group {{ $labels.group }}"
           runbook: deploy/alerts/README.md#althingraftnodewithoutleader
       - alert: AlthingRaftTwoLeaders
+        # Prometheus keeps the last values of a deleted pod for about two scrape intervals.
         expr: >-
           sum by (job, namespace, group) (althing_raft_is_leader{job!=""}) > 1
-        for: 1m
+        for: 2m
         labels: { severity: critical }
         annotations:
           summary: "The Raft group {{ $labels.group }} of {{ $labels.job }} has two leaders"
@@ -111,9 +112,11 @@ groups:
           summary: "{{ $labels.instance }} is more than 10,000 entries behind in the Raft group {{ $labels.group }}"
           runbook: deploy/alerts/README.md#althingraftfollowerlag
       - alert: AlthingRaftProposalSlow
+        # A few requests wait while a node starts. On an idle server they are more than 1%, so that time does not count.
         expr: >-
           histogram_quantile(0.99, sum by (job, namespace, group, le)
           (rate(althing_raft_proposal_duration_seconds_bucket{job!=""}[5m]))) > 0.5
+          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 360
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -146,7 +149,7 @@ groups:
         expr: >-
           althing_cluster_serving{job!=""} == 0
           unless on (job, namespace, instance) instance:althing_uptime_seconds:min{job!=""} < 300
-        for: 1m
+        for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not serve clients"
@@ -260,8 +263,9 @@ groups:
           summary: "The nodes of {{ $labels.job }} have run different versions for an hour"
           runbook: deploy/alerts/README.md#althingversionskew
       - alert: AlthingReloadFailed
+        # Both metrics are 0 until a node has joined its cluster.
         expr: >-
-          althing_config_last_reload_successful{job!=""} == 0
+          althing_config_last_reload_successful{job!=""} == 0 unless althing_config_hash{job!=""} == 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -270,7 +274,7 @@ groups:
       - alert: AlthingConfigurationsDiffer
         expr: >-
           max by (job, namespace) (althing_config_hash{job!=""}) != min by (job, namespace)
-          (althing_config_hash{job!=""})
+          (althing_config_hash{job!=""} != 0)
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -304,9 +308,11 @@ groups:
           summary: "{{ $labels.job }} cannot check logins"
           runbook: deploy/alerts/README.md#althingloginsunavailable
       - alert: AlthingSessionSetupSlow
+        # The start of a node does not count, as in AlthingRaftProposalSlow.
         expr: >-
           histogram_quantile(0.99, sum by (job, namespace, le)
           (rate(althing_session_setup_duration_seconds_bucket{job!=""}[5m]))) > 2.5
+          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 360
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -415,9 +421,11 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
           runbook: deploy/alerts/README.md#althingstoragefillsup
       - alert: AlthingStorageSlow
+        # The start of a node does not count, as in AlthingRaftProposalSlow.
         expr: >-
           histogram_quantile(0.99, sum by (instance, job, namespace, le)
           (rate(althing_storage_duration_seconds_bucket{job!="", op="write"}[5m]))) > 0.5
+          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 360
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -41,7 +41,7 @@ def test_the_rules_of_a_release_read_only_its_own_series(chat: dict) -> None:
     expressions = [rule["expr"] for group in chat["PrometheusRule"]["spec"]["groups"] for rule in group["rules"]]
     assert len(expressions) == RULES.read_text().count("expr:")
     for expression in expressions:
-        selectors = re.findall(r"(?:\bup\b|(?:althing|process)_[\w:]+)(\{[^}]*\})?", expression)
+        selectors = re.findall(r"(?:\bup\b|(?:althing|process)[_:][\w:]+)(\{[^}]*\})?", expression)
         assert selectors, expression
         assert all(one.startswith('{job="talk/chat-althing", namespace="talk"') for one in selectors), expression
 

@@ -5,23 +5,23 @@
 groups:
   - name: althing.recording
     rules:
-      - record: instance:althing_up:max
+      - record: instance:althing:up
         # The targets that are nodes: those that are labelled so, and those that have answered as one within a day.
         expr: >-
           max by (job, namespace, instance) (up{job!="", job="althing"} or up{job!="", app_kubernetes_io_name="althing"}
           or up{job!=""}
           and on (job, namespace, instance) last_over_time(althing_build_info{job!=""}[1d]))
-      - record: instance:althing_uptime_seconds:min
+      - record: instance:althing:uptime_seconds
         expr: >-
           time() - max by (job, namespace, instance) (process_start_time_seconds{job!=""}
           and on (job, namespace, instance) althing_build_info{job!=""})
-      - record: job:althing_nodes:count
+      - record: job:althing:nodes
         expr: >-
-          count by (job, namespace) (instance:althing_up:max{job!=""})
-      - record: job:althing_first_start:info
+          count by (job, namespace) (instance:althing:up{job!=""})
+      - record: job:althing:first_start
         # Exists for up to five minutes while the nodes of a new cluster wait for each other.
         expr: >-
-          group by (job, namespace) (max by (job, namespace) (instance:althing_uptime_seconds:min{job!=""}) < 300)
+          group by (job, namespace) (max by (job, namespace) (instance:althing:uptime_seconds{job!=""}) < 300)
           unless on (job, namespace) max_over_time(althing_cluster_serving{job!=""}[10m]) == 1
       - record: job:althing_sessions:sum
         expr: >-
@@ -33,7 +33,7 @@ groups:
       - record: job:althing_raft_is_voter:sum
         # The replicas that answer. A node of a release without this metric counts as one.
         expr: >-
-          sum by (job, namespace) (instance:althing_up:max{job!=""}
+          sum by (job, namespace) (instance:althing:up{job!=""}
           unless on (job, namespace, instance) althing_raft_is_voter{job!="", group="routes"} == 0)
 
   - name: althing.raft
@@ -41,7 +41,7 @@ groups:
       - alert: AlthingRaftNoLeader
         expr: >-
           max by (job, namespace, group) (althing_raft_has_leader{job!=""}) == 0
-          unless on (job, namespace) job:althing_first_start:info{job!=""}
+          unless on (job, namespace) job:althing:first_start{job!=""}
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -51,7 +51,7 @@ groups:
         expr: >-
           althing_raft_has_leader{job!=""} == 0
           and on (job, namespace, group) max by (job, namespace, group) (althing_raft_has_leader{job!=""}) == 1
-          unless on (job, namespace, instance) instance:althing_uptime_seconds:min{job!=""} < 300
+          unless on (job, namespace, instance) instance:althing:uptime_seconds{job!=""} < 300
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -72,7 +72,7 @@ groups:
           (max by (job, namespace) (althing_cluster_replicas_may_fail{job!=""}) < 0 or
           (job:althing_raft_is_voter:sum{job!=""} < on (job, namespace) floor(job:althing_raft_voters:max{job!=""} / 2)
           + 1 unless max by (job, namespace) (althing_cluster_replicas_may_fail{job!=""})))
-          unless on (job, namespace) job:althing_first_start:info{job!=""}
+          unless on (job, namespace) job:althing:first_start{job!=""}
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -85,7 +85,7 @@ groups:
           (job:althing_raft_is_voter:sum{job!=""} == on (job, namespace) floor(job:althing_raft_voters:max{job!=""} / 2)
           + 1 unless max by (job, namespace) (althing_cluster_replicas_may_fail{job!=""})))
           and on (job, namespace) job:althing_raft_voters:max{job!=""} > 1
-          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 120
+          unless on (job, namespace) instance:althing:uptime_seconds{job!=""} < 120
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -95,7 +95,7 @@ groups:
         # A node that stops hands its leadership over, so the changes of a rollout do not count.
         expr: >-
           max by (job, namespace, group) (increase(althing_raft_leader_changes_total{job!=""}[15m])) >= 4
-          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 900
+          unless on (job, namespace) instance:althing:uptime_seconds{job!=""} < 900
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -116,7 +116,7 @@ groups:
         expr: >-
           histogram_quantile(0.99, sum by (job, namespace, group, le)
           (rate(althing_raft_proposal_duration_seconds_bucket{job!=""}[5m]))) > 0.5
-          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 360
+          unless on (job, namespace) instance:althing:uptime_seconds{job!=""} < 360
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -129,7 +129,7 @@ groups:
         # After scaling down, each node stays a member for `cluster.remove_after_s` (10 minutes).
         expr: >-
           max by (job, namespace) (althing_cluster_members{job!=""}) > on (job, namespace)
-          max_over_time(job:althing_nodes:count{job!=""}[15m])
+          max_over_time(job:althing:nodes{job!=""}[15m])
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -138,7 +138,7 @@ groups:
       - alert: AlthingNobodyServes
         expr: >-
           max by (job, namespace) (althing_cluster_serving{job!=""}) == 0
-          unless on (job, namespace) job:althing_first_start:info{job!=""}
+          unless on (job, namespace) job:althing:first_start{job!=""}
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -148,7 +148,7 @@ groups:
         # A node has no lease before it has joined, and between its drain and its stop.
         expr: >-
           althing_cluster_serving{job!=""} == 0
-          unless on (job, namespace, instance) instance:althing_uptime_seconds:min{job!=""} < 300
+          unless on (job, namespace, instance) instance:althing:uptime_seconds{job!=""} < 300
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -239,7 +239,7 @@ groups:
           runbook: deploy/alerts/README.md#althingnotscraped
       - alert: AlthingNodeUnreachable
         expr: >-
-          instance:althing_up:max{job!=""} == 0
+          instance:althing:up{job!=""} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -249,7 +249,7 @@ groups:
         # With the label `pod_uid` of the chart, a new pod has a new series: rollouts do not count.
         expr: >-
           max by (job, namespace, instance) (changes(process_start_time_seconds{job!=""}[30m])) >= 3
-          and on (job, namespace, instance) instance:althing_up:max{job!=""}
+          and on (job, namespace, instance) instance:althing:up{job!=""}
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} restarted at least 3 times in 30 minutes"
@@ -312,7 +312,7 @@ groups:
         expr: >-
           histogram_quantile(0.99, sum by (job, namespace, le)
           (rate(althing_session_setup_duration_seconds_bucket{job!=""}[5m]))) > 2.5
-          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 360
+          unless on (job, namespace) instance:althing:uptime_seconds{job!=""} < 360
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -425,7 +425,7 @@ groups:
         expr: >-
           histogram_quantile(0.99, sum by (instance, job, namespace, le)
           (rate(althing_storage_duration_seconds_bucket{job!="", op="write"}[5m]))) > 0.5
-          unless on (job, namespace) instance:althing_uptime_seconds:min{job!=""} < 360
+          unless on (job, namespace) instance:althing:uptime_seconds{job!=""} < 360
         for: 10m
         labels: { severity: warning }
         annotations:

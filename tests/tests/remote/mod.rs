@@ -174,3 +174,10 @@ async fn check_chat_waits_for_a_new_cluster_and_leaves_no_account() {
     assert!(text.contains("not the one in tls.certificate"), "{text}");
     assert_eq!(machine.expect(0, "user list").await, "");
 }
+
+#[tokio::test]
+async fn check_chat_passes_from_the_network_of_a_load_balancer() {
+    let node = TestNode::start("[listen]\nproxy_protocol = ['127.0.0.0/8']").await.unwrap();
+    let (code, text) = node.run(&["check", "chat", "--timeout", "0"]).await.unwrap();
+    assert_eq!(code, 0, "{text}");
+}

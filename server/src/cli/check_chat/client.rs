@@ -17,6 +17,7 @@ use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::writer::write_attr_value;
 
 use super::random_text;
+use crate::config::Listen;
 use crate::net::web::a_label;
 use crate::node::admin::client::Transport;
 
@@ -39,9 +40,23 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects and negotiates TLS.
-    pub(super) async fn connect(target: &Target) -> anyhow::Result<Self> {
-        let tcp = TcpStream::connect(&target.address).await?;
+    /// Connects and negotiates TLS. In a network of `listen.proxy_protocol`, a node expects a header from this machine. A load
+    /// balancer in between adds its own, and then the second attempt, without a header, succeeds.
+    pub(super) async fn connect(target: &Target, listen: &Listen) -> anyhow::Result<Self> {
+        let mut tcp = TcpStream::connect(&target.address).await?;
+        if !listen.expects_proxy_header(tcp.local_addr()?.ip()) {
+            return Client::negotiate(tcp, target).await;
+        }
+        tcp.write_all(b"PROXY UNKNOWN\r\n").await?;
+        let first = match Client::negotiate(tcp, target).await {
+            Ok(client) => return Ok(client),
+            Err(error) => error,
+        };
+        let second = Client::negotiate(TcpStream::connect(&target.address).await?, target).await;
+        second.with_context(|| format!("with a PROXY header: {first:#}; without one"))
+    }
+
+    async fn negotiate(tcp: TcpStream, target: &Target) -> anyhow::Result<Self> {
         tcp.set_nodelay(true)?;
         let mut client = Client::over(tcp, &target.domain);
         let Some(tls) = &target.tls else { return Ok(client) };

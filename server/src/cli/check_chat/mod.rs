@@ -184,7 +184,7 @@ impl<'a> Check<'a> {
 
     /// Returns a client that has logged in, and its full JID.
     async fn open_session(&mut self, target: &Target) -> anyhow::Result<(Client, String)> {
-        let connected = limited(Client::connect(target)).await;
+        let connected = limited(Client::connect(target, &self.config.listen)).await;
         let mut client =
             connected.with_context(|| format!("clients cannot connect to {}", target.address))?;
         let security = match (&target.tls, target.is_direct_tls) {

@@ -157,7 +157,7 @@ impl Server {
         let times = &self.context.times;
         let deadline = Instant::now() + times.connect;
         tune(&stream, times.silence)?;
-        let ip = stream.peer_addr()?.ip();
+        let ip = stream.peer_addr()?.ip().to_canonical();
         let handshake = self.context.tls.acceptor().accept(stream);
         let stream = timeout_at(deadline, handshake).await.map_err(|_| ConnectError::Timeout)??;
         let chain: Option<Vec<_>> = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);

@@ -11,6 +11,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::backup::bucket::Place;
+use super::backup::target::open_backup;
 use super::backup::{Progress, counted, note, number, share};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
@@ -51,11 +52,7 @@ pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     if let Some(place) = Place::open(&args.file)? {
         return restore_from(place.open_backup().with_context(|| refused(&args.file))?, args);
     }
-    let file = if args.file.as_os_str() == "-" {
-        from_input(args)
-    } else {
-        File::open(&args.file).map_err(Into::into)
-    };
+    let file = if args.file.as_os_str() == "-" { from_input(args) } else { open_backup(&args.file) };
     restore_from(file.with_context(|| refused(&args.file))?, args)
 }
 

@@ -2,7 +2,7 @@
 
 pub(super) mod bucket;
 mod s3_client;
-mod target;
+pub(super) mod target;
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::num::NonZeroUsize;

@@ -43,6 +43,23 @@ pub(super) fn dated_path(folder: &Path) -> anyhow::Result<PathBuf> {
     }
 }
 
+/// Opens a backup. If `path` is a folder or does not exist, the error lists the dated backups there.
+pub(in crate::cli) fn open_backup(path: &Path) -> anyhow::Result<File> {
+    let (folder, error) = match File::open(path) {
+        Ok(_) if path.is_dir() => (path, io::Error::from(ErrorKind::IsADirectory)),
+        Ok(file) => return Ok(file),
+        Err(error) if error.kind() == ErrorKind::NotFound => (path.parent().unwrap_or(path), error),
+        Err(error) => return Err(error.into()),
+    };
+    // The list is only a hint, so the first error is the one to report.
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let dated = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_dated));
+    let mut backups: Vec<String> = dated.map(|entry| entry.path().display().to_string()).collect();
+    ensure!(!backups.is_empty(), error);
+    backups.sort();
+    bail!("there is no such file. Name one of these backups; the newest is the last:\n{}", backups.join("\n"))
+}
+
 /// The domains of a backup, and whether it has uploaded files. A backup takes the place only of those of its kind.
 #[derive(PartialEq, Eq)]
 pub(super) struct Kind {
@@ -185,6 +202,18 @@ mod tests {
         std::os::unix::fs::symlink(&path, &link).unwrap();
         assert!(PartialFile::make(&link, true).err().unwrap().to_string().contains("not a regular file"));
         assert!(PartialFile::make(dir.path(), true).err().unwrap().to_string().contains("--keep"));
+    }
+
+    #[test]
+    fn a_wrong_name_lists_the_backups_of_the_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let backup = dated_path(folder.path()).unwrap();
+        fs::write(&backup, "").unwrap();
+        for wrong in [folder.path(), &folder.path().join("latest")] {
+            let error = open_backup(wrong).unwrap_err().to_string();
+            assert!(error.ends_with(backup.to_str().unwrap()), "{error}");
+        }
+        assert!(open_backup(&backup).is_ok());
     }
 
     #[test]

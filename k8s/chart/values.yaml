@@ -50,7 +50,7 @@ clusterCA:
   privateKeyKey: ca.key
 
 # Lets the jobs (helm test, backup, restore) administer the nodes on port 5276, with a certificate of the cluster's CA.
-remoteAdmin: false
+remoteAdmin: true
 
 # The volume of each pod. Kubernetes does not allow changing these values later.
 persistence:

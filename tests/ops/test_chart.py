@@ -12,9 +12,8 @@ from conftest import KUBERNETES, ROOT, run
 
 CHART = ROOT / "k8s/chart"
 NAME = "chat-althing"
-TO_VOLUME = {"backup": {"enabled": True}, "restore": {"from": "old.backup"}, "remoteAdmin": True}
+TO_VOLUME = {"backup": {"enabled": True}, "restore": {"from": "old.backup"}}
 EVERYTHING = {
-    "remoteAdmin": True,
     "extraDomains": ["example.net"],
     "extraSecrets": ["gateway"],
     "extraEnv": [{"name": "SSL_CERT_FILE", "value": "/etc/althing/secrets/gateway/ca.pem"}],

@@ -193,6 +193,15 @@ impl RouteTable {
         &self.roster
     }
 
+    /// The nodes that are up and have the permission to stop. They hand their sessions over, and accept none.
+    #[must_use]
+    pub fn stopping_nodes(&self) -> Vec<NodeId> {
+        let leaving = self.roster.leaving.iter();
+        let stopping =
+            leaving.filter(|(node, leave)| leave.permitted && self.is_up(**node, leave.incarnation));
+        stopping.map(|(node, _)| *node).collect()
+    }
+
     fn is_up(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.nodes.get(&node) == Some(&NodeState::Up(incarnation))
     }

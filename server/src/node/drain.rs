@@ -75,8 +75,12 @@ impl Node {
             info!(reason, sessions = self.context.sessions.all().len(), "node is drained");
             self.refuse_clients();
             if self.drain.stage() == (DrainStage::HandingOver { is_paced: true }) {
+                let handed_over = async {
+                    stop::hand_over_paced(&self.context).await;
+                    stop::wait_for_other_transfers(&self.context).await;
+                };
                 tokio::select! {
-                    () = stop::hand_over_paced(&self.context) => {}
+                    () = handed_over => {}
                     () = self.context.lease.lost() => {}
                 }
             }

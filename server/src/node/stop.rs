@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use althing_cluster::cluster::Cluster;
+use althing_cluster::node_id::NodeId;
 use althing_proto::stream::error::StreamCondition;
 
 use crate::core::context::NodeContext;
@@ -66,7 +67,12 @@ pub(super) async fn end_sessions(context: &Arc<NodeContext>, sessions: Vec<Arc<S
 
 /// As [`end_sessions`] without the components, at a pace that the other nodes can take. The remaining sessions are served meanwhile.
 pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
-    let (sessions, others) = (context.sessions.all(), context.nodes_up().len().saturating_sub(1));
+    let (sessions, stopping) = (context.sessions.all(), context.routes.table().stopping_nodes());
+    let others = context
+        .nodes_up()
+        .iter()
+        .filter(|node| **node != context.node_id && !stopping.contains(node))
+        .count();
     let groups = stream::iter(sessions.chunks(SESSIONS_PER_PACE * others.max(1))).then(async |group| {
         tokio::time::sleep(PACE).await;
         group
@@ -76,6 +82,27 @@ pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
         let _ = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
     });
     leaving.await;
+}
+
+/// Waits until the other stopping nodes have handed their sessions over, [`END_SESSIONS_TIMEOUT`] at most. They may have chosen this
+/// node as the target before it had the permission to stop. It refuses such a session, which then moves on to another node; but if
+/// this node is down while the route points to it, the session ends. Later transfers do not choose this node.
+pub(super) async fn wait_for_other_transfers(context: &NodeContext) {
+    let is_busy = || {
+        let table = context.routes.table();
+        let has_sessions = |node: &NodeId| *node != context.node_id && table.sessions_on(*node) > 0;
+        table.stopping_nodes().iter().any(has_sessions)
+            || table.sessions_on(context.node_id) > context.sessions.all().len()
+    };
+    let done = async {
+        // Without a majority no session moves, and the timeout applies.
+        let _ = context.routes.barrier().await;
+        while is_busy() {
+            tokio::time::sleep(PACE).await;
+        }
+    };
+    // A node with many sessions needs longer, but its transfers to this node are over by then.
+    let _ = timeout(END_SESSIONS_TIMEOUT, done).await;
 }
 
 /// Transfers or ends these sessions. Returns the number of those that were transferred.

@@ -56,14 +56,16 @@ pub struct Handoff {
 }
 
 impl Handoff {
-    /// Transfers sessions of this node to the others that are up. New transfers start within `patience`.
+    /// Transfers sessions of this node to the others that are up and do not stop. New transfers start within `patience`.
     #[must_use]
     pub fn new(node: &Arc<NodeContext>, patience: Duration) -> Self {
         let up = |peer: NodeId| match node.routes.node_state(peer) {
             Some(NodeState::Up(incarnation)) if peer != node.node_id => Some((peer, incarnation)),
             _ => None,
         };
-        let targets = node.links.peers().into_iter().filter_map(up).collect();
+        let stopping = node.routes.table().stopping_nodes();
+        let staying = node.links.peers().into_iter().filter(|peer| !stopping.contains(peer));
+        let targets = staying.filter_map(up).collect();
         let (turns, now) = (Arc::new(Semaphore::new(AT_ONCE)), Instant::now());
         let (until, stored) = (now + patience, now + STORE_TIMEOUT);
         Handoff { node: Arc::clone(node), targets, turns, next: AtomicUsize::new(0), until, stored }

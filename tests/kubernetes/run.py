@@ -122,18 +122,23 @@ class Trial:
 
     def scale(self) -> None:
         self.scale_up()
-        wait_until("a client uses a new pod", self.move_client)
+        self.put_sessions_on([f"{NAME}-{n}" for n in (3, 4, 5)], 3)
         self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=3")
         self.release.settle(3)
 
-    def move_client(self) -> bool:
-        """Makes the clients reconnect, unless one of the new pods has a session that it must hand over later."""
-        members = self.release.status(FIRST_POD)["members"]
-        if any(member["sessions"] for member in members if int(member["name"].rpartition("-")[2]) >= 3):
-            return True
-        if self.chat is not None:
-            self.chat.reconnect()
-        return False
+    def put_sessions_on(self, pods: list[str], count: int) -> None:
+        """Makes the clients reconnect until these pods have so many sessions. Otherwise their stop tests little."""
+
+        def have_sessions() -> bool:
+            members = self.release.status(FIRST_POD)["members"]
+            if sum(member["sessions"] for member in members if member["name"] in pods) >= count:
+                return True
+            if self.chat is not None:
+                self.chat.reconnect()
+            self.catch_up()
+            return False
+
+        wait_until(f"{', '.join(pods)} have sessions", have_sessions)
 
     def rollout(self) -> None:
         before = {pod.uid for pod in self.release.pods().values()}
@@ -154,7 +159,6 @@ class Trial:
         pod, claim = f"{NAME}-1", f"data-{NAME}-1"
         member = self.release.status(pod)["node"]["id"]
         self.release.kubectl("delete", "pvc", claim, "--wait=false")
-        # A pod without its disk hands nothing over.
         self.release.kubectl("delete", "pod", pod, "--grace-period=0", "--force")
         wait_until("the pod is a new member", lambda: self.release.status(pod)["node"]["id"] != member)
         self.release.settle(3)
@@ -171,6 +175,7 @@ class Trial:
         if victim is None:
             raise Skipped("neither of the first two pods has a node to itself")
         others = [pod for pod in pods.values() if pod != victim]
+        self.put_sessions_on([victim.name], 1)
         began = time.time()
         run(*off, victim.node)
         try:
@@ -200,6 +205,7 @@ class Trial:
         wait_until("each query has data", lambda: require_none(prometheus.queries_without_data()), 30)
 
     def restore(self) -> None:
+        """Follows "Restore" in k8s/README.md."""
         if not self.saved:
             raise Skipped("the step backup has not run")
         names = re.findall(r"althing-\w+\.backup", self.release.kubectl("logs", "job/backup-now"))
@@ -208,7 +214,7 @@ class Trial:
         self.release.kubectl("delete", "pvc", f"--selector={DATA_VOLUMES}")
         claims = [claim["metadata"]["name"] for claim in self.release.get("pvc")["items"]]
         require(not any(name.startswith("data-") for name in claims), f"old volumes are left: {claims}")
-        self.install_chart("--set", f"restore.from={names[0]}")
+        self.install_chart("--set", f"restore.from={names[0]}", "--wait")
         self.release.settle(3)
         server = self.server()
         for owner, texts in self.saved.items():
@@ -220,8 +226,8 @@ class Trial:
 
     def uninstall(self) -> None:
         self.stop_chat()
-        self.release.helm("uninstall", RELEASE)
-        wait_until("all pods are gone", lambda: not self.release.pods(), UNINSTALL_S)
+        self.release.helm("uninstall", RELEASE, "--wait", "--cascade=foreground", f"--timeout={UNINSTALL_S}s")
+        require(not self.release.pods(), "pods are left")
 
 
 def require_none(problems: list[str]) -> bool:

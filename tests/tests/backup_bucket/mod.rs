@@ -139,8 +139,6 @@ async fn a_backup_of_several_parts_is_restored_from_a_bucket() {
     let (bucket, node) = (Bucket::start(), TestNode::start("").await.unwrap());
     let (alice, size) = (Account::fresh("alice"), 9 * MIB);
     register_at(&node.endpoint(), &alice).await.unwrap();
-    let film = slot(&mut connect(&node.endpoint(), &alice, "phone").await.unwrap(), size).await;
-    assert_eq!(put(&node.endpoint(), &film, size, || ()).await, 201);
     // A failed backup leaves neither an object nor parts, even if the error comes with the status 200.
     for fault in [("partNumber=1", 403, "AccessDenied"), ("SignedHeaders=host&uploadId=", 200, "InvalidPart")]
     {
@@ -148,6 +146,8 @@ async fn a_backup_of_several_parts_is_restored_from_a_bucket() {
         assert!(bucket.run(&node, &["backup", PREFIX], 1).await.contains(fault.2));
         assert!(bucket.keys().is_empty() && bucket.content().parts.is_none());
     }
+    let film = slot(&mut connect(&node.endpoint(), &alice, "phone").await.unwrap(), size).await;
+    assert_eq!(put(&node.endpoint(), &film, size, || ()).await, 201);
     bucket.content().fault = Some(("partNumber=2", 503, "SlowDown"));
     bucket.run(&node, &["backup", PREFIX], 0).await;
     let url = format!("s3://backups/{}", bucket.keys()[0]);

@@ -345,6 +345,8 @@ def main() -> int:
     release.kubectl("create", "namespace", release.namespace)
     with ExitStack() as cleanup:
         cleanup.callback(release.kubectl, "delete", "namespace", release.namespace, f"--timeout={DEADLINE_S}s")
+        # A namespace with pods can take minutes to go.
+        cleanup.callback(release.helm, "uninstall", RELEASE, "--ignore-not-found", "--wait", "--cascade=foreground")
         cleanup.enter_context(release.follow_logs(LOGS))
         trial = Trial(release, cleanup)
         cleanup.callback(trial.stop_chat)

@@ -15,7 +15,7 @@ use althing_proto::sasl::decoy;
 use althing_proto::stream::PasswordVerdict;
 
 use crate::core::context::NodeContext;
-use crate::core::rate_limit::RateLimit;
+use crate::runtime::rate_limit::RateLimit;
 use crate::storage::{Account, CreateAccount};
 
 /// Limits how often an address can log in without an account.

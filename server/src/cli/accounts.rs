@@ -7,9 +7,9 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 
 use crate::config::{Backend, Config};
-use crate::core::clock;
 use crate::node::admin::account_address;
 use crate::node::identity::ensure_alone;
+use crate::runtime::clock;
 use crate::storage::{
     Account, CreateAccount, DeleteAccount, EmbeddedOptions, ListAccounts, ListDisabled, MeasureAccount,
     PurgedSender, SetCredentials, SetDisabled, Storage, StorageError, Usage,

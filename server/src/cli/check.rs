@@ -16,8 +16,8 @@ use serde::Serialize;
 use super::check_chat::{ChatArgs, check_chat};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::core::http_client::{HttpClient, HttpError, RequestBody, empty};
 use crate::node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
+use crate::runtime::http_client::{HttpClient, HttpError, RequestBody, empty};
 
 /// The timeout for each step.
 const TIMEOUT: Duration = Duration::from_secs(20);

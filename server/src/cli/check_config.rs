@@ -67,7 +67,7 @@ fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     let mut warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
     if config.tls.certificate.is_some() {
         let context = TlsContext::load(&config.tls)?;
-        if !context.is_valid(crate::core::clock::now()) {
+        if !context.is_valid(crate::runtime::clock::now()) {
             anyhow::bail!(
                 "the certificate is valid from {} to {}, not now",
                 context.not_before.to_xep0082(),

@@ -36,7 +36,7 @@ use super::stream_records::Records;
 use crate::config::Durability;
 use crate::core::faults;
 use crate::core::faults::Fault;
-use crate::core::wait;
+use crate::runtime::wait;
 use crate::storage::{CommitPosition, Handled, StreamKey, StreamRecord};
 use handled_counter::{AssignedPosition, EpochPosition, HandledCounter, NextActions};
 

@@ -20,15 +20,15 @@ use althing_proto::jid::Jid;
 use althing_proto::privacy::SessionKey;
 use althing_proto::time::Timestamp;
 
-use super::connections::Connections;
 use super::own_requests::Requests;
 use super::pipeline::Registry;
 use super::session_handle::SessionRegistry;
 use super::statistics::Statistics;
 use super::stream_records::Records;
-use super::workers::Workers;
 use crate::config::{Config, Limits};
 use crate::metrics::NodeMetrics;
+use crate::runtime::connections::Connections;
+use crate::runtime::workers::Workers;
 use crate::storage::{PrivacyLimits, RosterLimits, Storage};
 
 /// The shared context of a node.
@@ -93,7 +93,7 @@ impl NodeContext {
     /// The current time of the wall clock.
     #[must_use]
     pub fn now(&self) -> Timestamp {
-        crate::core::clock::now()
+        crate::runtime::clock::now()
     }
 
     /// Random bytes, or `None` if the system provides none.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::context::Bound;
-use crate::core::wait;
+use crate::runtime::wait;
 
 /// Maximum delay of a sender for one stanza to a congested session. It is limited because a receiver that reads nothing must not
 /// block others for long. `limits.outbox_stall_s` closes such a receiver.

@@ -31,7 +31,7 @@ use super::pipeline::Effects;
 use super::pressure::Pressure;
 use super::published_presence::PublishedPresence;
 use super::room_events::Publication;
-use crate::core::wait;
+use crate::runtime::wait;
 
 /// Why a session or a component did not accept a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,8 +22,8 @@ use crate::core::context::State;
 use crate::core::effect::Effect;
 use crate::core::module::Stage;
 use crate::core::pipeline::{At, Packet, Pass, Verdict, View};
-use crate::core::rate_limit::RateLimit;
 use crate::routing::stored_messages::is_stored_offline;
+use crate::runtime::rate_limit::RateLimit;
 
 /// The module.
 pub(super) const MODULE: Offline = Offline;

@@ -28,8 +28,8 @@ use crate::core::command::{Call, Command, NextStep, NoteKind, Step};
 use crate::core::context::{NodeContext, State};
 use crate::core::effect::Effect;
 use crate::core::pipeline::{At, Effects, View};
-use crate::core::rate_limit::RateLimit;
 use crate::metrics;
+use crate::runtime::rate_limit::RateLimit;
 use crate::storage::{DeletePrivate, ListPrivate, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError};
 
 /// The module.

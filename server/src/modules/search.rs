@@ -25,7 +25,7 @@ use crate::core::context::{NodeContext, State};
 use crate::core::effect::Effect;
 use crate::core::module::Apply;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, View};
-use crate::core::rate_limit::RateLimit;
+use crate::runtime::rate_limit::RateLimit;
 use crate::storage::{SearchDirectory, Word};
 
 /// The module.

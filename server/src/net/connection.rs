@@ -37,13 +37,13 @@ use super::web::{Accepted, WebSocket};
 use super::{login, resume, web};
 use crate::auth::anonymous;
 use crate::config::Limits;
-use crate::core::connections::ByAddress;
 use crate::core::context::NodeContext;
 use crate::core::effect::effects_after_close;
 use crate::core::pressure::Pressure;
 use crate::core::session_handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};
-use crate::core::throttle::BurstThrottle;
 use crate::metrics::{Direction, Listener};
+use crate::runtime::connections::ByAddress;
+use crate::runtime::throttle::BurstThrottle;
 use crate::session::outbox::{Entry, Outbox};
 use crate::{auth, modules, routing};
 
@@ -416,7 +416,7 @@ async fn read(
         count = read_with(socket, |bytes| {
             if node.lease.holds() {
                 node.apply_current_limits(machine);
-                machine.handle(Input::Bytes(bytes), crate::core::clock::now(), actions);
+                machine.handle(Input::Bytes(bytes), crate::runtime::clock::now(), actions);
             } else {
                 kept.extend_from_slice(bytes);
             }
@@ -426,7 +426,7 @@ async fn read(
     if !kept.is_empty() {
         if node.lease.serving().await {
             node.apply_current_limits(machine);
-            machine.handle(Input::Bytes(kept), crate::core::clock::now(), actions);
+            machine.handle(Input::Bytes(kept), crate::runtime::clock::now(), actions);
         }
         *kept = Vec::new();
     }

@@ -14,11 +14,11 @@ use althing_cluster::descriptors::Connection;
 
 use super::{component, connection, proxy_protocol};
 use crate::config::Config;
-use crate::core::connections::Admitted;
 use crate::core::context::NodeContext;
-use crate::core::throttle::BurstThrottle;
-use crate::core::workers::{CountGuard, Workers};
 use crate::metrics::{Listener, Rejection};
+use crate::runtime::connections::Admitted;
+use crate::runtime::throttle::BurstThrottle;
+use crate::runtime::workers::{CountGuard, Workers};
 
 /// Delay after a failed accept. If the file descriptors have run out, retrying at once does not help.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -223,7 +223,7 @@ fn hand_over(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::workers::MAX_UNSERVED_CONNECTIONS;
+    use crate::runtime::workers::MAX_UNSERVED_CONNECTIONS;
 
     #[actix_rt::test]
     async fn the_default_address_serves_ipv4_and_ipv6() {

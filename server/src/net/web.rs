@@ -29,11 +29,12 @@ use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
 use super::connection::close;
-use crate::core::connections::ByAddress;
 use crate::core::context::NodeContext;
-use crate::core::web_body::{self, CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use crate::metrics::WebAnswer;
 use crate::modules::upload;
+use crate::runtime::connections::ByAddress;
+use crate::runtime::web_body;
+use crate::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use progress::{Progress, Tracked, TrackedBody};
 pub(crate) use request::a_label;
 use request::{Answer, Client};

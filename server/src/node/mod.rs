@@ -43,10 +43,10 @@ use crate::core::session_handle::SessionRegistry;
 use crate::core::statistics::Statistics;
 use crate::core::stream_records;
 use crate::core::stream_records::Records;
-use crate::core::workers::Workers;
 use crate::metrics::{Listener, NodeMetrics};
 use crate::modules::{REGISTRY, anonymous, rooms, upload};
 use crate::net::listener;
+use crate::runtime::workers::Workers;
 use crate::session::{handoff, node_loss};
 use crate::storage::StorageError;
 use admin::members::Members;
@@ -105,7 +105,7 @@ impl Node {
     pub async fn start_from(config: Config, source: Option<Source>) -> anyhow::Result<Self> {
         let registry = MetricsRegistry::new();
         let metrics = NodeMetrics::register(&registry, &config.node.name)?;
-        let health = Health::new(crate::core::clock::now);
+        let health = Health::new(crate::runtime::clock::now);
         let http_listener = TcpListener::bind(config.listen.http)
             .with_context(|| format!("listen.http: cannot listen on {}", config.listen.http))?;
         let metrics_registry = registry.clone();
@@ -140,11 +140,11 @@ impl Node {
             links,
             runtime,
             seen_keys: RandomState::new(),
-            started: crate::core::clock::now(),
+            started: crate::runtime::clock::now(),
             workers: OnceLock::new(),
             records: Records::default(),
             stream_secret: OnceLock::new(),
-            requests: Requests::new(node_id, crate::core::clock::now(), metrics.clone()),
+            requests: Requests::new(node_id, crate::runtime::clock::now(), metrics.clone()),
             sessions: SessionRegistry::default(),
             modules: Registry::counted(REGISTRY.iter().copied(), |name| metrics.module(name)),
             statistics: Statistics::default(),
@@ -236,11 +236,11 @@ impl Node {
             Arc::clone(&context),
             Arc::clone(&health),
         )));
-        tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::core::clock::now)));
+        tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::runtime::clock::now)));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(crate::modules::pubsub::expiry::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
-        tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), crate::core::clock::now)));
+        tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), crate::runtime::clock::now)));
         let reloader = source
             .map(|source| Reloader::new(Arc::clone(&context), Arc::clone(&health), source))
             .map(Arc::new);

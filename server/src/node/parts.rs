@@ -84,7 +84,7 @@ impl CoreServices {
             routes: Arc::new(LocalRoutes::beginning_at(
                 node,
                 Incarnation(1),
-                crate::core::clock::now().as_millis().saturating_mul(1_000),
+                crate::runtime::clock::now().as_millis().saturating_mul(1_000),
             )),
             lease: Lease::always(),
             links: Arc::new(Links::alone(node, Incarnation(1), tasks)),
@@ -119,7 +119,7 @@ pub(super) fn load_tls(
         return Ok(None);
     }
     let tls = TlsContext::load(&config.tls).context("[tls]")?;
-    if !tls.is_valid(crate::core::clock::now()) {
+    if !tls.is_valid(crate::runtime::clock::now()) {
         warn!(until = %tls.not_after.to_xep0082(), "the certificate is not valid now: clients will refuse it");
     }
     warn_uncovered_domains(&tls, config);

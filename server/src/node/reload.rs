@@ -86,7 +86,7 @@ impl Reloader {
             Some(_) => Some(Arc::new(TlsContext::load(&config.tls).context("[tls]")?)),
         };
         if let Some(tls) = &tls
-            && !tls.is_valid(crate::core::clock::now())
+            && !tls.is_valid(crate::runtime::clock::now())
         {
             let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
             bail!("[tls]: the certificate is valid from {from} to {until}, not now");

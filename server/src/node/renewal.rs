@@ -13,11 +13,11 @@ use super::admin::Health;
 use super::cluster::NodeCertificate;
 use super::parts::{publish_certificate, warn_uncovered_domains};
 use crate::config::Config;
-use crate::core::clock;
 use crate::core::context::NodeContext;
 use crate::metrics::ClusterMetrics;
 use crate::net::certificate::FilesHash;
 use crate::net::tls::{ServedCertificate, TlsContext};
+use crate::runtime::clock;
 
 /// Interval between two reads of the files.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -22,8 +22,8 @@ use crate::core::context::NodeContext;
 use crate::core::copies::{Copies, OtherReceivers};
 use crate::core::effect::UserEvent;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle, StartAction};
-use crate::core::wait;
 use crate::metrics::{Delivery, Dropped};
+use crate::runtime::wait;
 
 /// A session, or a connection of a component, that may receive a stanza.
 #[derive(Debug, Clone)]

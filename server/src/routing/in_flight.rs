@@ -10,7 +10,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use althing_proto::jid::{BareJid, Jid};
 
-use crate::core::wait;
+use crate::runtime::wait;
 
 /// The messages of this node that are being stored, or whose notifications are unanswered. [`StorePermits`] and the links limit
 /// their number.

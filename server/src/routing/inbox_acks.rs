@@ -20,8 +20,8 @@ use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 
 use crate::core::context::NodeContext;
-use crate::core::wait;
 use crate::metrics::Dropped;
+use crate::runtime::wait;
 use crate::storage::{AcknowledgeEarlyMessages, DeviceId, InboxAck, MAX_PAGE};
 
 /// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.

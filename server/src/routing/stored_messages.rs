@@ -35,8 +35,9 @@ use crate::core::delivery_rules::policy_of;
 use crate::core::faults::Fault;
 use crate::core::message_entry::{Entry, Way, id_of};
 use crate::core::session_handle::EndReason;
-use crate::core::{delivery_rules, faults, message_entry, workers};
+use crate::core::{delivery_rules, faults, message_entry};
 use crate::metrics::{Dropped, StoreResult};
+use crate::runtime::workers;
 use crate::storage;
 use crate::storage::{
     DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, MAX_MESSAGE_BYTES, MessageName,

@@ -8,7 +8,7 @@ pub const LONG_FILES: &[(&str, &str)] = &[];
 
 /// The layers of the server, which are the folders of `server/src`. Each layer can use those before it.
 pub const SERVER_LAYERS: &[&str] =
-    &["config", "metrics", "core", "routing", "session", "auth", "modules", "net", "node", "cli"];
+    &["config", "metrics", "runtime", "core", "routing", "session", "auth", "modules", "net", "node", "cli"];
 
 /// The top-level folders whose paths are checked in the pages of the manual.
 pub const TOP_LEVEL: &[&str] = &["proto/", "cluster/", "server/", "tests/", "deploy/", "k8s/"];
@@ -69,7 +69,7 @@ pub const WORDS: &[WordRule] = &[
 /// Code that runs actors, or starts and stops them.
 const ACTIX_PLACES: &[&str] = &[
     "server/src/core/session_handle.rs",
-    "server/src/core/workers.rs",
+    "server/src/runtime/workers.rs",
     "server/src/session/actor",
     "server/src/node/admin/",
     "server/src/node/mod.rs",
@@ -80,7 +80,7 @@ const NET_PLACES: &[&str] = &[
     "server/src/net/",
     "server/src/node/admin/",
     "server/src/cli/",
-    "server/src/core/http_client.rs",
+    "server/src/runtime/http_client.rs",
     "cluster/src/link/",
 ];
 const FAULT_PLACES: &[&str] = &[

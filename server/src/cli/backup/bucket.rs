@@ -9,7 +9,7 @@ use anyhow::{Context as _, bail, ensure};
 use super::note;
 use super::s3_client::{Client, Object, PART_BYTES, Upload};
 use super::target::{Kind, dated_name, is_dated};
-use crate::core::clock;
+use crate::runtime::clock;
 
 /// The size of the range that is read for the head of a backup.
 const HEAD_BYTES: usize = 16 * 1024;

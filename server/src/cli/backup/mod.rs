@@ -15,11 +15,11 @@ use ring::rand::{SecureRandom, SystemRandom};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::core::clock;
 use crate::modules::upload::Absence;
 use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::{Answer, Request};
 use crate::node::backup::file::{FilePiece, Head, Totals, Writer};
+use crate::runtime::clock;
 use crate::storage::{DiskFile, UploadList};
 use bucket::Place;
 use target::PartialFile;

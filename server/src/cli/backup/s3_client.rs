@@ -12,9 +12,10 @@ use hyper::{Method, Request, StatusCode};
 use minidom::Element;
 
 use super::note;
-use crate::core::clock;
-use crate::core::http_client::{HttpClient, HttpError};
-use crate::core::s3::{self, Location, REQUEST_VALIDITY, Signed, Signer};
+use crate::runtime::clock;
+use crate::runtime::http_client::{HttpClient, HttpError};
+use crate::runtime::s3;
+use crate::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
 
 /// The size of the first parts of an upload, and of the ranges of a download.
 pub(super) const PART_BYTES: usize = 8 << 20;

@@ -11,8 +11,8 @@ use anyhow::{Context, bail, ensure};
 use althing_cluster::durable::create_private;
 use althing_proto::time::Timestamp;
 
-use crate::core::clock;
 use crate::node::backup::file::{BackupError, Reader};
+use crate::runtime::clock;
 
 /// The form of the names in a folder: each `0` stands for a digit of the time in UTC.
 const DATED_NAME: &str = "althing-00000000T000000Z.backup";

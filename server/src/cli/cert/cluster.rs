@@ -103,7 +103,7 @@ pub(in crate::cli) fn ensure(dir: &Path, names: &[String]) -> anyhow::Result<Vec
 /// # Errors
 /// The reason, with the configuration key.
 pub(in crate::cli) fn check(config: &Config) -> anyhow::Result<()> {
-    NodeCertificate::load(config, crate::core::clock::now())?
+    NodeCertificate::load(config, crate::runtime::clock::now())?
         .refused
         .map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
 }

@@ -128,7 +128,7 @@ mod tests {
             key: Some(files.server_key.clone()),
             min_version: TlsVersion::V1_2,
         };
-        assert!(TlsContext::load(&tls).unwrap().is_valid(crate::core::clock::now()));
+        assert!(TlsContext::load(&tls).unwrap().is_valid(crate::runtime::clock::now()));
         for key in [&dir.path().join("ca.key"), &files.server_key] {
             assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
         }

@@ -18,12 +18,12 @@ use super::console::say;
 use super::signals::{EndSignals, end_at_second_interrupt};
 use super::{NodeDoor, OTHER_ANSWER, host_and_port};
 use crate::config::{Config, Listen};
-use crate::core::clock;
 use crate::net::certificate::{parse, read_chain, uncovered, validity};
 use crate::net::trust::Trust;
 use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::{Answer, Request};
 use crate::node::admin::remote::RemoteServer;
+use crate::runtime::clock;
 use client::{Client, Target};
 
 /// Timeout for each step of a client.

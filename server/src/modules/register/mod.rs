@@ -30,8 +30,8 @@ use crate::config::{Config, Registration as Settings};
 use crate::core::context::{NodeContext, State};
 use crate::core::module::Apply;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, View};
-use crate::core::rate_limit::RateLimit;
 use crate::metrics::Registration;
+use crate::runtime::rate_limit::RateLimit;
 pub use removal::remove_account;
 
 /// The module.

@@ -15,7 +15,7 @@ use super::http::{Refusal, find};
 use super::writer::FileWriter;
 use super::{Uploads, content, copies};
 use crate::core::context::NodeContext;
-use crate::core::web_body::{CONNECTION_SEND_BYTES, SendBudget};
+use crate::runtime::web_body::{CONNECTION_SEND_BYTES, SendBudget};
 use crate::storage::{DiskFile, StorageError, UploadId};
 
 /// The time for one step. It is less than the timeout of the admin socket.

@@ -14,8 +14,9 @@ use althing_proto::time::Timestamp;
 use super::slot::Slot;
 use super::{headers, media_type, slot};
 use crate::config::{Hidden, Upload as Settings};
-use crate::core::http_client::{HttpClient, HttpError, empty};
-use crate::core::s3::{self, Location, REQUEST_VALIDITY, Signed, Signer};
+use crate::runtime::http_client::{HttpClient, HttpError, empty};
+use crate::runtime::s3;
+use crate::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
 use crate::storage::{Upload, UploadId};
 
 /// The validity of a URL for a download. It is used at once.

@@ -19,7 +19,7 @@ use super::http::Refusal;
 use super::remote::{self, Location};
 use super::{Uploads, copies};
 use crate::core::context::NodeContext;
-use crate::core::web_body::{Reservation, SMALL_PIECE_BYTES, SendBudget};
+use crate::runtime::web_body::{Reservation, SMALL_PIECE_BYTES, SendBudget};
 use crate::storage::UploadId;
 
 /// Size of the pieces in which a file on this node is read.

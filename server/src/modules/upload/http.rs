@@ -21,8 +21,8 @@ use tracing::{debug, warn};
 use super::range::Wanted;
 use super::{Uploads, content, headers, receive, slot};
 use crate::core::context::NodeContext;
-use crate::core::web_body::{SendBudget, WebBody, whole};
 use crate::metrics::{Direction, FileRequest};
+use crate::runtime::web_body::{SendBudget, WebBody, whole};
 use crate::storage::{GetUploads, IN_BUCKET, StorageError, Upload, UploadId};
 
 const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, HEAD, GET, PUT");

@@ -22,8 +22,8 @@ use super::slot::{self, Slot, SlotKey};
 use super::writer::{self, Digest, FileWriter};
 use super::{Uploads, copies, quota};
 use crate::core::context::NodeContext;
-use crate::core::web_body::{SendBudget, WebBody, whole};
 use crate::metrics::Direction;
+use crate::runtime::web_body::{SendBudget, WebBody, whole};
 use crate::storage::DiskFile;
 
 /// The time in which a client has to send the next bytes of a file.

@@ -21,7 +21,7 @@ use super::cleanup::ROUND_INTERVAL;
 use super::copies::{self, CopyError};
 use super::{Uploads, remote};
 use crate::core::context::NodeContext;
-use crate::core::wait::until;
+use crate::runtime::wait::until;
 use crate::storage::{DiskFile, GetUploads, ListUploads, MAX_UPLOADS, StorageError, UploadId};
 
 /// How often the node looks whether a round is due.

@@ -30,7 +30,7 @@ use super::service::Service;
 use super::{Uploads, answer, cleanup, slot};
 use crate::config::{Config, External};
 use crate::core::context::NodeContext;
-use crate::core::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget};
+use crate::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget};
 use crate::storage::{DeleteAccount, DropUploads};
 
 /// A node with the account `juliet@localhost`.

@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::config::Limits;
-use crate::core::web_body::WebBody;
 use crate::net::connection::LINGER;
+use crate::runtime::web_body::WebBody;
 
 /// Measures the progress of one connection.
 #[derive(Debug)]

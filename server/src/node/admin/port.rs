@@ -12,10 +12,10 @@ use tracing::{debug, info, warn};
 
 use super::backend::AdminBackend;
 use super::socket::serve_connection;
-use crate::core::connections::Connections;
 use crate::metrics::{Handshake, NodeMetrics};
 use crate::net::listener;
 use crate::node::cluster::AdminTls;
+use crate::runtime::connections::Connections;
 
 /// Maximum number of connections on all addresses, including those in the handshake.
 const CONNECTIONS: usize = 32;

@@ -15,8 +15,8 @@ use super::AdminClient;
 use super::protocol::{Answer, Request};
 use super::status::ClusterStatus;
 use crate::config::Config;
-use crate::core::clock;
 use crate::node::cluster::admin_connector;
+use crate::runtime::clock;
 
 /// Timeout for one address, from the connection to the node's status.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -136,7 +136,7 @@ mod tests {
     use super::super::NodeCertificate;
     use super::*;
     use crate::config::Config;
-    use crate::core::clock;
+    use crate::runtime::clock;
 
     /// The certificate and the key of a CA that another program has made.
     fn authority(algorithm: &'static SignatureAlgorithm) -> (String, String) {

@@ -80,7 +80,7 @@ impl ClusterPart {
         let late = Arc::new(store::StoreSlot::default());
         let executor = NodeExecutor::new(Some(Arc::clone(&late) as Arc<_>));
         let metrics = ClusterMetrics::register(registry)?;
-        let certificate = NodeCertificate::load(config, crate::core::clock::now())?;
+        let certificate = NodeCertificate::load(config, crate::runtime::clock::now())?;
         metrics.certificate_expires(certificate.until);
         if let Some(reason) = &certificate.refused {
             warn!(reason, "other nodes refuse the certificate of this one");

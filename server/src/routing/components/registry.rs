@@ -22,10 +22,10 @@ use super::balance::{Domain, claim};
 use super::inbox::InboxItem;
 use super::{Ending, Inbox, QueuedStanza, Refused, Statistic};
 use crate::config::Config;
-use crate::core::connections::Connections;
 use crate::core::context::NodeContext;
 use crate::core::known_presences::Lost;
-use crate::core::wait;
+use crate::runtime::connections::Connections;
+use crate::runtime::wait;
 
 /// How long a component may take to report its counters.
 const ANSWER: Duration = Duration::from_secs(2);

@@ -1,0 +1,11 @@
+//! Helpers that know nothing of XMPP: time, threads, limits and HTTP.
+
+pub mod clock;
+pub mod connections;
+pub mod http_client;
+pub mod rate_limit;
+pub mod s3;
+pub mod throttle;
+pub mod wait;
+pub mod web_body;
+pub mod workers;

@@ -9,6 +9,7 @@ pub mod modules;
 pub mod net;
 pub mod node;
 pub mod routing;
+pub mod rules;
 pub mod runtime;
 pub mod session;
 

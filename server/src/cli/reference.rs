@@ -58,7 +58,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ("RFC 5802", "SCRAM-SHA-1, with and without -PLUS", "proto/src/sasl/server.rs"),
     ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/src/net/tls.rs"),
     ("RFC 6120", "XMPP: Core", "proto/src/stream/machine.rs"),
-    ("RFC 6121 §8", "Delivery of stanzas", "server/src/core/delivery_rules.rs"),
+    ("RFC 6121 §8", "Delivery of stanzas", "server/src/rules/delivery_rules.rs"),
     ("RFC 7395", "Streams over WebSocket", "proto/src/stream/websocket.rs"),
     ("RFC 7622", "Addresses; what stringprep (RFC 6122) accepts keeps its form", "proto/src/jid.rs"),
     (
@@ -88,7 +88,7 @@ const CORE: &[(&str, &str, &str)] = &[
         "Delayed Delivery, by the server alone for its own domain",
         "server/src/session/actor/offline_messages.rs",
     ),
-    ("XEP-0334", "Message Processing Hints", "server/src/core/delivery_rules.rs"),
+    ("XEP-0334", "Message Processing Hints", "server/src/rules/delivery_rules.rs"),
     ("XEP-0368", "Direct TLS for clients; the SRV records are the operator's", "server/src/net/tls.rs"),
     (
         "XEP-0402",

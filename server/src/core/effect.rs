@@ -20,9 +20,9 @@ use althing_proto::stream::error::StreamError;
 use super::background::Job;
 use super::message_entry;
 use super::pipeline::Packet;
-use super::privacy_rules::{Decision, Rules};
-use super::published_presence::Avatar;
 use super::session::LoadedPrivacy;
+use crate::rules::privacy_rules::{Decision, Rules};
+use crate::rules::published_presence::Avatar;
 
 /// A requested action. The effects of one packet are performed in order.
 #[derive(Debug)]

@@ -18,9 +18,9 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::{Count, TooHigh};
 use althing_proto::time::Timestamp;
 
-use super::published_presence::Interests;
-use super::room_events::Occupancy;
-use crate::core::own_xml;
+use crate::rules::own_xml;
+use crate::rules::published_presence::Interests;
+use crate::rules::room_events::Occupancy;
 
 /// How long the transfer of a session from another node may take. Longer than the timeout for a change of the route table.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(28);

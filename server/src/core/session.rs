@@ -26,11 +26,11 @@ use althing_proto::xml::{Element, name};
 
 use super::acknowledgements::AckGuard;
 use super::effect::{Audience, Effect, RosterChanged, SessionChange, UserEvent};
-use super::known_presences::{KnownPresences, Lost};
-use super::privacy_rules::Decision;
-use super::published_presence::{Avatar, Contacts, PresenceView};
 use super::roster_pushes::{Next, Pushes};
-use super::{known_presences, published_presence};
+use crate::rules::known_presences::{KnownPresences, Lost};
+use crate::rules::privacy_rules::Decision;
+use crate::rules::published_presence::{Avatar, Contacts, PresenceView};
+use crate::rules::{known_presences, published_presence};
 use crate::storage::ArchivePreferences;
 use carbons::Carbons;
 use directed::Directed;

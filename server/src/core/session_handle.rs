@@ -22,15 +22,15 @@ use althing_proto::stream::error::StreamError;
 use althing_proto::time::Timestamp;
 
 use super::acknowledgements::AckGuard;
-use super::copies::OtherReceivers;
 use super::effect::{Effect, UserEvent};
 use super::handover::{Claim, TransferError, TransferredSession};
-use super::known_presences::Lost;
 use super::message_entry::Entry;
 use super::pipeline::Effects;
 use super::pressure::Pressure;
-use super::published_presence::PublishedPresence;
-use super::room_events::Publication;
+use crate::rules::copies::OtherReceivers;
+use crate::rules::known_presences::Lost;
+use crate::rules::published_presence::PublishedPresence;
+use crate::rules::room_events::Publication;
 use crate::runtime::wait;
 
 /// Why a session or a component did not accept a message.

@@ -20,10 +20,10 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
 use crate::core::message_entry::{Way, copied, copies, is_eligible};
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, Verdict, View, is_of_account};
-use crate::core::privacy_rules::Decision;
 use crate::core::session::SessionState;
 use crate::metrics::Dropped;
 use crate::routing::stored_messages::is_stored;
+use crate::rules::privacy_rules::Decision;
 
 /// The module.
 pub(super) const MODULE: Carbons = Carbons;

@@ -12,9 +12,9 @@ use althing_proto::xml::{Element, name};
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use crate::core::effect::Effect;
-use crate::core::own_xml;
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, View, is_of_account, refusal};
 use crate::routing::presence_probes;
+use crate::rules::own_xml;
 use crate::storage::{CheckPeer, GetLogout, Logout, Storage, StorageError};
 
 /// The module.

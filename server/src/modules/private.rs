@@ -13,8 +13,8 @@ use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::own_xml;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
+use crate::rules::own_xml;
 use crate::storage::{GetPrivate, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError};
 
 /// The module.

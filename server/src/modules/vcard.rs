@@ -14,9 +14,9 @@ use super::roster::storage_failed;
 use super::{Feature, Module, Spec, search};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
-use crate::core::own_xml;
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
-use crate::core::published_presence::Avatar;
+use crate::rules::own_xml;
+use crate::rules::published_presence::Avatar;
 use crate::storage::{LoadDocument, NewDocument, Storage, StorageError};
 
 /// The module.

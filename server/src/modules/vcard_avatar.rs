@@ -1,7 +1,7 @@
 //! XEP-0153: vCard-Based Avatars. The server adds the hash of the photo to presence, as XEP-0398 requires.
 //!
 //! This module only documents the specification. The `presence` module adds the hash to broadcast and directed
-//! presence, with the functions in `server/src/core/published_presence.rs`.
+//! presence, with the functions in `server/src/rules/published_presence.rs`.
 
 use super::{Module, Spec};
 

@@ -28,12 +28,8 @@ use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Audience, UserEvent};
-use crate::core::known_presences::Lost;
 use crate::core::message_entry::{Entry, Way};
-use crate::core::own_xml;
-use crate::core::published_presence::Avatar;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle};
 use crate::modules::{figures_of_node, rooms, upload};
 use crate::net::hand_over;
@@ -44,6 +40,10 @@ use crate::routing::{
     account_events, bounce, deliver, inbox, notifications, presence_broadcast, presence_probes,
     spawn_effects, stored_messages, to_component, transit, usage,
 };
+use crate::rules::copies::OtherReceivers;
+use crate::rules::known_presences::Lost;
+use crate::rules::own_xml;
+use crate::rules::published_presence::Avatar;
 use crate::session::{ending, handoff, node_loss, overview};
 
 /// How long a task waits if this node is suspended. This is longer than the time from T1 to T2, so by then the node has its lease

@@ -205,7 +205,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
         "Number of accounts to which presence is broadcast, or whose presence is requested.",
     ),
     ("restart", "list", "Configuration keys whose new value is used after a restart."),
-    ("rule", "text", "Action that RFC 6121 §8.5 demands, as a row of `server/src/core/delivery_rules.rs`."),
+    ("rule", "text", "Action that RFC 6121 §8.5 demands, as a row of `server/src/rules/delivery_rules.rs`."),
     ("sessions", "number", "Number of sessions."),
     ("stop", "text", "Step of a stanza on its way through the server, see below."),
     ("task", "text", "Kind of the task, as in `cluster/src/task.rs`."),

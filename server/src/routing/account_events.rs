@@ -30,9 +30,9 @@ use althing_proto::xml::{Element, name};
 use super::deliver;
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
-use crate::core::own_xml;
-use crate::core::published_presence::Avatar;
 use crate::metrics::Dropped;
+use crate::rules::own_xml;
+use crate::rules::published_presence::Avatar;
 
 /// How long [`notify_and_wait`] waits for the sessions of one node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -10,11 +10,11 @@ use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, Sta
 
 use super::inbox_acks::InboxAcks;
 use crate::core::context::NodeContext;
-use crate::core::delivery_rules::is_chat_state;
 use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;
 use crate::metrics::{Delivery, Dropped};
+use crate::rules::delivery_rules::is_chat_state;
 use crate::storage::{InboxAck, StorageError};
 
 /// No session is available (RFC 6121 §8.5).

@@ -19,10 +19,10 @@ use super::address_queues::Congested;
 use super::transit;
 use super::transit::InFlightStanza;
 use crate::core::context::NodeContext;
-use crate::core::copies::{Copies, OtherReceivers};
 use crate::core::effect::UserEvent;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle, StartAction};
 use crate::metrics::{Delivery, Dropped};
+use crate::rules::copies::{Copies, OtherReceivers};
 use crate::runtime::wait;
 
 /// A session, or a connection of a component, that may receive a stanza.

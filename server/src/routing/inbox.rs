@@ -29,8 +29,8 @@ use super::stored_messages;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry;
-use crate::core::own_xml;
 use crate::core::session::{SenderFilter, SessionState};
+use crate::rules::own_xml;
 use crate::storage::{
     AcknowledgeMessages, DeviceId, GetInboxMessage, GetInboxSummary, InboxAck, InboxEntry, InboxMessage,
     ListInbox, MAX_PAGE, StorageError,

@@ -44,12 +44,12 @@ use parking_lot::Mutex;
 use althing_proto::stanza::Stanza;
 
 use crate::core::context::NodeContext;
-use crate::core::copies::RemoteCopies;
 use crate::core::effect::{Effect, Later};
 use crate::core::own_requests::{Answer, NoAnswer};
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, View};
 use crate::metrics::Dropped;
+use crate::rules::copies::RemoteCopies;
 use router::Origin;
 pub use router::route;
 

@@ -20,9 +20,9 @@ use althing_proto::stanza::{Broadcast, Kind, PresenceType, Stanza};
 use super::router::Origin;
 use super::{deliver, presence_probes, route, spawn_effects};
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::Hidden;
 use crate::core::session_handle::{Refused, SessionHandle};
+use crate::rules::copies::OtherReceivers;
 
 /// The maximum number of recipients of one task, and of bytes in their addresses. Together with the stanza, a task stays well
 /// below the limit of the lane between nodes (4 MiB), and does not occupy the lane for long.

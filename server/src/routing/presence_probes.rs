@@ -26,8 +26,8 @@ use althing_proto::xml::{Element, name};
 use super::router::Origin;
 use super::{deliver, route, spawn_effects};
 use crate::core::context::NodeContext;
-use crate::core::published_presence::PresenceView;
 use crate::core::session_handle::SessionHandle;
+use crate::rules::published_presence::PresenceView;
 
 /// The maximum number of sessions in one task.
 const MAX_ASKED: usize = 16_384;

@@ -23,14 +23,15 @@ use super::transit::InFlightStanza;
 use super::{Next, bounce, deliver, rooms, stored_messages, to_component, transit, waiting_messages};
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
-use crate::core::delivery_rules::{Presence, Rule};
 use crate::core::effect::Effect;
 use crate::core::message_entry::Way;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::session::SessionState;
-use crate::core::{delivery_rules, message_entry, pipeline};
+use crate::core::{message_entry, pipeline};
 use crate::metrics::{Delivery, Dropped};
+use crate::rules::copies::OtherReceivers;
+use crate::rules::delivery_rules;
+use crate::rules::delivery_rules::{Presence, Rule};
 use crate::storage::StorageError;
 
 /// The origin of a stanza.

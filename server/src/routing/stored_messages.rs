@@ -31,12 +31,13 @@ use super::{bounce, drive, waiting_messages};
 use crate::config::Durability;
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
-use crate::core::delivery_rules::policy_of;
 use crate::core::faults::Fault;
 use crate::core::message_entry::{Entry, Way, id_of};
 use crate::core::session_handle::EndReason;
-use crate::core::{delivery_rules, faults, message_entry};
+use crate::core::{faults, message_entry};
 use crate::metrics::{Dropped, StoreResult};
+use crate::rules::delivery_rules;
+use crate::rules::delivery_rules::policy_of;
 use crate::runtime::workers;
 use crate::storage;
 use crate::storage::{

@@ -28,12 +28,12 @@ use super::deliver::{Receiver, Slow};
 use super::slow::Pace;
 use super::{bounce, deliver, drive, router, to_component, waiting_messages};
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;
 use crate::core::pressure::MAX_SENDER_DELAY;
 use crate::core::session_handle::Refused;
 use crate::metrics::Dropped;
+use crate::rules::copies::OtherReceivers;
 use crate::runtime::wait;
 
 /// If this many stanzas for an address are unanswered, its senders wait until half of them are answered.

@@ -1,6 +1,6 @@
 //! Finds out which users of a domain are active on any node, and which are idle (XEP-0133 §4.16).
 //!
-//! Each node knows when its own clients were last active (`core/published_presence.rs`). The route table contains the sessions of
+//! Each node knows when its own clients were last active (`rules/published_presence.rs`). The route table contains the sessions of
 //! each node. So each node is asked about its own sessions, in several questions if there are many.
 
 use std::collections::{BTreeMap, HashMap, HashSet};

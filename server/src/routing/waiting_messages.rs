@@ -18,13 +18,13 @@ use super::notifications::{Recipient, notify_sessions};
 use super::stored_messages::is_stored_offline;
 use super::{Next, account_events, bounce, deliver, drive};
 use crate::core::context::NodeContext;
-use crate::core::delivery_rules;
-use crate::core::delivery_rules::{Presence, Rule};
 use crate::core::effect::UserEvent;
 use crate::core::message_entry;
 use crate::core::message_entry::Entry;
 use crate::core::module::WaitingMessage;
 use crate::metrics::{Delivery, Dropped};
+use crate::rules::delivery_rules;
+use crate::rules::delivery_rules::{Presence, Rule};
 use crate::storage::{MAX_MESSAGE_BYTES, ReleaseMessages};
 
 /// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it

@@ -73,7 +73,7 @@ pub fn logout(jid: &FullJid, at: Timestamp, last: &Stanza) -> Logout {
     let mut presence = last.to_standalone();
     if presence.len() > MAX_PRESENCE_BYTES {
         tracing::warn!(%jid, bytes = presence.len(), "the last presence is too large and is stored without content");
-        presence = crate::core::known_presences::unavailable(jid, jid.to_bare()).to_standalone();
+        presence = crate::rules::known_presences::unavailable(jid, jid.to_bare()).to_standalone();
     }
     Logout { user: jid.to_bare(), at, presence: presence.into() }
 }
@@ -188,7 +188,7 @@ pub fn note_lost(node: &Arc<NodeContext>, lost: Vec<FullJid>) {
     tokio::spawn(async move {
         for lost in lost.chunks(LOST_SESSIONS_PER_BATCH) {
             let left = lost.iter().filter(|jid| node.routes.locate_account(&jid.to_bare()).is_empty());
-            let last = |jid: &FullJid| crate::core::known_presences::unavailable(jid, jid.to_bare());
+            let last = |jid: &FullJid| crate::rules::known_presences::unavailable(jid, jid.to_bare());
             let recorded = left.map(|jid| Logouts::note(&node, logout(jid, now, &last(jid))));
             futures_util::future::join_all(recorded.collect::<Vec<_>>()).await;
         }
@@ -205,7 +205,7 @@ mod tests {
     }
 
     fn left(number: usize, at: u64) -> Logout {
-        let last = crate::core::known_presences::unavailable(&jid(number), jid(number).to_bare());
+        let last = crate::rules::known_presences::unavailable(&jid(number), jid(number).to_bare());
         logout(&jid(number), Timestamp::from_millis(at), &last)
     }
 

@@ -12,10 +12,10 @@ use althing_proto::jid::FullJid;
 
 use super::logouts;
 use crate::core::context::NodeContext;
-use crate::core::known_presences::Lost;
 use crate::core::session_handle::{EndReason, Refused};
 use crate::routing::components::attach;
 use crate::routing::deliver;
+use crate::rules::known_presences::Lost;
 
 /// The number of lost nodes of which the sessions of this node were notified.
 #[derive(Debug)]

@@ -26,7 +26,6 @@ use althing_proto::stream::error::StreamCondition;
 
 use super::outbox::Outbox;
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::Effect;
 use crate::core::pressure::Pressure;
 use crate::core::session_handle::{EndReason, Progress, SessionHandle, Work};
@@ -34,6 +33,7 @@ use crate::metrics::Waiting;
 use crate::net::login;
 use crate::routing::deliver::Receiver;
 use crate::routing::{deliver, presence_broadcast};
+use crate::rules::copies::OtherReceivers;
 
 async fn bind(node: &Arc<NodeContext>, resource: &str, outbox: &Rc<Outbox>) -> Arc<SessionHandle> {
     bind_as(node, &format!("b@localhost/{resource}"), outbox).await

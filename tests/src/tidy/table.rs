@@ -7,8 +7,10 @@ pub const MAX_LINES: usize = 1_200;
 pub const LONG_FILES: &[(&str, &str)] = &[];
 
 /// The layers of the server, which are the folders of `server/src`. Each layer can use those before it.
-pub const SERVER_LAYERS: &[&str] =
-    &["config", "metrics", "runtime", "core", "routing", "session", "auth", "modules", "net", "node", "cli"];
+pub const SERVER_LAYERS: &[&str] = &[
+    "config", "metrics", "runtime", "rules", "core", "routing", "session", "auth", "modules", "net", "node",
+    "cli",
+];
 
 /// The top-level folders whose paths are checked in the pages of the manual.
 pub const TOP_LEVEL: &[&str] = &["proto/", "cluster/", "server/", "tests/", "deploy/", "k8s/"];

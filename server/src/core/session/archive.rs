@@ -8,8 +8,9 @@ use althing_proto::stanza::Stanza;
 use althing_proto::xml::Element;
 
 use super::SessionState;
+use crate::core::message_entry;
 use crate::core::message_entry::Way;
-use crate::core::{delivery_rules, message_entry};
+use crate::rules::delivery_rules;
 use crate::storage::{ArchiveDefault, ArchivePreferences};
 
 impl SessionState {

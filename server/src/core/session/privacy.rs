@@ -14,9 +14,9 @@ use althing_proto::xml::{Element, name};
 
 use super::SessionState;
 use crate::core::effect::{Effect, Hidden, SessionChange};
-use crate::core::known_presences;
 use crate::core::pipeline::is_of_account;
-use crate::core::privacy_rules::{Decision, Rules};
+use crate::rules::known_presences;
+use crate::rules::privacy_rules::{Decision, Rules};
 pub use pushes::block_item;
 
 /// The privacy lists of the user, as a session knows them.

@@ -7,8 +7,8 @@ use althing_proto::privacy::Kinds;
 
 use super::SessionState;
 use super::privacy::is_own;
-use crate::core::privacy_rules::{Decision, Rules};
-use crate::core::published_presence::Contacts;
+use crate::rules::privacy_rules::{Decision, Rules};
+use crate::rules::published_presence::Contacts;
 
 /// How the client receives pending messages.
 #[derive(Debug, Default)]

@@ -14,7 +14,8 @@ use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
 use super::SessionState;
 use crate::core::pipeline::is_of_account;
-use crate::core::room_events::{self, Attendance, Occupancy, Publication};
+use crate::rules::room_events;
+use crate::rules::room_events::{Attendance, Occupancy, Publication};
 
 /// The state of a session in rooms.
 #[derive(Debug, Default)]

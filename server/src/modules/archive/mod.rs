@@ -1,5 +1,5 @@
 //! XEP-0313: Message Archive Management. Answers the queries of users to their archives. Which messages are archived is
-//! decided when they are stored, by `core/delivery_rules.rs` and the preferences of the user (XEP-0441).
+//! decided when they are stored, by `rules/delivery_rules.rs` and the preferences of the user (XEP-0441).
 //!
 //! Pages are in the order of commits, so a client that reads one page after the other misses no message. A page has a limited
 //! number of messages and bytes. A background job reads it, and first waits a moment if the client reads slowly.

@@ -8,7 +8,7 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use super::query::Query;
-use crate::core::own_xml;
+use crate::rules::own_xml;
 use crate::storage::{ArchivePage, ArchivedMessage};
 
 /// Maximum size of the elements around an archived message, in bytes.

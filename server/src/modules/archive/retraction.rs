@@ -17,9 +17,9 @@ use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
 use crate::core::context::NodeContext;
-use crate::core::delivery_rules::policy_of;
-use crate::core::own_xml;
 use crate::core::pipeline::{Packet, Pass, Verdict, View, is_of_account};
+use crate::rules::delivery_rules::policy_of;
+use crate::rules::own_xml;
 use crate::storage::{ArchiveQuery, MessageName, ReadArchive, RetractMessage, StorageError};
 
 /// Maximum number of pages that are searched for a message with the right hash.

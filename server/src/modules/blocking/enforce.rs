@@ -14,15 +14,15 @@ use althing_proto::stanza::{ErrorType, IqType, Kind, PresenceType, StanzaConditi
 use althing_proto::xml::Element;
 
 use crate::core::context::NodeContext;
-use crate::core::delivery_rules::{Rule, is_chat_state};
 use crate::core::effect::Effect;
 use crate::core::pipeline::{Effects, Packet, Pass, Verdict, View};
-use crate::core::privacy_rules::Decision;
 use crate::core::session::SessionState;
 use crate::metrics::Dropped;
 use crate::modules::disco;
 use crate::modules::roster::storage_failed;
 use crate::routing::{stored_messages, waiting_messages};
+use crate::rules::delivery_rules::{Rule, is_chat_state};
+use crate::rules::privacy_rules::Decision;
 use crate::storage::CheckPeer;
 
 /// Decides whether a packet passes.

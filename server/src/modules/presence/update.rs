@@ -3,9 +3,9 @@
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
 use crate::core::effect::{Effect, SessionChange};
-use crate::core::own_xml;
 use crate::core::pipeline::Effects;
 use crate::core::session::SessionState;
+use crate::rules::own_xml;
 
 /// Returns the effects of presence that a client broadcasts. The state of the session changes first, so the route table contains
 /// the priority before others get the presence. The recipients are determined after that, which can take a while.

@@ -23,9 +23,9 @@ use super::publish::{new_item, precondition_not_met, preconditions, private_node
 use super::store::{self, StoredNode};
 use super::{Answer, Refused, Request, avatars, is_of_client};
 use crate::core::context::NodeContext;
-use crate::core::own_xml;
 use crate::core::pipeline::Effects;
 use crate::modules::private;
+use crate::rules::own_xml;
 use crate::storage::{GetPrivate, PubsubNode, Storage, StorageError};
 
 /// XEP-0402 §3: the node; the id of an item is the address of the room.

@@ -26,9 +26,9 @@ use super::{last_items, store};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later};
 use crate::core::pipeline::Effects;
-use crate::core::published_presence::Interests;
 use crate::core::session::SessionState;
 use crate::core::session_handle::SessionHandle;
+use crate::rules::published_presence::Interests;
 use crate::storage::{
     ItemChoice, PublishItem, PubsubChange, PubsubItem, PutPubsubNode, ReadItems, StorageError,
 };

@@ -12,8 +12,8 @@ use althing_proto::xml::{Element, name};
 use super::access::error;
 use super::store::{self, StoredNode};
 use super::{ATTEMPTS, Answer, Refused, Request, expiry, name_of};
-use crate::core::own_xml;
 use crate::core::pipeline::Effects;
+use crate::rules::own_xml;
 use crate::storage::{
     ITEMS_PER_STEP, ItemChoice, LoadDocument, PubsubChange, PubsubItem, PubsubNode, ReadItems, RetractItems,
     StorageError,

@@ -17,7 +17,7 @@ use super::{Refused, Request};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Hidden};
 use crate::core::pipeline::{Effects, Packet, View};
-use crate::core::privacy_rules::{Decision, Rules};
+use crate::rules::privacy_rules::{Decision, Rules};
 use crate::storage::{ListSubscriptions, LoadPrivacy, LoadRoster, PubsubNode, StorageError, WhichList};
 
 /// The accounts that see the owner's presence, the owner's own among them.

@@ -1,7 +1,7 @@
 //! Keeps notifications in the order of the store (XEP-0060 §7.1.2, XEP-0163 §4.3).
 //!
 //! A notification carries the position of its change as far as the receiver's session, whichever way it takes. The session removes
-//! the position, and leaves out what a later notification has overtaken (`core/event_order.rs`).
+//! the position, and leaves out what a later notification has overtaken (`rules/event_order.rs`).
 
 use std::hash::BuildHasher;
 
@@ -14,9 +14,9 @@ use althing_proto::xml::{Element, name};
 
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::event_order::ReportedChange;
 use crate::core::pipeline::{Outcome, View};
 use crate::metrics::Dropped;
+use crate::rules::event_order::ReportedChange;
 
 /// The namespace of the element with the position. Clients never get it.
 const POSITION: &str = "urn:althing:pubsub:position";

@@ -27,11 +27,11 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later};
 use crate::core::module::WaitingMessage;
 use crate::core::own_requests::NoAnswer;
-use crate::core::own_xml;
 use crate::core::pipeline::{Effects, Packet, Pass};
 use crate::metrics::Pushed;
 use crate::modules::truncate_to_bytes;
 use crate::routing::background;
+use crate::rules::own_xml;
 use crate::storage::{DeletePrivate, GetInboxSummary, GetPrivate, ListPrivate};
 
 const PUBSUB: &str = "http://jabber.org/protocol/pubsub";

@@ -26,10 +26,10 @@ use crate::auth::anonymous::is_anonymous;
 use crate::config::Creators;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::room_events::Publication;
 use crate::routing::rooms::host_of;
 use crate::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, Refusals, Request};
 use crate::routing::{drive, spawn_effects};
+use crate::rules::room_events::Publication;
 use crate::storage::{GetRoomHead, RoomRequestId, StorageError};
 
 /// The first version of the protocol between nodes whose rooms commit private messages.

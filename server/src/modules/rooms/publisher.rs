@@ -13,8 +13,9 @@ use althing_proto::stanza::Stanza;
 
 use super::room::Room;
 use crate::core::context::NodeContext;
-use crate::core::room_events::{self, Event, Notice, Occupancy, Publication};
 use crate::routing::rooms::listeners;
+use crate::rules::room_events;
+use crate::rules::room_events::{Event, Notice, Occupancy, Publication};
 
 /// Where the occupants of a room are.
 pub(super) struct Publisher {

@@ -46,9 +46,9 @@ use althing_proto::xml::{Element, name};
 
 use super::stored::Interruption;
 use crate::config::Config;
-use crate::core::room_events::{Event, Notice, Publication, StoredEvents};
-use crate::core::shared_stanza::SharedStanza;
 use crate::routing::rooms::rates::{Cost, Rates};
+use crate::rules::room_events::{Event, Notice, Publication, StoredEvents};
+use crate::rules::shared_stanza::SharedStanza;
 use crate::storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 pub(super) use corrections::{Version, versions_of};
 pub(super) use invitations::invitees;

@@ -15,9 +15,9 @@ use althing_proto::xml::Element;
 
 use super::room::{MAX_HISTORY_BYTES, Read, Rows, Settings, Wanted};
 use crate::core::context::NodeContext;
-use crate::core::own_xml;
-use crate::core::room_events::{Event, Notice};
 use crate::modules::archive::{described, results};
+use crate::rules::own_xml;
+use crate::rules::room_events::{Event, Notice};
 use crate::storage::{
     ArchiveEnds, ArchiveQuery, CommitRoom, CreateOrEndRoom, GetRoomHead, GetRoomTombstone, MAX_PAGE,
     ReadRoomArchive, ReadRoomRows, RoomChange, RoomMessage, RoomPart, RoomTombstone, StorageError,

@@ -36,13 +36,13 @@ use althing_proto::roster::Subscription;
 use althing_proto::stanza::{IqType, Stanza};
 use althing_proto::xml::Element;
 
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, RosterChanged, SessionChange, UserEvent};
-use crate::core::known_presences::Lost;
 use crate::core::session_handle::EndReason;
 use crate::routing::deliver::Receiver;
 use crate::routing::transit::InFlightStanza;
 use crate::routing::{account_events, deliver, presence_broadcast, stored_messages, transit};
+use crate::rules::copies::OtherReceivers;
+use crate::rules::known_presences::Lost;
 use support::{cluster, message};
 
 const LONG: Duration = Duration::from_secs(120);

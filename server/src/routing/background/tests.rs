@@ -14,7 +14,6 @@ use althing_proto::stream::Framing;
 
 use crate::core::background::Capacity;
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::Effect;
 use crate::core::pipeline::tests::{MadeUp, NOTHING, said, stanza, with_modules};
 use crate::core::pipeline::{At, Interest, Outcome, Packet};
@@ -24,6 +23,7 @@ use crate::metrics::Waiting;
 use crate::modules::Module;
 use crate::net::login;
 use crate::routing;
+use crate::rules::copies::OtherReceivers;
 use crate::session::outbox::Outbox;
 
 const WAITS: Interest = Interest::iq_get("urn:waits", At::SERVER);

@@ -21,10 +21,10 @@ use super::seen::KnownSenders;
 use super::{Component, ComponentHandle, Ending, QueuedStanza, attach};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::known_presences;
-use crate::core::known_presences::Lost;
 use crate::core::pipeline::Effects;
 use crate::routing::drive;
+use crate::rules::known_presences;
+use crate::rules::known_presences::Lost;
 
 /// How long the last words of a component may wait until its route is removed.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(2);

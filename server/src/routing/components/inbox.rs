@@ -17,8 +17,8 @@ use althing_proto::stanza::Stanza;
 
 use super::{Refused, Statistic};
 use crate::config::Config;
-use crate::core::known_presences::Lost;
 use crate::core::pressure::Pressure;
+use crate::rules::known_presences::Lost;
 
 /// A component gets at most this many stanzas at once, and no further ones after this many bytes.
 const BATCH: usize = 256;

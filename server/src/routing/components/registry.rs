@@ -23,7 +23,7 @@ use super::inbox::InboxItem;
 use super::{Ending, Inbox, QueuedStanza, Refused, Statistic};
 use crate::config::Config;
 use crate::core::context::NodeContext;
-use crate::core::known_presences::Lost;
+use crate::rules::known_presences::Lost;
 use crate::runtime::connections::Connections;
 use crate::runtime::wait;
 

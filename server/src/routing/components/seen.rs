@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 use althing_proto::jid::{FullJid, Jid};
 
-use crate::core::known_presences::Lost;
+use crate::rules::known_presences::Lost;
 
 /// The maximum number of pairs of a sender and an address that are remembered for a component.
 pub const MAX_SEEN: usize = 100_000;

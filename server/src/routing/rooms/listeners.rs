@@ -11,9 +11,9 @@ use althing_proto::jid::BareJid;
 
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::room_events::{Event, Notice, Publication};
 use crate::core::session_handle::Refused;
 use crate::routing::{deliver, spawn_effects};
+use crate::rules::room_events::{Event, Notice, Publication};
 
 /// The sessions of this node that get the events of each room, each with the number of the events that have added it.
 /// A session ignores those of a room that it has left.

@@ -31,10 +31,10 @@ use super::{failed_answer, host_of};
 use crate::core::acknowledgements::{AckGuard, without_delay};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::room_events::Attendance;
 use crate::core::session::SessionState;
-use crate::core::shared_stanza::SharedStanza;
 use crate::routing::drive;
+use crate::rules::room_events::Attendance;
+use crate::rules::shared_stanza::SharedStanza;
 
 /// With more stanzas of one client that rooms have not handled, the server does not read its socket.
 pub const MAX_UNHANDLED_PER_SESSION: usize = 64;

@@ -11,12 +11,12 @@ use althing_proto::stanza::{Kind, Stanza};
 
 use super::Session;
 use crate::core::background::{Job, JobOwner};
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::Effect;
 use crate::core::pipeline::{Effects, Pass};
 use crate::metrics::Dropped;
 use crate::routing;
 use crate::routing::{Next, background, bounce, deliver, transit};
+use crate::rules::copies::OtherReceivers;
 
 /// Most background jobs of one client at the same time. If it has more, the server does not read its socket, so that one client
 /// cannot fill the queue of a module.

@@ -18,17 +18,17 @@ use althing_proto::xml::build::ElementExt;
 
 use super::background::IncomingStanza;
 use super::{Session, Shutdown};
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, SessionChange, stanza_span};
 use crate::core::handover::{Ticket, UnacknowledgedStanza};
 use crate::core::message_entry::{Way, copied};
-use crate::core::own_xml;
 use crate::core::pipeline::{Effects, Packet, Pass};
 use crate::core::session_handle::{EndReason, Work};
 use crate::core::{handover, message_entry, pipeline};
 use crate::metrics::{Direction, Dropped};
 use crate::routing;
 use crate::routing::inbox::delayed;
+use crate::rules::copies::OtherReceivers;
+use crate::rules::own_xml;
 use crate::session::outbox::{Entry, Full};
 
 impl Session {

@@ -16,17 +16,17 @@ use althing_proto::stream::error::StreamCondition;
 use super::background::IncomingStanza;
 use super::offline_messages::STORE_RETRY_DELAY;
 use super::{Session, privacy};
-use crate::core::copies::OtherReceivers;
 use crate::core::effect::{Effect, SessionChange, UserEvent, effects_after_close};
-use crate::core::known_presences::Lost;
 use crate::core::pipeline::Effects;
-use crate::core::published_presence;
 use crate::core::roster_pushes::missed_pushes;
 use crate::core::session::SessionState;
 use crate::core::session_handle::{
     Advance, Deliver, End, EndReason, JobEffects, LostSessions, Notify, Progress, Show,
 };
 use crate::routing;
+use crate::rules::copies::OtherReceivers;
+use crate::rules::known_presences::Lost;
+use crate::rules::published_presence;
 use crate::session::logouts;
 use crate::storage::{GetArchivePreferences, GetLastNumber, GetRosterNews, Login, LoginData};
 

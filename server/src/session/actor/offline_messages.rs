@@ -24,10 +24,10 @@ use crate::core::effect::{Effect, UserEvent};
 use crate::core::faults::Fault;
 use crate::core::pipeline::Effects;
 use crate::core::pressure::Pressure;
-use crate::core::privacy_rules::Decision;
 use crate::core::{faults, message_entry};
 use crate::metrics::Dropped;
 use crate::routing::{deliver, inbox, stored_messages, waiting_messages};
+use crate::rules::privacy_rules::Decision;
 use crate::session::inbox_checks;
 use crate::session::outbox::{Acknowledger, MAX_COPIES};
 use crate::storage::{

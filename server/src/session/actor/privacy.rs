@@ -14,9 +14,9 @@ use althing_proto::stream::error::StreamCondition;
 use super::Session;
 use crate::core::effect::{Effect, SessionChange};
 use crate::core::pipeline::Effects;
-use crate::core::privacy_rules::{Rules, needs_roster};
 use crate::core::session::LoadedPrivacy;
 use crate::routing::Next;
+use crate::rules::privacy_rules::{Rules, needs_roster};
 use crate::storage::{LoadPrivacy, LoadRoster, Storage, StorageError, WhichList};
 
 impl Session {

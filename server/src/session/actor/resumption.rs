@@ -26,13 +26,10 @@ use super::background::IncomingStanza;
 use super::client::{add_delivery_time, split_unacknowledged};
 use super::{Session, Shutdown};
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
-use crate::core::delivery_rules::policy_of;
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::handover::{Carried, Ticket, TransferError, TransferredSession};
 use crate::core::module::WaitingMessage;
 use crate::core::pipeline::Effects;
-use crate::core::published_presence::Interests;
 use crate::core::session::SessionState;
 use crate::core::session_handle::{
     CanMove, ClientConnection, CloseIfIdle, Detach, EndReason, HandOver, Prepare, SessionHandle,
@@ -42,6 +39,9 @@ use crate::core::stream_records::Records;
 use crate::metrics::Waiting;
 use crate::routing;
 use crate::routing::{account_events, router, stored_messages, transit, waiting_messages};
+use crate::rules::copies::OtherReceivers;
+use crate::rules::delivery_rules::policy_of;
+use crate::rules::published_presence::Interests;
 use crate::session::logouts;
 use crate::session::outbox::{HandedOver, Outbox};
 use crate::storage::{Handled, StreamChange};

@@ -17,12 +17,13 @@ use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, 
 use super::Session;
 use super::background::IncomingStanza;
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
 use crate::core::pipeline::Effects;
-use crate::core::room_events::{self, Event, Notice, Occupancy, Publication, StoredEvents};
 use crate::core::session_handle::RoomEvents;
 use crate::metrics::Delivery;
 use crate::routing::rooms::{failed_answer, is_from_occupant, is_room, requests};
+use crate::rules::copies::OtherReceivers;
+use crate::rules::room_events;
+use crate::rules::room_events::{Event, Notice, Occupancy, Publication, StoredEvents};
 use crate::storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
 
 /// How long a session tries to read missing events. After that, it leaves the room.

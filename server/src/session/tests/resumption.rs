@@ -11,10 +11,10 @@ use althing_proto::stream::management::Count;
 use super::offline::{until_text, work};
 use super::{SlowRoutes, bind, done, outbox};
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
-use crate::core::published_presence::Interests;
 use crate::core::session_handle::{EndReason, SessionHandle, Work};
 use crate::net::resume::resume;
+use crate::rules::copies::OtherReceivers;
+use crate::rules::published_presence::Interests;
 use crate::session::outbox::Outbox;
 use crate::storage::GetStream;
 

@@ -9,7 +9,7 @@ use althing_proto::xml::{Element, name};
 
 use super::SessionState;
 use crate::core::effect::Effect;
-use crate::core::privacy_rules::Rules;
+use crate::rules::privacy_rules::Rules;
 
 impl SessionState {
     /// The client has asked for the block list and gets pushes from now on.

@@ -13,8 +13,8 @@ use althing_proto::xml::Element;
 use super::occupants::{Cause, Occupant, Review};
 use super::rights::{AffiliationChange, Member, UNAPPROVED};
 use super::{Handled, Incoming, Room, Sender, bad_request, require, text_element};
-use crate::core::room_events::Notice;
-use crate::core::shared_stanza::SharedStanza;
+use crate::rules::room_events::Notice;
+use crate::rules::shared_stanza::SharedStanza;
 
 /// The `FORM_TYPE` of a request for voice.
 const VOICE: &str = "http://jabber.org/protocol/muc#request";

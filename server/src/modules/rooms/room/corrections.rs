@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use althing_proto::ns;
 
-use crate::core::own_xml;
+use crate::rules::own_xml;
 use crate::storage::RoomMessage;
 
 /// XEP-0308 §3.

@@ -8,7 +8,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 
 use super::STEP_ROWS;
-use crate::core::room_events::{Event, StoredEvents};
+use crate::rules::room_events::{Event, StoredEvents};
 use crate::storage::{RoomChange, RoomHead};
 
 /// How long events are kept. A client that repeats a message later than this is not recognized.

@@ -16,10 +16,10 @@ use althing_proto::xml::{Element, name};
 use super::occupants::Occupant;
 use super::retraction::claims_moderation;
 use super::{Handled, Incoming, Room, Sender, delay, filtered, limit_size, require, text_element};
-use crate::core::delivery_rules::is_archived_in_room;
 use crate::core::message_entry::stanza_id;
-use crate::core::own_xml;
-use crate::core::shared_stanza::SharedStanza;
+use crate::rules::delivery_rules::is_archived_in_room;
+use crate::rules::own_xml;
+use crate::rules::shared_stanza::SharedStanza;
 use crate::storage::{ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage};
 
 /// XEP-0091, which some clients still read in place of XEP-0203.

@@ -19,9 +19,9 @@ use althing_proto::xml::{Element, name};
 use super::lifecycle::Phase;
 use super::rights::Member;
 use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
-use crate::core::own_xml;
-use crate::core::room_events::{Attendance, Event, Notice, Occupancy, OccupantIdentity};
-use crate::core::shared_stanza::SharedStanza;
+use crate::rules::own_xml;
+use crate::rules::room_events::{Attendance, Event, Notice, Occupancy, OccupantIdentity};
+use crate::rules::shared_stanza::SharedStanza;
 
 /// An occupant. The store has it in this form, so the fields never change.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use althing_proto::xml::{Element, name};
 use super::lifecycle::Phase;
 use super::occupants::{Cause, Device, Occupant};
 use super::{Handled, Incoming, Room, Sender, filtered, limit_size, require};
-use crate::core::room_events::{Event, Notice};
+use crate::rules::room_events::{Event, Notice};
 
 /// Maximum size of a presence in bytes. Each new occupant gets those of all others at once.
 const MAX_PRESENCE_BYTES: usize = 6 << 10;

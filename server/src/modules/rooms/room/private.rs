@@ -11,10 +11,10 @@ use althing_proto::stanza_id::StanzaId;
 
 use super::occupants::Occupant;
 use super::{Handled, Incoming, Room, bad_request, require};
-use crate::core::delivery_rules::{StoragePolicy, policy_of};
 use crate::core::message_entry::stanza_id;
-use crate::core::room_events::{Event, Notice};
-use crate::core::shared_stanza::SharedStanza;
+use crate::rules::delivery_rules::{StoragePolicy, policy_of};
+use crate::rules::room_events::{Event, Notice};
+use crate::rules::shared_stanza::SharedStanza;
 use crate::storage::MAX_MESSAGE_BYTES;
 
 /// The events for all clients of the receiver are stored if they have at most this many bytes. More would not fit into a commit.

@@ -12,9 +12,9 @@ use althing_proto::xml::Element;
 use super::messages::{with_author, without_author};
 use super::retraction::FASTENING;
 use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
-use crate::core::own_xml;
 use crate::modules::archive::query::{self, Query};
 use crate::modules::archive::{EXTENDED, TOMBSTONES};
+use crate::rules::own_xml;
 use crate::storage::{RoomChange, RoomMessage};
 
 /// The `FORM_TYPE` of the information about a room.

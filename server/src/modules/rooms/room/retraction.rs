@@ -14,7 +14,7 @@ use super::rights::reason_in;
 use super::{
     Handled, Incoming, MAX_ID_BYTES, Room, bad_request, filtered, limit_size, require, text_element,
 };
-use crate::core::own_xml;
+use crate::rules::own_xml;
 use crate::storage::{RoomChange, RoomMessage};
 
 /// XEP-0422, which XEP-0425 used before version 0.3.

@@ -7,10 +7,11 @@ use althing_proto::form::{FieldKind, Form};
 
 use super::*;
 use crate::core::context::NodeContext;
-use crate::core::room_events::{self, Attendance, Occupancy};
 use crate::modules::rooms::operator::{Change, RoomOption};
 use crate::modules::rooms::{search, stored};
 use crate::routing::rooms::requests::{Batch, Request};
+use crate::rules::room_events;
+use crate::rules::room_events::{Attendance, Occupancy};
 use crate::storage::{GetRoomHead, ReadRoomRows, RoomPart};
 
 const ENTER: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";

@@ -20,13 +20,13 @@ use althing_proto::stream::Framing;
 use super::log::Log;
 use super::support::{Node, cluster_with, message};
 use crate::core::context::NodeContext;
-use crate::core::copies::OtherReceivers;
 use crate::core::pressure::Pressure;
 use crate::metrics::Waiting;
 use crate::net::connection;
 use crate::routing::deliver::Receiver;
 use crate::routing::transit;
 use crate::routing::transit::InFlightStanza;
+use crate::rules::copies::OtherReceivers;
 use crate::session::node_loss;
 use crate::session::outbox::{Entry, Outbox};
 

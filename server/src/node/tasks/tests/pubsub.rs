@@ -6,7 +6,7 @@ use althing_proto::pubsub::SubscriptionState;
 
 use super::contacts::befriend;
 use super::support::{Client, Node, cluster};
-use crate::core::published_presence::Interests;
+use crate::rules::published_presence::Interests;
 use crate::storage::ChangeSubscriptions;
 
 /// The answer to a request to the service, whose `id` ends the search for it.

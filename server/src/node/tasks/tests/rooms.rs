@@ -11,10 +11,10 @@ use super::log::Log;
 use super::store::CommitFault;
 use super::support::{Client, Node, cluster, cluster_with, message};
 use crate::config::{Creators, Rooms};
-use crate::core::room_events::{Event, Notice, Publication};
 use crate::routing::rooms::host_of;
 use crate::routing::rooms::listeners::notify_sessions;
 use crate::routing::rooms::requests::{self, Request};
+use crate::rules::room_events::{Event, Notice, Publication};
 
 /// The address of a room that this node runs.
 fn room_on(node: &Node) -> String {

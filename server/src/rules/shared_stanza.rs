@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use althing_proto::jid::Jid;
 use althing_proto::stanza::{Broadcast, Stanza};
 
-use crate::core::own_xml;
+use crate::rules::own_xml;
 
 /// A stanza that is serialized once, and parsed at most once on each other node. It is encoded as a standalone XML document.
 #[derive(Debug, Clone)]

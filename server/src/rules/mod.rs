@@ -1,0 +1,11 @@
+//! Decisions without I/O, and the values that they work on: delivery, privacy, presence and the events of rooms.
+
+pub mod copies;
+pub mod delivery_rules;
+pub mod event_order;
+pub mod known_presences;
+pub mod own_xml;
+pub mod privacy_rules;
+pub mod published_presence;
+pub mod room_events;
+pub mod shared_stanza;

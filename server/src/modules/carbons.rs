@@ -22,7 +22,7 @@ use crate::core::message_entry::{Way, copied, copies, is_eligible};
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, Verdict, View, is_of_account};
 use crate::core::session::SessionState;
 use crate::metrics::Dropped;
-use crate::routing::stored_messages::is_stored;
+use crate::routing::messages::stored_messages::is_stored;
 use crate::rules::privacy_rules::Decision;
 
 /// The module.

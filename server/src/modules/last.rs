@@ -13,7 +13,7 @@ use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use crate::core::effect::Effect;
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, View, is_of_account, refusal};
-use crate::routing::presence_probes;
+use crate::routing::presence::probes;
 use crate::rules::own_xml;
 use crate::storage::{CheckPeer, GetLogout, Logout, Storage, StorageError};
 
@@ -66,7 +66,7 @@ fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) -> Outcome {
             Ok(true) => {
                 // An invisible session counts as absent since it became invisible (XEP-0186 §3.1.1 rule 8).
                 let own = is_of_account(&asker, &account);
-                if own || presence_probes::any_shown(&node, &account, &asker).await {
+                if own || probes::any_shown(&node, &account, &asker).await {
                     return vec![Effect::Route(packet.stanza.result(Some(query(0, ""))))];
                 }
                 match node.storage.ask(GetLogout { user: account.clone() }).await {

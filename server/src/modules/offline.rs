@@ -1,7 +1,7 @@
 //! XEP-0160: Best Practices for Handling Offline Messages. This module announces the feature, and limits to how many
 //! strangers an account writes (XEP-0205 §4).
 //!
-//! `server/src/routing/stored_messages.rs` stores the messages for absent users. When a session becomes available,
+//! `server/src/routing/messages/stored_messages.rs` stores the messages for absent users. When a session becomes available,
 //! `server/src/session/actor/offline_messages.rs` sends them.
 
 use std::collections::HashSet;
@@ -22,7 +22,7 @@ use crate::core::context::State;
 use crate::core::effect::Effect;
 use crate::core::module::Stage;
 use crate::core::pipeline::{At, Packet, Pass, Verdict, View};
-use crate::routing::stored_messages::is_stored_offline;
+use crate::routing::messages::stored_messages::is_stored_offline;
 use crate::runtime::rate_limit::RateLimit;
 
 /// The module.

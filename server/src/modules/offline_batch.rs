@@ -28,7 +28,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use crate::core::session::SessionState;
-use crate::routing::inbox::Reader;
+use crate::routing::messages::inbox::Reader;
 use crate::storage::{MAX_PAGE, StorageError};
 
 /// The feature that is announced.

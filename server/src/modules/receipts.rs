@@ -26,7 +26,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Receipt, SessionChange};
 use crate::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};
 use crate::core::session::SessionState;
-use crate::routing::stored_messages;
+use crate::routing::messages::stored_messages;
 
 /// The namespace.
 const RECEIPTS: &str = "urn:althing:receipts:0";

@@ -17,7 +17,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later, RosterChanged, SessionChange, UserEvent};
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use crate::core::roster_pushes::{item_element, missed_pushes, push};
-use crate::routing::account_events;
+use crate::routing::nodes::account_events;
 use crate::storage::{ChangeRoster, Changed, GetRosterNews, LoadRoster, RosterUpdates, StorageError};
 
 /// The module.

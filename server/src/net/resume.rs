@@ -20,7 +20,8 @@ use crate::core::handover::{Claim, HANDOVER_TIMEOUT, TransferError, TransferredS
 use crate::core::session_handle::{ClientConnection, SessionHandle, Work};
 use crate::core::stream_records;
 use crate::metrics::Resumed;
-use crate::routing::{deliver, waiting_messages};
+use crate::routing::deliver;
+use crate::routing::messages::waiting_messages;
 use crate::runtime::wait;
 use crate::session::actor::Session;
 use crate::session::ending;

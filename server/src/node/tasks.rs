@@ -35,11 +35,12 @@ use crate::modules::{figures_of_node, rooms, upload};
 use crate::net::hand_over;
 use crate::node::backup::making::CurrentBackup;
 use crate::routing::components::balance::lane_named;
+use crate::routing::components::to_component;
+use crate::routing::messages::{inbox, notifications, stored_messages};
+use crate::routing::nodes::{account_events, transit, usage};
+use crate::routing::presence::{broadcast, probes};
 use crate::routing::rooms::listeners;
-use crate::routing::{
-    account_events, bounce, deliver, inbox, notifications, presence_broadcast, presence_probes,
-    spawn_effects, stored_messages, to_component, transit, usage,
-};
+use crate::routing::{bounce, deliver, spawn_effects};
 use crate::rules::copies::OtherReceivers;
 use crate::rules::known_presences::Lost;
 use crate::rules::own_xml;
@@ -248,7 +249,7 @@ impl NodeExecutor {
                 TaskReply::EndBackup(())
             }
             ClusterTask::FanOutPresence(FanOutPresence { recipients, xml }) => {
-                TaskReply::FanOutPresence(presence_broadcast::to_sessions(node, stanza(&xml)?, &recipients))
+                TaskReply::FanOutPresence(broadcast::to_sessions(node, stanza(&xml)?, &recipients))
             }
             ClusterTask::BroadcastLocal(task) => TaskReply::BroadcastLocal(broadcast(node, &task)?),
             ClusterTask::ReplaceSession(task) => {
@@ -297,10 +298,10 @@ impl NodeExecutor {
                 TaskReply::ProbeAccount(deliver::notify_account(node, &account, &event))
             }
             ClusterTask::ProbeSessions(task) => {
-                TaskReply::ProbeSessions(presence_probes::answer(node, source.node, &task))
+                TaskReply::ProbeSessions(probes::answer(node, source.node, &task))
             }
             ClusterTask::CountShown(task) => {
-                TaskReply::CountShown(presence_probes::count_shown(node, &task.sessions, &task.to))
+                TaskReply::CountShown(probes::count_shown(node, &task.sessions, &task.to))
             }
             ClusterTask::CountFetching(task) => {
                 TaskReply::CountFetching(inbox::count_fetching(node, &task.sessions))
@@ -469,7 +470,7 @@ fn show(node: &Arc<NodeContext>, task: ShowPresence) -> Result<u64, TaskRefusal>
     let Some(session) = session(node, &to, owner) else { return Ok(0) };
     let presences: Result<Vec<Stanza>, _> =
         presences.iter().map(|xml| stanza(xml).map(|presence| presence.with_to(to.clone()))).collect();
-    Ok(presence_probes::shown(node, &session, presences?))
+    Ok(probes::shown(node, &session, presences?))
 }
 
 /// Delivers a stanza to the sessions of the domain that it is from. It does not concern users of other domains.

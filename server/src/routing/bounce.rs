@@ -8,7 +8,7 @@ use althing_proto::jid::{FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
 
-use super::inbox_acks::InboxAcks;
+use super::messages::inbox_acks::InboxAcks;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry;

@@ -15,9 +15,9 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
-use super::address_queues::Congested;
-use super::transit;
-use super::transit::InFlightStanza;
+use super::nodes::address_queues::Congested;
+use super::nodes::transit;
+use super::nodes::transit::InFlightStanza;
 use crate::core::context::NodeContext;
 use crate::core::effect::UserEvent;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle, StartAction};

@@ -3,37 +3,25 @@
 //! | file | content |
 //! |---|---|
 //! | `router.rs` | finds the receivers of a stanza |
-//! | `stored_messages.rs` | stores a message |
-//! | `notifications.rs` | notifies the sessions of an account of a stored message |
-//! | `waiting_messages.rs` | what happens with a stored message that no session has received |
-//! | `deliver.rs` | hands other stanzas to sessions |
-//! | `transit.rs`, `address_queues.rs` | keeps these stanzas in order while sessions start, move or end, on any node |
+//! | `deliver.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
+//! | `messages/` | stores a message, and notifies the sessions |
+//! | `presence/` | broadcasts and probes |
+//! | `nodes/` | takes stanzas to other nodes, in order |
 //! | `components/` | components, which have a domain of their own |
 //! | `rooms/` | takes stanzas to chat rooms, and their events to sessions |
 //!
 //! This file performs the effects that need no session.
 
-pub mod account_events;
-pub mod address_queues;
 pub mod background;
 pub mod bounce;
 pub mod components;
 pub mod deliver;
-pub mod in_flight;
-pub mod inbox;
-pub mod inbox_acks;
-pub mod notifications;
-pub mod overflow;
-pub mod presence_broadcast;
-pub mod presence_probes;
+pub mod messages;
+pub mod nodes;
+pub mod presence;
 pub mod rooms;
 pub mod router;
 pub mod slow;
-pub mod stored_messages;
-pub mod to_component;
-pub mod transit;
-pub mod usage;
-pub mod waiting_messages;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -50,6 +38,9 @@ use crate::core::pipeline;
 use crate::core::pipeline::{Effects, View};
 use crate::metrics::Dropped;
 use crate::rules::copies::RemoteCopies;
+use messages::{in_flight, inbox, inbox_acks};
+use nodes::{account_events, overflow, transit};
+use presence::{broadcast, probes};
 use router::Origin;
 pub use router::route;
 
@@ -221,14 +212,12 @@ fn perform(node: &Arc<NodeContext>, effect: Effect) -> Next {
         Effect::Later(Later(future)) => return Next::Wait(future),
         Effect::Background(job) => return Next::Effects(background::submit_alone(node, job)),
         Effect::Probe { from, asker, targets, here } => {
-            let here = presence_probes::ask(node, &from, asker, &targets, here);
+            let here = probes::ask(node, &from, asker, &targets, here);
             if !here.is_empty() {
                 return Next::Effects(vec![Effect::Probe { from, asker, targets: Vec::new(), here }]);
             }
         }
-        Effect::FanOut { stanza, to, hidden } => {
-            presence_broadcast::to_accounts(node, stanza, &to, hidden.as_deref())
-        }
+        Effect::FanOut { stanza, to, hidden } => broadcast::to_accounts(node, stanza, &to, hidden.as_deref()),
         Effect::Notify { account, event } => account_events::notify(node, &account, &event),
         // The session has ended: there is no client to write to and no state to change.
         Effect::Deliver(_) | Effect::Copies(_) => node.metrics.dropped(Dropped::SessionGone),

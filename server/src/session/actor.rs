@@ -38,8 +38,10 @@ use crate::core::session::SessionState;
 use crate::core::session_handle::{ClientConnection, EndReason, Progress, SessionHandle, SessionStart, Work};
 use crate::metrics::{Delivery, Dropped};
 use crate::routing;
+use crate::routing::nodes::account_events;
+use crate::routing::presence::{broadcast, probes};
 use crate::routing::router::Origin;
-use crate::routing::{Next, account_events, bounce, presence_broadcast, presence_probes};
+use crate::routing::{Next, bounce};
 use crate::rules::copies::OtherReceivers;
 use crate::rules::published_presence::PublishedPresence;
 use crate::runtime::throttle::BurstThrottle;
@@ -252,10 +254,10 @@ impl Session {
                 return routing::route(&self.node, stanza, origin);
             }
             Effect::FanOut { stanza, to, hidden } => {
-                presence_broadcast::to_accounts(&self.node, stanza, &to, hidden.as_deref());
+                broadcast::to_accounts(&self.node, stanza, &to, hidden.as_deref());
             }
             Effect::Probe { from, asker, targets, here } => {
-                let here = presence_probes::ask(&self.node, &from, asker, &targets, here);
+                let here = probes::ask(&self.node, &from, asker, &targets, here);
                 if !here.is_empty() {
                     // The answers are in the mailbox and are processed first. The remaining sessions are asked when the client
                     // has read enough.

@@ -27,7 +27,7 @@ use crate::core::context::{Bound, NodeContext};
 use crate::core::handover::UnacknowledgedStanza;
 use crate::core::pressure::Pressure;
 use crate::metrics::Waiting;
-use crate::routing::inbox_acks::InboxAcks;
+use crate::routing::messages::inbox_acks::InboxAcks;
 use crate::storage::{DeviceId, InboxAck};
 pub use carbon_copies::MAX_COPIES;
 use carbon_copies::{CarbonCopies, CopyState};

@@ -31,8 +31,9 @@ use crate::core::pressure::Pressure;
 use crate::core::session_handle::{EndReason, Progress, SessionHandle, Work};
 use crate::metrics::Waiting;
 use crate::net::login;
+use crate::routing::deliver;
 use crate::routing::deliver::Receiver;
-use crate::routing::{deliver, presence_broadcast};
+use crate::routing::presence::broadcast;
 use crate::rules::copies::OtherReceivers;
 
 async fn bind(node: &Arc<NodeContext>, resource: &str, outbox: &Rc<Outbox>) -> Arc<SessionHandle> {
@@ -210,9 +211,9 @@ async fn what_several_sessions_got_is_not_repeated_when_one_ends() {
     tokio::join!(ending.end(EndReason::Error(StreamCondition::Conflict.into())), async {
         deliver::deliver(&node, &message, &receivers).unwrap();
         deliver::deliver(&node, &alone, &receivers[..1]).unwrap();
-        presence_broadcast::to_accounts(&node, presence, std::slice::from_ref(&account), None);
+        broadcast::to_accounts(&node, presence, std::slice::from_ref(&account), None);
         node.routes.unbind(&ending.jid, ending.index).await.unwrap();
-        presence_broadcast::to_accounts(&node, gone, std::slice::from_ref(&account), None);
+        broadcast::to_accounts(&node, gone, std::slice::from_ref(&account), None);
     });
     let written = written(&staying, &second).await;
     assert_eq!(written.matches("<message to='b@localhost' ").count(), 1, "{written}");

@@ -86,7 +86,7 @@ const NET_PLACES: &[&str] = &[
     "cluster/src/link/",
 ];
 const FAULT_PLACES: &[&str] = &[
-    "server/src/routing/stored_messages.rs",
+    "server/src/routing/messages/stored_messages.rs",
     "server/src/session/actor/offline_messages.rs",
     "server/src/core/acknowledgements",
 ];

@@ -10,7 +10,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, form, listed, max_items, result};
 use crate::core::command::{NextStep, NoteKind, Simple};
-use crate::routing::usage::usage;
+use crate::routing::nodes::usage::usage;
 
 pub(super) const ACTIVE_NUM: Simple = Simple {
     node: "http://jabber.org/protocol/admin#get-active-users-num",

@@ -5,8 +5,8 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, form};
 use crate::core::command::{NextStep, NoteKind, Simple};
-use crate::routing::account_events;
-use crate::routing::account_events::Announced;
+use crate::routing::nodes::account_events;
+use crate::routing::nodes::account_events::Announced;
 
 pub(super) const COMMAND: Simple = Simple {
     node: "http://jabber.org/protocol/admin#announce",

@@ -20,7 +20,7 @@ use crate::core::session::SessionState;
 use crate::metrics::Dropped;
 use crate::modules::disco;
 use crate::modules::roster::storage_failed;
-use crate::routing::{stored_messages, waiting_messages};
+use crate::routing::messages::{stored_messages, waiting_messages};
 use crate::rules::delivery_rules::{Rule, is_chat_state};
 use crate::rules::privacy_rules::Decision;
 use crate::storage::CheckPeer;

@@ -5,7 +5,7 @@ use althing_proto::stanza::{IqType, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 
 use super::OFFLINE;
-use crate::routing::inbox::InboxPosition;
+use crate::routing::messages::inbox::InboxPosition;
 
 /// Maximum number of messages in one request.
 const MAX_ITEMS: usize = 250;

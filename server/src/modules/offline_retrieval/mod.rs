@@ -20,7 +20,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, SessionChange};
 use crate::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use crate::core::session::SessionState;
-use crate::routing::inbox::{InboxPosition, Reader};
+use crate::routing::messages::inbox::{InboxPosition, Reader};
 use crate::storage::{InboxEntry, StorageError};
 use asked::{Asked, Headers};
 

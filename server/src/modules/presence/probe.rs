@@ -11,7 +11,7 @@ use althing_proto::xml::{Element, name};
 
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::pipeline::{Outcome, Packet, View};
-use crate::routing::presence_probes;
+use crate::routing::presence::probes;
 use crate::storage::CheckPeer;
 
 /// Answers a probe to an account. If sessions are available, they answer it. Otherwise, contacts who may see the
@@ -29,7 +29,7 @@ pub(super) fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) ->
             Ok(judged) if judged.item.as_ref().is_some_and(|item| item.subscription.is_from()) => {
                 // Check the sessions last, because one that has become available in the meantime must not be reported
                 // as unavailable. An invisible session counts as absent (XEP-0186 §3.1.1 rule 8).
-                if presence_probes::any_shown(&node, &account, &from).await {
+                if probes::any_shown(&node, &account, &from).await {
                     return vec![Effect::Notify { account, event: UserEvent::Probe { from } }];
                 }
                 if judged.denied.meets(Kinds::OTHER.or(Kinds::PRESENCE_OUT)) {

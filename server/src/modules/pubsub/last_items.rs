@@ -26,7 +26,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later};
 use crate::core::pipeline::Effects;
 use crate::core::session_handle::SessionHandle;
-use crate::routing::inbox;
+use crate::routing::messages::inbox;
 use crate::storage::{LastItem, ListPubsubNodes, NodeName, PubsubItem, ReadLastItems, StorageError};
 
 /// Maximum number of accounts whose nodes one query reads.

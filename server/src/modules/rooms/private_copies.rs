@@ -14,9 +14,9 @@ use althing_proto::xml::{Element, name};
 use super::room::{PrivateCopy, Room, tombstone_of};
 use crate::core::context::NodeContext;
 use crate::core::message_entry::{Entry, Way};
-use crate::routing::notifications::notify_sessions;
-use crate::routing::stored_messages::{device, needs_durable_commit};
-use crate::routing::waiting_messages::spawn_find_next_recipient;
+use crate::routing::messages::notifications::notify_sessions;
+use crate::routing::messages::stored_messages::{device, needs_durable_commit};
+use crate::routing::messages::waiting_messages::spawn_find_next_recipient;
 use crate::rules::own_xml;
 use crate::storage::{
     ArchiveQuery, DeliverySession, InboxDelivery, MAX_PAGE, MessageOwner, OwnerOutcome, ReadArchive,

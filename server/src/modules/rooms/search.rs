@@ -11,7 +11,7 @@ use althing_proto::stanza::{Kind, StanzaCondition};
 use super::room::{Found, Incoming, Retracted, Room, Version, invitees, retracted_id, versions_of};
 use super::stored;
 use crate::core::context::NodeContext;
-use crate::routing::to_component;
+use crate::routing::components::to_component;
 use crate::storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
 
 /// The versions of a message are searched for in this many pages before it and after it. A page covers 2,000 messages, or 500 of

@@ -15,8 +15,8 @@ use super::protocol::{
 use super::status::ClusterStatus;
 use crate::core::context::NodeContext;
 use crate::modules::figures_by_node;
-use crate::routing::account_events;
-use crate::routing::account_events::Announced;
+use crate::routing::nodes::account_events;
+use crate::routing::nodes::account_events::Announced;
 use crate::session::ending::Ending;
 use crate::session::overview::{Selection, SessionEntry};
 use crate::session::{ending, overview};

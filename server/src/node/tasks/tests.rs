@@ -38,9 +38,12 @@ use althing_proto::xml::Element;
 
 use crate::core::effect::{Effect, RosterChanged, SessionChange, UserEvent};
 use crate::core::session_handle::EndReason;
+use crate::routing::deliver;
 use crate::routing::deliver::Receiver;
-use crate::routing::transit::InFlightStanza;
-use crate::routing::{account_events, deliver, presence_broadcast, stored_messages, transit};
+use crate::routing::messages::stored_messages;
+use crate::routing::nodes::transit::InFlightStanza;
+use crate::routing::nodes::{account_events, transit};
+use crate::routing::presence::broadcast;
 use crate::rules::copies::OtherReceivers;
 use crate::rules::known_presences::Lost;
 use support::{cluster, message};
@@ -263,7 +266,7 @@ async fn presence_to_many_is_one_task_a_node() {
     let xml = "<presence xmlns='jabber:client' from='a@localhost/r'><status>hi</status></presence>";
     let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
     let accounts = ["b", "c", "d"].map(|user| BareJid::new(&format!("{user}@localhost")).unwrap());
-    presence_broadcast::to_accounts(&nodes[0].context, stanza, &accounts, None);
+    broadcast::to_accounts(&nodes[0].context, stanza, &accounts, None);
     for client in &mut clients {
         client.until("<status>hi</status>", 1).await;
         let to = format!("<presence to='{}' from='a@localhost/r'>", client.session.jid.to_bare());

@@ -17,7 +17,7 @@ use super::registry::{ComponentStart, Origin};
 use super::{ComponentHandle, Ending, Inbox, QueuedStanza};
 use crate::core::context::NodeContext;
 use crate::metrics::Dropped;
-use crate::routing::transit;
+use crate::routing::nodes::transit;
 use crate::rules::copies::OtherReceivers;
 
 /// The number of random bytes in the address of a connection, so that no two connections of a domain have the same address.

@@ -10,7 +10,7 @@
 //! | `host.rs`     | the task that runs a component                                         |
 //!
 //! A component is attached as the full JID `domain/RANDOM` in the route table, so every node finds all connections of a domain
-//! with one look-up. `server/src/routing/to_component.rs` routes stanzas to components. A connection over the network (XEP-0114)
+//! with one look-up. `server/src/routing/components/to_component.rs` routes stanzas to components. A connection over the network (XEP-0114)
 //! is `server/src/net/component.rs`. It implements [`Component`], as components inside the process do.
 
 pub mod attach;
@@ -19,6 +19,7 @@ pub mod host;
 pub mod inbox;
 pub mod registry;
 pub mod seen;
+pub mod to_component;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

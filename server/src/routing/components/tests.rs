@@ -21,7 +21,8 @@ use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
 use crate::routing;
-use crate::routing::{drive, to_component};
+use crate::routing::components::to_component;
+use crate::routing::drive;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 

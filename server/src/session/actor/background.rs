@@ -15,7 +15,8 @@ use crate::core::effect::Effect;
 use crate::core::pipeline::{Effects, Pass};
 use crate::metrics::Dropped;
 use crate::routing;
-use crate::routing::{Next, background, bounce, deliver, transit};
+use crate::routing::nodes::transit;
+use crate::routing::{Next, background, bounce, deliver};
 use crate::rules::copies::OtherReceivers;
 
 /// Most background jobs of one client at the same time. If it has more, the server does not read its socket, so that one client

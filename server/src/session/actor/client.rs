@@ -26,7 +26,7 @@ use crate::core::session_handle::{EndReason, Work};
 use crate::core::{handover, message_entry, pipeline};
 use crate::metrics::{Direction, Dropped};
 use crate::routing;
-use crate::routing::inbox::delayed;
+use crate::routing::messages::inbox::delayed;
 use crate::rules::copies::OtherReceivers;
 use crate::rules::own_xml;
 use crate::session::outbox::{Entry, Full};

@@ -17,7 +17,7 @@ use althing_proto::time::Timestamp;
 use super::Session;
 use crate::core::effect::{Effect, Receipt, SessionChange};
 use crate::core::session_handle::CheckReceipts;
-use crate::routing::inbox::Reader;
+use crate::routing::messages::inbox::Reader;
 use crate::session::outbox::{Entry, Full};
 
 /// How often a session checks for late receipts.

@@ -7,7 +7,7 @@ use super::offline::until_text;
 use super::*;
 use crate::config::Durability;
 use crate::core::message_entry::{Entry, Way};
-use crate::routing::notifications;
+use crate::routing::messages::notifications;
 use crate::storage::{
     ArchiveDefault, ArchivePreferences, ArchiveQuery, DeliverySession, GetInboxSummary, InboxDelivery,
     InboxQuota, MessageOwner, ReadArchive, SetArchivePreferences, StoreMessage,

@@ -290,7 +290,7 @@ async fn s14_what_begins_to_wait_while_others_are_handed_out_comes_behind_them()
         turns(1).await;
     }
     node.storage.store_message(message(WAIT, 1)).await.unwrap();
-    crate::routing::waiting_messages::notify_available_now(&node, &user);
+    crate::routing::messages::waiting_messages::notify_available_now(&node, &user);
     // This waits until the notification is processed. The page is not sent completely yet.
     done(&session, Work::default()).await;
     assert!(session.pressure().is_congested());

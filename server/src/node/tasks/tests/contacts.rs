@@ -9,7 +9,7 @@ use althing_proto::stanza::Stanza;
 
 use super::support::{Client, Node, cluster, message};
 use crate::core::session_handle::EndReason;
-use crate::routing::presence_broadcast;
+use crate::routing::presence::broadcast;
 use crate::storage::{ChangeRoster, RosterLimits};
 
 fn jid(user: &str) -> BareJid {
@@ -129,7 +129,7 @@ async fn each_hears_once(size: u64, seed: u64) {
         let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
         let ran = |node: &Node| node.tasks.count(TaskKind::FanOutPresence);
         let before: Vec<usize> = nodes.iter().map(ran).collect();
-        presence_broadcast::to_accounts(&node.context, stanza, &accounts, None);
+        broadcast::to_accounts(&node.context, stanza, &accounts, None);
         let mut reached: BTreeMap<_, usize> = BTreeMap::new();
         for client in &mut clients {
             // The message arrives after all earlier stanzas of its sender, so a second copy of the presence would already be
@@ -185,7 +185,7 @@ async fn a_farewell_behind_the_successors_presence_is_not_the_last_word() {
             contact.until(&shown, 1).await;
         }
         // The unavailable presence of a session that was on the first node.
-        presence_broadcast::to_accounts(&nodes[0].context, shutdown.clone(), &accounts, None);
+        broadcast::to_accounts(&nodes[0].context, shutdown.clone(), &accounts, None);
         for contact in &mut contacts {
             contact.until_after(2 * round + 1, &shown).await;
         }

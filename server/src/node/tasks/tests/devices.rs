@@ -10,7 +10,7 @@ use super::LONG;
 use super::support::{Client, Node, cluster, message};
 use crate::core::message_entry::{Entry, Way};
 use crate::core::session_handle::EndReason;
-use crate::routing::stored_messages;
+use crate::routing::messages::stored_messages;
 use crate::storage::{DeleteAccount, GetLastNumber};
 
 /// Number of messages from each sender.

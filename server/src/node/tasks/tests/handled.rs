@@ -10,7 +10,7 @@ use althing_proto::stream::management::Count;
 
 use super::support::{Client, Node, cluster, message};
 use crate::core::context::NodeContext;
-use crate::routing::in_flight::StorePermit;
+use crate::routing::messages::in_flight::StorePermit;
 use crate::storage::{GetInboxSummary, GetStream};
 
 /// Takes all store permits, so that no other message can be stored.

@@ -2,7 +2,7 @@
 //! clients that want it (XEP-0163 §4.2).
 //!
 //! The presence is serialized once. Each account needs one look-up in the route table, and each node one task.
-//! `routing/overflow.rs` handles full links.
+//! `routing/nodes/overflow.rs` handles full links.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +17,12 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::pubsub;
 use althing_proto::stanza::{Broadcast, Kind, PresenceType, Stanza};
 
-use super::router::Origin;
-use super::{deliver, presence_probes, route, spawn_effects};
+use super::probes;
 use crate::core::context::NodeContext;
 use crate::core::effect::Hidden;
 use crate::core::session_handle::{Refused, SessionHandle};
+use crate::routing::router::Origin;
+use crate::routing::{deliver, route, spawn_effects};
 use crate::rules::copies::OtherReceivers;
 
 /// The maximum number of recipients of one task, and of bytes in their addresses. Together with the stanza, a task stays well
@@ -154,7 +155,7 @@ impl EndNotices {
         let route = self.gone.and_then(|gone| node.routes.locate(&gone));
         let Some(route) = route.filter(|route| route.priority.is_some()) else { return };
         for session in self.sessions {
-            presence_probes::ask_one(node, &session, &route);
+            probes::ask_one(node, &session, &route);
         }
     }
 }

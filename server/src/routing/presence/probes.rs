@@ -1,7 +1,7 @@
 //! Asks for the presence of many accounts, when a session becomes available.
 //!
 //! Each account needs one look-up in the route table. Each node gets one task and answers with all presences that it has to show.
-//! The sessions of these accounts are not involved, and the store is not read. `routing/overflow.rs` handles full links.
+//! The sessions of these accounts are not involved, and the store is not read. `routing/nodes/overflow.rs` handles full links.
 //!
 //! There is no answer for accounts without an available session: RFC 6121 §4.3.2 leaves this to the server, and at a login it
 //! would be most of the traffic. If a client sends a probe itself, it gets an answer (`modules/presence/probe.rs`).
@@ -23,10 +23,10 @@ use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
-use super::router::Origin;
-use super::{deliver, route, spawn_effects};
 use crate::core::context::NodeContext;
 use crate::core::session_handle::SessionHandle;
+use crate::routing::router::Origin;
+use crate::routing::{deliver, route, spawn_effects};
 use crate::rules::published_presence::PresenceView;
 
 /// The maximum number of sessions in one task.

@@ -11,14 +11,15 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{NotifyMessage, SessionFound, TaskKind, TaskReply};
 use althing_proto::jid::BareJid;
 
-use super::deliver::Receiver;
-use super::{deliver, spawn_effects, waiting_messages};
+use super::waiting_messages;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::message_entry::{Entry, Way};
 use crate::core::session_handle::SessionHandle;
 use crate::metrics::Delivery;
+use crate::routing::deliver::Receiver;
+use crate::routing::{deliver, spawn_effects};
 
 /// Whether a session that was chosen to receive a committed message has got it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,7 +64,7 @@ impl Notified {
 }
 
 /// Whether a node runs an older release, which does not know [`NotifyMessage`].
-pub(super) fn is_older(node: &NodeContext, other: NodeId) -> bool {
+pub(in crate::routing) fn is_older(node: &NodeContext, other: NodeId) -> bool {
     other != node.node_id && node.links.spoken_by(other) < TaskKind::NotifyMessage.since()
 }
 

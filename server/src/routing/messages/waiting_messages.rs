@@ -16,13 +16,14 @@ use althing_proto::stanza_id::StanzaId;
 
 use super::notifications::{Recipient, notify_sessions};
 use super::stored_messages::is_stored_offline;
-use super::{Next, account_events, bounce, deliver, drive};
 use crate::core::context::NodeContext;
 use crate::core::effect::UserEvent;
 use crate::core::message_entry;
 use crate::core::message_entry::Entry;
 use crate::core::module::WaitingMessage;
 use crate::metrics::{Delivery, Dropped};
+use crate::routing::nodes::account_events;
+use crate::routing::{Next, bounce, deliver, drive};
 use crate::rules::delivery_rules;
 use crate::rules::delivery_rules::{Presence, Rule};
 use crate::storage::{MAX_MESSAGE_BYTES, ReleaseMessages};

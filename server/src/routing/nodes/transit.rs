@@ -23,16 +23,18 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 
 use super::address_queues::{AddressQueues, Congested};
-use super::components::balance::lane_named;
-use super::deliver::{Receiver, Slow};
-use super::slow::Pace;
-use super::{bounce, deliver, drive, router, to_component, waiting_messages};
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;
 use crate::core::pressure::MAX_SENDER_DELAY;
 use crate::core::session_handle::Refused;
 use crate::metrics::Dropped;
+use crate::routing::components::balance::lane_named;
+use crate::routing::components::to_component;
+use crate::routing::deliver::{Receiver, Slow};
+use crate::routing::messages::waiting_messages;
+use crate::routing::slow::Pace;
+use crate::routing::{bounce, deliver, drive, router};
 use crate::rules::copies::OtherReceivers;
 use crate::runtime::wait;
 

@@ -27,17 +27,17 @@ use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
-use super::deliver;
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
 use crate::metrics::Dropped;
+use crate::routing::deliver;
 use crate::rules::own_xml;
 use crate::rules::published_presence::Avatar;
 
 /// How long [`notify_and_wait`] waits for the sessions of one node.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Notifies all sessions of `account` of an event. `routing/overflow.rs` handles full links.
+/// Notifies all sessions of `account` of an event. `routing/nodes/overflow.rs` handles full links.
 pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
     let (mut here, mut elsewhere) = (Vec::new(), BTreeSet::<NodeId>::new());
     node.routes.visit_account(account, &mut |_, route| {

@@ -15,12 +15,12 @@ use althing_cluster::task::{DeliverStanza, SessionFound};
 use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 
-use super::components::ComponentHandle;
-use super::components::balance::{lane_named, lane_of};
-use super::deliver::Receiver;
+use super::ComponentHandle;
+use super::balance::{lane_named, lane_of};
 use crate::core::context::NodeContext;
 use crate::core::session_handle::Refused;
 use crate::metrics::{Delivery, Dropped};
+use crate::routing::deliver::Receiver;
 
 /// The timeout for a connection that is in the route table but not registered on this node yet, as for sessions.
 const CONNECTION_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ pub fn owner(node: &NodeContext, to: &FullJid) -> Option<Route> {
 }
 
 /// Puts a stanza into the inbox. If the inbox is full, presence is dropped and counts as accepted.
-pub(super) fn put(
+pub(in crate::routing) fn put(
     node: &NodeContext,
     handle: &ComponentHandle,
     lane: u8,

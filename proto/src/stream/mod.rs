@@ -35,6 +35,7 @@ mod machine;
 pub mod management;
 mod negotiate;
 mod resume;
+pub mod server;
 mod state;
 mod websocket;
 

@@ -10,6 +10,7 @@ mod cluster;
 mod components;
 mod contact;
 mod error;
+mod federation;
 mod hidden;
 mod limits;
 mod listen;
@@ -42,6 +43,7 @@ pub use cluster::{Cluster, InitialNode, is_cluster_name};
 pub use components::{Components, External, LEAST_SECRET};
 pub use contact::Contact;
 pub use error::{ConfigError, Problem};
+pub use federation::Federation;
 pub use hidden::Hidden;
 pub use limits::Limits;
 pub use listen::{Http, Listen, Tls, TlsVersion};
@@ -93,6 +95,8 @@ pub struct Config {
     pub pubsub: Pubsub,
     /// Section `[rooms]`.
     pub rooms: Rooms,
+    /// Section `[federation]`.
+    pub federation: Federation,
     /// Section `[messages]`.
     pub messages: Messages,
     /// Section `[archive]`.
@@ -147,6 +151,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Search>(),
     info::<Pubsub>(),
     info::<Rooms>(),
+    info::<Federation>(),
     info::<Messages>(),
     info::<Archive>(),
     info::<Offline>(),

@@ -116,6 +116,13 @@ impl NodeContext {
         self.config().xmpp.domains.iter().any(|served| served == domain)
     }
 
+    /// Whether stanzas to `jid` go to another server.
+    #[must_use]
+    pub fn is_remote(&self, jid: &Jid) -> bool {
+        let config = self.config();
+        config.federation.enabled && !config.is_own_domain(jid.domain().as_str())
+    }
+
     /// Whether `jid` is one of `xmpp.admins`, or a resource of one.
     #[must_use]
     pub fn is_admin(&self, jid: &Jid) -> bool {

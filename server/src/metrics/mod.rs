@@ -8,6 +8,7 @@ mod files;
 mod labels;
 mod module;
 mod rooms;
+mod servers;
 mod storage;
 mod stored_messages;
 mod streams;
@@ -36,6 +37,7 @@ use labels::{Counters, Counters2, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use rooms::RoomMetrics;
+pub use servers::ServerMetrics;
 pub use stored_messages::StoredMessageMetrics;
 pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
@@ -82,6 +84,8 @@ pub struct NodeMetrics {
     pub files: FileMetrics,
     /// Metrics of chat rooms.
     pub rooms: RoomMetrics,
+    /// Metrics of streams to and from other servers.
+    pub servers: ServerMetrics,
     /// Metrics of stored messages.
     pub stored_messages: StoredMessageMetrics,
     components: IntGauge,
@@ -160,6 +164,7 @@ impl NodeMetrics {
             turns: ThrottleMetrics::new(&make)?,
             files: FileMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
+            servers: ServerMetrics::new(&make)?,
             stored_messages: StoredMessageMetrics::new(&make)?,
             components: make.gauge("althing_components")?,
             component_handshakes: make.by_label("althing_component_handshakes_total")?,

@@ -111,6 +111,11 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Stanzas and other XML from the store or from another node that were damaged. The log names the reader.",
     ),
+    gauge(
+        "althing_s2s_streams",
+        &["direction"],
+        "Authenticated streams to (`out`) and from (`in`) other servers.",
+    ),
     gauge("althing_rooms", &[], "Rooms with occupants that this node runs."),
     gauge("althing_room_occupants", &[], "Occupants of these rooms, on whichever node their clients are."),
     gauge(

@@ -7,6 +7,7 @@ pub mod listener;
 pub mod login;
 mod proxy_protocol;
 pub mod resume;
+pub mod servers;
 pub mod tls;
 pub(crate) mod trust;
 pub mod web;

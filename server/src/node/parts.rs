@@ -29,9 +29,11 @@ use crate::config::{Backend, Config, External, Hidden, LEAST_SECRET};
 use crate::core::context::State;
 use crate::metrics::NodeMetrics;
 use crate::modules::{Offered, REGISTRY};
+use crate::net::servers::outgoing;
 use crate::net::tls::{ServedCertificate, TlsContext};
 use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
+use crate::routing::servers::link::Connector;
 use crate::session::admission::Admission;
 use crate::session::inbox_checks::InboxChecks;
 use crate::session::logouts::Logouts;
@@ -245,5 +247,6 @@ pub(super) fn add_state(
     state.add(Offered::before_modules(stream_config(config, tls.is_some(), decoy_secret)?));
     state.add(ServedCertificate::new(tls));
     state.add(CurrentBackup::default());
+    state.add(Connector(outgoing::connect));
     REGISTRY.iter().try_for_each(|module| module.start(config, state))
 }

@@ -21,6 +21,7 @@ pub mod nodes;
 pub mod presence;
 pub mod rooms;
 pub mod router;
+pub mod servers;
 pub mod slow;
 
 use std::sync::Arc;

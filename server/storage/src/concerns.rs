@@ -14,6 +14,7 @@ pub(crate) mod logins;
 pub(crate) mod logouts;
 pub(crate) mod messages;
 pub(crate) mod numbers;
+pub(crate) mod outbox;
 pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
@@ -179,6 +180,7 @@ concerns! {
         200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
         206 GetRoomTombstone since 4,
     }
+    outbox since 4 {} {}
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

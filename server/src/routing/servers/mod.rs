@@ -1,0 +1,18 @@
+//! The way to other servers and back. `server/src/net/servers/` has the connections.
+
+pub mod link;
+pub mod reachability;
+pub mod sending;
+
+pub use althing_proto::stream::server::Pair;
+
+use crate::core::context::NodeContext;
+
+/// The first version of the protocol between nodes that has federation.
+const FEDERATION_VERSION: u16 = 4;
+
+/// Whether federation is on, and all nodes of the cluster run a release that has it.
+#[must_use]
+pub fn is_active(node: &NodeContext) -> bool {
+    node.config().federation.enabled && node.links.spoken() >= FEDERATION_VERSION
+}

@@ -1,0 +1,9 @@
+//! Tests with two servers that federate. Those named `slow_*` are run by `make test-federation` only.
+
+mod contacts;
+mod dialing;
+mod events;
+mod incoming;
+mod outbox;
+mod outgoing;
+mod rooms;

@@ -19,6 +19,7 @@ mod commands;
 mod host;
 pub mod operator;
 mod options;
+mod other_servers;
 mod private_copies;
 mod publisher;
 mod room;
@@ -47,6 +48,7 @@ use crate::core::session::SessionState;
 use crate::routing::rooms::listeners::RoomListeners;
 use crate::routing::rooms::requests::{self, LocalRooms, Request, RoomQueues};
 use crate::routing::rooms::{ClientRates, is_room};
+use crate::routing::servers::reachability::RoomReachability;
 use crate::storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms};
 
 pub use host::{submit, supervise};
@@ -89,6 +91,7 @@ impl Module for Rooms {
         state.add(ClientRates::default());
         state.add(host::RunningRooms::default());
         state.add(LocalRooms(submit));
+        state.add(RoomReachability(other_servers::report_reachability));
         Ok(())
     }
 

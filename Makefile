@@ -2,7 +2,7 @@
 # Recipes that a fresh machine needs: a Rust toolchain, and python3 with venv for `make test`.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster verify scripts fix wire rows fuzz nemesis nemesis-proof journey bench tidy clients ops image image-test kubernetes-test references third-party
+.PHONY: help run test test-cluster test-federation verify scripts fix wire rows fuzz nemesis nemesis-proof journey bench tidy clients ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -32,11 +32,14 @@ run: first-build ## build, then run three nodes as one server with the accounts 
 	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
 
 test: first-build $(ALTHING) $(VENV)/.installed ## run the tests of every day: Rust, wire scripts on one node and on three, slixmpp
-	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
+	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip ::slow_' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
 
 test-cluster: $(ALTHING) ## run the tests that need root, minutes, or a machine with nothing else to do
 	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis SEED=13 SECONDS=60'
+
+test-federation: $(ALTHING) ## run the tests in which servers that federate crash; they take minutes
+	@tests/steps federation='$(CARGO) test --workspace --no-fail-fast --test federation -- ::slow_ --test-threads 1'
 
 verify: ## check format, lints, the tidy rules, and dependencies when cargo-deny is installed
 	$(CARGO) fmt --all --check

@@ -1,5 +1,6 @@
 //! Tests with two servers that federate. Those named `slow_*` are run by `make test-federation` only.
 
+mod chat;
 mod contacts;
 mod dialing;
 mod events;

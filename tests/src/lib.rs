@@ -5,6 +5,7 @@
 //! | `setup`    | configuration of a node: address, certificates, files                     |
 //! | `node`     | a node as a process: start, kill, pause, restart with the same data       |
 //! | `cluster`  | several nodes that form a cluster                                         |
+//! | `federation` | servers with different domains, and a scripted peer                     |
 //! | `members`  | changes the members of a cluster with the command line                   |
 //! | `founding` | a single server that becomes a cluster                                    |
 //! | `lab`      | network namespaces for the nodes, with a network that can be disturbed    |
@@ -45,6 +46,7 @@ pub mod converse;
 pub mod deadline;
 pub mod disk;
 pub mod endpoint;
+pub mod federation;
 pub mod founding;
 pub mod friends;
 pub mod history;

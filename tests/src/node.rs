@@ -32,6 +32,8 @@ pub struct TestNode {
     descriptors: Option<(usize, usize)>,
     /// The binary, if it differs from that of the other nodes.
     binary: Option<PathBuf>,
+    /// The domain at which clients log in.
+    domain: String,
 }
 
 impl TestNode {
@@ -75,7 +77,14 @@ impl TestNode {
     /// See [`Setup::write`].
     pub fn prepare(setup: Setup) -> Result<TestNode> {
         setup.write()?;
-        Ok(TestNode { setup, process: None, owned: None, descriptors: None, binary: None })
+        Ok(TestNode {
+            setup,
+            process: None,
+            owned: None,
+            descriptors: None,
+            binary: None,
+            domain: DOMAIN.to_owned(),
+        })
     }
 
     /// Starts the process with the same data and addresses, and waits until it serves.
@@ -90,6 +99,11 @@ impl TestNode {
     /// Sets the binary for later starts; `None` for the default one.
     pub fn set_binary(&mut self, binary: Option<PathBuf>) {
         self.binary = binary;
+    }
+
+    /// Sets the domain of [`TestNode::endpoint`], for an overlay that replaces `xmpp.domains`.
+    pub fn set_domain(&mut self, domain: &str) {
+        self.domain = domain.to_owned();
     }
 
     /// Starts the process without waiting until it serves.
@@ -161,7 +175,7 @@ impl TestNode {
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
-            domain: DOMAIN.to_owned(),
+            domain: self.domain.clone(),
             c2s: SocketAddr::new(self.setup.address, 5222),
             c2s_tls: SocketAddr::new(self.setup.address, 5223),
             components: Some(SocketAddr::new(self.setup.address, COMPONENTS)),

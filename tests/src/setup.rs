@@ -203,7 +203,7 @@ pub fn free_address() -> Result<IpAddr> {
     bail!("no free address in 127.0.0.0/8")
 }
 
-fn lay_over(base: &mut Table, overlay: Table) {
+pub(crate) fn lay_over(base: &mut Table, overlay: Table) {
     for (key, value) in overlay {
         match (base.get_mut(&key), value) {
             (Some(Value::Table(inner)), Value::Table(over)) => lay_over(inner, over),

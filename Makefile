@@ -32,7 +32,7 @@ run: first-build ## build, then run three nodes as one server with the accounts 
 	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
 
 test: first-build $(ALTHING) $(VENV)/.installed ## run the tests of every day: Rust, wire scripts on one node and on three, slixmpp
-	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip ::slow_' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
+	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
 
 test-cluster: $(ALTHING) ## run the tests that need root, minutes, or a machine with nothing else to do
 	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster' \

@@ -12,6 +12,7 @@ use super::console::Format;
 use super::reload::uncovered_text;
 use crate::config::{Config, ConfigError, Problem};
 use crate::modules::REGISTRY;
+use crate::net::servers::trust::Authorities;
 use crate::net::tls::TlsContext;
 use crate::node::component_config;
 
@@ -78,7 +79,9 @@ fn check(file: &Path) -> anyhow::Result<Vec<String>> {
         if !uncovered.is_empty() {
             warnings.push(uncovered_text(&uncovered));
         }
+        warnings.extend(context.warnings(&config, crate::runtime::clock::now()));
     }
+    Authorities::load(&config.federation)?;
     if config.cluster.enabled {
         cluster::check(&config)?;
     }

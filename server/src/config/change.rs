@@ -86,6 +86,9 @@ impl Config {
         config.upload.directory.clone_from(&self.upload.directory);
         config.components.listen.clone_from(&self.components.listen);
         config.components.listen_tls.clone_from(&self.components.listen_tls);
+        config.federation.enabled = self.federation.enabled;
+        config.federation.listen.clone_from(&self.federation.listen);
+        config.federation.listen_tls.clone_from(&self.federation.listen_tls);
         config.log.format = self.log.format;
         config.limits.binds_at_once = self.limits.binds_at_once;
         config.limits.binds_waiting = self.limits.binds_waiting;

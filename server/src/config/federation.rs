@@ -1,15 +1,19 @@
 //! Section `[federation]`: connections to other servers.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 
-use super::Config;
+use althing_proto::jid::DomainPart;
+
 use super::section::section;
+use super::validate::{Finding, finding};
+use super::{Config, network};
 
 section! {
     /// Connections to other XMPP servers (RFC 6120 §3.2). Keep the section the same on all nodes of a cluster.
     Federation = "federation" {
         /// Whether users can reach other servers, and be reached from them.
-        enabled: bool = false;
+        enabled: bool = false, example "true";
         /// Addresses where other servers connect and continue with STARTTLS. TLS is required.
         listen: Vec<SocketAddr> = vec![SocketAddr::from((Ipv6Addr::UNSPECIFIED, 5269))];
         /// Addresses where other servers connect over direct TLS (XEP-0368). May be empty.
@@ -21,8 +25,14 @@ section! {
         /// Whether a server without a valid certificate may prove its domain by dialback (XEP-0220), which relies on DNS.
         dialback: bool = true;
         /// Addresses that replace the DNS records of a domain and its subdomains, as `example.net=192.0.2.1:5269`. A domain can
-        /// have several entries. These addresses may be private.
+        /// have several entries. These addresses may be private. With `example.net=tls://192.0.2.1:5270`, TLS begins at once.
         hosts: Vec<String> = Vec::new();
+        /// Private, loopback and other special addresses or networks to which DNS records may lead, such as `10.1.0.0/16`.
+        /// All others of that kind are refused, so that strangers cannot direct the server into your network.
+        private_targets: Vec<String> = Vec::new();
+        /// PEM file with certificate authorities that are trusted for other servers, besides those of the system and of the
+        /// environment variable `SSL_CERT_FILE`.
+        ca: Option<PathBuf> = None, like "\"/etc/althing/tls/partners.pem\"";
         /// Seconds in which a connection to another server has to be authenticated, from the first DNS query on.
         connect_timeout_s: u64 = 30, in 1..=600;
         /// Seconds after which a request to a server that cannot be reached gets an error.
@@ -39,7 +49,81 @@ fn is_within(domain: &str, parent: &str) -> bool {
     domain.strip_suffix(parent).is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
 }
 
+/// An entry of `federation.hosts`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostEntry {
+    /// The domain, which stands for its subdomains too.
+    pub domain: String,
+    /// The address of its server.
+    pub address: SocketAddr,
+    /// Whether TLS begins at once (XEP-0368).
+    pub is_direct_tls: bool,
+}
+
+impl HostEntry {
+    fn parse(text: &str) -> Option<HostEntry> {
+        let (domain, target) = text.split_once('=')?;
+        let direct = target.strip_prefix("tls://");
+        let address = direct.unwrap_or(target).parse().ok()?;
+        Some(HostEntry { domain: domain.to_owned(), address, is_direct_tls: direct.is_some() })
+    }
+}
+
+/// The form of a domain in which it is compared. `None` if `text` is no domain.
+fn prepared(text: &str) -> Option<String> {
+    let domain = DomainPart::new(text).ok().filter(|_| !text.starts_with(['*', '.']))?;
+    Some(domain.as_str().to_owned())
+}
+
 impl Federation {
+    /// The entries of `hosts` for `domain`, or else for its nearest parent that has some.
+    #[must_use]
+    pub fn hosts_of(&self, domain: &str) -> Vec<HostEntry> {
+        let entries = self.hosts.iter().filter_map(|text| HostEntry::parse(text));
+        let mut entries: Vec<HostEntry> = entries.filter(|entry| is_within(domain, &entry.domain)).collect();
+        let longest = entries.iter().map(|entry| entry.domain.len()).max();
+        entries.retain(|entry| Some(entry.domain.len()) == longest);
+        entries
+    }
+
+    /// Whether `private_targets` contains `address`.
+    #[must_use]
+    pub fn permits_private_target(&self, address: IpAddr) -> bool {
+        network::contains(&self.private_targets, address)
+    }
+
+    /// Gives the domains the form in which they are compared. Other texts are left for [`Federation::check`].
+    pub(super) fn prepare_domains(&mut self) {
+        for text in self.allow.iter_mut().chain(&mut self.block) {
+            if let Some(domain) = prepared(text) {
+                *text = domain;
+            }
+        }
+        for text in &mut self.hosts {
+            let parts = text.split_once('=');
+            if let Some(entry) = parts.and_then(|(domain, to)| Some(format!("{}={to}", prepared(domain)?))) {
+                *text = entry;
+            }
+        }
+    }
+
+    pub(super) fn check(&self, found: &mut Vec<Finding>) {
+        let is_prepared = |text: &str| prepared(text).is_some_and(|domain| domain == text);
+        for (key, list) in [("federation.allow", &self.allow), ("federation.block", &self.block)] {
+            for text in list.iter().filter(|text| !is_prepared(text)) {
+                let allowed = "domains such as example.net, which stands for its subdomains too";
+                found.push(finding(key, format!("\"{text}\" is no domain"), allowed));
+            }
+        }
+        for text in &self.hosts {
+            if !HostEntry::parse(text).is_some_and(|entry| is_prepared(&entry.domain)) {
+                let what = format!("\"{text}\" is no domain with an IP address and a port");
+                found.push(finding("federation.hosts", what, "entries such as example.net=192.0.2.1:5269"));
+            }
+        }
+        network::check("federation.private_targets", &self.private_targets, found);
+    }
+
     /// Whether `allow` and `block` permit streams to and from `domain`.
     #[must_use]
     pub fn permits(&self, domain: &str) -> bool {
@@ -49,6 +133,15 @@ impl Federation {
 }
 
 impl Config {
+    /// The domains of rooms and publish-subscribe, which other servers have to find and verify. Empty if federation is off.
+    #[must_use]
+    pub fn federated_services(&self) -> Vec<String> {
+        let is_federated =
+            |host: &&String| self.federation.enabled && !self.auth.anonymous_hosts.contains(*host);
+        let hosts = self.xmpp.domains.iter().filter(is_federated);
+        hosts.flat_map(|host| [self.rooms_service(host), self.pubsub_service(host)]).flatten().collect()
+    }
+
     /// Whether `domain` is a domain of this server, of one of its services, or of one of its components.
     #[must_use]
     pub fn is_own_domain(&self, domain: &str) -> bool {

@@ -3,7 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use super::section::{section, words};
+use serde::{Deserialize, Serialize};
+
+use super::section::{Described, Kind, section, words};
 
 /// IPv4 and IPv6.
 fn any(port: u16) -> SocketAddr {
@@ -63,9 +65,26 @@ section! {
         certificate: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.crt\"";
         /// PEM file with the private key of the certificate. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.key\"";
+        /// Certificates for further domains, each in a table `[[tls.certificates]]` with the keys `certificate` and `key`.
+        /// A client or server gets the one with the name that it asks for (SNI), and otherwise `tls.certificate`.
+        certificates: Vec<CertificateFiles> = Vec::new();
         /// The oldest TLS version that is accepted.
         min_version: TlsVersion = TlsVersion::V1_2;
     }
+}
+
+/// An entry of `tls.certificates`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CertificateFiles {
+    /// The PEM file with the certificate and its chain.
+    pub certificate: PathBuf,
+    /// The PEM file with the private key.
+    pub key: PathBuf,
+}
+
+impl Described for Vec<CertificateFiles> {
+    const KIND: Kind = Kind::Tables("`certificate` and `key`");
 }
 
 section! {

@@ -43,10 +43,10 @@ pub use cluster::{Cluster, InitialNode, is_cluster_name};
 pub use components::{Components, External, LEAST_SECRET};
 pub use contact::Contact;
 pub use error::{ConfigError, Problem};
-pub use federation::Federation;
+pub use federation::{Federation, HostEntry};
 pub use hidden::Hidden;
 pub use limits::Limits;
-pub use listen::{Http, Listen, Tls, TlsVersion};
+pub use listen::{CertificateFiles, Http, Listen, Tls, TlsVersion};
 pub(crate) use log_filter::directives as log_directives;
 pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Offline, Push, Receipts};
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
@@ -254,6 +254,7 @@ impl Config {
     /// Gives domains and accounts the form by which clients and stored keys are compared (RFC 7622), however they are
     /// spelled. What is no address is left for [`Config::validate`].
     fn prepare_addresses(&mut self) {
+        self.federation.prepare_domains();
         let xmpp =
             self.xmpp.domains.iter_mut().chain(&mut self.xmpp.admins).chain(&mut self.auth.anonymous_hosts);
         let hosts = self.messages.hosts.iter_mut().map(|host| &mut host.domain);
@@ -268,9 +269,13 @@ impl Config {
     fn resolve_paths(&mut self, base: &Path) {
         self.node.data_dir = base.join(&self.node.data_dir);
         let (tls, cluster) = (&mut self.tls, &mut self.cluster);
+        for path in tls.certificates.iter_mut().flat_map(|files| [&mut files.certificate, &mut files.key]) {
+            *path = base.join(&*path);
+        }
         let paths = [
             &mut tls.certificate,
             &mut tls.key,
+            &mut self.federation.ca,
             &mut cluster.ca,
             &mut cluster.ca_key,
             &mut cluster.certificate,

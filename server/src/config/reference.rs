@@ -80,6 +80,10 @@ pub fn cluster_example() -> String {
      certificate = \"/etc/althing/tls/tls.crt\"\n\
      key = \"/etc/althing/tls/tls.key\"\n\
      \n\
+     [federation]\n\
+     # Other servers connect to the ports 5269 and 5270. docs/federation.md has the DNS records.\n\
+     enabled = true\n\
+     \n\
      [cluster]\n\
      enabled = true\n\
      # The same on all nodes, for ever. A node that is added later stands not here; it sets `advertise`.\n\
@@ -147,6 +151,8 @@ mod tests {
         // The default is public, which nobody should begin with.
         assert!(config.listen.http.ip().is_loopback());
         config.listen.http = Config::default().listen.http;
+        // Off by default, so that an upgrade opens no port.
+        assert!(std::mem::take(&mut config.federation.enabled));
         assert_eq!(config, Config::default());
     }
 

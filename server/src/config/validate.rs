@@ -61,6 +61,7 @@ impl Config {
         self.check_limits(&mut found);
         self.check_cluster(&mut found);
         self.check_components(&mut found);
+        self.federation.check(&mut found);
         self.check_services(&mut found);
         self.check_hosts(&mut found);
         if let Err(error) = log_directives(&self.log.filter) {
@@ -161,6 +162,10 @@ impl Config {
             Some("listen.web_tls has an address")
         } else if !listen.c2s.is_empty() && !self.auth.allow_plaintext {
             Some("listen.c2s has an address and auth.allow_plaintext is off")
+        } else if self.federation.enabled {
+            Some("federation.enabled is true")
+        } else if !tls.certificates.is_empty() {
+            Some("tls.certificates has an entry")
         } else {
             None
         };

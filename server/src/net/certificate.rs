@@ -66,8 +66,13 @@ pub(crate) struct FilesHash([u8; 32]);
 impl FilesHash {
     /// Reads the files that are set. One that cannot be read counts as empty. Blocks.
     pub(crate) fn of(paths: &[&Option<PathBuf>]) -> Self {
+        FilesHash::of_all(paths.iter().copied().flatten())
+    }
+
+    /// As [`FilesHash::of`], for any number of files.
+    pub(crate) fn of_all<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Self {
         let mut hash = digest::Context::new(&digest::SHA256);
-        for path in paths.iter().copied().flatten() {
+        for path in paths {
             let content = std::fs::read(path).unwrap_or_default();
             hash.update(digest::digest(&digest::SHA256, &content).as_ref());
         }
@@ -179,12 +184,38 @@ pub(crate) fn validity(certificate: &X509Certificate<'_>) -> (Timestamp, Timesta
 
 /// The domains that `certificate` does not cover according to the rules for clients (RFC 6120 §13.7.2, RFC 9525 §6).
 pub(crate) fn uncovered(certificate: &X509Certificate<'_>, domains: &[String]) -> Vec<String> {
-    let names = certificate.subject_alternative_name().ok().flatten();
-    let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
-    domains.iter().filter(|domain| !names.iter().any(|name| covers(name, domain))).cloned().collect()
+    let names = alternative_names(certificate);
+    let is_covered = |domain: &str| names.iter().any(|name| covers(name, "_xmpp-client.", domain));
+    domains.iter().filter(|domain| !is_covered(domain)).cloned().collect()
 }
 
-fn covers(name: &GeneralName<'_>, domain: &str) -> bool {
+/// Whether `certificate` has `domain` as an XmppAddr, or as an SRV-ID for servers (RFC 6120 §13.7.1.2.1).
+pub(crate) fn has_xmpp_server_name(certificate: &X509Certificate<'_>, domain: &str) -> bool {
+    let mut names = alternative_names(certificate).iter();
+    names.any(|name| matches!(name, GeneralName::OtherName(..)) && covers(name, "_xmpp-server.", domain))
+}
+
+/// The domains and wildcards that `certificate` names in any form, in A-labels and lower case.
+pub(crate) fn domain_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let names = alternative_names(certificate).iter().filter_map(|name| match name {
+        GeneralName::DNSName(name) => Some(*name),
+        GeneralName::OtherName(kind, value) => match kind.to_id_string().as_str() {
+            SRV_NAME => other_name(value)?.split_once('.').map(|(_, domain)| domain),
+            XMPP_ADDRESS => other_name(value),
+            _ => None,
+        },
+        _ => None,
+    });
+    names.map(|name| a_label(name).to_ascii_lowercase()).collect()
+}
+
+fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralName<'a>] {
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.map(|names| names.value.general_names.as_slice()).unwrap_or_default()
+}
+
+/// `service` is the first label of an SRV-ID, with its dot.
+fn covers(name: &GeneralName<'_>, service: &str, domain: &str) -> bool {
     match name {
         GeneralName::DNSName(name) => is_dns_match(name, domain),
         GeneralName::IPAddress(bytes) => match domain.trim_matches(['[', ']']).parse() {
@@ -195,7 +226,7 @@ fn covers(name: &GeneralName<'_>, domain: &str) -> bool {
         GeneralName::OtherName(kind, value) => {
             let Some(name) = other_name(value) else { return false };
             match kind.to_id_string().as_str() {
-                SRV_NAME => name.strip_prefix("_xmpp-client.").is_some_and(|name| is_dns_match(name, domain)),
+                SRV_NAME => name.strip_prefix(service).is_some_and(|name| is_dns_match(name, domain)),
                 XMPP_ADDRESS => name == domain,
                 _ => false,
             }

@@ -8,6 +8,7 @@ pub mod login;
 mod proxy_protocol;
 pub mod resume;
 pub mod servers;
+mod sni;
 pub mod tls;
 pub(crate) mod trust;
 pub mod web;

@@ -5,16 +5,15 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use ring::digest;
 use rustls::server::{NoServerSessionStorage, ServerConfig};
-use rustls::sign::CertifiedKey;
 use rustls::{ProtocolVersion, ServerConnection, SupportedProtocolVersion};
-use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::X509Certificate;
 use x509_parser::signature_algorithm::SignatureAlgorithm;
 
 use althing_proto::time::Timestamp;
 
-use super::certificate::{FilesHash, TlsError, parse, read_pair, uncovered, validity};
-use crate::config::{Tls, TlsVersion};
+use super::certificate::{FilesHash, TlsError};
+use super::sni::Certificates;
+use crate::config::{Config, Tls, TlsVersion};
 use crate::core::context::NodeContext;
 
 /// XEP-0368 §5: the application protocol of direct TLS.
@@ -29,7 +28,7 @@ const ALPN_HTTP: &[u8] = b"http/1.1";
 /// RFC 9266 §2: the label of `tls-exporter`.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 
-/// The TLS configuration of the listeners, created from one certificate. A reload replaces the whole value.
+/// The TLS configuration of the listeners, created from the certificates. A reload replaces the whole value.
 #[derive(Debug, Clone)]
 pub struct TlsContext {
     /// For direct TLS: ALPN `xmpp-client` (XEP-0368).
@@ -38,19 +37,18 @@ pub struct TlsContext {
     pub starttls: Arc<ServerConfig>,
     /// For HTTPS: ALPN `h2` and `http/1.1`.
     pub web: Arc<ServerConfig>,
-    /// `tls-server-end-point` (RFC 5929 §4.1). `None` if the signature of the certificate does not use exactly one hash function.
-    pub server_end_point: Option<Vec<u8>>,
-    /// When the certificate begins to be valid.
+    /// When `tls.certificate` begins to be valid.
     pub not_before: Timestamp,
-    /// When the certificate expires.
+    /// When `tls.certificate` expires.
     pub not_after: Timestamp,
     /// The files, as they were just before they were read.
     pub(crate) files: FilesHash,
-    leaf: CertificateDer<'static>,
+    /// All certificates.
+    pub(crate) certificates: Arc<Certificates>,
 }
 
 impl TlsContext {
-    /// Loads the certificate and the key.
+    /// Loads the certificates and their keys.
     ///
     /// An expired certificate is loaded too, because refusing to start would help nobody. The caller compares `not_after` with
     /// its clock and logs a warning, and the node does not become ready.
@@ -59,36 +57,59 @@ impl TlsContext {
     ///
     /// A file is not configured, is missing or has no certificate or key, or the key belongs to another certificate.
     pub fn load(tls: &Tls) -> Result<Self, TlsError> {
-        let certificate = tls.certificate.as_deref().ok_or(TlsError::NotSet("tls.certificate"))?;
-        let key = tls.key.as_deref().ok_or(TlsError::NotSet("tls.key"))?;
         let files = TlsContext::hash_files(tls);
-        let certified = read_pair(certificate, key)?;
-        let leaf = certified.cert.first().cloned().ok_or(rustls::Error::NoCertificatesPresented)?;
-        let parsed = parse(&leaf).map_err(|what| TlsError::Content { path: certificate.to_owned(), what })?;
-        let (not_before, not_after) = validity(&parsed);
-        let server_end_point = end_point(&leaf, &parsed);
+        let certificates = Arc::new(Certificates::load(tls)?);
         Ok(TlsContext {
-            direct: Arc::new(server_config(&certified, tls.min_version, &[ALPN_CLIENT])?),
-            starttls: Arc::new(server_config(&certified, tls.min_version, &[])?),
-            web: Arc::new(server_config(&certified, tls.min_version, &[ALPN_HTTP2, ALPN_HTTP])?),
-            server_end_point,
-            not_before,
-            not_after,
+            direct: Arc::new(server_config(&certificates, tls.min_version, &[ALPN_CLIENT])?),
+            starttls: Arc::new(server_config(&certificates, tls.min_version, &[])?),
+            web: Arc::new(server_config(&certificates, tls.min_version, &[ALPN_HTTP2, ALPN_HTTP])?),
+            not_before: certificates.default.not_before,
+            not_after: certificates.default.not_after,
             files,
-            leaf,
+            certificates,
         })
     }
 
     /// The present hash of the files that [`TlsContext::load`] reads. Blocks.
     pub(crate) fn hash_files(tls: &Tls) -> FilesHash {
-        FilesHash::of(&[&tls.certificate, &tls.key])
+        let others = tls.certificates.iter().flat_map(|files| [&files.certificate, &files.key]);
+        FilesHash::of_all(tls.certificate.iter().chain(&tls.key).chain(others))
     }
 
-    /// The domains that the certificate does not cover. Their clients refuse it.
+    /// The domains that no certificate covers. Their clients refuse the one that they get.
     #[must_use]
     pub fn uncovered(&self, domains: &[String]) -> Vec<String> {
-        // The certificate was parsed when it was loaded, so this does not fail.
-        parse(&self.leaf).map(|parsed| uncovered(&parsed, domains)).unwrap_or_default()
+        let is_covered = |domain: &str| self.certificates.choose(Some(domain)).covers(domain);
+        domains.iter().filter(|domain| !is_covered(domain)).cloned().collect()
+    }
+
+    /// When the first of all certificates expires.
+    #[must_use]
+    pub fn first_expiry(&self) -> Timestamp {
+        self.certificates.others.iter().map(|other| other.not_after).fold(self.not_after, Ord::min)
+    }
+
+    /// Defects that concern only some domains, and so do not stop the node: an entry of `tls.certificates` that is not valid at
+    /// `now`, and services whose names other servers miss.
+    #[must_use]
+    pub fn warnings(&self, config: &Config, now: Timestamp) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for other in &self.certificates.others {
+            if !(other.not_before..=other.not_after).contains(&now) {
+                let (from, until) = (other.not_before.to_xep0082(), other.not_after.to_xep0082());
+                let path = other.path.display();
+                warnings.push(format!("tls.certificates: {path} is valid from {from} to {until}, not now"));
+            }
+        }
+        let uncovered = self.uncovered(&config.federated_services());
+        if !uncovered.is_empty() {
+            warnings.push(format!(
+                "no certificate is for {}: many other servers will refuse these services; add the names to the \
+                 certificate, and give each a DNS record",
+                uncovered.join(", ")
+            ));
+        }
+        warnings
     }
 
     /// Whether the certificate is valid at `now`.
@@ -111,24 +132,28 @@ pub fn channel_bindings(
         .then(|| connection.export_keying_material([0_u8; 32], EXPORTER_LABEL, None).ok())
         .flatten()
         .map(|bytes| bytes.to_vec());
-    (exporter, context.server_end_point.clone())
+    (exporter, context.certificates.choose(connection.server_name()).end_point.clone())
+}
+
+/// The versions from `oldest` on.
+pub(crate) fn versions(oldest: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
+    static ONLY_1_3: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
+    match oldest {
+        TlsVersion::V1_2 => rustls::ALL_VERSIONS,
+        TlsVersion::V1_3 => ONLY_1_3,
+    }
 }
 
 fn server_config(
-    certified: &Arc<CertifiedKey>,
+    certificates: &Arc<Certificates>,
     oldest: TlsVersion,
     alpn: &[&[u8]],
 ) -> Result<ServerConfig, rustls::Error> {
-    let versions: &[&SupportedProtocolVersion] = match oldest {
-        TlsVersion::V1_2 => &[&rustls::version::TLS13, &rustls::version::TLS12],
-        TlsVersion::V1_3 => &[&rustls::version::TLS13],
-    };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(certified.clone()));
     let mut config = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(versions)?
+        .with_protocol_versions(versions(oldest))?
         .with_no_client_auth()
-        .with_cert_resolver(resolver);
+        .with_cert_resolver(certificates.resolver(None));
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     // A TLS session of one node is unknown to the others, and costs memory.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -137,7 +162,7 @@ fn server_config(
 }
 
 /// RFC 5929 §4.1: the hash of the certificate, by the hash function of its signature, or by SHA-256 instead of MD5 and SHA-1.
-fn end_point(der: &[u8], certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
+pub(super) fn end_point(der: &[u8], certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
     let algorithm = SignatureAlgorithm::try_from(&certificate.signature_algorithm).ok()?;
     let oid = match &algorithm {
         SignatureAlgorithm::RSASSA_PSS(parameters) => parameters.hash_algorithm_oid().to_id_string(),
@@ -198,6 +223,7 @@ impl NodeContext {
 mod tests {
     use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384};
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
+    use rustls_pki_types::CertificateDer;
 
     use super::*;
 
@@ -215,7 +241,7 @@ mod tests {
         let tls = Tls {
             certificate: Some(dir.path().join("c.pem")),
             key: Some(dir.path().join("k.pem")),
-            min_version: TlsVersion::V1_2,
+            ..Tls::default()
         };
         std::fs::write(dir.path().join("c.pem"), certificate.pem()).unwrap();
         std::fs::write(dir.path().join("k.pem"), pair.serialize_pem()).unwrap();
@@ -281,7 +307,8 @@ mod tests {
     fn end_point_follows_the_signature_hash() {
         let files = files(&PKCS_ECDSA_P384_SHA384);
         let context = TlsContext::load(&files.tls).unwrap();
-        assert_eq!(context.server_end_point.unwrap(), digest::digest(&digest::SHA384, &files.der).as_ref());
+        let end_point = context.certificates.default.end_point.clone();
+        assert_eq!(end_point.unwrap(), digest::digest(&digest::SHA384, &files.der).as_ref());
     }
 
     #[test]

@@ -30,6 +30,8 @@ use crate::core::context::State;
 use crate::metrics::NodeMetrics;
 use crate::modules::{Offered, REGISTRY};
 use crate::net::servers::outgoing;
+use crate::net::servers::resolve::Dns;
+use crate::net::servers::trust::Authorities;
 use crate::net::tls::{ServedCertificate, TlsContext};
 use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
@@ -138,8 +140,11 @@ pub(super) fn warn_about_settings(config: &Config) -> Vec<String> {
     warnings
 }
 
-/// Logs the domains whose clients will refuse the certificate, and returns them.
+/// Logs the domains whose clients will refuse the certificate, and returns them. Also logs [`TlsContext::warnings`].
 pub(super) fn warn_uncovered_domains(tls: &TlsContext, config: &Config) -> Vec<String> {
+    for reason in tls.warnings(config, crate::runtime::clock::now()) {
+        warn!(reason, "a certificate is missing or not valid");
+    }
     let uncovered = tls.uncovered(&config.xmpp.domains);
     if !uncovered.is_empty() {
         warn!(
@@ -153,7 +158,7 @@ pub(super) fn warn_uncovered_domains(tls: &TlsContext, config: &Config) -> Vec<S
 /// Publishes in metrics and health checks when the served certificate expires.
 pub(super) fn publish_certificate(tls: &TlsContext, metrics: &NodeMetrics, health: &Health) {
     health.set_certificate_expiry(tls.not_after);
-    metrics.certificate_expires(tls.not_after);
+    metrics.certificate_expires(tls.first_expiry());
 }
 
 pub(super) fn stream_config(
@@ -246,6 +251,8 @@ pub(super) fn add_state(
     state.add(AnonymousLogins::default());
     state.add(Offered::before_modules(stream_config(config, tls.is_some(), decoy_secret)?));
     state.add(ServedCertificate::new(tls));
+    state.add(Authorities::load(&config.federation)?);
+    state.add(Dns::default());
     state.add(CurrentBackup::default());
     state.add(Connector(outgoing::connect));
     REGISTRY.iter().try_for_each(|module| module.start(config, state))

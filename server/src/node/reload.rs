@@ -17,6 +17,8 @@ use super::telemetry::LogFilter;
 use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::modules::REGISTRY;
+use crate::net::servers::resolve::Dns;
+use crate::net::servers::trust::Authorities;
 use crate::net::tls::{ServedCertificate, TlsContext};
 
 /// Where the configuration of a node comes from.
@@ -101,6 +103,7 @@ impl Reloader {
             changed.push(key.to_owned());
         }
         let modules = REGISTRY.iter().map(|module| module.reload(&config)).collect::<Result<Vec<_>, _>>()?;
+        let authorities = Authorities::load(&config.federation)?;
         let filter = LogFilter::parse(&config.log.filter)?;
 
         // From here on nothing can fail.
@@ -113,7 +116,10 @@ impl Reloader {
             publish_certificate(tls, &node.metrics, &self.health);
             uncovered = warn_uncovered_domains(tls, &config);
         }
-        let warnings = warn_about_settings(&config);
+        let mut warnings = warn_about_settings(&config);
+        warnings.extend(tls.iter().flat_map(|tls| tls.warnings(&config, node.now())));
+        node.state::<Authorities>().replace(&authorities);
+        node.state::<Dns>().reset();
         node.state::<ServedCertificate>().set(tls);
         node.metrics.config_loaded(config.fingerprint());
         let config = Arc::new(config);

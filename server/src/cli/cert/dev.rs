@@ -24,7 +24,7 @@ pub(in crate::cli) struct CertDevArgs {
     /// Directory for the files; made when missing
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Domain the certificate is for; may be given more than once
+    /// Domain the certificate is for, with its conference. and pubsub.; may be given more than once
     #[arg(long = "domain", value_name = "DOMAIN", default_value = "localhost")]
     domains: Vec<String>,
 }
@@ -92,12 +92,16 @@ fn names(domains: &[String]) -> anyhow::Result<Vec<SanType>> {
         let ascii =
             idna::domain_to_ascii(domain).ok().with_context(|| format!("\"{domain}\" is no domain"))?;
         let domain = ascii.as_str();
-        let name = match domain.parse::<IpAddr>() {
-            Ok(address) => SanType::IpAddress(address),
-            Err(_) => SanType::DnsName(domain.try_into().with_context(|| format!("\"{domain}\""))?),
-        };
-        if !names.contains(&name) {
-            names.push(name);
+        for prefix in ["", "conference.", "pubsub."] {
+            let name = match domain.parse::<IpAddr>() {
+                Ok(address) => SanType::IpAddress(address),
+                Err(_) => SanType::DnsName(
+                    format!("{prefix}{domain}").try_into().with_context(|| format!("\"{domain}\""))?,
+                ),
+            };
+            if !names.contains(&name) {
+                names.push(name);
+            }
         }
     }
     let addresses = (1..=LAST_LOOPBACK).map(|last| IpAddr::from([127, 0, 0, last]));
@@ -112,7 +116,7 @@ mod tests {
 
     use super::*;
     use crate::cli::cert::authority::{CA_DAYS, DAY, RENEW_DAYS, is_good};
-    use crate::config::{Tls, TlsVersion};
+    use crate::config::Tls;
     use crate::net::tls::TlsContext;
 
     fn ensure_for(dir: &Path, domain: &str) -> DevCertificates {
@@ -126,7 +130,7 @@ mod tests {
         let tls = Tls {
             certificate: Some(files.server.clone()),
             key: Some(files.server_key.clone()),
-            min_version: TlsVersion::V1_2,
+            ..Tls::default()
         };
         assert!(TlsContext::load(&tls).unwrap().is_valid(crate::runtime::clock::now()));
         for key in [&dir.path().join("ca.key"), &files.server_key] {

@@ -178,6 +178,15 @@ fn configuration(
         sections
             .push(("components", section(vec![("listen", listen), ("external", Value::Array(external))])));
     }
+    if args.federation {
+        let keys = vec![
+            ("enabled", true.into()),
+            ("listen", Value::Array(vec![address(5269)?])),
+            ("listen_tls", Value::Array(vec![address(5270)?])),
+            ("private_targets", vec!["127.0.0.0/8", "::1"].into()),
+        ];
+        sections.push(("federation", section(keys)));
+    }
     // Test suites and load tests send faster than people.
     sections.push(("rooms", section(vec![("messages_per_minute", 0.into())])));
     sections.push(("offline", section(vec![("strangers_per_hour", 0.into())])));

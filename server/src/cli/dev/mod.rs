@@ -64,6 +64,9 @@ pub(super) struct DevArgs {
     /// Let an external component attach (XEP-0114), port 5347; may be given several times
     #[arg(long = "component", value_name = "DOMAIN=SECRET")]
     components: Vec<String>,
+    /// Federate with other servers: ports 5269 and 5270; loopback targets are permitted, and SSL_CERT_FILE is trusted
+    #[arg(long)]
+    federation: bool,
     /// Make the accounts alice and bob, password "althing-demo"
     #[arg(long)]
     demo: bool,
@@ -90,6 +93,9 @@ fn check_ports(node: &NodeFiles) -> anyhow::Result<()> {
     let (listen, cluster) = (&node.config.listen, &node.config.cluster);
     let links = cluster.enabled.then_some(&cluster.listen);
     let web = listen.web.iter().chain(&listen.web_tls).chain(&node.config.components.listen);
+    let federation = &node.config.federation;
+    let servers = federation.listen.iter().chain(&federation.listen_tls).filter(|_| federation.enabled);
+    let web = web.chain(servers);
     for address in listen.c2s.iter().chain(&listen.c2s_tls).chain(web).chain([&listen.http]).chain(links) {
         TcpListener::bind(address).with_context(|| {
             format!("{}: {address} cannot be listened on; does another server run?", node.name)
@@ -251,6 +257,11 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
             for address in addresses {
                 say(format_args!("  browsers {scheme}://{address}/xmpp-websocket"))?;
             }
+        }
+        let federation = &node.config.federation;
+        if federation.enabled {
+            let (starttls, direct) = (list(&federation.listen), list(&federation.listen_tls));
+            say(format_args!("  servers  {starttls} (STARTTLS), {direct} (direct TLS)"))?;
         }
         say(format_args!("  metrics  http://{}/metrics", listen.http))?;
         say(format_args!("  health   http://{}/readyz?verbose", listen.http))?;

@@ -1,14 +1,24 @@
-//! Finds the addresses of another server and connects to them (RFC 6120 §3.2, XEP-0368).
+//! Connects to the addresses of another server (RFC 6120 §3.2, RFC 8305).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
 
 use althing_proto::jid::DomainRef;
 
+use super::resolve::{self, Host};
 use crate::core::context::NodeContext;
 use crate::routing::servers::link::{ConnectFailure, FailureKind};
+
+/// RFC 8305 §5: the delay until the next address of a host is tried too.
+const RACE_DELAY: Duration = Duration::from_millis(250);
+/// Timeout for a host that is not the last one. It permits two repeats of a lost SYN.
+const HOST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A TCP connection to another server.
 #[derive(Debug)]
@@ -23,7 +33,12 @@ pub struct Dialed {
 
 /// The permitted targets of a domain that were not tried yet.
 #[derive(Debug)]
-pub struct Targets {}
+pub struct Targets {
+    /// Each has an address. The next one is at the end.
+    hosts: Vec<Host>,
+    /// `federation.connect_timeout_s`.
+    timeout: Duration,
+}
 
 impl Targets {
     /// Looks up the targets of `domain`, in `federation.hosts` or in DNS.
@@ -31,14 +46,63 @@ impl Targets {
     /// # Errors
     /// The domain is not permitted or has no service, or DNS has failed.
     pub async fn find(node: &Arc<NodeContext>, domain: &DomainRef) -> Result<Targets, ConnectFailure> {
-        // SKELETON(dial)
-        let _ = (node, domain);
-        Err(ConnectFailure { kind: FailureKind::NoService, text: String::new() })
+        if !node.config().federation.permits(domain.as_str()) {
+            let text = format!("this server does not federate with {}", domain.as_str());
+            return Err(ConnectFailure { kind: FailureKind::Forbidden, text });
+        }
+        let hosts = Box::pin(resolve::find(node, domain)).await?.hosts;
+        // A failure that can pass goes first, so that the domain is tried again.
+        let failures = hosts.iter().filter_map(|host| host.failure.clone());
+        let failure = failures.min_by_key(|failure| failure.kind != FailureKind::Unreachable);
+        let targets = Targets::of(node, hosts);
+        match failure {
+            Some(failure) if targets.hosts.is_empty() => Err(failure),
+            _ => Ok(targets),
+        }
+    }
+
+    /// The addresses of these hosts.
+    #[must_use]
+    pub fn of(node: &NodeContext, hosts: Vec<Host>) -> Targets {
+        let hosts = hosts.into_iter().rev().filter(|host| !host.addresses.is_empty()).collect();
+        Targets { hosts, timeout: Duration::from_secs(node.config().federation.connect_timeout_s) }
     }
 
     /// Connects to the next target, in bounded time. `None` if all were tried. The caller also continues after TLS has failed.
     pub async fn connect_next(&mut self) -> Option<Result<Dialed, ConnectFailure>> {
-        // SKELETON(dial)
-        None
+        let mut host = self.hosts.pop()?;
+        let limit = if self.hosts.is_empty() { self.timeout } else { HOST_TIMEOUT.min(self.timeout / 3) };
+        let raced = timeout(limit, race(&mut host)).await.unwrap_or_else(|_| {
+            Err(ConnectFailure { kind: FailureKind::Timeout, text: format!("{} does not answer", host.name) })
+        });
+        if raced.is_ok() && !host.addresses.is_empty() {
+            self.hosts.push(host);
+        }
+        Some(raced)
+    }
+}
+
+/// Returns the first connection to one of the addresses. That address, and those that have failed, are removed from `host`.
+async fn race(host: &mut Host) -> Result<Dialed, ConnectFailure> {
+    let mut waiting = host.addresses.clone().into_iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut reason = String::new();
+    loop {
+        if let Some(address) = waiting.next() {
+            attempts.push(async move { (address, TcpStream::connect(address).await) });
+        }
+        let ended = tokio::select! {
+            ended = attempts.next() => ended,
+            () = sleep(RACE_DELAY), if !waiting.as_slice().is_empty() => continue,
+        };
+        let Some((address, connected)) = ended else {
+            let text = format!("{} cannot be reached: {reason}", host.name);
+            return Err(ConnectFailure { kind: FailureKind::Unreachable, text });
+        };
+        host.addresses.retain(|other| *other != address);
+        match connected.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp)) {
+            Ok(tcp) => return Ok(Dialed { tcp, address, is_direct_tls: host.is_direct_tls }),
+            Err(error) => reason = error.to_string(),
+        }
     }
 }

@@ -2,4 +2,6 @@
 
 pub mod dial;
 pub mod outgoing;
+pub mod resolve;
+pub mod targets;
 pub mod trust;

@@ -1,6 +1,8 @@
 //! Streams between servers (RFC 6120 §4 to §6), without I/O.
 
+pub mod confirmations;
 pub mod dialback;
+pub mod outgoing;
 
 use serde::{Deserialize, Serialize};
 

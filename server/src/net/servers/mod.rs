@@ -5,3 +5,4 @@ pub mod outgoing;
 pub mod resolve;
 pub mod targets;
 pub mod trust;
+mod writer;

@@ -121,7 +121,9 @@ pub enum Ending {
     #[error("the other server has closed the stream with the error {0}")]
     PeerError(String),
     /// STARTTLS is not offered, or was refused.
-    #[error("the other server does not start TLS, which is required; its operator has to install a certificate")]
+    #[error(
+        "the other server does not start TLS, which is required; its operator has to install a certificate"
+    )]
     NoTls,
     /// Dialback is needed, but the secret for its keys is missing.
     #[error("dialback is needed, but this node has not read the secret for it from the store yet")]
@@ -281,7 +283,11 @@ impl OutgoingMachine {
             return self.fail(StreamCondition::InvalidNamespace, "the answer is no XMPP stream", out);
         }
         if header.content_namespace.as_deref() == Some(ns::CLIENT) {
-            return self.fail(StreamCondition::InvalidNamespace, "this port is for clients, not for servers", out);
+            return self.fail(
+                StreamCondition::InvalidNamespace,
+                "this port is for clients, not for servers",
+                out,
+            );
         }
         // A header without a version has no features (RFC 6120 §4.7.5). Before TLS it is usually followed by an error, which says
         // more than the missing STARTTLS.
@@ -346,7 +352,8 @@ impl OutgoingMachine {
             };
         }
         let limit = |name: &str| {
-            let limit = features.get_child("limits", ns::STREAM_LIMITS)?.get_child(name, ns::STREAM_LIMITS)?;
+            let limit =
+                features.get_child("limits", ns::STREAM_LIMITS)?.get_child(name, ns::STREAM_LIMITS)?;
             limit.text().trim().parse::<u32>().ok().filter(|number| *number > 0)
         };
         self.offer = Offer {
@@ -415,7 +422,8 @@ impl OutgoingMachine {
             }
             (Some("valid"), Purpose::Send { .. }) => {
                 self.authentication = Some(Authentication::Dialback);
-                self.offer.max_bytes = self.offer.max_bytes.filter(|bytes| *bytes >= MIN_STANZA_BYTES_WITH_DIALBACK);
+                self.offer.max_bytes =
+                    self.offer.max_bytes.filter(|bytes| *bytes >= MIN_STANZA_BYTES_WITH_DIALBACK);
                 self.enable_management(out);
             }
             (Some(verdict), _) => {
@@ -486,7 +494,9 @@ impl std::fmt::Debug for Purpose {
 
 /// Whether an attribute names `domain`, in any of its forms (RFC 7622 §3.2).
 fn is_domain(attribute: Option<&str>, domain: &DomainRef) -> bool {
-    attribute.and_then(|text| DomainPart::new(text).ok()).is_some_and(|named| named.as_str() == domain.as_str())
+    attribute
+        .and_then(|text| DomainPart::new(text).ok())
+        .is_some_and(|named| named.as_str() == domain.as_str())
 }
 
 /// The condition and the text of a stream, SASL or stanza error.
@@ -516,12 +526,14 @@ mod tests {
 
     const HEADER: &str = "<?xml version='1.0'?><stream:stream xmlns='jabber:server' xmlns:db='jabber:server:dialback' \
          xmlns:stream='http://etherx.jabber.org/streams' id='s1' xml:lang='en_US' version='1.0'>";
-    const STARTTLS: &str = "<stream:features><starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/></stream:features>";
+    const STARTTLS: &str =
+        "<stream:features><starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/></stream:features>";
     const PROCEED: &str = "<proceed xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
     const EXTERNAL: &str = "<stream:features><mechanisms xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>\
          <mechanism>EXTERNAL</mechanism></mechanisms></stream:features>";
     const SUCCESS: &str = "<success xmlns='urn:ietf:params:xml:ns:xmpp-sasl'/>";
-    const FAILURE: &str = "<failure xmlns='urn:ietf:params:xml:ns:xmpp-sasl'><not-authorized/><text>expired</text></failure>";
+    const FAILURE: &str =
+        "<failure xmlns='urn:ietf:params:xml:ns:xmpp-sasl'><not-authorized/><text>expired</text></failure>";
     const NOTHING: &str = "<stream:features/>";
     const MANAGEMENT: &str = "<stream:features><sm xmlns='urn:xmpp:sm:3'/><limits xmlns='urn:xmpp:stream-limits:0'>\
          <max-bytes>20000</max-bytes><idle-seconds>40</idle-seconds></limits></stream:features>";
@@ -579,7 +591,8 @@ mod tests {
     #[test]
     fn a_certificate_authenticates_the_stream_after_starttls() {
         // What follows `<proceed/>` in plaintext must not count as a part of the encrypted stream.
-        let shell = Shell::new(SEND, OutgoingInput::Connected).read(&[HEADER, STARTTLS, PROCEED, HEADER, EXTERNAL]);
+        let shell =
+            Shell::new(SEND, OutgoingInput::Connected).read(&[HEADER, STARTTLS, PROCEED, HEADER, EXTERNAL]);
         assert_eq!(shell.1.last(), Some(&OutgoingAction::StartTls));
         assert!(shell.sent().contains("xmlns:db='jabber:server:dialback' from='a.example' to='b.example'"));
         let shell = shell.input(OutgoingInput::TlsEstablished).read(&[HEADER, EXTERNAL]);
@@ -615,11 +628,17 @@ mod tests {
             let shell = Shell::encrypted().read(start);
             assert!(shell.sent().ends_with(&request), "{}", shell.sent());
             let agreement = shell.read(&[VALID]).agreement().unwrap();
-            assert_eq!((agreement.authentication, agreement.confirmation), (Authentication::Dialback, Method::Pings));
+            assert_eq!(
+                (agreement.authentication, agreement.confirmation),
+                (Authentication::Dialback, Method::Pings)
+            );
         }
         let shell = Shell::encrypted().read(&[HEADER, MANAGEMENT, VALID, "<failed xmlns='urn:xmpp:sm:3'/>"]);
         let agreement = shell.agreement().unwrap();
-        assert_eq!((agreement.confirmation, agreement.max_stanza_bytes), (Method::Pings, DEFAULT_MAX_STANZA_BYTES));
+        assert_eq!(
+            (agreement.confirmation, agreement.max_stanza_bytes),
+            (Method::Pings, DEFAULT_MAX_STANZA_BYTES)
+        );
     }
 
     #[test]

@@ -168,7 +168,10 @@ impl<'a> Opening<'a> {
                 self.note("authentication", Ok(format!("{} is accepted {method}", self.pair.local())));
                 Ok((opened, agreement))
             }
-            _ => Err(ConnectFailure { kind: FailureKind::Refused, text: "the stream is not authenticated".into() }),
+            _ => Err(ConnectFailure {
+                kind: FailureKind::Refused,
+                text: "the stream is not authenticated".into(),
+            }),
         }
     }
 
@@ -248,7 +251,11 @@ impl<'a> Opening<'a> {
         }
     }
 
-    async fn try_target(&self, dialed: Dialed, purpose: &Purpose) -> Result<(Opened, Outcome), ConnectFailure> {
+    async fn try_target(
+        &self,
+        dialed: Dialed,
+        purpose: &Purpose,
+    ) -> Result<(Opened, Outcome), ConnectFailure> {
         let Dialed { tcp, address, is_direct_tls } = dialed;
         let method = if is_direct_tls { "direct TLS" } else { "STARTTLS" };
         self.note("connection", Ok(format!("{address}, for {method}")));
@@ -363,7 +370,8 @@ impl<'a> Attempt<'a> {
                     OutgoingAction::Established(agreement) => return Ok(Outcome::Established(agreement)),
                     OutgoingAction::Verified(is_valid) => return Ok(Outcome::Verified(is_valid)),
                     OutgoingAction::ExternalRefused(reason) => {
-                        let text = format!("the certificate of this server is refused ({reason}); trying dialback");
+                        let text =
+                            format!("the certificate of this server is refused ({reason}); trying dialback");
                         self.opening.note("authentication", Err(text));
                         self.sasl_refusal = Some(reason);
                     }
@@ -376,7 +384,9 @@ impl<'a> Attempt<'a> {
                 Ok(0) => self.handle(OutgoingInput::PeerClosed),
                 Ok(count) => self.handle(OutgoingInput::Bytes(buffer.get(..count).unwrap_or_default())),
                 // With TLS 1.3, the refusal of a client's certificate arrives after the handshake.
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(self.explain_io(&error)),
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return Err(self.explain_io(&error));
+                }
                 Err(_) => self.handle(OutgoingInput::PeerClosed),
             }
         }
@@ -393,18 +403,22 @@ impl<'a> Attempt<'a> {
     fn explain(&mut self, ending: &Ending) -> ConnectFailure {
         let local = self.opening.pair.local();
         let is_dialback_refused = matches!(ending, Ending::DialbackRefused(_));
-        self.has_ended_after_sasl =
-            self.sasl_refusal.is_some() && matches!(ending, Ending::Closed | Ending::Lost | Ending::PeerError(_));
+        self.has_ended_after_sasl = self.sasl_refusal.is_some()
+            && matches!(ending, Ending::Closed | Ending::Lost | Ending::PeerError(_));
         let mut text = format!("{}: {ending}", self.address);
         if let Some(reason) = &self.sasl_refusal {
-            text += &format!(". It has also refused the certificate of {local} ({reason}): check its names and its issuer");
+            text += &format!(
+                ". It has also refused the certificate of {local} ({reason}): check its names and its issuer"
+            );
         }
         if is_dialback_refused && !self.is_verification {
             text += &format!(". Dialback needs DNS records of {local} that lead to an open port for servers");
         }
         let (name, kind) = match ending {
             Ending::NoTls => ("TLS", FailureKind::Tls),
-            _ if is_dialback_refused || self.sasl_refusal.is_some() => ("authentication", FailureKind::Refused),
+            _ if is_dialback_refused || self.sasl_refusal.is_some() => {
+                ("authentication", FailureKind::Refused)
+            }
             Ending::NoSecret => ("authentication", FailureKind::Unreachable),
             Ending::Lost => ("connection", FailureKind::Unreachable),
             _ => ("connection", FailureKind::Refused),

@@ -51,7 +51,12 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// Starts the task for an authenticated stream.
-pub(super) fn start(node: Arc<NodeContext>, pair: Pair, opened: Opened, agreement: Agreement) -> OutgoingStream {
+pub(super) fn start(
+    node: Arc<NodeContext>,
+    pair: Pair,
+    opened: Opened,
+    agreement: Agreement,
+) -> OutgoingStream {
     let Opened { socket, address, machine, actions } = opened;
     let (stanzas, receiver) = mpsc::channel(MAX_WAITING_STANZAS);
     let (report, confirmed) = watch::channel(0);
@@ -271,7 +276,8 @@ impl Writer {
         }
         let address = |domain: &DomainRef| Jid::from(BareJid::from_parts(None, domain));
         let addresses = (address(self.pair.local()), address(self.pair.remote()));
-        let begun = self.node.requests.begin(addresses, IqType::Get, Element::bare("ping", ns::PING), PING_TIMEOUT);
+        let begun =
+            self.node.requests.begin(addresses, IqType::Get, Element::bare("ping", ns::PING), PING_TIMEOUT);
         let (ping, answer) = begun.map_err(|_| Abort::TooManyRequests)?;
         self.append(&ping.to_bytes());
         // An error also shows that the other server has read the stream up to the ping.
@@ -301,7 +307,8 @@ impl Writer {
                 OutgoingAction::Send(bytes) => self.append(&bytes),
                 OutgoingAction::Acknowledged(count) => {
                     too_high = too_high.or(self.confirmations.acknowledge(count).err());
-                    self.retry_at = self.confirmations.is_waiting().then(|| Instant::now() + REQUEST_RETRY_DELAY);
+                    self.retry_at =
+                        self.confirmations.is_waiting().then(|| Instant::now() + REQUEST_RETRY_DELAY);
                 }
                 OutgoingAction::Discarded => self.node.metrics.dropped(Dropped::Malformed),
                 OutgoingAction::Close(ending) => self.ending = Some(ending),
@@ -345,13 +352,18 @@ impl Writer {
             _ if now < self.deadline() => {}
             Phase::Closing(_) => return Err(Abort::NotClosed),
             Phase::Draining(_) => self.close(),
-            Phase::Open if !self.is_flushed && now >= self.written_at + patience => return Err(Abort::Stalled),
+            Phase::Open if !self.is_flushed && now >= self.written_at + patience => {
+                return Err(Abort::Stalled);
+            }
             Phase::Open if self.confirmations.is_waiting() && now >= self.progress_at + patience => {
                 if !self.is_flushed {
                     return Err(Abort::Unconfirmed);
                 }
                 let text = "no stanza was confirmed in time; check that this server can be reached";
-                self.handle(OutgoingInput::End(Some(StreamError::new(StreamCondition::ConnectionTimeout, text))));
+                self.handle(OutgoingInput::End(Some(StreamError::new(
+                    StreamCondition::ConnectionTimeout,
+                    text,
+                ))));
             }
             Phase::Open if self.retry_at.is_some_and(|at| now >= at) => {
                 self.retry_at = None;

@@ -35,6 +35,17 @@ section! {
         archive_messages: u64 = 1_000_000, in 250..=1000000000;
         /// Days for which a destroyed room answers with `gone`, so that clients with a bookmark do not create it again; 0 for none.
         tombstone_days: u32 = 30, in 0..=3650;
+        /// Maximum number of clients of one other server in a room. An address counts once for each 128 bytes.
+        remote_clients_per_domain: usize = 250, in 1..=2000;
+        /// Maximum number of other servers that have users in a room; 0 keeps them out of all rooms.
+        remote_domains: usize = 250, in 0..=500;
+        /// Seconds of silence after which a room pings a client of another server, to find out whether it is still there.
+        remote_ping_s: u64 = 3600, in 1..=86400;
+        /// Seconds after which such a client leaves the room if neither it nor its server has answered. Servers keep the sessions
+        /// of sleeping phones for hours. `limits.resume_s` applies if it is longer.
+        remote_timeout_s: u64 = 259_200, in 1..=2592000;
+        /// Maximum number of members that one message can mention. Those who are not in the room are notified; 0 for none.
+        mentions_per_message: usize = 10, in 0..=50;
     }
 }
 

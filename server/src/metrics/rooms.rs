@@ -1,6 +1,6 @@
 //! Metrics of chat rooms (XEP-0045).
 
-use prometheus::{IntCounter, IntGauge, Result};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Result};
 
 use super::Maker;
 
@@ -19,6 +19,10 @@ pub struct RoomMetrics {
     pub loads: IntCounter,
     /// `althing_room_catch_ups_total`.
     pub catch_ups: IntCounter,
+    /// `althing_room_mentions_total`.
+    pub mentions: IntCounterVec,
+    /// `althing_s2s_room_overflows_total`.
+    pub overflows: IntCounter,
 }
 
 impl RoomMetrics {
@@ -30,6 +34,8 @@ impl RoomMetrics {
             messages: make.counter("althing_room_messages_total")?,
             loads: make.counter("althing_room_loads_total")?,
             catch_ups: make.counter("althing_room_catch_ups_total")?,
+            mentions: make.counters("althing_room_mentions_total")?,
+            overflows: make.counter("althing_s2s_room_overflows_total")?,
         })
     }
 }

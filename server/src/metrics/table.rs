@@ -138,6 +138,16 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Times that a session has read missing events of a room from the store.",
     ),
+    counter(
+        "althing_room_mentions_total",
+        &["result"],
+        "Mentions of members who were not in the room: `notified`, or `skipped` because of a block or a recent notification.",
+    ),
+    counter(
+        "althing_s2s_room_overflows_total",
+        &[],
+        "Times that the users of another server have left a room because the outbox for their domain was full.",
+    ),
     counter("althing_tls_handshakes_total", &["result"], "TLS handshakes, by TLS version if they succeeded."),
     histogram(
         "althing_tls_handshake_duration_seconds",

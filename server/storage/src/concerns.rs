@@ -176,9 +176,9 @@ concerns! {
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads, 193 RecordUpload since 4, 194 SettleUploadSlots since 4 }
         { 190 GetUploads, 191 CheckUploadRoom, 192 FindDueUploads, 193 FindDueSlots since 4, 210 ListUploads since 4 }
-    rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4 } {
+    rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4, 270 CommitRoomAndSend since 4 } {
         200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
-        206 GetRoomTombstone since 4,
+        206 GetRoomTombstone since 4, 270 GetRoomOverflows since 4,
     }
     outbox since 4 {} {}
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}

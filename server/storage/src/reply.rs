@@ -80,6 +80,8 @@ tagged! {
         130 NotRestored(RestoreRefusal), since 1;
         /// The outcome of a change of pubsub items.
         176 ItemsChanged(ItemsChanged), since 4;
+        /// The outcome of a step of a room for each outbox; `None` if the room has another revision.
+        270 RoomSent(Option<Vec<crate::RoomCopiesStored>>), since 4;
     }
 }
 
@@ -122,6 +124,7 @@ outcomes! {
     Secret([u8; 32]),
     Indexes(Vec<u32>),
     ItemsChanged(ItemsChanged),
+    RoomSent(Option<Vec<crate::RoomCopiesStored>>),
 }
 
 /// The outcomes that are boxed because they are large. Each may also be the reason why the change is not allowed.

@@ -18,10 +18,12 @@ use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
+use super::foreign::Delivery;
+use super::other_servers::Outboxes;
 use super::publisher::Publisher;
 use super::room::{Facts, Found, Incoming, Room, Sender, Step};
 use super::stored::{self, Interruption};
-use super::{private_copies, search};
+use super::{mentions, private_copies, search};
 use crate::auth::anonymous::is_anonymous;
 use crate::config::Creators;
 use crate::core::context::NodeContext;
@@ -88,6 +90,7 @@ struct Actor<'a> {
     counted: usize,
     /// The members that the occupants knew when the room was interrupted. The deletion of an account removes its row without the room.
     former_members: BTreeSet<BareJid>,
+    outboxes: Outboxes,
 }
 
 /// Runs the room `jid` until it has nothing to do, or until it belongs to another node.
@@ -100,6 +103,7 @@ pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::R
         refusal: None,
         counted: 0,
         former_members: BTreeSet::new(),
+        outboxes: Outboxes::new(node, jid),
     };
     while let Err(interruption) = Box::pin(actor.serve()).await {
         debug!(%jid, reason = %interruption, "a room is interrupted");
@@ -152,6 +156,7 @@ impl Actor<'_> {
             if is_upkeep {
                 next_upkeep = Instant::now() + UPKEEP_INTERVAL;
                 self.check_occupants(room, &mut publisher);
+                room.check_remote_clients();
             }
             self.decide(room).await?;
             self.complete_step(room, &mut publisher).await?;
@@ -190,6 +195,7 @@ impl Actor<'_> {
                 room.announce_deleted_member(user.clone());
             }
         }
+        self.outboxes.take_over(&mut room).await?;
         let mut publisher = Publisher::new(self.node, &room);
         self.check_occupants(&mut room, &mut publisher);
         publisher.publish(
@@ -227,6 +233,8 @@ impl Actor<'_> {
             now: self.node.now(),
             random: self.node.random(),
             is_node_full: self.node.metrics.rooms.occupied.get() >= config.rooms.per_node as i64,
+            is_node_half_full: self.node.metrics.rooms.occupied.get()
+                >= config.rooms.per_node.div_ceil(2) as i64,
             is_disk_full: lacks_space || self.node.storage.engine.is_full(),
             is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
             has_older_node: self.node.links.spoken() < PRIVATE_EVENTS_VERSION,
@@ -317,6 +325,8 @@ impl Actor<'_> {
                     .err()
                     .map(|error| error.text.clone().unwrap_or(error.to_string())));
             }
+            Request::DomainLost(domain) if !is_repeated => room.remove_domain(domain),
+            Request::DomainLost(_) => {}
             Request::Refresh => {
                 self.check_revision(room).await?;
                 if let Some(expiry) = room.overdue_expiry() {
@@ -367,9 +377,11 @@ impl Actor<'_> {
     ) -> Result<(), Interruption> {
         let node = self.node;
         private_copies::store(node, self.jid, room).await?;
-        let Step { commit, tombstone, publication, routed, reads, messages } = room.finish_step()?;
+        let Step { commit, tombstone, publication, routed, reads, messages, mentions } =
+            room.finish_step()?;
+        let mut foreign = publisher.apply_for_foreign(node, &publication);
         if let Some(commit) = commit {
-            stored::commit(node, commit, tombstone).await?;
+            foreign = self.outboxes.commit(room, commit, tombstone, foreign).await?;
         }
         self.refusal = None;
         self.former_members.clear();
@@ -379,11 +391,14 @@ impl Actor<'_> {
         if publisher.has_failed() {
             publisher.announce_again(node, &publication);
         }
-        let foreign = publisher.publish(node, publication);
-        self.route(foreign.into_iter().chain(routed)).await;
+        publisher.publish(node, publication);
+        self.route(copies(&foreign).into_iter().chain(routed)).await;
+        self.route(mentions::notify(node, mentions).await.into_iter()).await;
         for answer in join_all(reads.into_iter().map(|read| stored::answer(node, self.jid, read))).await {
-            self.route(publisher.publish(node, room.unnumbered(answer.into_iter().collect())).into_iter())
-                .await;
+            let publication = room.unnumbered(answer.into_iter().collect());
+            let foreign = publisher.apply_for_foreign(node, &publication);
+            publisher.publish(node, publication);
+            self.route(copies(&foreign).into_iter()).await;
         }
         for mut envelope in std::mem::take(&mut self.envelopes) {
             envelope.completed = envelope.decided;
@@ -430,6 +445,11 @@ impl Actor<'_> {
         metrics.occupants.add(count as i64 - before as i64);
         metrics.occupied.add(i64::from(count > 0) - i64::from(before > 0));
     }
+}
+
+/// A stanza for each receiver.
+fn copies(deliveries: &[Delivery]) -> Vec<Stanza> {
+    deliveries.iter().flat_map(|it| it.to.iter().filter_map(|to| it.stanza.copy_for(to))).collect()
 }
 
 impl Drop for Actor<'_> {

@@ -49,19 +49,23 @@ impl Drop for Registration {
 /// Hands a batch to its room, and starts the room if necessary. The result is `None` if the batch has to be sent again.
 pub fn submit(node: &Arc<NodeContext>, batch: Batch) -> BoxFuture<'static, Option<Refusals>> {
     let (reply, handled) = oneshot::channel();
-    if let Some(mailbox) = find_or_start(node, &batch.room) {
+    if let Some(mailbox) = find_or_start(node, &batch) {
         // A full or closed mailbox drops the envelope, so the caller gets `None`.
         let _ = mailbox.try_send(Envelope::new(node, batch, reply));
     }
     Box::pin(async move { handled.await.ok() })
 }
 
-fn find_or_start(node: &Arc<NodeContext>, room: &BareJid) -> Option<mpsc::Sender<Envelope>> {
+fn find_or_start(node: &Arc<NodeContext>, batch: &Batch) -> Option<mpsc::Sender<Envelope>> {
+    let room = &batch.room;
     let mut running = node.state::<RunningRooms>().0.lock();
     if let Some(mailbox) = running.get(room) {
         return Some(mailbox.clone());
     }
-    if running.len() >= 2 * node.config().rooms.per_node + SPARE_ROOMS {
+    let limit = 2 * node.config().rooms.per_node + SPARE_ROOMS;
+    // Other servers can start only half of the rooms.
+    let is_remote = || batch.requests.iter().all(|(_, request)| request.is_from_other_server(node));
+    if running.len() >= limit || running.len() >= limit / 2 && is_remote() {
         return None;
     }
     let (sender, mailbox) = mpsc::channel(MAILBOX_BATCHES);

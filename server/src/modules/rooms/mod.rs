@@ -9,6 +9,9 @@
 //! | `search.rs` | looks up the message that a stanza retracts, and the users that it invites |
 //! | `private_copies.rs` | stores private messages in the accounts of their receivers |
 //! | `publisher.rs` | sends the events of a room to the nodes of its occupants |
+//! | `foreign.rs` | PURE: turns them into stanzas for users of other servers and of components |
+//! | `other_servers.rs` | commits those stanzas to the outboxes, and tells rooms of lost servers |
+//! | `mentions.rs` | notifies absent members that a message mentions |
 //! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
 //! | `options.rs` | PURE: the configuration of a room, and its form |
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
@@ -16,7 +19,9 @@
 
 mod actor;
 mod commands;
+mod foreign;
 mod host;
+mod mentions;
 pub mod operator;
 mod options;
 mod other_servers;
@@ -90,6 +95,8 @@ impl Module for Rooms {
         state.add(RoomListeners::default());
         state.add(ClientRates::default());
         state.add(host::RunningRooms::default());
+        state.add(other_servers::RemoteDomains::default());
+        state.add(mentions::NotifiedUsers::default());
         state.add(LocalRooms(submit));
         state.add(RoomReachability(other_servers::report_reachability));
         Ok(())

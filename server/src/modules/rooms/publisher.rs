@@ -9,13 +9,12 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::task::PublishRoomEvents;
 use althing_cluster::wire;
 use althing_proto::jid::Jid;
-use althing_proto::stanza::Stanza;
 
+use super::foreign::{Delivery, ForeignOccupants};
 use super::room::Room;
 use crate::core::context::NodeContext;
 use crate::routing::rooms::listeners;
-use crate::rules::room_events;
-use crate::rules::room_events::{Event, Notice, Occupancy, Publication};
+use crate::rules::room_events::{Event, Notice, Publication};
 
 /// Where the occupants of a room are.
 pub(super) struct Publisher {
@@ -24,7 +23,7 @@ pub(super) struct Publisher {
     /// The nodes whose link did not accept a publication, each with the sessions that were to enter the room there.
     failed: HashMap<NodeId, BTreeSet<Jid>>,
     /// Occupants without a session on this server, such as users of a gateway. The room applies their events itself.
-    foreign: HashMap<Jid, Option<Occupancy>>,
+    foreign: ForeignOccupants,
 }
 
 fn is_foreign(node: &NodeContext, jid: &Jid) -> bool {
@@ -38,8 +37,7 @@ fn adds_listener(event: &Event) -> bool {
 
 impl Publisher {
     pub(super) fn new(node: &NodeContext, room: &Room) -> Self {
-        let foreign = room.occupancies().filter(|(jid, _)| is_foreign(node, jid));
-        let foreign = foreign.map(|(jid, state)| (jid.clone(), Some(state))).collect();
+        let foreign = ForeignOccupants::new(room, |jid| is_foreign(node, jid));
         Publisher { nodes: BTreeSet::new(), failed: HashMap::new(), foreign }
     }
 
@@ -64,9 +62,8 @@ impl Publisher {
         });
     }
 
-    /// Sends a publication to the nodes that it concerns. Returns the stanzas for foreign receivers, which the caller routes.
-    pub(super) fn publish(&mut self, node: &Arc<NodeContext>, mut publication: Publication) -> Vec<Stanza> {
-        let stanzas = self.apply_for_foreign(node, &publication);
+    /// Sends a publication to the nodes that it concerns.
+    pub(super) fn publish(&mut self, node: &Arc<NodeContext>, mut publication: Publication) {
         let mut targets = if publication.is_for_all() { self.nodes.clone() } else { BTreeSet::new() };
         let node_of = |event: &Event| Some(node.routes.locate(event.receiver()?.try_as_full().ok()?)?.node);
         let events: Vec<_> = publication.events.drain(..).map(|event| (node_of(&event), event)).collect();
@@ -90,21 +87,15 @@ impl Publisher {
                     .extend(entering.filter_map(|(_, event)| event.receiver().cloned()));
             }
         }
-        stanzas
     }
 
-    fn apply_for_foreign(&mut self, node: &NodeContext, publication: &Publication) -> Vec<Stanza> {
-        for receiver in
-            publication.events.iter().filter_map(Event::receiver).filter(|to| is_foreign(node, to))
-        {
-            self.foreign.entry(receiver.clone()).or_default();
-        }
-        let mut stanzas = Vec::new();
-        self.foreign.retain(|jid, state| {
-            stanzas.extend(room_events::apply(state, jid, publication));
-            state.is_some()
-        });
-        stanzas
+    /// The stanzas of new events for foreign receivers, which the caller commits or routes.
+    pub(super) fn apply_for_foreign(
+        &mut self,
+        node: &NodeContext,
+        publication: &Publication,
+    ) -> Vec<Delivery> {
+        self.foreign.apply(publication, |jid| is_foreign(node, jid))
     }
 }
 

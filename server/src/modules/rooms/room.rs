@@ -15,6 +15,8 @@
 //! | `applications.rs` | requests for voice and registration (§7.10, §7.13) |
 //! | `lifecycle.rs` | creation, configuration and destruction (§10) |
 //! | `queries.rs` | requests to the room: service discovery, archive, vCard |
+//! | `remote.rs` | occupants on other servers: limits, pings and errors (§18.1.2) |
+//! | `mentions.rs` | the absent members that a message mentions (XEP-0372) |
 //! | `journal.rs` | the stored events of the last minutes |
 
 mod applications;
@@ -23,11 +25,13 @@ mod forwarding;
 mod invitations;
 mod journal;
 mod lifecycle;
+mod mentions;
 mod messages;
 mod occupants;
 mod presence;
 mod private;
 mod queries;
+mod remote;
 mod retraction;
 mod rights;
 
@@ -55,18 +59,23 @@ pub(super) use invitations::invitees;
 use journal::Journal;
 use lifecycle::Phase;
 pub(super) use lifecycle::Settings;
+pub(super) use mentions::Mention;
 pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES};
 use occupants::{Occupant, Review};
 pub(super) use private::PrivateCopy;
 pub(super) use queries::{Read, Wanted};
+pub(super) use remote::MAX_OUTBOX_EVENT_BYTES;
+use remote::{OutboxLoad, RemoteClients};
 pub(super) use retraction::{Retracted, retracted_id, tombstone_of};
 pub use rights::{Hat, Member};
 
-/// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, or reads.
+/// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, reads or
+/// mentions.
 const STEP_STORED_BYTES: usize = 48 << 10;
 const STEP_BYTES: usize = 512 << 10;
 const STEP_ROWS: usize = 256;
 const STEP_READS: usize = 16;
+const STEP_MENTIONS: usize = 16;
 /// Maximum size of one answer in bytes. With the rest of its step, it has to fit into a task for another node.
 const MAX_ANSWER_BYTES: usize = 2 << 20;
 /// Maximum size in bytes of an id that the room copies into other stanzas.
@@ -85,6 +94,8 @@ pub(super) struct Facts {
     pub(super) random: Option<[u8; 32]>,
     /// Whether `rooms.per_node` is reached.
     pub(super) is_node_full: bool,
+    /// Whether half of it is. The rest is kept for users of this server.
+    pub(super) is_node_half_full: bool,
     pub(super) is_disk_full: bool,
     /// Whether the store has refused the creation of the room because of `rooms.created_per_user`.
     pub(super) is_creator_at_limit: bool,
@@ -158,6 +169,7 @@ pub(super) struct Step {
     pub(super) reads: Vec<Read>,
     /// The number of messages to all occupants.
     pub(super) messages: u64,
+    pub(super) mentions: Vec<Mention>,
 }
 
 /// The results of the current step so far.
@@ -178,6 +190,8 @@ struct Draft {
     routed: Vec<Stanza>,
     reads: Vec<Read>,
     messages: u64,
+    mentions: Vec<Mention>,
+    outbox_load: OutboxLoad,
 }
 
 /// A room. It may not exist yet, or not any more.
@@ -199,6 +213,7 @@ pub(super) struct Room {
     occupants: BTreeMap<String, Occupant>,
     /// The nickname of each client.
     nicks: HashMap<Jid, String>,
+    remote: RemoteClients,
     /// The nicknames of the occupants that the others see.
     shown: BTreeSet<String>,
     /// Occupants to examine before the next request. There can be more than fit into a step.
@@ -238,6 +253,7 @@ impl Room {
             reserved: HashMap::new(),
             occupants: BTreeMap::new(),
             nicks: HashMap::new(),
+            remote: RemoteClients::default(),
             shown: BTreeSet::new(),
             reviews: VecDeque::new(),
             may_show_more: false,
@@ -303,6 +319,12 @@ impl Room {
 
     /// Handles a stanza.
     pub(super) fn receive(&mut self, incoming: &Incoming<'_>) {
+        if self.observe_remote(incoming) {
+            return;
+        }
+        if let Err(error) = self.limit_remote_rate(incoming) {
+            return self.refuse(incoming.stanza, error);
+        }
         let handled = match (incoming.stanza.kind(), incoming.nick()) {
             (Kind::Presence(PresenceType::Available), _) => self.receive_presence(incoming),
             // Invitations, forwarded requests and the answers to queries are not committed, so these are handled again.
@@ -378,6 +400,7 @@ impl Room {
         let bytes = event.bytes() + event.receiver().map_or(0, |to| to.as_str().len());
         self.draft.bytes += bytes;
         self.draft.stored_bytes += if event.is_stored() { bytes } else { 0 };
+        self.count_outbox_load(&event);
         self.draft.events.push(event);
     }
 
@@ -429,6 +452,8 @@ impl Room {
             || draft.bytes >= STEP_BYTES
             || draft.changes.len() + draft.changed_members.len() + draft.changed_occupants.len() >= STEP_ROWS
             || draft.reads.len() >= STEP_READS
+            || draft.mentions.len() >= STEP_MENTIONS
+            || draft.outbox_load.is_full()
     }
 
     /// Does the work that earlier requests have left, until it is done or the step is full.
@@ -494,6 +519,7 @@ impl Room {
             routed: draft.routed,
             reads: draft.reads,
             messages: draft.messages,
+            mentions: draft.mentions,
         })
     }
 

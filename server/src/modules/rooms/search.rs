@@ -10,6 +10,7 @@ use althing_proto::stanza::{Kind, StanzaCondition};
 
 use super::room::{Found, Incoming, Retracted, Room, Version, invitees, retracted_id, versions_of};
 use super::stored;
+use crate::auth::anonymous::is_anonymous;
 use crate::core::context::NodeContext;
 use crate::routing::components::to_component;
 use crate::storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
@@ -108,8 +109,13 @@ async fn find_invitee(
     to: &Jid,
 ) -> Result<Result<Jid, StanzaCondition>, StorageError> {
     if !node.serves(to.domain().as_str()) {
-        // Only components are reachable, and they know their users themselves.
-        let is_reachable = to_component::find(node, &incoming.stanza.with_to(to.clone())).is_some();
+        // Other servers and components know their users themselves.
+        let is_reachable = match node.is_remote(to) {
+            true => {
+                node.config().federation.permits(to.domain().as_str()) && !is_anonymous(&incoming.sender.user)
+            }
+            false => to_component::find(node, &incoming.stanza.with_to(to.clone())).is_some(),
+        };
         return Ok(if is_reachable { Ok(to.clone()) } else { Err(StanzaCondition::RemoteServerNotFound) });
     }
     if to.try_as_full().is_ok_and(|client| node.routes.locate(client).is_some()) {

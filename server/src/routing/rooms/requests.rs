@@ -80,6 +80,17 @@ pub enum Request {
     Operator(Bytes),
     /// The stored rows of the room may have changed.
     Refresh,
+    /// The server of this domain is lost, so its users leave the room.
+    DomainLost(String),
+}
+
+impl Request {
+    /// Whether this is a stanza of a user of another server.
+    #[must_use]
+    pub fn is_from_other_server(&self, node: &NodeContext) -> bool {
+        let Request::Stanza { stanza, session: None, .. } = self else { return false };
+        stanza.stanza().and_then(Stanza::from).is_some_and(|from| node.is_remote(from))
+    }
 }
 
 /// Requests of one node to one room.
@@ -176,13 +187,19 @@ pub fn send_stanza(
         session: counter.inspect(|unhandled| unhandled.send_modify(|count| *count += 1)),
         caller: None,
     };
-    let fingerprint = session.and_then(|session| fingerprint(node, session, stanza, shared.xml()));
+    let fingerprint = fingerprint(node, session, stanza, shared.xml());
     let session = session.map(SessionState::index);
     enqueue(node, room, Request::Stanza { stanza: shared, session, fingerprint }, waiters)
 }
 
-/// Identifies a message across the sessions of its client: by its origin-id (XEP-0359), or else by its place in a resumable stream.
-fn fingerprint(node: &NodeContext, session: &SessionState, message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
+/// Identifies a message that its client or another server sends again: by its origin-id (XEP-0359), or else by its place in the
+/// resumable stream of a client.
+fn fingerprint(
+    node: &NodeContext,
+    session: Option<&SessionState>,
+    message: &Stanza,
+    xml: &[u8],
+) -> Option<StanzaId> {
     if !matches!(
         message.kind(),
         Kind::Message(MessageType::Groupchat | MessageType::Chat | MessageType::Normal)
@@ -190,10 +207,14 @@ fn fingerprint(node: &NodeContext, session: &SessionState, message: &Stanza, xml
         return None;
     }
     if !message.element().has_child("origin-id", ns::STANZA_ID) {
-        return session.ack_guard()?.stanza_id(node.stream_secret.get()?, message, xml);
+        return session?.ack_guard()?.stanza_id(node.stream_secret.get()?, message, xml);
     }
     // The new session can have another resource.
-    let first = without_delay(message).as_ref().unwrap_or(message).with_from(session.account().clone());
+    let author = match session {
+        Some(session) => session.account().clone(),
+        None => message.from().filter(|from| node.is_remote(from))?.to_bare(),
+    };
+    let first = without_delay(message).as_ref().unwrap_or(message).with_from(author);
     Some(StanzaId::derived(b"origin-id", &[&first.to_bytes()]))
 }
 
@@ -203,6 +224,13 @@ pub fn report_attendance(node: &Arc<NodeContext>, room: &BareJid, session: &Sess
     let request = Request::Attendance { jid, session: session.index(), attendance };
     // If the queue is full, the room asks again.
     let _ = enqueue(node, room.clone(), request, Waiters::default());
+}
+
+/// Sends a request to `room`, unless too many are waiting for it.
+pub fn post(node: &Arc<NodeContext>, room: BareJid, request: Request) {
+    if let Err(error) = enqueue(node, room.clone(), request, Waiters::default()) {
+        debug!(jid = %room, %error, "a request to a room was dropped");
+    }
 }
 
 /// Sends a request to `room`, and waits until it is handled.
@@ -226,11 +254,13 @@ fn enqueue(
         + match &request {
             Request::Stanza { stanza, .. } => stanza.xml().len(),
             Request::Operator(change) => change.len(),
-            Request::Attendance { .. } | Request::Refresh => 0,
+            Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) => 0,
         };
+    // Other servers can fill only half of each limit.
+    let divisor = if request.is_from_other_server(node) { 2 } else { 1 };
     let queues = &mut *node.state::<RoomQueues>().0.lock();
-    if queues.bytes > MAX_NODE_BYTES
-        || queues.rooms.get(&room).is_some_and(|queue| queue.bytes > MAX_ROOM_BYTES)
+    if queues.bytes > MAX_NODE_BYTES / divisor
+        || queues.rooms.get(&room).is_some_and(|queue| queue.bytes > MAX_ROOM_BYTES / divisor)
     {
         let text = "too many stanzas are waiting for this room: try again later";
         return Err(StanzaError::new(StanzaCondition::ResourceConstraint, text));

@@ -6,6 +6,7 @@
 
 mod archive;
 mod lifecycle;
+mod sending;
 
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
@@ -23,6 +24,7 @@ use crate::keyspace::{Keyspace, left_out, push_user};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
+pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopiesStored, RoomCopy};
 
 /// `H` room: the [`RoomHead`].
 const HEADS: Keyspace = Keyspace::of_nobody(b'H');
@@ -50,6 +52,8 @@ const CREATORS: Keyspace = Keyspace::of_users(b'7');
 const TOMBSTONES: Keyspace = Keyspace::of_nobody(b'8');
 /// `9` number: the room that has got the tombstone with this number. `9` alone: the range of these numbers.
 const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9');
+/// `6` room: the outboxes that have refused its stanzas, until the occupants behind them have left.
+const OVERFLOWS: Keyspace = Keyspace::of_nobody(b'6').restored(left_out).with_sessions();
 pub(crate) const ROWS: &[Keyspace] = &[
     HEADS,
     SETTINGS,
@@ -64,6 +68,7 @@ pub(crate) const ROWS: &[Keyspace] = &[
     CREATORS,
     TOMBSTONES,
     TOMBSTONE_ORDER,
+    OVERFLOWS,
 ];
 
 /// Maximum number of rooms in a page.

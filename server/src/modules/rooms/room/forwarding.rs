@@ -31,7 +31,7 @@ const MAX_QUERY_BYTES: usize = 8 << 10;
 const MAX_ANSWERED: usize = 1_024;
 
 /// The errors that say that an occupant cannot be reached (§18.1.2).
-const DELIVERY_ERRORS: [StanzaCondition; 7] = [
+pub(super) const DELIVERY_ERRORS: [StanzaCondition; 7] = [
     StanzaCondition::Gone,
     StanzaCondition::ItemNotFound,
     StanzaCondition::RecipientUnavailable,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::muc::{self, Affiliation, Role};
 use althing_proto::ns;
@@ -24,6 +25,8 @@ use crate::storage::{ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessage
 
 /// XEP-0091, which some clients still read in place of XEP-0203.
 const LEGACY_DELAY: &str = "jabber:x:delay";
+/// Stands for the session of a user of another server in the stored fingerprints.
+const NO_SESSION: BindIndex = BindIndex(0);
 /// Maximum size of the subject in bytes.
 const MAX_SUBJECT_BYTES: usize = 8 << 10;
 /// Maximum size of the history in bytes.
@@ -111,6 +114,7 @@ impl Room {
         self.limit_rate(incoming)?;
         require(role >= Role::Participant, StanzaCondition::Forbidden, "you have no voice in this room")?;
         let element = self.reflected_message(incoming)?;
+        self.limit_copies(incoming)?;
         self.check_disk()?;
         let mut has_lost_subject = false;
         if let Some(subject) = new_subject(&element) {
@@ -134,18 +138,17 @@ impl Room {
         Ok(())
     }
 
-    /// Whether the client has lost its connection before the acknowledgement, and repeats the message.
+    /// Whether the client or its server has lost its connection before the acknowledgement, and repeats the message.
     pub(super) fn is_sent_again(&self, incoming: &Incoming<'_>) -> bool {
-        let Some((fingerprint, session)) = incoming.fingerprint.zip(incoming.sender.session) else {
-            return false;
-        };
+        let Some(fingerprint) = incoming.fingerprint else { return false };
         let in_step = self.draft.fingerprints.iter().find(|(other, _)| *other == fingerprint);
         let first = in_step.map(|(_, session)| *session).or_else(|| self.journal.sender_of(fingerprint));
-        first.is_some_and(|first| first != session)
+        first.is_some_and(|first| Some(first) != incoming.sender.session)
     }
 
     pub(super) fn record_fingerprint(&mut self, incoming: &Incoming<'_>) {
-        self.draft.fingerprints.extend(incoming.fingerprint.zip(incoming.sender.session));
+        let session = incoming.sender.session.unwrap_or(NO_SESSION);
+        self.draft.fingerprints.extend(incoming.fingerprint.map(|fingerprint| (fingerprint, session)));
     }
 
     /// Removes the subject if it is the one that `author` has set with this message. Returns whether it is.
@@ -190,6 +193,9 @@ impl Room {
         let message = Stanza::from_parts(Kind::Message(MessageType::Groupchat), Some(from), None, element);
         let shared = SharedStanza::from(message.clone());
         self.broadcast(shared.clone());
+        if let Some(author) = author {
+            self.record_mentions(&message, author);
+        }
         if !is_stored {
             return;
         }

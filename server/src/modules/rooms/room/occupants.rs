@@ -108,6 +108,10 @@ pub(super) enum Review {
     Registration(BareJid),
     /// The account of this member was deleted.
     Deleted(BareJid),
+    /// All users of this other server have to leave.
+    Domain(String),
+    /// The announcement of this affiliation did not fit into the step of its request.
+    Affiliation(BareJid),
     /// This change of a role did not fit into the step of its request.
     Role { nick: String, role: Role, codes: Vec<Status>, actor: Option<String>, reason: Option<String> },
 }
@@ -141,6 +145,7 @@ impl Room {
     pub(super) fn take_occupant(&mut self, nick: &str) -> Option<Occupant> {
         let occupant = self.occupants.remove(nick)?;
         occupant.clients().for_each(|client| drop(self.nicks.remove(client)));
+        self.take_remote_clients(&occupant);
         self.shown.remove(nick);
         self.draft.changed_occupants.insert(nick.to_owned());
         Some(Occupant { rendered: Default::default(), ..occupant })
@@ -149,6 +154,7 @@ impl Room {
     pub(super) fn put_occupant(&mut self, occupant: Occupant) {
         let nick = occupant.nick().to_owned();
         self.nicks.extend(occupant.clients().map(|client| (client.clone(), nick.clone())));
+        self.add_remote_clients(&occupant);
         self.shown.extend(occupant.is_shown.then(|| nick.clone()));
         self.draft.changed_occupants.insert(nick.clone());
         self.draft.stored_bytes += occupant.devices.iter().map(|device| device.presence.len()).sum::<usize>();
@@ -264,7 +270,7 @@ impl Room {
     /// Gives an occupant a role and sends its presence. Without a role, it leaves the room.
     pub(super) fn set_role(&mut self, nick: &str, role: Role, cause: &Cause<'_>) {
         // One request can concern so many clients that the store would refuse their presence in one commit.
-        if self.draft.stored_bytes >= 2 * STEP_STORED_BYTES {
+        if self.draft.stored_bytes >= 2 * STEP_STORED_BYTES || self.draft.outbox_load.is_overfull() {
             let (actor, reason) = (cause.actor.map(str::to_owned), cause.reason.map(str::to_owned));
             let (nick, codes) = (nick.to_owned(), cause.codes.clone());
             return self.reviews.push_back(Review::Role { nick, role, codes, actor, reason });
@@ -361,6 +367,11 @@ impl Room {
             Review::Replaced(client) => self.notify(&client, Notice::Check),
             Review::Registration(user) => self.end_unapproved_registration(user),
             Review::Deleted(user) => self.announce_affiliation(&Member::new(user, Affiliation::None)),
+            Review::Domain(domain) => self.review_domain(domain),
+            Review::Affiliation(user) => {
+                let member = self.members.get(&user).cloned();
+                self.announce_affiliation(&member.unwrap_or_else(|| Member::new(user, Affiliation::None)));
+            }
             Review::Role { nick, role, codes, actor, reason } => {
                 let (actor, reason) = (actor.as_deref(), reason.as_deref());
                 self.set_role(&nick, role, &Cause { codes, actor, reason, ..Cause::default() });

@@ -135,6 +135,7 @@ impl Room {
             self.create(&sender.user, !sender.is_operator)?;
         }
         self.check_admission(sender, request, nick)?;
+        self.check_remote_capacity(&sender.jid)?;
         let role = self.default_role(&sender.user);
         let occupant = self.take_occupant(nick);
         let mut occupant = occupant.unwrap_or_else(|| Occupant::new(address, sender.user.clone(), role));

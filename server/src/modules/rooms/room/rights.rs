@@ -423,7 +423,9 @@ impl Room {
 
     /// §10.3: tells the clients in a non-anonymous room whom they have to encrypt for.
     pub(super) fn announce_affiliation(&mut self, member: &Member) {
-        if self.settings.options.is_non_anonymous {
+        if self.draft.outbox_load.is_overfull() {
+            self.reviews.push_back(super::Review::Affiliation(member.user.clone()));
+        } else if self.settings.options.is_non_anonymous {
             let notice = muc::user_element([member.item(ns::MUC_USER, false)], &[]);
             self.broadcast(self.own_message(MessageType::Normal, [notice]));
         }

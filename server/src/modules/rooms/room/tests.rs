@@ -42,6 +42,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         config,
         random: Some([1; 32]),
         is_node_full: false,
+        is_node_half_full: false,
         is_disk_full: false,
         is_creator_at_limit: false,
         has_older_node: false,

@@ -1,0 +1,127 @@
+//! The step of a room that has occupants on other servers: its rows and its stanzas for them are one commit.
+
+use std::ops::Range;
+
+use althing_cluster::disk::Room as FreeSpace;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stream::server::Pair;
+use althing_proto::time::Timestamp;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{CreateOrEndRoom, OVERFLOWS};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
+use crate::concerns::outbox::{self, OutboundRow, OutboxLimits};
+
+/// Commits a step of a room, and appends its stanzas to the outboxes. Returns the result for each of `outboxes`; `None` if the
+/// room has another revision, and nothing is changed then.
+///
+/// Each stanza and each address is in the command once, so its size does not grow with their product.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitRoomAndSend {
+    /// The changes of the room.
+    pub step: CreateOrEndRoom,
+    /// The stanzas, as XML elements that declare their own namespaces.
+    pub stanzas: Vec<Bytes>,
+    /// The copies for each other server.
+    pub outboxes: Vec<RoomCopies>,
+    /// The outboxes that were full in earlier steps, and whose occupants the room has not yet removed.
+    pub overflows: Vec<Pair>,
+    /// The time of the step.
+    pub stamp: Timestamp,
+    /// The capacity of each outbox.
+    pub limits: OutboxLimits,
+}
+
+/// The stanzas of a step for one other server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomCopies {
+    /// The outbox.
+    pub pair: Pair,
+    /// The clients that get any of the stanzas.
+    pub receivers: Vec<Jid>,
+    /// One row of the outbox each, in order.
+    pub rows: Vec<RoomCopy>,
+}
+
+/// A stanza for some clients of one other server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomCopy {
+    /// An index into [`CommitRoomAndSend::stanzas`].
+    pub stanza: usize,
+    /// Indexes into [`RoomCopies::receivers`].
+    pub to: Vec<Range<usize>>,
+    /// Whether the stanza tells a client that it has left. It can use twice the capacity, since a full outbox causes such stanzas.
+    pub is_last: bool,
+}
+
+/// The result of a step for one outbox.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoomCopiesStored {
+    /// The number of the last row that was appended.
+    pub last: Option<u64>,
+    /// Whether a row did not fit. The later ones were left out too, except those that are [last](RoomCopy::is_last).
+    pub is_full: bool,
+}
+
+impl Change for CommitRoomAndSend {
+    type Outcome = Option<Vec<RoomCopiesStored>>;
+
+    fn room(&self) -> FreeSpace {
+        self.step.room()
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {
+        let CommitRoomAndSend { step, stanzas, outboxes, mut overflows, stamp, limits } = self;
+        let (room, has_head) = (step.commit.room.clone(), step.commit.head.is_some());
+        if !step.apply(rows)? {
+            return Ok(None);
+        }
+        let with_reserve = OutboxLimits {
+            rows: limits.rows.saturating_mul(2),
+            bytes: limits.bytes.saturating_mul(2),
+            rows_per_sender: limits.rows_per_sender.saturating_mul(2),
+        };
+        let mut results = Vec::new();
+        for RoomCopies { pair, receivers, rows: copies } in outboxes {
+            let mut result = RoomCopiesStored::default();
+            for copy in copies {
+                let is_wanted = copy.is_last || !result.is_full;
+                let Some(xml) = stanzas.get(copy.stanza).filter(|_| is_wanted) else { continue };
+                let to = copy.to.into_iter().filter_map(|range| receivers.get(range)).flatten().cloned();
+                let row =
+                    OutboundRow { from: room.clone().into(), to: to.collect(), stamp, xml: xml.clone() };
+                match outbox::append(rows, &pair, &row, if copy.is_last { with_reserve } else { limits })? {
+                    Some(number) => result.last = Some(number),
+                    None => result.is_full = true,
+                }
+            }
+            if result.is_full && !overflows.contains(&pair) {
+                overflows.push(pair);
+            }
+            results.push(result);
+        }
+        let key = OVERFLOWS.of(&room);
+        if has_head && !overflows.is_empty() {
+            rows.put(key, &overflows)?;
+        } else if rows.get(&key)?.is_some() {
+            rows.remove(key);
+        }
+        Ok(Some(results))
+    }
+}
+
+/// The outboxes that have refused stanzas of a room. The occupants behind them have missed events, and have to leave.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetRoomOverflows {
+    /// The room.
+    pub room: BareJid,
+}
+
+impl Question for GetRoomOverflows {
+    type Answer = Vec<Pair>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<Pair>, Fault> {
+        Ok(rows.read(&OVERFLOWS.of(&self.room))?.unwrap_or_default())
+    }
+}

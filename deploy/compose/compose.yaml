@@ -62,7 +62,7 @@ services:
       ALTHING__NODE__NAME: althing-0
       ALTHING__CLUSTER__CERTIFICATE: /etc/althing/cluster/althing-0.pem
       ALTHING__CLUSTER__KEY: /etc/althing/cluster/althing-0.key
-    ports: ["127.0.0.1:5222:5222", "127.0.0.1:5223:5223", "127.0.0.1:5280:5280"]
+    ports: ["127.0.0.1:5222:5222", "127.0.0.1:5223:5223", "127.0.0.1:5269:5269", "127.0.0.1:5270:5270", "127.0.0.1:5280:5280"]
     volumes:
       - "./althing.toml:/etc/althing/althing.toml:ro"
       - "tls:/etc/althing/tls:ro"
@@ -76,7 +76,7 @@ services:
       ALTHING__NODE__NAME: althing-1
       ALTHING__CLUSTER__CERTIFICATE: /etc/althing/cluster/althing-1.pem
       ALTHING__CLUSTER__KEY: /etc/althing/cluster/althing-1.key
-    ports: ["127.0.0.1:5322:5222", "127.0.0.1:5323:5223", "127.0.0.1:5380:5280"]
+    ports: ["127.0.0.1:5322:5222", "127.0.0.1:5323:5223", "127.0.0.1:5369:5269", "127.0.0.1:5370:5270", "127.0.0.1:5380:5280"]
     volumes:
       - "./althing.toml:/etc/althing/althing.toml:ro"
       - "tls:/etc/althing/tls:ro"
@@ -90,7 +90,7 @@ services:
       ALTHING__NODE__NAME: althing-2
       ALTHING__CLUSTER__CERTIFICATE: /etc/althing/cluster/althing-2.pem
       ALTHING__CLUSTER__KEY: /etc/althing/cluster/althing-2.key
-    ports: ["127.0.0.1:5422:5222", "127.0.0.1:5423:5223", "127.0.0.1:5480:5280"]
+    ports: ["127.0.0.1:5422:5222", "127.0.0.1:5423:5223", "127.0.0.1:5469:5269", "127.0.0.1:5470:5270", "127.0.0.1:5480:5280"]
     volumes:
       - "./althing.toml:/etc/althing/althing.toml:ro"
       - "tls:/etc/althing/tls:ro"

@@ -14,7 +14,7 @@ COPY ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 ENV ALTHING_CONFIG=/etc/althing/althing.toml PATH=/usr/bin
 VOLUME /var/lib/althing
 # STARTTLS, direct TLS, other nodes, metrics and probes.
-EXPOSE 5222 5223 5275 5280
+EXPOSE 5222 5223 5269 5270 5275 5280
 
 # The process is the first of its container. It catches SIGTERM itself and ends in order.
 STOPSIGNAL SIGTERM

@@ -42,6 +42,11 @@ tls:
     issuer: ""
     kind: ClusterIssuer
 
+# Connections to other XMPP servers: docs/federation.md. The Service gets the ports 5269 and 5270, the certificate gets the
+# names conference.DOMAIN and pubsub.DOMAIN, and the pods may connect to public addresses. Further keys go to `config.federation`.
+federation:
+  enabled: true
+
 # The CA with which the nodes authenticate each other. The chart makes it once, and keeps it after an uninstall.
 clusterCA:
   # Your own Secret. Required with `helm template` and Argo CD, which would make a new CA each time.
@@ -85,7 +90,7 @@ autoscaling:
   # Metrics of autoscaling/v2 to use instead of CPU.
   metrics: []
 
-# The Service for clients: ports 5222, 5223 and 5281.
+# The Service for clients: ports 5222, 5223 and 5281. With `federation`, also 5269 and 5270 for other servers.
 service:
   # Empty: LoadBalancer, or ClusterIP with `singleNode`.
   type: ""

@@ -115,6 +115,7 @@ def test_schemas_hold(to_volume, everything, with_components, version):
         ({"tls": {"existingSecret": "a", "certManager": {"issuer": "b"}}}, "either"),
         ({"upload": {"bucket": {"url": "https://example.org/a"}}}, "upload.bucket.existingSecret"),
         ({"backup": {"enabled": True}, "remoteAdmin": False}, "remoteAdmin=true"),
+        ({"config": {"federation": {"enabled": False}}}, "set federation.enabled"),
     ],
 )
 def test_mistakes_are_named(values, message):
@@ -124,7 +125,7 @@ def test_mistakes_are_named(values, message):
 
 
 def test_chart_and_base_run_the_same_servers(with_components):
-    chart = render({"fullnameOverride": "althing", "remoteAdmin": False})
+    chart = render({"fullnameOverride": "althing", "remoteAdmin": False, "federation": {"enabled": False}})
     assert configuration(chart) == configuration(with_components) | {
         "cluster": configuration(with_components)["cluster"] | {"ca_key": "/etc/althing/cluster/ca.key"}
     }
@@ -185,7 +186,7 @@ def test_cert_manager_fills_the_secret_of_the_pods():
         {"tls": {"certManager": {"issuer": "public"}}, "ingress": {"enabled": True, "host": "web.example.org"}}
     )
     certificate = objects["Certificate", NAME]["spec"]
-    assert certificate["dnsNames"] == ["example.org", "web.example.org"]
+    assert certificate["dnsNames"] == ["example.org", "conference.example.org", "pubsub.example.org", "web.example.org"]
     volumes = {one["name"]: one for one in objects["StatefulSet", NAME]["spec"]["template"]["spec"]["volumes"]}
     assert volumes["tls"]["secret"]["secretName"] == certificate["secretName"]
     assert ("Secret", certificate["secretName"]) not in objects
@@ -235,6 +236,19 @@ def test_servers_and_jobs_reach_their_own_buckets(default, everything):
     assert commands[f"{NAME}-restore"] == ["restore", "s3://backups/chat/old.backup"]
 
 
+def test_other_servers_reach_the_pods_and_the_pods_reach_public_addresses_only(default):
+    assert configuration(default)["federation"] == {"enabled": True}
+    container = default["StatefulSet", NAME]["spec"]["template"]["spec"]["containers"][0]
+    numbers = {port["name"]: port["containerPort"] for port in container["ports"]}
+    targets = {port["port"]: port["targetPort"] for port in default["Service", NAME]["spec"]["ports"]}
+    policy = default["NetworkPolicy", NAME]["spec"]
+    public = {port["port"] for rule in policy["ingress"] if "from" not in rule for port in rule["ports"]}
+    for port in (5269, 5270):
+        assert numbers[targets[port]] == port and targets[port] in public
+    v4, v6 = [to["ipBlock"] for rule in policy["egress"] for to in rule.get("to", []) if "ipBlock" in to]
+    assert {"10.0.0.0/8", "169.254.0.0/16"} <= set(v4["except"]) and v6 == {"cidr": "2000::/3"}
+
+
 def test_the_port_without_tls_is_for_the_ingress_only(everything):
     found = configuration(everything)
     assert found["upload"]["url"] == "https://chat.example.org"
@@ -242,4 +256,4 @@ def test_the_port_without_tls_is_for_the_ingress_only(everything):
     (rule,) = everything["Ingress", NAME]["spec"]["rules"]
     assert {path["backend"]["service"]["name"] for path in rule["http"]["paths"]} == {f"{NAME}-web"}
     assert [port["port"] for port in everything["Service", f"{NAME}-web"]["spec"]["ports"]] == [5282]
-    assert [port["port"] for port in everything["Service", NAME]["spec"]["ports"]] == [5222, 5223, 5281]
+    assert [port["port"] for port in everything["Service", NAME]["spec"]["ports"]] == [5222, 5223, 5281, 5269, 5270]

@@ -30,6 +30,10 @@ cluster:
     {{- end }}
   ca: /etc/althing/cluster/ca.pem
   ca_key: /etc/althing/cluster/ca.key
+{{- if .Values.federation.enabled }}
+federation:
+  enabled: true
+{{- end }}
 log:
   format: json
 {{- if not (or .Values.singleNode .Values.resources) }}
@@ -71,6 +75,9 @@ upload:
 
 {{/* althing.toml. A key that is null in `config` is left out. */}}
 {{- define "althing.toml" -}}
+{{- if hasKey (get .Values.config "federation" | default dict) "enabled" -}}
+{{- fail "set federation.enabled instead of config.federation.enabled: it also opens the ports" -}}
+{{- end -}}
 {{- $sections := include "althing.settings" . | fromYaml -}}
 {{- range $section, $keys := .Values.config -}}
 {{- $merged := get $sections $section | default dict -}}

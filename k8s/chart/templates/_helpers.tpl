@@ -51,6 +51,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{/* The names in the certificate for clients, with commas between them. */}}
 {{- define "althing.certificateNames" -}}
 {{- $names := prepend .Values.extraDomains (include "althing.domain" .) -}}
+{{- if .Values.federation.enabled -}}
+{{- range $domain := $names -}}
+{{- $names = concat $names (list (print "conference." $domain) (print "pubsub." $domain)) -}}
+{{- end -}}
+{{- end -}}
 {{- if and .Values.ingress.enabled (not .Values.ingress.tlsSecret) -}}
 {{- $names = append $names (include "althing.webHost" .) -}}
 {{- end -}}

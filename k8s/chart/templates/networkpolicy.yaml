@@ -18,6 +18,10 @@ spec:
         - { protocol: TCP, port: c2s }
         - { protocol: TCP, port: c2s-tls }
         - { protocol: TCP, port: web-tls }
+        {{- if .Values.federation.enabled }}
+        - { protocol: TCP, port: s2s }
+        - { protocol: TCP, port: s2s-tls }
+        {{- end }}
     - from:
         - podSelector:
             matchLabels:
@@ -63,6 +67,16 @@ spec:
     - ports:
         - { protocol: UDP, port: 53 }
         - { protocol: TCP, port: 53 }
+    {{- if .Values.federation.enabled }}
+    # Other servers. Their SRV records can name any port.
+    - to:
+        - ipBlock:
+            cidr: 0.0.0.0/0
+            except: [10.0.0.0/8, 100.64.0.0/10, 169.254.0.0/16, 172.16.0.0/12, 192.168.0.0/16]
+        - ipBlock: { cidr: "2000::/3" }
+      ports:
+        - { protocol: TCP }
+    {{- end }}
     {{- with dig "upload" "bucket_url" .Values.upload.bucket.url .Values.config }}
     # The bucket for uploads. A policy cannot name a host.
     - ports:

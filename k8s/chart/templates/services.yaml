@@ -44,3 +44,7 @@ spec:
     - { name: xmpp-client, port: 5222, targetPort: c2s }
     - { name: xmpps-client, port: 5223, targetPort: c2s-tls }
     - { name: xmpp-web, port: 5281, targetPort: web-tls }
+    {{- if .Values.federation.enabled }}
+    - { name: xmpp-server, port: 5269, targetPort: s2s }
+    - { name: xmpps-server, port: 5270, targetPort: s2s-tls }
+    {{- end }}

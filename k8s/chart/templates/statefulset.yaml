@@ -86,6 +86,10 @@ spec:
             - { name: web-tls, containerPort: 5281 }
             - { name: cluster, containerPort: 5275 }
             - { name: http, containerPort: 5280 }
+            {{- if .Values.federation.enabled }}
+            - { name: s2s, containerPort: 5269 }
+            - { name: s2s-tls, containerPort: 5270 }
+            {{- end }}
             {{- if .Values.ingress.enabled }}
             - { name: web, containerPort: 5282 }
             {{- end }}

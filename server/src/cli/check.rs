@@ -14,6 +14,7 @@ use hyper::{Request as HttpRequest, Response, StatusCode};
 use serde::Serialize;
 
 use super::check_chat::{ChatArgs, check_chat};
+use super::check_domain::{DomainArgs, check_domain};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
 use crate::node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
@@ -44,6 +45,8 @@ pub(super) struct CheckArgs {
 enum CheckCommand {
     /// Create a temporary account, log in, send a message, see it arrive, and delete the account
     Chat(ChatArgs),
+    /// Test the way to another server and back: DNS, TLS, certificates, authentication and a ping
+    Domain(DomainArgs),
 }
 
 /// The result for one domain.
@@ -66,6 +69,7 @@ struct Step {
 pub(super) fn check(args: &CheckArgs) -> anyhow::Result<()> {
     match &args.command {
         Some(CheckCommand::Chat(args)) => check_chat(args),
+        Some(CheckCommand::Domain(args)) => check_domain(args),
         None => check_upload(args),
     }
 }

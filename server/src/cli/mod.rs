@@ -7,6 +7,7 @@ mod cert;
 mod check;
 mod check_chat;
 mod check_config;
+mod check_domain;
 mod cluster;
 mod console;
 mod dev;
@@ -60,7 +61,7 @@ enum Command {
     Dev(dev::DevArgs),
     /// Say whether a configuration can be used, and if not, everything that is wrong with it
     CheckConfig(check_config::CheckConfigArgs),
-    /// Test whether users can upload and download files, or with `chat` whether they can chat, as their clients do
+    /// Test whether users can upload and download files, with `chat` whether they can chat, or with `domain` another server
     Check(check::CheckArgs),
     /// Make, change, list and delete accounts, through the running node; in the store of a single node that is down
     #[command(subcommand)]

@@ -152,3 +152,35 @@ impl Config {
             || self.components.external.iter().any(|external| external.domain == domain)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn texts(texts: &[&str]) -> Vec<String> {
+        texts.iter().map(|text| (*text).to_owned()).collect()
+    }
+
+    #[test]
+    fn domains_match_in_any_spelling_and_the_nearest_entry_wins() {
+        let mut federation = Federation {
+            block: texts(&["XN--Bcher-kva.example."]),
+            hosts: texts(&[
+                "A.example=192.0.2.1:1",
+                "rooms.a.example=tls://192.0.2.1:2",
+                "a.example=[::1]:3",
+            ]),
+            private_targets: texts(&["10.1.0.0/16"]),
+            ..Federation::default()
+        };
+        federation.prepare_domains();
+        assert!(!federation.permits("rooms.bücher.example"));
+        let ports =
+            |domain| federation.hosts_of(domain).iter().map(|to| to.address.port()).collect::<Vec<_>>();
+        assert_eq!(ports("pubsub.a.example"), [1, 3]);
+        assert_eq!(ports("rooms.a.example"), [2]);
+        assert!(ports("aa.example").is_empty());
+        assert!(federation.permits_private_target("::ffff:10.1.2.3".parse().unwrap()));
+        assert!(!federation.permits_private_target("10.2.2.3".parse().unwrap()));
+    }
+}

@@ -110,6 +110,20 @@ mod tests {
     }
 
     #[test]
+    fn only_addresses_of_the_internet_are_public() {
+        let special = "0.0.0.0 10.255.0.1 100.64.0.1 100.127.255.255 127.8.0.1 169.254.7.7 172.16.0.1 172.31.255.255 \
+                       192.0.0.8 192.168.1.1 198.19.0.1 224.0.0.1 255.255.255.255 :: ::1 ::10.0.0.1 ::ffff:127.0.0.1 \
+                       64:ff9b::10.0.0.1 64:ff9b:1::1 2002:a00:1:: 2001::1 2001:db8::1 fd00::1 fe80::1 fec0::1 ff02::1";
+        let public = "11.0.0.1 100.128.0.1 172.15.255.255 172.32.0.1 223.255.255.1 ::ffff:11.0.0.1 64:ff9b::11.0.0.1 \
+                      2002:b00:1:: 2001:200::1 2a00::1";
+        for (addresses, expected) in [(special, false), (public, true)] {
+            for address in addresses.split_whitespace() {
+                assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
+            }
+        }
+    }
+
+    #[test]
     fn families_take_turns() {
         let parse = |text: &str| text.split(' ').map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
         assert_eq!(alternate(parse("192.0.2.1 ::2 ::3 ::4")), parse("::2 192.0.2.1 ::3 ::4"));

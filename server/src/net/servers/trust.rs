@@ -276,3 +276,84 @@ impl ClientCertVerifier for KeyProof {
         self.0.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, CodeSigning, ServerAuth};
+    use rcgen::{
+        BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
+        KeyPair, NameConstraints, OtherNameValue, SanType,
+    };
+
+    use super::*;
+
+    struct Authority {
+        issuer: Issuer<'static, KeyPair>,
+        trusted: Authorities,
+    }
+
+    impl Authority {
+        fn new(only_below: Option<&str>) -> Self {
+            let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+            params.distinguished_name.push(DnType::CommonName, only_below.unwrap_or("Test"));
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.name_constraints = only_below.map(|domain| NameConstraints {
+                permitted_subtrees: vec![GeneralSubtree::DnsName(domain.to_owned())],
+                excluded_subtrees: Vec::new(),
+            });
+            let mut roots = RootCertStore::empty();
+            roots.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
+            Authority { issuer: Issuer::new(params, key), trusted: Authorities(ArcSwap::from_pointee(roots)) }
+        }
+
+        fn issue(&self, names: Vec<SanType>, usage: ExtendedKeyUsagePurpose) -> PeerChain {
+            let mut params = CertificateParams::default();
+            (params.subject_alt_names, params.extended_key_usages) = (names, vec![usage]);
+            let certificate = params.signed_by(&KeyPair::generate().unwrap(), &self.issuer).unwrap();
+            PeerChain(vec![certificate.der().clone()])
+        }
+
+        fn accepts(&self, chain: &PeerChain, domain: &str) -> bool {
+            chain.verify_by(&self.trusted, domain, UnixTime::now()).is_ok()
+        }
+    }
+
+    fn dns(name: &str) -> SanType {
+        SanType::DnsName(name.try_into().unwrap())
+    }
+
+    fn other(kind: u64, name: &str) -> SanType {
+        SanType::OtherName((vec![1, 3, 6, 1, 5, 5, 7, 8, kind], OtherNameValue::Utf8String(name.to_owned())))
+    }
+
+    #[test]
+    fn a_certificate_proves_the_names_of_rfc_6125() {
+        let authority = Authority::new(None);
+        let names = vec![
+            dns("*.a.example"),
+            dns("xn--bcher-kva.example"),
+            other(5, "b.example"),
+            other(7, "_xmpp-server.c.example"),
+            other(7, "_xmpp-client.d.example"),
+        ];
+        let chain = authority.issue(names, ServerAuth);
+        for domain in ["rooms.a.example", "bücher.example", "b.example", "c.example"] {
+            assert!(authority.accepts(&chain, domain), "{domain}");
+        }
+        for domain in ["a.example", "x.rooms.a.example", "rooms.b.example", "d.example"] {
+            assert!(!authority.accepts(&chain, domain), "{domain}");
+        }
+    }
+
+    #[test]
+    fn issuer_usage_and_constraints_count() {
+        let (authority, limited) = (Authority::new(None), Authority::new(Some("a.example")));
+        let issue = |usage| authority.issue(vec![dns("a.example")], usage);
+        assert!(authority.accepts(&issue(ClientAuth), "a.example"));
+        assert!(!authority.accepts(&issue(CodeSigning), "a.example"));
+        assert!(!limited.accepts(&issue(ServerAuth), "a.example"));
+        assert!(!authority.accepts(&PeerChain::default(), "a.example"));
+        let chain = limited.issue(vec![dns("a.example"), other(5, "b.example")], ServerAuth);
+        assert!(limited.accepts(&chain, "a.example") && !limited.accepts(&chain, "b.example"));
+    }
+}

@@ -222,6 +222,10 @@ impl NodeAdmin {
                 sessions::announce(&self.context, &text, (user, domain)).await?
             }
             Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
+            Request::DomainCheck { domain, from, part } => {
+                let check = super::domain_check::run(&self.context, &domain, from.as_deref(), part);
+                Answer::DomainCheck { steps: Box::pin(check).await? }
+            }
             Request::UploadCheck => {
                 let domains = self.context.config().xmpp.domains.clone();
                 let checks = domains.into_iter().map(|domain| self.upload_check(domain));

@@ -2,6 +2,7 @@
 
 pub mod backend;
 pub mod client;
+pub mod domain_check;
 pub mod health;
 pub mod http;
 pub mod line;

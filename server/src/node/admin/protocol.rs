@@ -243,6 +243,16 @@ pub enum Request {
     /// Returns slots with which `althing check` uploads test files: [`Answer::UploadChecks`].
     #[serde(rename = "upload_check.1")]
     UploadCheck,
+    /// Runs a part of `althing check domain`: [`Answer::DomainCheck`].
+    #[serde(rename = "domain_check.1")]
+    DomainCheck {
+        /// The domain of the other server.
+        domain: String,
+        /// The own domain, unless it is the first one with accounts.
+        from: Option<String>,
+        /// The part.
+        part: super::domain_check::Part,
+    },
     /// Returns the log filter of the node, or replaces it until the node restarts or reloads: [`Answer::LogFilter`].
     #[serde(rename = "log_filter.1")]
     LogFilter {
@@ -342,6 +352,12 @@ pub enum Answer {
     /// To [`Request::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics(StatisticsReport),
+    /// To [`Request::DomainCheck`].
+    #[serde(rename = "domain_check.1")]
+    DomainCheck {
+        /// The steps of the part.
+        steps: Vec<super::domain_check::Step>,
+    },
     /// To [`Request::UploadCheck`].
     #[serde(rename = "upload_checks.1")]
     UploadChecks {

@@ -1,0 +1,71 @@
+//! `althing check domain`: has a running node test the way to another server and back.
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use serde::Serialize;
+
+use super::console::{Format, say};
+use super::{NodeDoor, OTHER_ANSWER};
+use crate::node::admin::domain_check::{Part, Step, Verdict};
+use crate::node::admin::protocol::{Answer, Request};
+
+/// Arguments of `althing check domain`.
+#[derive(Debug, Args)]
+pub(super) struct DomainArgs {
+    /// The domain of the other server
+    #[arg(value_name = "NAME")]
+    domain: String,
+    /// The own domain or service that connects; by default the first domain with accounts
+    #[arg(long, value_name = "DOMAIN")]
+    from: Option<String>,
+    #[command(flatten)]
+    door: NodeDoor,
+    #[command(flatten)]
+    format: Format,
+}
+
+/// The output with `--json`.
+#[derive(Serialize)]
+struct Report<'a> {
+    domain: &'a str,
+    works: bool,
+    steps: Vec<Step>,
+}
+
+/// Returns an error if a step has failed.
+pub(super) fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        let mut client = args.door.connect().await?;
+        let mut report = Report { domain: &args.domain, works: true, steps: Vec::new() };
+        for part in [Part::Targets, Part::Stream, Part::WayBack, Part::Own] {
+            // The own records and certificates may explain a failure.
+            if !report.works && part != Part::Own {
+                continue;
+            }
+            let request = Request::DomainCheck { domain: args.domain.clone(), from: args.from.clone(), part };
+            let Answer::DomainCheck { steps } = client.ask(&request).await? else { bail!(OTHER_ANSWER) };
+            for step in steps {
+                if !args.format.json {
+                    say(line(&step))?;
+                }
+                report.works &= step.verdict != Verdict::Failed;
+                report.steps.push(step);
+            }
+        }
+        if report.works || args.format.json {
+            args.format.print(&report, || format!("stanzas pass to {} and back", args.domain))?;
+        }
+        ensure!(report.works, "stanzas do not pass to {} and back", args.domain);
+        Ok(())
+    })
+}
+
+fn line(step: &Step) -> String {
+    let verdict = match step.verdict {
+        Verdict::Ok => "ok",
+        Verdict::Warning => "warning",
+        Verdict::Failed => "failed",
+    };
+    // The text can quote the other server, which must not control the terminal.
+    format!("{:<17}{verdict:<9}{}", step.step, step.text.replace(char::is_control, " "))
+}

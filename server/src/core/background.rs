@@ -210,6 +210,12 @@ impl<J> Schedule<J> {
         self.held
     }
 
+    /// Whether half of the jobs that fit are there.
+    #[must_use]
+    pub fn is_half_full(&self) -> bool {
+        self.held * 2 >= self.bound
+    }
+
     /// Adds a job behind those with the same key.
     ///
     /// # Errors

@@ -152,6 +152,10 @@ pub trait Module: Send + Sync {
     /// Called if a message is pending in the store, or for a client that has lost its connection.
     fn on_waiting(&self, _node: &Arc<NodeContext>, _waiting: &WaitingMessage<'_>) {}
 
+    /// Called for presence from another server to an account or one of its resources, whether or not a session gets it. Privacy
+    /// lists are not applied yet.
+    fn on_remote_presence(&self, _node: &Arc<NodeContext>, _presence: &Stanza) {}
+
     /// Called when a session of `user` has ended.
     fn on_session_end(&self, _node: &Arc<NodeContext>, _user: &BareJid) {}
 

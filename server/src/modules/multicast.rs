@@ -28,7 +28,7 @@ const SPEC: Spec = Spec {
     title: "Extended Stanza Addressing, by the server itself",
 };
 
-/// Maximum number of addresses in a stanza that is not from a user of this server. §9 requires more than 20.
+/// Maximum number of addresses in a stanza from a component. §9 requires more than 20.
 const MAX_STRANGER_ADDRESSES: usize = 21;
 
 pub(super) struct Multicast;
@@ -71,6 +71,14 @@ impl Module for Multicast {
         // §3: the stanza must be addressed to the domain, without a resource.
         if stanza.to().is_none_or(|to| to.resource().is_some()) {
             return Outcome::Pass;
+        }
+        if stanza.from().is_some_and(|from| view.node.is_remote(from)) {
+            // §2.2: the service may be limited to local users. It would multiply spam, past the limits for each domain.
+            return refuse(
+                packet,
+                StanzaCondition::Forbidden,
+                "users of other servers send one stanza to each receiver",
+            );
         }
         let local = stanza.from().is_some_and(|from| from.node().is_some() && is_here(from, view));
         let most = view.node.config().limits.multicast_addresses;

@@ -88,6 +88,15 @@ impl RoutingAttempt<'_> {
         if let Some(wait) = self.wait_for_earlier(&routable, &target) {
             return wait;
         }
+        if self.is_first
+            && matches!(
+                (stanza.kind(), &target),
+                (Kind::Presence(_), Target::Account(_) | Target::Resource(_))
+            )
+            && stanza.from().is_some_and(|from| self.node.is_remote(from))
+        {
+            self.node.modules.modules().for_each(|module| module.on_remote_presence(self.node, stanza));
+        }
         match target {
             Target::Server => self.for_receiver(routable.stanza, Pass::Server),
             Target::Account(account) => self.to_account(routable, account),

@@ -82,6 +82,9 @@ impl Module for Commands {
     /// All requests are processed in background jobs. Those of one user run in order, so each request finds the command
     /// session as the previous one has left it.
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        if packet.stanza.from().is_some_and(|from| view.node.is_remote(from)) {
+            return Outcome::refuse(packet, forbidden());
+        }
         let (node, packet) = (Arc::clone(view.node), packet.clone());
         Outcome::background(async move {
             match begin(&node, &packet.stanza) {

@@ -46,7 +46,7 @@ const MAX_NODES: usize = 100;
 const MAX_NODE_BYTES: usize = 8 << 10;
 
 /// How long a client may take to answer.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The ending of a feature that asks for notifications.
 const NOTIFY: &str = "+notify";
@@ -75,7 +75,7 @@ impl KnownClients {
 }
 
 /// The nodes that a client with these features wants to hear of.
-fn wanted_nodes(jid: &FullJid, info: &Info) -> Arc<[String]> {
+pub(super) fn wanted_nodes(jid: &FullJid, info: &Info) -> Arc<[String]> {
     let mut bytes = 0;
     let nodes = info.features.iter().filter_map(|feature| feature.strip_suffix(NOTIFY));
     let fits = nodes.clone().take(MAX_NODES).take_while(|node| {
@@ -136,7 +136,7 @@ impl Client {
             return Effects::new();
         }
         let known = match &self.capabilities.hash {
-            Some(hash) => find(&node, &self.jid, hash.text()).await,
+            Some(hash) => find(&node, &self.jid.to_bare(), &self.jid, hash.text()).await,
             None => None,
         };
         match known {
@@ -157,7 +157,7 @@ impl Client {
             }
             Entry::Vacant(asked) => asked.insert(None),
         };
-        let server = Jid::from(own_domain(&self.jid));
+        let server = Jid::from(own_domain(&self.jid.to_bare()));
         let query =
             Element::builder("query", ns::DISCO_INFO).set(name!("node"), &self.capabilities.node).build();
         let addresses = (server, Jid::from(self.jid.clone()));
@@ -190,9 +190,7 @@ impl Client {
             if hash.is_of(query, answer.element().lang()) {
                 let hash = hash.text();
                 node.state::<KnownClients>().add(hash, Arc::clone(&nodes));
-                if let Err(error) = save(node, &self.jid, hash, &nodes).await {
-                    debug!(%error, "capabilities are not stored: clients are asked again");
-                }
+                try_save(node, &self.jid.to_bare(), &self.jid, hash, &nodes).await;
             } else {
                 debug!(jid = %self.jid, "the capabilities of a client do not match their hash");
             }
@@ -228,18 +226,23 @@ pub(in crate::modules) fn forget(node: &NodeContext, session: &SessionState) {
     }
 }
 
-fn own_domain(jid: &FullJid) -> BareJid {
-    jid.domain().to_owned().into()
+fn own_domain(account: &BareJid) -> BareJid {
+    account.domain().to_owned().into()
 }
 
-/// What clients with this hash want, if any node of the cluster knows it.
-async fn find(node: &NodeContext, jid: &FullJid, hash: &str) -> Option<Arc<[String]>> {
+/// What clients with this hash want, if any node of the cluster knows it for the domain of `account`.
+pub(super) async fn find(
+    node: &NodeContext,
+    account: &BareJid,
+    jid: &FullJid,
+    hash: &str,
+) -> Option<Arc<[String]>> {
     let known = node.state::<KnownClients>();
     if let Some(nodes) = known.get(hash) {
         return Some(nodes);
     }
     let choice = ItemChoice::Ids(vec![hash.to_owned()]);
-    let query = ReadItems { owner: own_domain(jid), node: STORED.to_owned(), choice };
+    let query = ReadItems { owner: own_domain(account), node: STORED.to_owned(), choice };
     let found = node.storage.ask(query).await.and_then(|items| items.first().map_or(Ok(None), payload_of));
     let payload = found.unwrap_or_else(|error| {
         debug!(%jid, %error, "stored capabilities are not read: the client is asked");
@@ -250,8 +253,37 @@ async fn find(node: &NodeContext, jid: &FullJid, hash: &str) -> Option<Arc<[Stri
     Some(nodes)
 }
 
-async fn save(node: &NodeContext, jid: &FullJid, hash: &str, nodes: &[String]) -> Result<(), StorageError> {
-    let owner = own_domain(jid);
+/// Remembers the verified capabilities of the client `jid`. The effect stores them for the other nodes of the cluster.
+pub(super) fn remember(
+    node: &Arc<NodeContext>,
+    account: &BareJid,
+    jid: &FullJid,
+    hash: &str,
+    nodes: &Arc<[String]>,
+) -> Effect {
+    node.state::<KnownClients>().add(hash, Arc::clone(nodes));
+    let (node, account, jid) = (Arc::clone(node), account.clone(), jid.clone());
+    let (hash, nodes) = (hash.to_owned(), Arc::clone(nodes));
+    Effect::Later(Later(Box::pin(async move {
+        try_save(&node, &account, &jid, &hash, &nodes).await;
+        Effects::new()
+    })))
+}
+
+async fn try_save(node: &NodeContext, account: &BareJid, jid: &FullJid, hash: &str, nodes: &[String]) {
+    if let Err(error) = save(node, account, jid, hash, nodes).await {
+        debug!(%error, "capabilities are not stored: clients are asked again");
+    }
+}
+
+async fn save(
+    node: &NodeContext,
+    account: &BareJid,
+    jid: &FullJid,
+    hash: &str,
+    nodes: &[String],
+) -> Result<(), StorageError> {
+    let owner = own_domain(account);
     let create = PutPubsubNode {
         owner: owner.clone(),
         node: STORED.to_owned(),

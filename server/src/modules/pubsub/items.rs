@@ -25,6 +25,9 @@ pub(super) const MAX_PAGE: u32 = 200;
 /// Maximum size of the payloads in one answer, in bytes. One item is always returned.
 const MAX_PAGE_BYTES: usize = 1 << 20;
 
+/// The same for a user of another server. Most servers accept 512 KiB, and each item adds its id to its payload.
+const MAX_REMOTE_PAGE_BYTES: usize = 192 << 10;
+
 /// The payload of an item that is read completely, if it has one.
 pub(super) fn payload_of(item: &PubsubItem) -> Result<Option<Element>, StorageError> {
     (!item.payload.is_empty()).then(|| own_xml::read_element(&item.payload)).transpose()
@@ -66,13 +69,14 @@ pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) 
     let is_page = pubsub.get_child("set", ns::RSM).is_some();
     let limit = if is_page { page.max.unwrap_or(MAX_PAGE).min(MAX_PAGE) } else { MAX_ITEMS };
     let is_paged = ids.is_empty();
+    let most = if request.node.is_remote(&request.from) { MAX_REMOTE_PAGE_BYTES } else { MAX_PAGE_BYTES };
     let found = match last {
-        _ if !is_paged => read_by_ids(request.stored(name), &ids).await?,
+        _ if !is_paged => read_by_ids(request.stored(name), &ids, most).await?,
         Some(last) if page == (PageRequest { max: page.max, ..PageRequest::default() }) => {
-            read_items(request.stored(name), ItemChoice::Last { before: None, limit: last.min(limit) })
+            read_page(request.stored(name), ItemChoice::Last { before: None, limit: last.min(limit) }, most)
                 .await?
         }
-        _ => read_items(request.stored(name), page_of(&page, limit)?).await?,
+        _ => read_page(request.stored(name), page_of(&page, limit)?, most).await?,
     };
     let items: Vec<Element> =
         found.iter().map(|item| item_element(item, &state.config)).collect::<Result<_, _>>()?;
@@ -146,6 +150,15 @@ pub(super) async fn read_items(
     stored: StoredNode<'_>,
     choice: ItemChoice,
 ) -> Result<Vec<PubsubItem>, StorageError> {
+    read_page(stored, choice, MAX_PAGE_BYTES).await
+}
+
+/// As [`read_items`], for an answer with at most `most` bytes of payloads.
+async fn read_page(
+    stored: StoredNode<'_>,
+    choice: ItemChoice,
+    most: usize,
+) -> Result<Vec<PubsubItem>, StorageError> {
     let is_from_end = matches!(choice, ItemChoice::Last { .. });
     'attempts: for _ in 0..ATTEMPTS {
         let mut found = ask_items(stored, choice.clone()).await?;
@@ -155,7 +168,7 @@ pub(super) async fn read_items(
         let (mut taken, mut bytes) = (Vec::new(), 0);
         for mut item in found {
             bytes += payload_bytes(&item);
-            if bytes > MAX_PAGE_BYTES && !taken.is_empty() {
+            if bytes > most && !taken.is_empty() {
                 break;
             }
             if !load_payload(stored, &mut item).await? {
@@ -186,7 +199,11 @@ pub(super) async fn read_all(stored: StoredNode<'_>) -> Result<Vec<PubsubItem>, 
 
 /// §6.5.8: reads the items with these ids. Such an answer has no pages, and an item that is left out would seem not to exist. So the
 /// request is refused if they do not fit.
-async fn read_by_ids(stored: StoredNode<'_>, mut ids: &[String]) -> Result<Vec<PubsubItem>, Refused> {
+async fn read_by_ids(
+    stored: StoredNode<'_>,
+    mut ids: &[String],
+    most: usize,
+) -> Result<Vec<PubsubItem>, Refused> {
     let (mut all, mut bytes) = (Vec::new(), 0);
     while !ids.is_empty() {
         let asked: Vec<String> = ids.iter().take(MAX_PAGE as usize).cloned().collect();
@@ -201,8 +218,8 @@ async fn read_by_ids(stored: StoredNode<'_>, mut ids: &[String]) -> Result<Vec<P
         ids = ids.get(answered..).unwrap_or_default();
         for item in found {
             bytes += payload_bytes(&item);
-            if bytes > MAX_PAGE_BYTES && !all.is_empty() {
-                let text = format!("the items have more than {MAX_PAGE_BYTES} bytes together: ask for fewer");
+            if bytes > most && !all.is_empty() {
+                let text = format!("the items have more than {most} bytes together: ask for fewer");
                 return Err(StanzaError::new(StanzaCondition::PolicyViolation, text).into());
             }
             match item.document_bytes {

@@ -20,8 +20,9 @@ use althing_proto::stanza::Stanza;
 
 use super::items::{event_of, load_payload};
 use super::order::{self, Order};
+use super::request::peer;
 use super::store::{self, StoredNode};
-use super::{asker, bookmarks};
+use super::{asker, bookmarks, remote_presence};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later};
 use crate::core::pipeline::Effects;
@@ -223,8 +224,12 @@ pub(in crate::modules) async fn last_items_for(
     owner: &BareJid,
     contact: &BareJid,
 ) -> Effects {
+    if node.is_remote(contact) {
+        let effects = remote_presence::welcome(node, owner, contact).await;
+        return effects.unwrap_or_else(|error| contact_misses_items(contact, &error));
+    }
     if !node.serves(contact.domain().as_str()) {
-        // Another server knows what its clients want, and asks for it.
+        // A component knows what its clients want, and asks for it.
         return Effects::new();
     }
     let opened = async {
@@ -243,6 +248,20 @@ pub(in crate::modules) async fn last_items_for(
     }
 }
 
+/// The last items of these `nodes` of an account for an address of another server, if it may see the account's presence.
+pub(super) async fn for_remote_address(
+    node: &Arc<NodeContext>,
+    owner: &BareJid,
+    to: Jid,
+    nodes: Vec<String>,
+) -> Result<Effects, StorageError> {
+    if nodes.is_empty() || !peer(node, owner, &to).await?.sees_presence {
+        return Ok(Effects::new());
+    }
+    let reader = Reader::open(node, to, std::slice::from_ref(owner), &nodes).await?;
+    Ok(batches_for_contact(reader, Duration::ZERO).await)
+}
+
 /// After `delay`, the effects that send the next batch and then the rest.
 fn batches_for_contact(mut reader: Reader, delay: Duration) -> BoxFuture<'static, Effects> {
     Box::pin(async move {
@@ -255,7 +274,11 @@ fn batches_for_contact(mut reader: Reader, delay: Duration) -> BoxFuture<'static
             Ok(batch) => batch,
             Err(error) => return contact_misses_items(&contact, &error),
         };
-        let send = |stanza| Effect::FanOut { stanza, to: vec![contact.clone()], hidden: None };
+        let is_remote = reader.node.is_remote(&reader.to);
+        let send = |stanza| match is_remote {
+            true => Effect::Route(stanza),
+            false => Effect::FanOut { stanza, to: vec![contact.clone()], hidden: None },
+        };
         let rest = (!reader.is_done())
             .then(|| Effect::Later(Later(batches_for_contact(reader, CONTACT_BATCH_DELAY))));
         batch.into_iter().map(send).chain(rest).collect()

@@ -16,6 +16,8 @@
 //! | `interests`      | which nodes a client wants to hear of                                |
 //! | `order`          | keeps notifications in the order of the store                        |
 //! | `publish`        | publish items                                                        |
+//! | `remote_clients` | the clients of contacts on other servers, and what they want         |
+//! | `remote_presence` | learns these from their presence, and sends them the last items     |
 //! | `removal`        | the end of a user's account                                          |
 //! | `request`        | who sends a request, and what all kinds of requests share            |
 //! | `store`          | changes of the store: in steps, and also beside older nodes          |
@@ -34,6 +36,8 @@ mod nodes;
 mod notify;
 mod order;
 pub(super) mod publish;
+mod remote_clients;
+mod remote_presence;
 mod removal;
 mod request;
 mod store;
@@ -41,17 +45,19 @@ mod subscriptions;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 
 use althing_proto::disco::{Identity, Item};
 use althing_proto::ns;
-use althing_proto::stanza::Kind;
+use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::xml::build::ElementExt;
 
 use super::roster::storage_failed;
 use super::{Discovered, Feature, Module, Spec, info};
 use crate::config::Config;
-use crate::core::context::State;
+use crate::core::context::{NodeContext, State};
 use crate::core::effect::Effect;
 use crate::core::pipeline::{At, Interest, Outcome, Packet, Pass, View, refusal};
 pub(super) use last_items::last_items_for;
@@ -176,7 +182,12 @@ impl Module for Pubsub {
     fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
         state.add(interests::KnownClients::default());
         state.add(last_items::Feeds::default());
+        state.add(remote_presence::RemotePresence::default());
         Ok(())
+    }
+
+    fn on_remote_presence(&self, node: &Arc<NodeContext>, presence: &Stanza) {
+        remote_presence::receive(node, presence);
     }
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {

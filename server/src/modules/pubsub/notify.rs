@@ -1,6 +1,7 @@
 //! Whom the changes of a node are announced to: those who see the owner's presence (XEP-0163 §4.1), and subscribers.
 //!
-//! Each node of the cluster passes a notification to those of its clients that want it (`interests.rs`).
+//! Each node of the cluster passes a notification to those of its clients that want it (`interests.rs`). For contacts on other
+//! servers, the publishing node chooses the clients (`remote_clients.rs`).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use althing_proto::stanza::Stanza;
 
 use super::access::Asker;
 use super::order::{Order, with_order};
+use super::remote_clients::{self, RemoteClients};
 use super::{Refused, Request};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Hidden};
@@ -40,6 +42,27 @@ impl Audience {
             }
             _ => None,
         }
+    }
+
+    /// Removes the accounts of other servers, and returns those of their addresses that get a notification of the node `name`.
+    async fn take_remote(&mut self, node: &NodeContext, owner: &BareJid, name: &str) -> Vec<Jid> {
+        if !self.to.iter().any(|user| node.is_remote(user)) {
+            return Vec::new();
+        }
+        let mut known = RemoteClients { node, owner }.by_contact().await;
+        let mut addresses = Vec::new();
+        for (at, contact) in self.to.iter().enumerate().filter(|(_, user)| node.is_remote(user)) {
+            let may_see = |jid: &Jid| {
+                let Some(hidden) = self.hidden.as_deref() else { return true };
+                hidden.subscriptions.get(at).is_none_or(|subscription| {
+                    hidden.rules.decide(jid, || *subscription, Kinds::PRESENCE_OUT) == Decision::Allow
+                })
+            };
+            let clients = known.remove(contact).unwrap_or_default();
+            addresses.extend(remote_clients::addresses(contact, &clients, name, may_see));
+        }
+        self.retain(|user| !node.is_remote(user));
+        addresses
     }
 
     /// Removes the accounts that do not satisfy `is_kept`.
@@ -200,8 +223,11 @@ pub(super) async fn receivers(
         (*subscription == SubscriptionState::Subscribed || with_pending)
             && relations.subscriber(owner, jid).check_read(state).is_ok()
     };
-    let others: Vec<Jid> = subscriptions.into_iter().filter(is_notified).map(|(jid, _)| jid).collect();
+    let mut others: Vec<Jid> = subscriptions.into_iter().filter(is_notified).map(|(jid, _)| jid).collect();
     let known: HashSet<&str> = others.iter().map(Jid::as_str).collect();
     audience.retain(|user| !known.contains(user.as_str()));
+    let mut remote = audience.take_remote(node, owner, name).await;
+    remote.retain(|jid| !known.contains(jid.as_str()));
+    others.extend(remote);
     Ok(Receivers { accounts: audience, others })
 }

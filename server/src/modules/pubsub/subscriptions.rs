@@ -51,13 +51,16 @@ impl Request {
         seen: &PubsubNode,
         changes: Changes,
     ) -> Result<bool, Refused> {
+        // Another server can make up any number of users. They leave a quarter of each limit to those of this server.
+        let is_remote = self.node.is_remote(&self.from);
+        let share = |limit: usize| if is_remote { limit - limit / 4 } else { limit };
         let change = ChangeSubscriptions {
             owner: self.owner.clone(),
             node: name.to_owned(),
             seen: seen.revision,
             changes,
-            limit: u32::try_from(self.node.config().pubsub.subscriptions).unwrap_or(u32::MAX),
-            bytes: self.node.config().limits.pubsub_bytes as u64,
+            limit: u32::try_from(share(self.node.config().pubsub.subscriptions)).unwrap_or(u32::MAX),
+            bytes: share(self.node.config().limits.pubsub_bytes) as u64,
         };
         match self.node.storage.run(change).await {
             Err(StorageError::Full { .. }) => Err(too_many()),

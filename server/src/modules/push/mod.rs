@@ -85,12 +85,14 @@ impl Module for Push {
                 let text = format!("{} is another user's address, and no push service", to.jid);
                 Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text))
             }
-            Ok(Asked::Enable { to, options }) if is_reachable(view.node, &to) => {
+            Ok(Asked::Enable { to, options }) if is_reachable(view.node, &to, owner) => {
                 enable(packet, owner.clone(), &to, options, view)
             }
             Ok(Asked::Enable { to, .. }) => {
-                let text =
-                    format!("{} is no component here, and there is no way to other servers", to.jid.domain());
+                let text = format!(
+                    "{} is no component here, and no server that this account may reach",
+                    to.jid.domain()
+                );
                 Outcome::refuse(packet, StanzaError::new(StanzaCondition::RemoteServerNotFound, text))
             }
             Ok(Asked::Disable { service, node }) => disable(packet, owner.clone(), service, node, view),
@@ -177,10 +179,13 @@ fn is_somebody_else(node: &NodeContext, to: &PushService, owner: &BareJid) -> bo
     node.serves(to.jid.domain().as_str()) && to.jid.node().is_some() && to.jid.to_bare() != *owner
 }
 
-/// Whether the service can be reached: on a domain of this server or on a component. There are no connections to other servers.
-fn is_reachable(node: &NodeContext, to: &PushService) -> bool {
+/// Whether the service can be reached: on a domain of this server, on a component, or on another server that is permitted.
+/// Anonymous users do not federate.
+fn is_reachable(node: &NodeContext, to: &PushService, owner: &BareJid) -> bool {
     let (domain, config) = (to.jid.domain(), node.config());
+    let is_anonymous = config.auth.anonymous_hosts.iter().any(|host| host == owner.domain().as_str());
     node.serves(domain.as_str())
+        || node.is_remote(&to.jid) && config.federation.permits(domain.as_str()) && !is_anonymous
         || config.components.external.iter().any(|external| external.domain == domain.as_str())
         || node.components().domain(node.routes.as_ref(), domain).is_some()
 }
@@ -199,20 +204,12 @@ fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, v
         match node
             .storage
             .run(PutPrivateWithQuota {
-                row: PutPrivate {
-                    user: owner.clone(),
-                    namespace: PUSH.to_owned(),
-                    key: key.clone(),
-                    value: row.to_vec(),
-                },
+                row: PutPrivate { user: owner, namespace: PUSH.to_owned(), key, value: row.to_vec() },
                 bound,
             })
             .await
         {
-            Ok(()) => {
-                node.state::<Pushes>().begin_anew(owner, key);
-                vec![Effect::Route(packet.stanza.result(None))]
-            }
+            Ok(()) => vec![Effect::Route(packet.stanza.result(None))],
             Err(error @ (StorageError::Full { .. } | StorageError::TooLarge { .. })) => {
                 refusal(&packet, StanzaError::new(StanzaCondition::ResourceConstraint, error.to_string()))
             }

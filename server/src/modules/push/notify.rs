@@ -1,4 +1,4 @@
-//! Sends push notifications, and removes the registrations of services that answer with errors (XEP-0357 §8).
+//! Sends push notifications, and removes the registrations of services that refuse them (XEP-0357 §8).
 //!
 //! While the notification for an account waits in the module's queue, it also covers all further messages. A service
 //! gets one notification at a time, and then one more for all messages that have arrived before its answer. So a sender
@@ -40,12 +40,6 @@ const SUMMARY: &str = "urn:xmpp:push:summary";
 /// Timeout for the answer of a service. A missing answer does not count as an error.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// After this number of temporary errors in a row, a registration is removed.
-const MAX_TEMPORARY_ERRORS: u32 = 10;
-
-/// Maximum number of registrations for which a node counts temporary errors. For others, each error counts as the first.
-const MAX_FAILING_REGISTRATIONS: usize = 10_000;
-
 /// Maximum length of the message text in a notification, in bytes.
 const MAX_TEXT: usize = 500;
 
@@ -67,7 +61,6 @@ pub(super) struct Pushes {
     /// The notifications that wait in the module's queue, each with the latest message. The capacity of the queue
     /// limits their number.
     waiting: Mutex<HashMap<NotificationTarget, Option<Stanza>>>,
-    failed: Mutex<HashMap<Registered, u32>>,
     /// The services that have not answered yet, and whether further messages have arrived since. The maximum number of
     /// pending requests of the node limits their number.
     asked: Mutex<HashMap<Registered, bool>>,
@@ -77,11 +70,6 @@ pub(super) struct Pushes {
 type Registered = (BareJid, String);
 
 impl Pushes {
-    /// Forgets the errors of a service, because a client has registered it again.
-    pub(super) fn begin_anew(&self, account: BareJid, key: String) {
-        self.failed.lock().remove(&(account, key));
-    }
-
     /// Starts a notification of a service. Returns `false` if the service has not answered the previous one. Then it
     /// gets another one after its answer.
     fn begin(&self, registered: &Registered) -> bool {
@@ -254,11 +242,13 @@ fn notification(service: &PushService, registration: &Registration, summary: &Fo
     pubsub.build()
 }
 
-/// PURE: whether an error is temporary, so that the registration can still be valid.
+/// PURE: whether an error can come from the way to the service, or from a failure that passes. Only other errors are a refusal by
+/// the service itself.
 fn is_temporary(error: &Stanza) -> bool {
     let Some(error) = error.element().get_child("error", ns::CLIENT) else { return false };
     let passing = [
         StanzaCondition::ResourceConstraint,
+        StanzaCondition::RemoteServerNotFound,
         StanzaCondition::RemoteServerTimeout,
         // The component of the service is not connected.
         StanzaCondition::ServiceUnavailable,
@@ -267,6 +257,13 @@ fn is_temporary(error: &Stanza) -> bool {
     ];
     error.attr("type") == Some("wait")
         || passing.iter().any(|known| error.has_child(known.name(), ns::STANZA_ERRORS))
+}
+
+/// Whether the error is in the name of a domain that the configuration does not permit, so that this server has made it.
+fn is_refused_here(node: &NodeContext, error: &Stanza) -> bool {
+    error
+        .from()
+        .is_some_and(|from| node.is_remote(from) && !node.config().federation.permits(from.domain().as_str()))
 }
 
 /// Notifies a service of the messages that have arrived before its answer, if any are still pending. Other services
@@ -286,39 +283,22 @@ fn notify_of_later_messages(node: &Arc<NodeContext>, (account, key): Registered)
     })))
 }
 
-/// §8.1: processes the answer of a service. An error removes the registration. A temporary error does this only if it
-/// is one of many in a row.
+/// §8.1: processes the answer of a service. Only its permanent refusal removes the registration: a phone that sleeps would not
+/// register again after an outage.
 fn answered(
     node: &Arc<NodeContext>,
     registered: Registered,
     row: Vec<u8>,
     outcome: Result<Stanza, NoAnswer>,
 ) -> Effects {
-    let mut failed = node.state::<Pushes>().failed.lock();
     match outcome {
-        Ok(_) => {
-            failed.remove(&registered);
-            return Effects::new();
-        }
-        Err(NoAnswer::TimedOut) => {
+        Ok(_) => return Effects::new(),
+        Err(NoAnswer::Error(error)) if !is_temporary(&error) && !is_refused_here(node, &error) => {}
+        Err(NoAnswer::Error(_) | NoAnswer::TimedOut) => {
             node.metrics.pushed(Pushed::Failed);
             return Effects::new();
         }
-        Err(NoAnswer::Error(error)) if is_temporary(&error) => {
-            node.metrics.pushed(Pushed::Failed);
-            let room = failed.len() < MAX_FAILING_REGISTRATIONS;
-            let count = failed.get(&registered).copied().unwrap_or_default() + 1;
-            if count < MAX_TEMPORARY_ERRORS {
-                if room || count > 1 {
-                    failed.insert(registered, count);
-                }
-                return Effects::new();
-            }
-        }
-        Err(NoAnswer::Error(_)) => {}
     }
-    failed.remove(&registered);
-    drop(failed);
     let (node, (account, key)) = (Arc::clone(node), registered);
     vec![Effect::Later(Later(Box::pin(async move {
         let storage = &node.storage;

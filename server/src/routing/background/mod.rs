@@ -28,6 +28,22 @@ use crate::routing;
 /// # Errors
 /// The queue is full. The error contains the effects to perform instead.
 pub fn submit(node: &Arc<NodeContext>, job: Job, home: Option<JobOwner>) -> Result<(), Effects> {
+    submit_within(node, job, home, Share::All)
+}
+
+/// The part of a module's queue that a job may fill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Share {
+    All,
+    Half,
+}
+
+fn submit_within(
+    node: &Arc<NodeContext>,
+    job: Job,
+    home: Option<JobOwner>,
+    share: Share,
+) -> Result<(), Effects> {
     let queue = Arc::clone(&job.queue);
     let (key, urgency) = (key(node, &job.packet), job.urgency());
     let started = Started {
@@ -38,7 +54,13 @@ pub fn submit(node: &Arc<NodeContext>, job: Job, home: Option<JobOwner>) -> Resu
         since: Instant::now(),
         losses: node.lease.losses(),
     };
-    let offered = queue.schedule.lock().offer(key, urgency, started);
+    let offered = {
+        let mut schedule = queue.schedule.lock();
+        match share == Share::Half && schedule.is_half_full() {
+            true => Err(started),
+            false => schedule.offer(key, urgency, started),
+        }
+    };
     match offered {
         Ok(next) => {
             queue.counts.queued(1);
@@ -59,9 +81,12 @@ pub fn submit(node: &Arc<NodeContext>, job: Job, home: Option<JobOwner>) -> Resu
     }
 }
 
-/// Adds a job that belongs to no session.
+/// Adds a job that belongs to no session. Requests of other servers leave half of the queue to the users of this one.
 pub fn submit_alone(node: &Arc<NodeContext>, job: Job) -> Effects {
-    submit(node, job, None).err().unwrap_or_default()
+    let stanza = &job.packet.stanza;
+    let is_remote =
+        matches!(stanza.kind(), Kind::Iq(_)) && stanza.from().is_some_and(|from| node.is_remote(from));
+    submit_within(node, job, None, if is_remote { Share::Half } else { Share::All }).err().unwrap_or_default()
 }
 
 /// The key of a job. Jobs with the same key run in order: those of one sender to one receiver.

@@ -10,7 +10,8 @@ use crate::storage::{
     StoreMessage,
 };
 
-const KEY: &str = "push.localhost\u{0}n";
+/// The pubsub service does not have this node, so it refuses each notification that reaches it.
+const KEY: &str = "pubsub.localhost\u{0}n";
 
 fn message() -> Stanza {
     let xml = "<message xmlns='jabber:client' type='chat' from='bob@localhost/r' to='alice@localhost'><body>secret</body></message>";
@@ -83,21 +84,17 @@ async fn an_error_disables_what_was_refused_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn an_error_that_may_pass_disables_when_it_does_not() {
+async fn a_failure_on_the_way_never_removes_a_registration() {
+    use StanzaCondition::{
+        RemoteServerNotFound, RemoteServerTimeout, ResourceConstraint, ServiceUnavailable,
+    };
     let (node, row) = with_registration().await;
-    let answer = |outcome| answered(&node, (alice(), KEY.to_owned()), row.clone(), outcome);
-    let ok = || Ok(message());
-    for _ in 0..MAX_TEMPORARY_ERRORS - 1 {
-        drive(&node, answer(error(StanzaCondition::ServiceUnavailable))).await;
+    for condition in [RemoteServerNotFound, RemoteServerTimeout, ResourceConstraint, ServiceUnavailable] {
+        for _ in 0..20 {
+            drive(&node, answered(&node, (alice(), KEY.to_owned()), row.clone(), error(condition))).await;
+        }
+        assert!(registered(&node).await, "{condition:?}");
     }
-    drive(&node, answer(ok())).await;
-    for _ in 0..MAX_TEMPORARY_ERRORS - 1 {
-        drive(&node, answer(error(StanzaCondition::ServiceUnavailable))).await;
-    }
-    assert!(registered(&node).await, "one that is taken begins the row anew");
-    drive(&node, answer(error(StanzaCondition::ServiceUnavailable))).await;
-    assert!(!registered(&node).await);
-    assert!(node.state::<Pushes>().failed.lock().is_empty());
 }
 
 #[tokio::test]
@@ -108,24 +105,10 @@ async fn who_waits_to_be_told_of_is_told_of_once() {
         notify(&node, &WaitingMessage { account: &alice(), resource: None, message: Some(&message) });
     }
     assert_eq!(node.state::<Pushes>().waiting.lock().len(), 1);
-    // The service does not exist, but the notification must leave the queue anyway.
+    // The service refuses it, but the notification must leave the queue anyway.
     while !node.state::<Pushes>().waiting.lock().is_empty() {
         tokio::task::yield_now().await;
     }
-}
-
-#[tokio::test]
-async fn what_failed_before_a_registration_was_made_anew_does_not_count() {
-    let (node, row) = with_registration().await;
-    let passing = || {
-        answered(&node, (alice(), KEY.to_owned()), row.clone(), error(StanzaCondition::ServiceUnavailable))
-    };
-    for _ in 0..MAX_TEMPORARY_ERRORS - 1 {
-        drive(&node, passing()).await;
-    }
-    node.state::<Pushes>().begin_anew(alice(), KEY.to_owned());
-    drive(&node, passing()).await;
-    assert!(registered(&node).await);
 }
 
 /// While a service has not answered, it gets no further notification. After its answer, it gets one for all new messages.
@@ -143,8 +126,7 @@ async fn a_service_is_told_of_more_when_it_has_answered() {
     wait_for_alice(&node).await;
     node.requests.answered(&iq.result(None));
     let again = async {
-        // The service is not a component here. The next notification is therefore answered with an error, which removes
-        // the registration.
+        // The service refuses the next notification, which removes the registration.
         while registered(&node).await {
             tokio::task::yield_now().await;
         }
@@ -156,7 +138,7 @@ async fn a_service_is_told_of_more_when_it_has_answered() {
 #[tokio::test]
 async fn what_one_service_lacks_is_told_to_no_other() {
     let (node, row) = with_registration().await;
-    let (bound, other) = (RowQuota { rows: 9, bytes: 9_000 }, "quick.localhost\u{0}n");
+    let (bound, other) = (RowQuota { rows: 9, bytes: 9_000 }, "pubsub.localhost/quick\u{0}n");
     node.storage
         .run(PutPrivateWithQuota {
             row: PutPrivate { user: alice(), namespace: PUSH.to_owned(), key: other.to_owned(), value: row },
@@ -178,7 +160,7 @@ async fn what_one_service_lacks_is_told_to_no_other() {
             tokio::task::yield_now().await;
         }
     };
-    let is_slow = |iq: &Stanza| iq.to().is_some_and(|to| to.to_string() == "push.localhost");
+    let is_slow = |iq: &Stanza| iq.to().is_some_and(|to| to.to_string() == "pubsub.localhost");
     let (slow, quick): (Vec<_>, Vec<_>) = told().await.into_iter().partition(is_slow);
     assert_eq!((slow.len(), quick.len()), (1, 1));
     answers(&quick[0]).await;
@@ -234,7 +216,7 @@ async fn what_comes_back_from_a_session_that_is_gone_is_told_of() {
     node.routes.set_priority(&gone, bound.index, Some(0)).await.unwrap();
     drive(&node, vec![Effect::Route(message())]).await;
     node.routes.unbind(&gone, bound.index).await.unwrap();
-    // The service is notified. It cannot be reached, so its registration is removed.
+    // The service is notified. It refuses, so its registration is removed.
     while registered(&node).await {
         tokio::task::yield_now().await;
     }

@@ -456,6 +456,24 @@ cluster_tasks! {
         id: u64,
     } -> (), since 4, Aside;
 
+    /// Notifies the sessions and rooms of the node that another server is lost, or has returned.
+    110 ReportReachability {
+        /// The domain of this server.
+        local: BareJid,
+        /// The domain of the other server.
+        remote: BareJid,
+        /// Whether the other server has returned.
+        is_reachable: bool,
+    } -> (), since 4, InOrder;
+
+    /// Tells a session that the store lists receivers on other servers for its address, under another bind.
+    111 CheckAnnouncement {
+        /// The bind index of the session.
+        owner: BindIndex,
+        /// The bind index that identifies the row in the store.
+        first_bind: BindIndex,
+    } -> (), since 4, InOrder;
+
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.
     100 AskRoom {

@@ -88,6 +88,12 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("005e07", ReadBackup { id: 7 }.into()),
         ("005f07", EndBackup { id: 7 }.into()),
         ("0064043c612f3e", AskRoom { requests: xml() }.into()),
+        (
+            "006e036a4064036a406401",
+            ReportReachability { local: jid().into_bare(), remote: jid().into_bare(), is_reachable: true }
+                .into(),
+        ),
+        ("006f0707", CheckAnnouncement { owner, first_bind: owner }.into()),
         ("0065043c612f3e", PublishRoomEvents { events: xml() }.into()),
         ("0029056a40642f720702043c612f3e", GiveStream { jid: jid(), owner, sent: 2, session: xml() }.into()),
     ]
@@ -165,6 +171,8 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("005e010178", TaskReply::ReadBackup(Err("x".to_owned()))),
         ("005f", TaskReply::EndBackup(())),
         ("00640101070178", TaskReply::AskRoom(Some(vec![(7, "x".to_owned())]))),
+        ("006e", TaskReply::ReportReachability(())),
+        ("006f", TaskReply::CheckAnnouncement(())),
         ("0065", TaskReply::PublishRoomEvents(())),
         ("0008", TaskReply::AnswerIq(())),
     ]

@@ -126,9 +126,9 @@ pub struct Hidden {
 }
 
 impl Hidden {
-    /// Whether the sender hides from the session `jid` of the receiver with the index `at`.
+    /// Whether the sender hides from `jid`: the receiver with the index `at`, or one of its sessions.
     #[must_use]
-    pub fn is_from(&self, at: usize, jid: &FullJid) -> bool {
+    pub fn is_from(&self, at: usize, jid: &Jid) -> bool {
         let subscription = self.subscriptions.get(at);
         subscription.is_some_and(|subscription| {
             self.rules.decide(jid, || *subscription, Kinds::PRESENCE_OUT) != Decision::Allow

@@ -18,6 +18,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::{Count, TooHigh};
 use althing_proto::time::Timestamp;
 
+use crate::core::session::remote::Remote;
 use crate::rules::own_xml;
 use crate::rules::published_presence::Interests;
 use crate::rules::room_events::Occupancy;
@@ -159,6 +160,8 @@ pub struct LaterFields {
 const KNOWS_MORE: u16 = 2;
 /// The first protocol version with chat rooms, which are encoded after them.
 const KNOWS_ROOMS: u16 = 3;
+/// The first protocol version with other servers, whose state is encoded after the rooms.
+const KNOWS_SERVERS: u16 = 4;
 
 /// A complete session on its way to another connection. The route table already names its new owner.
 ///
@@ -189,6 +192,9 @@ pub struct TransferredSession {
     /// The chat rooms that the session is in.
     #[serde(skip)]
     pub rooms: Vec<Occupancy>,
+    /// Receivers, contacts and rooms on other servers.
+    #[serde(skip)]
+    pub remote: Remote,
     /// The rest.
     pub carried: Carried,
 }
@@ -219,6 +225,7 @@ impl TransferredSession {
             sent: 0,
             more: LaterFields::default(),
             rooms: Vec::new(),
+            remote: Remote::default(),
             carried,
         }
     }
@@ -255,6 +262,9 @@ impl TransferredSession {
         if version >= KNOWS_ROOMS {
             bytes.extend(wire::encode(&self.rooms)?);
         }
+        if version >= KNOWS_SERVERS && self.remote != Remote::default() {
+            bytes.extend(wire::encode(&self.remote)?);
+        }
         Ok(bytes.into())
     }
 
@@ -265,8 +275,9 @@ impl TransferredSession {
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let (handed, more) = wire::decode_first::<Self>(bytes)?;
         let (more, rooms) = if more.is_empty() { Default::default() } else { wire::decode_first(more)? };
-        let rooms = if rooms.is_empty() { Vec::new() } else { wire::decode(rooms)? };
-        Ok(TransferredSession { more, rooms, ..handed })
+        let (rooms, remote) = if rooms.is_empty() { Default::default() } else { wire::decode_first(rooms)? };
+        let remote = if remote.is_empty() { Remote::default() } else { wire::decode(remote)? };
+        Ok(TransferredSession { more, rooms, remote, ..handed })
     }
 }
 

@@ -7,6 +7,7 @@ pub mod directed;
 pub mod invisible;
 pub mod privacy;
 pub mod reception;
+pub mod remote;
 mod rooms;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -88,6 +89,8 @@ pub struct SessionState {
     reception: PendingMessageMode,
     /// The chat rooms that the session is in.
     rooms: rooms::Rooms,
+    /// Receivers, contacts and rooms on other servers.
+    remote: remote::Remote,
 }
 
 impl SessionState {
@@ -128,6 +131,7 @@ impl SessionState {
             archive: None,
             reception: PendingMessageMode::default(),
             rooms: rooms::Rooms::default(),
+            remote: remote::Remote::default(),
         }
     }
 
@@ -238,10 +242,16 @@ impl SessionState {
                 self.took_over = false;
                 self.presence = Some(presence);
             }
-            SessionChange::Left(word) => self.leave(&word),
+            SessionChange::Left(word) => {
+                self.leave(&word);
+                self.forget_remote_presence();
+            }
             SessionChange::ClientPresence(presence) => self.said = Some(presence),
-            SessionChange::Directed(target) => self.directed.insert(target),
-            SessionChange::Undirected(target) => self.directed.remove(&target),
+            SessionChange::Directed(target) => {
+                self.remote.note_directed(&target);
+                self.directed.insert(target);
+            }
+            SessionChange::Undirected(target) => self.undirect(&target),
             SessionChange::TookOver => self.took_over = true,
             SessionChange::AskedForBlocks => self.ask_for_blocks(),
             SessionChange::Carbons(enabled) => self.set_carbons(enabled),

@@ -19,6 +19,7 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::StreamError;
+use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;
 
 use super::acknowledgements::AckGuard;
@@ -110,6 +111,7 @@ session_actor! {
     notify(Notify),
     notify_room_events(RoomEvents),
     tell_lost(LostSessions),
+    tell_of_servers(ServerEvent),
     ;
     return_effects(JobEffects) -> bool,
     can_move(CanMove) -> bool,
@@ -306,6 +308,14 @@ impl SessionHandle {
     /// [`Refused`].
     pub fn tell_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
         Ok(self.actor.tell_lost(LostSessions(lost))?)
+    }
+
+    /// Notifies the session of an event that concerns other servers.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn tell_of_servers(&self, event: ServerEvent) -> Result<(), Refused> {
+        Ok(self.actor.tell_of_servers(event)?)
     }
 
     /// Lets the session continue with the work of its own client.
@@ -553,6 +563,21 @@ pub struct CheckReceipts;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct LostSessions(pub Arc<Lost>);
+
+/// An event that concerns other servers.
+#[derive(Debug, Clone, Message)]
+#[rtype(result = "()")]
+pub enum ServerEvent {
+    /// The other server of the pair is lost.
+    Lost(Arc<Pair>),
+    /// It has returned.
+    Returned(Arc<Pair>),
+    /// The store lists receivers for the address of the session under another bind: of a predecessor, or from before a move.
+    Row {
+        /// Identifies the row.
+        first_bind: BindIndex,
+    },
+}
 
 /// The client has lost its connection. The answer is `false` if the session has to be ended.
 #[derive(Message)]

@@ -239,6 +239,7 @@ impl Node {
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::runtime::clock::now)));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(crate::modules::pubsub::expiry::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(crate::session::announcements::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), crate::runtime::clock::now)));
         let reloader = source

@@ -297,6 +297,14 @@ impl NodeExecutor {
                 let event = UserEvent::Probe { from };
                 TaskReply::ProbeAccount(deliver::notify_account(node, &account, &event))
             }
+            ClusterTask::ReportReachability(task) => {
+                crate::routing::servers::reachability::report_here(node, &task);
+                TaskReply::ReportReachability(())
+            }
+            ClusterTask::CheckAnnouncement(task) => {
+                crate::session::announcements::check(node, &task);
+                TaskReply::CheckAnnouncement(())
+            }
             ClusterTask::ProbeSessions(task) => {
                 TaskReply::ProbeSessions(probes::answer(node, source.node, &task))
             }

@@ -108,6 +108,31 @@ pub struct PublishedPresence {
     /// The capabilities in the client's latest presence. The interests follow when their meaning is known.
     latest_capabilities: Mutex<String>,
     event_order: Mutex<EventOrder>,
+    watched_servers: WatchedServers,
+}
+
+/// The hashes of the domains with which a session has exchanged presence, sorted.
+#[derive(Debug, Default)]
+pub struct WatchedServers(Mutex<Vec<u64>>);
+
+impl WatchedServers {
+    /// A session with this number of domains watches all.
+    const MAX_DOMAINS: usize = 1_024;
+
+    /// Adds a domain.
+    pub fn insert(&self, hash: u64) {
+        let mut hashes = self.0.lock();
+        if let (Err(at), true) = (hashes.binary_search(&hash), hashes.len() < Self::MAX_DOMAINS) {
+            hashes.insert(at, hash);
+        }
+    }
+
+    /// Whether the session watches the domain.
+    #[must_use]
+    pub fn contains(&self, hash: u64) -> bool {
+        let hashes = self.0.lock();
+        hashes.len() >= Self::MAX_DOMAINS || hashes.binary_search(&hash).is_ok()
+    }
 }
 
 /// What a client wants to be notified of (XEP-0163 §4.2).
@@ -120,6 +145,12 @@ pub struct Interests {
 }
 
 impl PublishedPresence {
+    /// The other servers whose loss concerns the session.
+    #[must_use]
+    pub fn watched_servers(&self) -> &WatchedServers {
+        &self.watched_servers
+    }
+
     /// Publishes a new presence.
     pub fn set(&self, visible: Option<PresenceView>) {
         *self.visible.write() = visible;

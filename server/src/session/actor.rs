@@ -9,6 +9,7 @@ pub mod offline_messages;
 pub mod order;
 mod privacy;
 pub mod receipts;
+mod remote;
 mod resumption;
 mod rooms;
 
@@ -26,6 +27,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::Stanza;
 use althing_proto::time::Timestamp;
 
+use super::announcements::RowWriter;
 use super::logouts;
 use super::outbox::Outbox;
 use crate::core::acknowledgements::{AckGuard, ReceivedStanzas};
@@ -35,6 +37,7 @@ use crate::core::handover::UnacknowledgedStanza;
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::session::SessionState;
+use crate::core::session::remote::is_room_ping_answer;
 use crate::core::session_handle::{ClientConnection, EndReason, Progress, SessionHandle, SessionStart, Work};
 use crate::metrics::{Delivery, Dropped};
 use crate::routing;
@@ -82,6 +85,8 @@ pub struct Session {
     receipts: PendingReceipts,
     /// Until this time at most, stanzas of the client wait for its earlier stanzas to chat rooms.
     room_deadline: Option<tokio::time::Instant>,
+    /// Writes the receivers on other servers to the store. Created for the first of them.
+    row_writer: Option<Arc<RowWriter>>,
     /// Set when the session ends. Completes when the contacts are notified and the route is removed.
     shutdown: Option<Shutdown>,
 }
@@ -119,6 +124,7 @@ impl Session {
             order: order::Order::default(),
             receipts: PendingReceipts::default(),
             room_deadline: None,
+            row_writer: None,
             shutdown: None,
         }
     }
@@ -233,7 +239,13 @@ impl Session {
         if let Effect::Route(stanza) = &effect {
             bounce::count_error(&self.node, stanza, Some(self.state.jid()));
         }
+        if self.track_receivers(&effect) {
+            return self.record_before(effect);
+        }
         match effect {
+            Effect::Deliver(stanza) if is_room_ping_answer(&stanza) => {
+                return Next::Effects(self.state.on_room_ping_answer(&stanza));
+            }
             Effect::Deliver(stanza) => self.write(&stanza),
             Effect::Copies(stanzas) => stanzas.iter().for_each(|stanza| self.write_copy(stanza)),
             Effect::Session(change) => return self.change(change),
@@ -257,6 +269,7 @@ impl Session {
                 broadcast::to_accounts(&self.node, stanza, &to, hidden.as_deref());
             }
             Effect::Probe { from, asker, targets, here } => {
+                targets.iter().for_each(|target| self.watch_server_of(target));
                 let here = probes::ask(&self.node, &from, asker, &targets, here);
                 if !here.is_empty() {
                     // The answers are in the mailbox and are processed first. The remaining sessions are asked when the client
@@ -328,7 +341,7 @@ impl Session {
                     [SessionChange::Broadcast, SessionChange::Probe].map(Effect::Session).into()
                 }))
             }
-            SessionChange::Broadcast => Next::Effects(self.state.presence_broadcast().into_iter().collect()),
+            SessionChange::Broadcast => self.broadcast_presence(),
             SessionChange::Probe => Next::Effects(self.state.probes().into_iter().collect()),
             SessionChange::Shutdown => Next::Effects(self.state.take_untold()),
             SessionChange::Close(error) => {
@@ -441,6 +454,7 @@ impl Session {
         let remaining = self.release_waiting();
         self.outbox.close(self.outbox.last_words(error));
         let mut effects = self.state.shutdown();
+        self.end_announcement(&mut effects);
         // An invisible session (XEP-0186) was recorded as logged out when it became invisible.
         let logout = self.state.invisible().is_none();
         let logout =

@@ -2,6 +2,7 @@
 
 pub mod actor;
 pub mod admission;
+pub mod announcements;
 pub mod ending;
 pub mod handoff;
 pub mod inbox_checks;

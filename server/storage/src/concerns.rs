@@ -7,6 +7,7 @@
 //! version. A change or query that is newer than its concern has a `since` of its own.
 
 pub(crate) mod accounts;
+pub(crate) mod announcements;
 pub(crate) mod archive;
 pub(crate) mod documents;
 pub(crate) mod inbox;
@@ -181,6 +182,7 @@ concerns! {
         206 GetRoomTombstone since 4, 270 GetRoomOverflows since 4,
     }
     outbox since 4 {} {}
+    announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -78,6 +78,8 @@ tagged! {
         90 Indexes(Vec<u32>), since 1;
         /// Nothing was done, because of a backup that is being restored.
         130 NotRestored(RestoreRefusal), since 1;
+        /// The rows of the outboxes with the unavailable presence of a session.
+        250 Withdrawn(Vec<crate::Withdrawal>), since 4;
         /// The outcome of a change of pubsub items.
         176 ItemsChanged(ItemsChanged), since 4;
         /// The outcome of a step of a room for each outbox; `None` if the room has another revision.
@@ -123,6 +125,7 @@ outcomes! {
     Swept(Swept),
     Secret([u8; 32]),
     Indexes(Vec<u32>),
+    Withdrawn(Vec<crate::Withdrawal>),
     ItemsChanged(ItemsChanged),
     RoomSent(Option<Vec<crate::RoomCopiesStored>>),
 }

@@ -37,6 +37,11 @@ impl Directed {
         }
     }
 
+    /// Whether `target` is a receiver.
+    pub(crate) fn contains(&self, target: &Jid) -> bool {
+        self.targets.contains(target)
+    }
+
     /// Removes a receiver.
     pub(crate) fn remove(&mut self, target: &Jid) {
         if self.targets.remove(target) {

@@ -33,6 +33,7 @@ impl SessionState {
                 self.invisible = None;
                 self.presence = None;
                 self.seen.clear();
+                self.forget_remote_presence();
                 Vec::new()
             }
             (None, None) => Vec::new(),

@@ -259,11 +259,12 @@ impl SessionState {
                     Some(false) => effects.push(Effect::Route(self.unavailable().with_to(peer))),
                     None => {}
                 };
-                if single {
-                    sessions_of(contact).into_iter().for_each(|jid| tell(jid.into()));
-                } else {
+                let sessions = if single { sessions_of(contact) } else { Vec::new() };
+                // The resources of a contact on another server are unknown here, so the rule for its account applies.
+                if sessions.is_empty() && (!single || contact.domain() != self.account.domain()) {
                     tell(contact.clone().into());
                 }
+                sessions.into_iter().for_each(|jid| tell(jid.into()));
             }
             if subscription.is_to() {
                 effects.extend(self.contact_presence_changes(contact, &change, keys, sessions_of));
@@ -295,6 +296,16 @@ impl SessionState {
         }
         if change(contact, Kinds::PRESENCE_IN) == Some(true) {
             return vec![Effect::Route(probe(&self.jid, contact))];
+        }
+        if change(contact, Kinds::PRESENCE_IN).is_some()
+            || self.privacy.rules.as_ref().is_some_and(|rules| rules.names_resources())
+        {
+            let mut remote = self.remote.seen_of(contact);
+            remote.retain(|jid| change(jid, Kinds::PRESENCE_IN) == Some(false));
+            if !remote.is_empty() {
+                let gone = |jid: &Jid| super::remote::presence(PresenceType::Unavailable, jid, &self.account);
+                return remote.iter().map(|jid| Effect::Deliver(gone(jid))).collect();
+            }
         }
         if self.seen.is_empty() {
             return Vec::new();

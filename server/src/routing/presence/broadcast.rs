@@ -50,6 +50,10 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
     };
     for (at, account) in to.iter().enumerate() {
         if !node.serves(account.domain().as_str()) {
+            // Another server chooses the resources itself, so only a rule for the whole account applies.
+            if hidden.is_some_and(|hidden| hidden.is_from(at, account)) {
+                continue;
+            }
             let copy = broadcast.stanza().with_to(account.clone());
             spawn_effects(node, route(node, copy, Origin::Elsewhere).into());
             continue;

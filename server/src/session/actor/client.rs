@@ -118,6 +118,11 @@ impl Session {
 
     /// Remembers whose presence the client has received, for whatever reason it was sent.
     fn see(&mut self, stanza: &Stanza) {
+        if let (Kind::Presence(_), Some(from)) = (stanza.kind(), stanza.from())
+            && self.node.is_remote(from)
+        {
+            return self.see_remote(stanza, from);
+        }
         let Kind::Presence(kind @ (PresenceType::Available | PresenceType::Unavailable)) = stanza.kind()
         else {
             return;

@@ -187,13 +187,14 @@ impl Session {
     /// Restores the state of the previous actor. Changes in the meantime follow as effects.
     pub(super) fn restore_previous_state(&mut self, ctx: &mut Context<Self>) {
         let Some(handed) = self.resumption.carried.take() else { return };
-        let TransferredSession { from, mut carried, rooms, .. } = *handed;
+        let TransferredSession { from, mut carried, rooms, remote, .. } = *handed;
         let messages = (std::mem::take(&mut carried.arrived), std::mem::take(&mut carried.recent));
         if from != self.node.node_id {
             carried.seen = self.probably_seen();
         }
         let effects = self.state.carry(carried);
         self.restore_rooms(rooms);
+        self.restore_remote(remote);
         if self.state.gives_receipts() {
             self.start_receipt_check();
         }
@@ -275,6 +276,7 @@ impl Session {
             TransferredSession::new((from, since), ticket, (handled, acknowledged), unsent.clone(), carried);
         handed.more.last = self.order.position();
         handed.rooms = self.state.occupancies();
+        handed.remote = self.state.remote().clone();
         handed.more.interests = Interests::clone(&self.shown.interests());
         if given.is_some() {
             // The node stops, and the client has not yet said what it has received. A client that resumes has done so already.
@@ -285,13 +287,19 @@ impl Session {
             seen_leaving.then(|| logouts::logout(self.state.jid(), self.node.now(), &self.state.last_word()));
         // Keeps the known presences: if these contacts are lost during the transfer, the new actor has to know.
         let seen = self.state.seen_mut().clone();
-        let unavailable = self.state.shutdown();
+        let mut unavailable = self.state.shutdown();
+        self.end_announcement(&mut unavailable);
+        let row_writer = self.row_writer.clone();
         *self.state.seen_mut() = seen;
         let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
         let own = node.sessions.get(index);
         let device = self.device();
         let has_acks = self.outbox.had_stored_messages() || self.receipts.has_given();
         let shutdown: BoxFuture<'static, ()> = Box::pin(async move {
+            if let Some(writer) = row_writer {
+                // A late write would replace one of the new actor.
+                writer.flush().await;
+            }
             if has_acks {
                 // Without this, the new actor would send messages again that the client has acknowledged.
                 node.routing().acks.flush(&jid.to_bare()).await;

@@ -5,6 +5,7 @@ mod contacts;
 mod dialing;
 mod events;
 mod incoming;
+mod nemesis;
 mod outbox;
 mod outgoing;
 mod rooms;

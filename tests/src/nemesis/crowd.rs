@@ -46,7 +46,7 @@ impl Behaviour {
 /// output. The logs are the basis of the check.
 #[derive(Debug)]
 pub struct Crowd {
-    /// The addresses of the nodes.
+    /// The addresses of the nodes, server by server. The accounts belong to the servers in turn.
     pub endpoints: Vec<Endpoint>,
     /// The accounts of the clients.
     pub accounts: Vec<Account>,
@@ -101,6 +101,19 @@ impl Crowd {
         let room_logs = behaviour.rooms.iter().enumerate().map(logs_of).collect();
         let tally = Tally { heard: vec![0; accounts.len()], room_logs, ..Tally::default() };
         Crowd { endpoints, accounts, seed, behaviour, began: Instant::now(), tally: Mutex::new(tally) }
+    }
+
+    /// The nodes of a client's server.
+    #[must_use]
+    pub fn endpoints_of(&self, client: usize) -> &[Endpoint] {
+        let servers: Vec<_> = self.endpoints.chunk_by(|one, other| one.domain == other.domain).collect();
+        servers[client % servers.len()]
+    }
+
+    /// The bare JID of a client.
+    #[must_use]
+    pub fn jid_of(&self, client: usize) -> String {
+        self.accounts[client].bare(&self.endpoints_of(client)[0].domain)
     }
 
     /// Milliseconds since the run began.

@@ -22,7 +22,6 @@ use crate::deadline::{step, within_time};
 use crate::login::{authenticated, bind, connect};
 use crate::rooms;
 use crate::script::parser::Security;
-use crate::setup::DOMAIN;
 use crate::stream::{Event, Stream};
 
 /// The resource of all clients.
@@ -157,12 +156,11 @@ impl Person {
     /// Adds the messages in the account's archive to the log.
     async fn read_archive(&mut self) -> Result<()> {
         let crowd = Arc::clone(&self.crowd);
-        let (endpoint, account) =
-            (&crowd.endpoints[self.own % crowd.endpoints.len()], &crowd.accounts[self.own]);
-        let mut reader = match connect(endpoint, account, "reader").await {
+        let (endpoints, account) = (crowd.endpoints_of(self.own), &crowd.accounts[self.own]);
+        let mut reader = match connect(&endpoints[self.own % endpoints.len()], account, "reader").await {
             Ok(reader) => reader,
             // The cluster may have shrunk to its first node.
-            Err(_) => connect(&crowd.endpoints[0], account, "reader").await?,
+            Err(_) => connect(&endpoints[0], account, "reader").await?,
         };
         for (id, message) in catch_up(&mut reader, None).await?.archived {
             let number = message.attr("id").and_then(|id| id.parse::<Number>().ok());
@@ -205,9 +203,9 @@ impl Person {
 
     /// Connects to a random node. Resumes the previous stream, if there is one and the server still has it.
     async fn connect(&mut self) -> Result<Client> {
-        let node = self.dice.index(self.crowd.endpoints.len());
+        let node = self.dice.index(self.crowd.endpoints_of(self.own).len());
         let crowd = Arc::clone(&self.crowd);
-        let (endpoint, account) = (&crowd.endpoints[node], &crowd.accounts[self.own]);
+        let (endpoint, account) = (&crowd.endpoints_of(self.own)[node], &crowd.accounts[self.own]);
         let login = authenticated(endpoint, account, Security::StartTls);
         let mut stream = within_time(self.timeout(LOGIN), "login", login).await?;
         self.note(Entry::Connected(node));
@@ -230,7 +228,7 @@ impl Person {
 
     /// Resumes the stream or binds a resource. Returns the full JID.
     async fn enter(&mut self, stream: &mut Stream) -> Result<String> {
-        let jid = format!("{}/{RESOURCE}", self.crowd.accounts[self.own].bare(DOMAIN));
+        let jid = format!("{}/{RESOURCE}", self.crowd.jid_of(self.own));
         if let Some(managed) = &self.stream {
             let resume = format!(
                 "<resume xmlns='{}' previd='{}' h='{}'/>",
@@ -309,7 +307,7 @@ impl Person {
             Out::Other(text) => text.clone(),
             Out::RoomMessage(number) => rooms::message(number.to, &number.to_string()),
             Out::Message(number) => {
-                let to = self.crowd.accounts[number.to].bare(DOMAIN);
+                let to = self.crowd.jid_of(number.to);
                 format!(
                     "<message to='{to}' type='chat' id='{number}'><body>{number}</body>\
                      <origin-id xmlns='{}' id='{number}'/></message>",
@@ -469,7 +467,7 @@ impl Person {
             self.note(Entry::Refused(number));
             return;
         }
-        let own = self.crowd.accounts[self.own].bare(DOMAIN);
+        let own = self.crowd.jid_of(self.own);
         let is_own =
             |child: &&Element| child.is("stanza-id", ns::STANZA_ID) && child.attr("by") == Some(own.as_str());
         let id = element.children().find(is_own).and_then(|child| child.attr("id")).map(str::to_owned);

@@ -1,0 +1,167 @@
+//! `make nemesis-federation SEED=… SECONDS=…`: the nodes of two clusters are killed, paused and stopped, one at a time,
+//! while their users write to each other and share rooms. Clients and checkers are those of `make nemesis`.
+
+#![allow(clippy::print_stdout, reason = "the figures of the run are its result")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use althing_tests::cluster::DOWN;
+use althing_tests::deadline::{number, within_time};
+use althing_tests::federation::{Network, SOUTH, Server};
+use althing_tests::nemesis::checker::{Breach, Rules, check};
+use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
+use althing_tests::nemesis::dice::Dice;
+use althing_tests::nemesis::person::Person;
+use althing_tests::nemesis::room_checker::{self, Violation};
+use althing_tests::nemesis::room_log::check_at_rest;
+use althing_tests::rooms;
+use althing_tests::setup::DOMAIN;
+use anyhow::{Result, ensure};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+const NODES: usize = 3;
+/// Those with even numbers are users of the server that has the rooms.
+const CLIENTS: usize = 6;
+const OCCUPANTS: usize = 4;
+const ROOMS: usize = 3;
+const ROOM_INTERVAL: Duration = Duration::from_millis(400);
+/// Maximum time until all clients are served again, on a busy machine.
+const HEAL: Duration = Duration::from_secs(90);
+const LEAST_FAULTS: usize = 4;
+const LEAST_ACKNOWLEDGED: usize = 1_000;
+/// See [`Rules::settle_ms`].
+const SETTLE_MS: u64 = 4_000;
+/// Maximum number of violations that are printed.
+const SHOWN: usize = 20;
+
+async fn until(what: &str, condition: impl Fn() -> bool) -> Result<()> {
+    let reached = async {
+        while !condition() {
+            sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
+    };
+    within_time(HEAL, what, reached).await
+}
+
+/// Causes one fault, and ends it. Some faults end before the other nodes declare the node down.
+async fn strike(server: &mut Server, dice: &mut Dice, crowd: &Crowd) -> Result<()> {
+    let (index, kind) = (dice.index(NODES), ["kill", "pause", "stop"][dice.index(3)]);
+    let time = DOWN / 2 + Duration::from_millis(dice.below(8_000));
+    println!("{:>4} s  {kind} node-{index} of {} for {time:?}", crowd.now() / 1_000, server.domain());
+    let node = server.node_mut(index);
+    match kind {
+        "kill" => node.kill()?,
+        "pause" => node.pause()?,
+        _ => ensure!(node.terminate().await?, "the node did not report success"),
+    }
+    sleep(time).await;
+    if kind == "pause" {
+        node.resume()?;
+    }
+    server.start_all().await?;
+    let healed = crowd.now();
+    until("all clients are served", || crowd.unheard_since(healed).is_empty()).await
+}
+
+/// Whether a violation breaks a promise that holds between servers. Unlike chat messages, the stanzas between a room and
+/// an occupant on another server are not stored on their way: a node that fails can lose or repeat them.
+fn is_promised(breach: &room_checker::Breach) -> bool {
+    let is_remote = |client: usize| client % 2 == 1;
+    match breach.violation {
+        Violation::Doubled(_) | Violation::NotArchived(_) | Violation::OutOfOrder(_) => true,
+        Violation::OtherOrder(_) => true,
+        Violation::Removed(occupant) if is_remote(occupant) => false,
+        _ => !breach.client.is_some_and(is_remote),
+    }
+}
+
+async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()> {
+    let mut accounts = Vec::new();
+    for client in 0..CLIENTS {
+        accounts.push(servers[client % 2].register(&format!("person{client}")).await?);
+    }
+    let mut owner = servers[0].online(0, "owner").await?;
+    for room in 0..ROOMS {
+        rooms::create(&mut owner, room).await?;
+    }
+    owner.close().await?;
+    let mut rooms = vec![(0..ROOMS).collect(); OCCUPANTS];
+    rooms.resize(CLIENTS, Vec::new());
+    let behaviour = Behaviour { rooms, room_interval: ROOM_INTERVAL, is_steady: false };
+    let endpoints =
+        servers.iter().flat_map(|server| (0..NODES).map(|index| server.endpoint(index))).collect();
+    let crowd = Arc::new(Crowd::new(endpoints, accounts, seed, behaviour));
+    let (stage, stages) = watch::channel(Stage::Talk);
+    let person = |own| tokio::spawn(Person::new(own, Arc::clone(&crowd), stages.clone()).live());
+    let people: Vec<_> = (0..CLIENTS).map(person).collect();
+    until("all clients are served", || crowd.unheard_since(0).is_empty()).await?;
+
+    let (mut dice, mut faults, began) = (Dice::new(seed, u64::MAX), Vec::new(), Instant::now());
+    while began.elapsed() < time || faults.len() < LEAST_FAULTS {
+        sleep(Duration::from_millis(1_000 + dice.below(2_000))).await;
+        let struck = crowd.now();
+        strike(&mut servers[faults.len() % 2], &mut dice, &crowd).await?;
+        faults.push((struck, crowd.now()));
+        println!("{:>4} s  {}", crowd.now() / 1_000, crowd.progress());
+    }
+
+    stage.send_replace(Stage::Settle);
+    until("all messages are acknowledged", || crowd.behind(Stage::Settle).is_empty()).await?;
+    // The archives of the rooms are complete only when the queues between the servers are empty. What is still missing
+    // after the second wait is lost, and the checker reports it.
+    let _ = until("all messages have arrived", || crowd.progress().owed == 0).await;
+    let in_rooms = check_at_rest(&crowd, &mut servers[0].connect(0, "owner", "reader").await?).await?;
+    stage.send_replace(Stage::Collect);
+    until("all clients are back", || crowd.behind(Stage::Collect).is_empty()).await?;
+    let _ = until("all messages have arrived", || crowd.progress().owed == 0).await;
+    stage.send_replace(Stage::Leave);
+    let mut logs = Vec::new();
+    for person in people {
+        logs.push(within_time(HEAL, "leaving", async { Ok(person.await?) }).await?);
+    }
+
+    let (figures, breaches) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
+    let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
+    for kind in breaches.iter().map(Breach::word) {
+        *kinds.entry(kind).or_default() += 1;
+    }
+    let (broken, permitted): (Vec<_>, Vec<_>) =
+        in_rooms.breaches.iter().partition(|breach| is_promised(breach));
+    breaches.iter().take(SHOWN).for_each(|breach| println!("BREACH {breach:?}"));
+    broken.iter().take(SHOWN).for_each(|breach| println!("BREACH {breach:?}"));
+    permitted.iter().take(SHOWN).for_each(|breach| println!("permitted {breach:?}"));
+    println!(
+        "seed {seed} faults {} {figures}; in rooms: {in_rooms}, {} permitted",
+        faults.len(),
+        permitted.len()
+    );
+    ensure!(breaches.is_empty() && broken.is_empty(), "breaches: {kinds:?}, and {} in rooms", broken.len());
+    ensure!(figures.acknowledged >= LEAST_ACKNOWLEDGED && in_rooms.acknowledged > 0, "too little happened");
+    ensure!(figures.refused == 0, "messages were refused, although both servers had a majority");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_two_clusters_keep_their_promises_while_nodes_fail() {
+    let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;
+    let time = Duration::from_secs(number("ALTHING_NEMESIS_SECONDS", 60) as u64);
+    let network = Network::new(&[(DOMAIN, NODES), (SOUTH, NODES)]).unwrap();
+    let overlay =
+        format!("{}{}", rooms::UNLIMITED, std::env::var("ALTHING_NEMESIS_OVERLAY").unwrap_or_default());
+    let mut servers =
+        [network.start(DOMAIN, &overlay).await.unwrap(), network.start(SOUTH, &overlay).await.unwrap()];
+    let outcome = Box::pin(run(&mut servers, seed, time)).await;
+    if let Some(folder) = std::env::var_os("ALTHING_NEMESIS_LOGS") {
+        for server in &servers {
+            for node in server.nodes() {
+                let name = format!("{}-{}", server.domain(), node.setup().name);
+                std::fs::write(std::path::Path::new(&folder).join(name), node.log()).unwrap();
+            }
+        }
+    }
+    outcome.unwrap();
+}

@@ -2,7 +2,7 @@
 # Recipes that a fresh machine needs: a Rust toolchain, and python3 with venv for `make test`.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster test-federation verify scripts fix wire rows fuzz nemesis nemesis-proof journey bench tidy clients ops image image-test kubernetes-test references third-party
+.PHONY: help run test test-cluster test-federation verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation tidy clients ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -56,6 +56,7 @@ scripts: $(VENV)/.lint ## check the scripts: ruff, mypy, shellcheck
 	$(VENV)/bin/ruff check tests
 	$(VENV)/bin/ruff format --check tests
 	MYPYPATH=tests/python $(VENV)/bin/mypy $(TOOLS)
+	MYPYPATH=tests/python $(VENV)/bin/mypy tests/interop
 	$(VENV)/bin/mypy tests/kubernetes
 	shellcheck $(SHELL_SCRIPTS)
 
@@ -106,6 +107,9 @@ fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
 nemesis: $(ALTHING) ## clients on five nodes under faults and changes of members that SEED chooses, for SECONDS (default 60); then all they saw is checked
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test nemesis
 
+nemesis-federation: $(ALTHING) ## the same for users of two clusters that federate, while nodes are killed, paused and stopped
+	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test federation -- nemesis:: --nocapture
+
 # Optimized, because seven debug builds are too many for a small machine.
 journey: ## the same clients while one server grows to seven nodes and shrinks to one again
 	$(CARGO) build --release -p althing-server --bin althing
@@ -135,7 +139,11 @@ bench: ## run the benchmarks
 	$(CARGO) build --release -p althing-server
 	$(CARGO) bench -p althing-tests --bench scaling
 
-clients: $(ALTHING) ## drive profanity, xmpp.js, Strophe.js, Converse (in Chromium) and biboumi against a fresh node, and Converse against three; installs them when missing
+bench-federation: $(VENV)/.installed ## compare the processor time of a message between two Althings and two Prosodys (root)
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/interop/bench.py
+
+clients: $(ALTHING) $(VENV)/.installed ## drive profanity, xmpp.js, Strophe.js, Converse (in Chromium) and biboumi against a fresh node, and Converse against three; federate with Prosody and ejabberd; installs them when missing
 	tests/clients/run
 
 ops: $(VENV)/.ops ## check deploy/ and k8s/: manifests, alerts, dashboard, compose file; installs what is missing

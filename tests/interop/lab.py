@@ -1,0 +1,356 @@
+"""Althing, Prosody, ejabberd and a DNS server in namespaces of their own, whose network has only loopback.
+
+mode        certificates                     the servers accept
+certs       serverAuth and clientAuth        SASL EXTERNAL
+serverauth  serverAuth only                  SASL EXTERNAL; ejabberd refuses such a certificate of a caller
+mixed       serverAuth only                  SASL EXTERNAL or dialback, as much of the public network does
+dialback    from a CA that no server trusts  dialback
+"""
+
+import contextlib
+import dataclasses
+import http.client
+import os
+import pathlib
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import textwrap
+import time
+from collections.abc import Iterator
+
+from node import SECRET, binary
+
+START_S = 120
+POLL_S = 0.05
+RESOLVER = "127.0.0.53"
+# The prefixes of the names of a server: its domain and its services.
+PREFIXES = ("", "conference.", "pubsub.", "upload.", "push.")
+# The addresses of the nodes of each domain.
+HOSTS = {
+    "althing.test": ["127.0.0.1", "127.0.0.2", "127.0.0.3"],
+    "prosody.test": ["127.0.0.10"],
+    "ejabberd.test": ["127.0.0.20"],
+    "north.test": ["127.0.0.30"],
+    "south.test": ["127.0.0.40"],
+}
+# A file of each Debian package.
+PACKAGES = {
+    "prosody": "usr/bin/prosody",
+    "lua-unbound": "usr/lib/*/lua/*/lunbound.so",
+    "ejabberd": "usr/sbin/ejabberdctl",
+    "dnsmasq-base": "usr/sbin/dnsmasq",
+    "iproute2": "bin/ip",
+    "openssl": "usr/bin/openssl",
+}
+INSIDE = "ALTHING_INTEROP_INSIDE"
+
+
+def install() -> None:
+    """Installs the missing packages. Their services are neither started nor enabled."""
+    missing = [package for package, file in PACKAGES.items() if not any(pathlib.Path("/").glob(file))]
+    if not missing:
+        return
+    print("installing", *missing, flush=True)
+    with contextlib.ExitStack() as cleanup:
+        policy = pathlib.Path("/usr/sbin/policy-rc.d")
+        if not policy.exists():
+            policy.write_text("#!/bin/sh\nexit 101\n")
+            cleanup.callback(policy.unlink)
+            policy.chmod(0o755)
+        environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+        for words in (["update"], ["install", "-y", "--no-install-recommends", *missing]):
+            subprocess.run(["apt-get", "-qq", *words], check=True, stdout=subprocess.DEVNULL, env=environment)
+    for service in {"prosody", "ejabberd"}.intersection(missing):
+        subprocess.run(["update-rc.d", service, "disable"], check=True)
+
+
+def enter_namespaces() -> None:
+    """Runs this program again with its own network, mounts and processes. When it ends, all servers end too."""
+    if INSIDE in os.environ:
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        with tempfile.NamedTemporaryFile("w") as file:
+            print("nameserver", RESOLVER, file=file, flush=True)
+            os.chmod(file.name, 0o644)
+            subprocess.run(["mount", "--bind", file.name, "/etc/resolv.conf"], check=True)
+        return
+    unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
+    if os.geteuid() != 0 or subprocess.run([*unshare, "true"]).returncode != 0:
+        print("SKIPPED: other servers run in a network namespace, which needs root")
+        sys.exit(0)
+    install()
+    os.execvpe("unshare", [*unshare, sys.executable, *sys.argv], {**os.environ, INSIDE: "1"})
+
+
+@dataclasses.dataclass
+class Place:
+    """Where a client connects."""
+
+    address: str
+    authority: str
+    c2s: int = 5222
+
+
+@dataclasses.dataclass
+class Server:
+    """A running server with open registration."""
+
+    domain: str
+    places: list[Place]
+    processes: list[subprocess.Popen[bytes]]
+
+    def cpu_s(self) -> float:
+        """The processor time that its processes have used, in user and system mode (proc(5))."""
+        stats = [pathlib.Path(f"/proc/{process.pid}/stat").read_text() for process in self.processes]
+        ticks = sum(int(field) for stat in stats for field in stat.rpartition(")")[2].split()[11:13])
+        return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def is_listening(address: str, port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((address, port)) == 0
+
+
+def get(address: str, path: str) -> str | None:
+    """The answer of the HTTP port of an Althing node, if it is a success."""
+    with contextlib.closing(http.client.HTTPConnection(address, 5280, timeout=10)) as connection:
+        try:
+            connection.request("GET", path)
+            answer = connection.getresponse()
+            return answer.read().decode() if answer.status == 200 else None
+        except OSError:
+            return None
+
+
+class Lab:
+    """The servers of one mode. Their methods start them; `until_ready` waits for all."""
+
+    def __init__(self, directory: pathlib.Path, mode: str) -> None:
+        self.directory, self.mode = directory, mode
+        self.has_dialback = mode in ("mixed", "dialback")
+        self.certificates = directory / "certs"
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.althing_addresses: list[str] = []
+        self.peer_addresses: list[str] = []
+        self.level = os.environ.get("ALTHING_INTEROP_LEVEL", "info")
+        # Servers trust `ca.crt`. Clients trust the issuer, which is another authority in the mode dialback.
+        self.trusted = self.certificates / "ca.crt"
+        self.issuer = self.certificates / ("issuer.crt" if mode == "dialback" else "ca.crt")
+
+    @classmethod
+    @contextlib.contextmanager
+    def open(cls, mode: str) -> Iterator["Lab"]:
+        """A lab with certificates and DNS. At the end its servers are killed."""
+        with tempfile.TemporaryDirectory(prefix="althing-interop-") as directory:
+            # The peers run as the users of their packages.
+            os.chmod(directory, 0o755)
+            lab = cls(pathlib.Path(directory), mode)
+            try:
+                lab._issue_certificates()
+                lab._start_dns()
+                yield lab
+            finally:
+                for name, process in lab.processes.items():
+                    process.kill()
+                    process.wait()
+                    if folder := os.environ.get("ALTHING_INTEROP_LOGS"):
+                        shutil.copy(lab.directory / name / "log", f"{folder}/{mode}-{name}.log")
+
+    def _new_key(self, name: str, extensions: list[str], *options: str) -> None:
+        key, certificate = self.certificates / f"{name}.key", self.certificates / f"{name}.crt"
+        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -config /dev/null".split()
+        command += ["-subj", f"/CN={name}", "-keyout", str(key), "-out", str(certificate), *options]
+        command += [word for extension in extensions for word in ("-addext", extension)]
+        subprocess.run(command, check=True, capture_output=True)
+        key.chmod(0o644)
+
+    def _issue_certificates(self) -> None:
+        self.certificates.mkdir()
+        for name in ("ca", "issuer"):
+            self._new_key(name, ["basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"])
+        usage = "serverAuth,clientAuth" if self.mode in ("certs", "dialback") else "serverAuth"
+        for domain in HOSTS:
+            extensions = ["basicConstraints=critical,CA:FALSE", "keyUsage=critical,digitalSignature"]
+            names = ",".join(f"DNS:{prefix}{domain}" for prefix in PREFIXES)
+            extensions += [f"extendedKeyUsage={usage}", f"subjectAltName={names}"]
+            self._new_key(domain, extensions, "-CA", str(self.issuer), "-CAkey", str(self.issuer.with_suffix(".key")))
+
+    def _start_dns(self) -> None:
+        """Most names have only SRV records. ejabberd has no direct TLS, and its services have only addresses."""
+        lines = ["no-resolv", "no-hosts", "local=/#/", f"listen-address={RESOLVER}", "bind-interfaces", "pid-file="]
+        for domain, addresses in HOSTS.items():
+            for number, address in enumerate(addresses):
+                target = f"node{number}.{domain}"
+                lines.append(f"host-record={target},{address}")
+                for name in (prefix + domain for prefix in PREFIXES):
+                    if name.endswith(".ejabberd.test"):
+                        lines.append(f"host-record={name},{address}")
+                        continue
+                    lines.append(f"srv-host=_xmpp-server._tcp.{name},{target},5269,10,1")
+                    if domain != "ejabberd.test":
+                        lines.append(f"srv-host=_xmpps-server._tcp.{name},{target},5270,5,1")
+        config = self._write("dns.conf", "\n".join(lines))
+        self._spawn("dns", ["dnsmasq", "--keep-in-foreground", "--log-facility=-", f"--conf-file={config}"])
+
+    def _write(self, name: str, config: str) -> pathlib.Path:
+        (self.directory / name).write_text(textwrap.dedent(config) + "\n")
+        return self.directory / name
+
+    def _spawn(
+        self, name: str, command: list[str], user: str | None = None, **variables: str
+    ) -> subprocess.Popen[bytes]:
+        """Starts a process in a new directory."""
+        home = self.directory / name
+        home.mkdir()
+        if user:
+            shutil.chown(home, user, user)
+        with open(home / "log", "wb") as log:
+            self.processes[name] = subprocess.Popen(
+                command,
+                cwd=home,
+                env={**os.environ, "HOME": str(home), **variables},
+                user=user,
+                group=user,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+        return self.processes[name]
+
+    def _server(self, domain: str, processes: list[subprocess.Popen[bytes]]) -> Server:
+        return Server(domain, [Place(address, str(self.issuer)) for address in HOSTS[domain]], processes)
+
+    def althing(self, domain: str, archive: bool = True) -> Server:
+        """Starts a node on each address of the domain."""
+        program, addresses = os.path.abspath(binary()), HOSTS[domain]
+        names, peers = [f"node-{number}" for number in range(len(addresses))], self.directory / f"peers-{domain}"
+        command = [program, "cert", "cluster", "--dir", str(peers), "--name", *names]
+        subprocess.run(command, check=True, capture_output=True)
+        initial = [f"{name}={address}:5275" for name, address in zip(names, addresses)]
+        processes = []
+        for name, address in zip(names, addresses):
+            config = f"""
+                xmpp.domains = ["{domain}"]
+                node = {{ name = "{name}", data_dir = "{self.directory}/{domain}-{name}/data" }}
+                tls = {{ certificate = "{self.certificates / domain}.crt", key = "{self.certificates / domain}.key" }}
+                registration = {{ enabled = true, unlimited_on_loopback = true }}
+                archive.enabled = {str(archive).lower()}
+                log.filter = "info,althing_server={self.level}"
+                [listen]
+                c2s = ["{address}:5222"]
+                c2s_tls = ["{address}:5223"]
+                http = "{address}:5280"
+                web_tls = ["{address}:5281"]
+                [federation]
+                enabled = true
+                listen = ["{address}:5269"]
+                listen_tls = ["{address}:5270"]
+                ca = "{self.trusted}"
+                private_targets = ["127.0.0.0/8"]
+                dialback = {str(self.has_dialback).lower()}
+                """
+            cluster = f"""
+                [cluster]
+                enabled = true
+                listen = "{address}:5275"
+                initial = {initial}
+                ca = "{peers}/ca.pem"
+                certificate = "{peers / name}.pem"
+                key = "{peers / name}.key"
+                """
+            config += cluster if len(names) > 1 else ""
+            command = [program, "run", "--config", str(self._write(f"{domain}-{name}.toml", config))]
+            processes.append(self._spawn(f"{domain}-{name}", command))
+        self.althing_addresses += addresses
+        return self._server(domain, processes)
+
+    def prosody(self, domain: str = "prosody.test", archive: bool = True) -> Server:
+        """Starts Prosody. Only the user `admin` can create nodes at its publish-subscribe service."""
+        (address,) = HOSTS[domain]
+        modules = "roster saslauth tls disco ping register carbons blocklist pep vcard_legacy smacks s2s_bidi".split()
+        optional = {"mam": archive, "dialback": self.has_dialback, "stanza_debug": self.level == "debug"}
+        modules += [module for module, is_wanted in optional.items() if is_wanted]
+        config = f"""
+            data_path = "{self.directory / domain}"
+            certificates = "{self.certificates}"
+            log = {{ {self.level} = "*stdout" }}
+            admins = {{ "admin@{domain}" }}
+            interfaces = {{ "{address}" }}
+            component_interfaces = {{ "{address}" }}
+            s2s_direct_tls_ports = {{ 5270 }}
+            modules_enabled = {{ {", ".join(map(repr, modules))} }}
+            authentication = "internal_hashed"
+            allow_registration = true
+            s2s_secure_auth = {str(not self.has_dialback).lower()}
+            ssl = {{ cafile = "{self.trusted}" }}
+            -- Without this, libunbound answers for .test itself.
+            unbound = {{ options = {{ ["local-zone:"] = "test. transparent" }} }}
+            VirtualHost "{domain}"
+            Component "conference.{domain}" "muc"
+            modules_enabled = {{ "muc_mam" }}
+            Component "pubsub.{domain}" "pubsub"
+            Component "push.{domain}"
+            component_secret = "{SECRET}"
+            """
+        command = ["prosody", "-F", "--config", str(self._write(f"{domain}.lua", config))]
+        self.peer_addresses.append(address)
+        return self._server(domain, [self._spawn(domain, command, "prosody")])
+
+    def ejabberd(self) -> Server:
+        """Starts ejabberd."""
+        domain = "ejabberd.test"
+        (address,) = HOSTS[domain]
+        modules = "blocking caps carboncopy disco offline ping privacy register roster stream_mgmt vcard".split()
+        modules += ["s2s_dialback"] if self.has_dialback else []
+        config = f"""
+            hosts: [{domain}]
+            loglevel: {self.level}
+            acme: {{auto: false}}
+            certfiles: [{self.certificates / domain}.crt, {self.certificates / domain}.key]
+            ca_file: {self.trusted}
+            registration_timeout: infinity
+            s2s_use_starttls: required
+            # By default, a domain that has failed is not tried again for up to 5 minutes.
+            s2s_max_retry_delay: 1
+            listen:
+              - {{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128, starttls_required: true}}
+              - {{ip: {address}, port: 5269, module: ejabberd_s2s_in, backlog: 128, max_stanza_size: 524288}}
+              - {{ip: {address}, port: 5347, module: ejabberd_service, hosts: {{push.{domain}: {{password: {SECRET}}}}}}}
+            modules:
+              mod_mam: {{default: always}}
+              mod_muc: {{default_room_options: {{mam: true}}}}
+              mod_pubsub: {{plugins: [flat, pep]}}
+            """
+        config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
+        home = self.directory / domain
+        # One scheduler that does not spin leaves the processors to the other servers.
+        command = "erl -noinput +S 1 +sbwt none +sbwtdcpu none +sbwtdio none -s ejabberd -mnesia dir".split()
+        process = self._spawn(
+            domain,
+            [*command, '"spool"'],
+            "ejabberd",
+            ERL_LIBS=str(next(pathlib.Path("/usr/lib").glob("*/ejabberd-*")).parent),
+            EJABBERD_CONFIG_PATH=str(self._write(f"{domain}.yml", config)),
+            EJABBERD_LOG_PATH=str(home / "ejabberd.log"),
+        )
+        self.peer_addresses.append(address)
+        return self._server(domain, [process])
+
+    def until_ready(self) -> None:
+        """Waits until all servers serve."""
+        deadline = time.monotonic() + START_S
+        while not (
+            all(get(address, "/readyz") is not None for address in self.althing_addresses)
+            and all(is_listening(address, port) for address in self.peer_addresses for port in (5222, 5269, 5347))
+        ):
+            ended = [name for name, process in self.processes.items() if process.poll() is not None]
+            if ended or time.monotonic() > deadline:
+                raise RuntimeError(f"the servers do not serve; ended: {ended}\n{self.log_ends()}")
+            time.sleep(POLL_S)
+
+    def log_ends(self) -> str:
+        """The ends of all logs."""
+        ends = {name: (self.directory / name / "log").read_text(errors="replace")[-1500:] for name in self.processes}
+        return "\n".join(f"the end of the log of {name}:\n{end}" for name, end in ends.items())

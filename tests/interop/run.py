@@ -1,0 +1,77 @@
+"""Three Althing nodes federate with Prosody and ejabberd. Needs root.
+
+    run.py [MODE [WORD]]
+
+Without arguments, all checks run in the mode `mixed`, and a short exchange in the other modes of lab.py. With a mode,
+all checks run in it, or those with the word in their title.
+"""
+
+import asyncio
+import logging
+import sys
+import time
+import traceback
+from collections.abc import Awaitable, Callable
+
+from checks import BOTH_WAYS, ONE_WAY, exchange
+from lab import Lab, Server, enter_namespaces
+from user import Scene
+
+MODES = ("certs", "serverauth", "dialback", "mixed")
+CHECK_S = 120
+# More would only make each of them slower.
+CHECKS_AT_ONCE = 4
+
+Check = Callable[[Scene, Server, Server], Awaitable[None]]
+
+
+async def play(title: str, check: Check, here: Server, there: Server, turns: asyncio.Semaphore) -> bool:
+    """Runs a check and prints its result."""
+    async with turns:
+        scene, began = Scene(), time.monotonic()
+        try:
+            await asyncio.wait_for(check(scene, here, there), CHECK_S)
+        except Exception:
+            print(f"FAILED: {title}\n{traceback.format_exc()}", flush=True)
+            return False
+        finally:
+            scene.close()
+        print(f"ok: {title} ({time.monotonic() - began:.1f} s)", flush=True)
+        return True
+
+
+async def play_all(mode: str, ours: Server, peers: list[Server], is_whole: bool, word: str) -> list[bool]:
+    """Runs the checks of a mode."""
+    turns, plays = asyncio.Semaphore(CHECKS_AT_ONCE), []
+    for check in BOTH_WAYS + ONE_WAY if is_whole else [exchange]:
+        for peer in peers:
+            for here, there in [(ours, peer), (peer, ours)] if check in BOTH_WAYS else [(ours, peer)]:
+                title = f"{mode}: {check.__name__} from {here.domain} to {there.domain}"
+                if word in title:
+                    plays.append(play(title, check, here, there, turns))
+    return list(await asyncio.gather(*plays))
+
+
+def main() -> int:
+    chosen, word = [*sys.argv[1:], "", ""][:2]
+    if chosen not in ("", *MODES):
+        sys.exit(__doc__)
+    enter_namespaces()
+    # The tasks of aborted clients would each be reported at the end.
+    logging.getLogger("asyncio").setLevel(logging.CRITICAL)
+    results: list[bool] = []
+    for mode in [chosen] if chosen else MODES:
+        with Lab.open(mode) as lab:
+            peers = [lab.prosody()] if mode == "serverauth" else [lab.prosody(), lab.ejabberd()]
+            ours = lab.althing("althing.test")
+            lab.until_ready()
+            passed = asyncio.run(play_all(mode, ours, peers, bool(chosen) or mode == "mixed", word))
+            if not all(passed):
+                print(lab.log_ends())
+            results += passed
+    print(f"other servers: {results.count(True)} checks held, {results.count(False)} did not")
+    return 0 if results and all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -20,7 +20,6 @@ pub enum Due {
     With(&'static str),
 }
 
-const SERVERS_AND_ROOMS: &str = "other servers and rooms";
 const CLUSTER: &str = "the review of cluster rows";
 
 const fn now(id: &'static str, title: &'static str) -> Row {
@@ -37,7 +36,6 @@ pub const ROWS: &[Row] = &[
     now("P1", "the stops of one presence, in order"),
     now("P2", "before a resource is bound nothing is routed"),
     now("P3", "others see the sender's own address"),
-    // Remote domains are only required together with connections to other servers.
     now("P4", "user, component and remote domain are three ways"),
     now("P5", "state before broadcast; the last presence is kept"),
     now("P6", "blocked contacts hear nothing, before any fan-out"),
@@ -66,7 +64,7 @@ pub const ROWS: &[Row] = &[
     now("T15", "configuration changes without a new connection"),
     now("T16", "each part tells service discovery what it is"),
     now("T17", "figures at run time, from any part"),
-    with("T18", "streams of our own, made anew when they break", SERVERS_AND_ROOMS),
+    now("T18", "streams of our own, made anew when they break"),
     now("C1", "no fixed number of nodes"),
     now("C2", "entries name the node's start"),
     now("C3", "local and clustered, switched at run time"),
@@ -102,7 +100,7 @@ pub const ROWS: &[Row] = &[
     now("S10", "a packet does not change while it is processed"),
     now("S11", "a stage yields any number of results"),
     now("S12", "two passes, for sender and receiver, archives too"),
-    with("S13", "what a component sends passes the receiver's rules", SERVERS_AND_ROOMS),
+    now("S13", "what a component sends passes the receiver's rules"),
     now("S14", "who is away gets it later"),
     now("S15", "a command has one answer"),
     now("R1", "kept before it is sent"),

@@ -456,6 +456,14 @@ cluster_tasks! {
         id: u64,
     } -> (), since 4, Aside;
 
+    /// Waits until the node has handled the stanzas that have arrived on its streams from another server.
+    106 FlushServerStreams {
+        /// The domain of this server.
+        local: BareJid,
+        /// The domain of the other server.
+        remote: BareJid,
+    } -> (), since 4, Aside;
+
     /// Notifies the sessions and rooms of the node that another server is lost, or has returned.
     110 ReportReachability {
         /// The domain of this server.

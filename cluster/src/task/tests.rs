@@ -89,6 +89,11 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("005f07", EndBackup { id: 7 }.into()),
         ("0064043c612f3e", AskRoom { requests: xml() }.into()),
         (
+            "006a01610162",
+            FlushServerStreams { local: BareJid::new("a").unwrap(), remote: BareJid::new("b").unwrap() }
+                .into(),
+        ),
+        (
             "006e036a4064036a406401",
             ReportReachability { local: jid().into_bare(), remote: jid().into_bare(), is_reachable: true }
                 .into(),
@@ -171,6 +176,7 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("005e010178", TaskReply::ReadBackup(Err("x".to_owned()))),
         ("005f", TaskReply::EndBackup(())),
         ("00640101070178", TaskReply::AskRoom(Some(vec![(7, "x".to_owned())]))),
+        ("006a", TaskReply::FlushServerStreams(())),
         ("006e", TaskReply::ReportReachability(())),
         ("006f", TaskReply::CheckAnnouncement(())),
         ("0065", TaskReply::PublishRoomEvents(())),

@@ -33,6 +33,16 @@ section! {
         /// PEM file with certificate authorities that are trusted for other servers, besides those of the system and of the
         /// environment variable `SSL_CERT_FILE`.
         ca: Option<PathBuf> = None, like "\"/etc/althing/tls/partners.pem\"";
+        /// Maximum number of connections from other servers to a node. Further ones are closed immediately.
+        connections: usize = 10_000, in 1..=10000000;
+        /// Maximum number of such connections from one IP address. Loopback addresses have no limit.
+        connections_per_ip: usize = 100, in 1..=10000000;
+        /// Bytes per second that a node reads from one domain. A faster server is slowed down, and loses nothing. 0: no limit.
+        bytes_per_second: u32 = 2_097_152, in 0..=1073741824;
+        /// First contacts per minute that a node accepts from one domain: subscription requests, joins of rooms, and the first
+        /// message or invitation to a user who does not have the sender in the roster. Five times as many may come at once. Further
+        /// ones are refused with `resource-constraint`. 0: no limit.
+        strangers_per_minute: u32 = 120, in 0..=1000000;
         /// Seconds in which a connection to another server has to be authenticated, from the first DNS query on.
         connect_timeout_s: u64 = 30, in 1..=600;
         /// Seconds after which a request to a server that cannot be reached gets an error.

@@ -212,6 +212,23 @@ impl ReceivedStanzas {
         self.wait_until(|counter| counter.unhandled_stanzas() == 0).await;
     }
 
+    /// Whether all received stanzas are handled.
+    #[must_use]
+    pub fn is_all_handled(&self) -> bool {
+        self.counter.lock().unhandled_stanzas() == 0
+    }
+
+    /// Waits until more than `known` stanzas are handled, and returns their number.
+    pub async fn handled_after(&self, known: Count) -> Count {
+        self.wait_until(|counter| counter.handled() != known).await;
+        self.handled()
+    }
+
+    /// Waits until the stanzas before the unhandled stanza `number` are handled.
+    pub async fn handled_before(&self, number: Count) {
+        self.wait_until(|counter| counter.handled().next() == number).await;
+    }
+
     /// Waits until all received stanzas are handled and recorded in the store. The caller sets the deadline.
     pub async fn all_recorded(self: &Arc<Self>) {
         self.all_handled().await;

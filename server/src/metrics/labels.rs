@@ -53,6 +53,29 @@ labels! {
         Component = "component",
         /// `components.listen_tls`: external components over direct TLS.
         ComponentTls = "component_tls",
+        /// `federation.listen`: other servers, with STARTTLS.
+        Server = "s2s",
+        /// `federation.listen_tls`: other servers over direct TLS.
+        ServerTls = "s2s_tls",
+    }
+    /// An event on a stream from another server.
+    pub IncomingEvent {
+        /// The server has proven a domain by its certificate.
+        Certificate = "certificate",
+        /// The server has proven a domain by dialback.
+        Dialback = "dialback",
+        /// An attempt to prove a domain has failed.
+        NotAuthenticated = "not_authenticated",
+        /// The TLS handshake has failed.
+        TlsFailed = "tls_failed",
+        /// A valid stanza has arrived.
+        Stanza = "stanza",
+        /// A stanza has violated RFC 6120 §8, and was refused or dropped.
+        Malformed = "malformed",
+        /// A stanza was refused because of the limits for strangers.
+        StrangerRefused = "stranger_refused",
+        /// The stream is not read for a while, because of `federation.bytes_per_second`.
+        Paused = "paused",
     }
     /// Why a connection was closed right after it was accepted.
     pub Rejection {

@@ -5,6 +5,7 @@
 
 mod cluster;
 mod files;
+mod incoming;
 mod labels;
 mod module;
 mod rooms;
@@ -29,9 +30,11 @@ use althing_proto::time::Timestamp;
 
 pub use cluster::{ClusterCollector, ClusterMetrics};
 pub use files::FileMetrics;
+pub use incoming::IncomingMetrics;
 pub use labels::{
-    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, Listener, Login,
-    OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult, WebAnswer,
+    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent, Listener,
+    Login, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult,
+    WebAnswer,
 };
 use labels::{Counters, Counters2, Gauges, Label, Name};
 use module::Modules;
@@ -86,6 +89,8 @@ pub struct NodeMetrics {
     pub rooms: RoomMetrics,
     /// Metrics of streams to and from other servers.
     pub servers: ServerMetrics,
+    /// Events on streams from other servers.
+    pub incoming: IncomingMetrics,
     /// Metrics of stored messages.
     pub stored_messages: StoredMessageMetrics,
     components: IntGauge,
@@ -165,6 +170,7 @@ impl NodeMetrics {
             files: FileMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
             servers: ServerMetrics::new(&make)?,
+            incoming: IncomingMetrics::new(&make)?,
             stored_messages: StoredMessageMetrics::new(&make)?,
             components: make.gauge("althing_components")?,
             component_handshakes: make.by_label("althing_component_handshakes_total")?,

@@ -1,8 +1,9 @@
 //! A table of all metrics of a node. They are registered from it, and the reference page is generated from it.
 
 use super::labels::{
-    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, Listener, Login, Name,
-    OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult, WebAnswer,
+    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent, Listener,
+    Login, Name, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult,
+    WebAnswer,
 };
 
 /// The type of a metric.
@@ -111,6 +112,7 @@ pub const METRICS: &[Metric] = &[
         &[],
         "Stanzas and other XML from the store or from another node that were damaged. The log names the reader.",
     ),
+    counter("althing_s2s_incoming_total", &["event"], "Events on streams from other servers."),
     gauge(
         "althing_s2s_streams",
         &["direction"],
@@ -447,6 +449,7 @@ const VALUES: &[(&str, &str, Values)] = &[
     ("althing_connections_accepted_total", "listener", Listener::VALUES),
     ("althing_connections_rejected_total", "reason", Rejection::VALUES),
     ("althing_binds_refused_total", "reason", BindRefused::VALUES),
+    ("althing_s2s_incoming_total", "event", IncomingEvent::VALUES),
     ("althing_keeps_total", "result", StoreResult::VALUES),
     ("althing_web_requests_total", "answer", WebAnswer::VALUES),
     ("althing_file_requests_total", "answer", FileRequest::VALUES),

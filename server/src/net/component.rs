@@ -1,7 +1,7 @@
 //! The connection of an external component (XEP-0114), from accept to close. No other file reads or writes its socket.
 //!
-//! The reader routes one stanza after the other. If one has to wait for the store, the later ones wait too, which keeps the
-//! order. A component sends for many users, so slow receivers do not slow it down; it gets `resource-constraint` for them. The
+//! The reader passes the stanzas to an [`Intake`], which keeps the order of each sender to each receiver, as for other
+//! servers. A component sends for many users, so slow receivers do not slow it down; it gets `resource-constraint` for them. The
 //! writer is [`External`], a component like those inside the process. Its queue is limited, and the connection is closed if the
 //! component reads nothing for `limits.outbox_stall_s`.
 
@@ -33,11 +33,10 @@ use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::Effects;
 use crate::metrics::{Attachment, Direction, Dropped, Listener};
-use crate::routing;
 use crate::routing::components::attach::{attach, cut_off, detach};
 use crate::routing::components::registry::{Changed, Origin};
 use crate::routing::components::{Component, ComponentHandle, Ending, QueuedStanza, host};
-use crate::routing::drive;
+use crate::routing::servers::intake::Intake;
 
 /// Size of the read buffer in bytes.
 const READ_BYTES: usize = 64 * 1024;
@@ -90,10 +89,13 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
         handle.end(Ending::Gone(Bytes::new()));
     }
     let (reader, writer) = tokio::io::split(socket);
-    let reading = Reading { node: Arc::clone(&node), handle: Arc::clone(&handle), machine, reader, buffer };
+    let intake = Intake::of_component(&node);
+    let reading =
+        Reading { node: Arc::clone(&node), handle: Arc::clone(&handle), machine, intake, reader, buffer };
     if reading.machine.is_ended() {
         // The component closed the stream right after the handshake, and this was answered. Nothing may be written after that.
         reading.take_all(&mut early).await;
+        reading.finish_routing().await;
         reading.handle.end(Ending::Gone(Bytes::new()));
     }
     let reading = actix_rt::spawn(reading.run(early));
@@ -213,6 +215,7 @@ struct Reading<R> {
     node: Arc<NodeContext>,
     handle: Arc<ComponentHandle>,
     machine: ComponentMachine,
+    intake: Intake,
     reader: R,
     buffer: Vec<u8>,
 }
@@ -253,6 +256,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
             }
             if self.machine.is_ended() {
                 self.take_all(&mut elements).await;
+                self.finish_routing().await;
                 self.handle.end(Ending::Gone(words.freeze()));
                 break;
             }
@@ -260,10 +264,22 @@ impl<R: AsyncRead + Unpin> Reading<R> {
         linger(&mut self.reader).await;
     }
 
+    /// Waits until the stanzas are handled, so that the next connection of the component overtakes none.
+    async fn finish_routing(&self) {
+        // After the timeout, the stanzas continue without the connection.
+        let _ = timeout(CLOSE_TIMEOUT, self.intake.received().all_handled()).await;
+    }
+
     /// Processes the elements up to the first one that ends the stream. The rest is ignored (RFC 6120 §4.9.1.1).
     async fn take_all(&self, elements: &mut VecDeque<Element>) {
         for element in elements.drain(..) {
-            if let Err(error) = self.take(element, self.handle.lanes().bare()).await {
+            if !self.intake.has_room() {
+                tokio::select! {
+                    () = self.intake.room() => {}
+                    () = self.node.lease.lost() => return,
+                }
+            }
+            if let Err(error) = self.take(element, self.handle.lanes().bare()) {
                 self.node.metrics.stream_error(error.condition);
                 self.handle.end(Ending::Gone(last_words(Some(&error))));
                 return;
@@ -272,7 +288,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
     }
 
     /// Checks and routes one first-level element.
-    async fn take(&self, element: Element, domain: &BareJid) -> Result<(), StreamError> {
+    fn take(&self, element: Element, domain: &BareJid) -> Result<(), StreamError> {
         let is_ours = |jid: &Jid| jid.domain() == domain.domain();
         let stanza = match Stanza::parse(element) {
             Ok(stanza) => match stanza.from() {
@@ -308,7 +324,6 @@ impl<R: AsyncRead + Unpin> Reading<R> {
                 return Err(StreamError::new(StreamCondition::UnsupportedStanzaType, text));
             }
         };
-        let stanza = stanza.without_forgeries(|domain| self.node.serves(domain));
         self.node.metrics.component_stanza(stanza.kind(), Direction::In);
         self.handle.count_sent();
         debug!(
@@ -329,7 +344,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
             }
             return Ok(());
         }
-        drive(&self.node, routing::from_component(&self.node, stanza).into()).await;
+        self.intake.submit(stanza);
         Ok(())
     }
 

@@ -12,10 +12,11 @@ use tracing::warn;
 
 use althing_cluster::descriptors::Connection;
 
-use super::{component, connection, proxy_protocol};
+use super::{component, connection, proxy_protocol, servers};
 use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::metrics::{Listener, Rejection};
+use crate::routing::servers::incoming::IncomingStreams;
 use crate::runtime::connections::Admitted;
 use crate::runtime::throttle::BurstThrottle;
 use crate::runtime::workers::{CountGuard, Workers};
@@ -108,19 +109,24 @@ pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listene
 /// Whether a connection begins with a header of the PROXY protocol.
 fn has_proxy_header(config: &Config, peer: IpAddr, kind: Listener) -> bool {
     match kind {
-        Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls => {
-            config.listen.expects_proxy_header(peer)
-        }
+        Listener::C2s
+        | Listener::C2sTls
+        | Listener::Web
+        | Listener::WebTls
+        | Listener::Server
+        | Listener::ServerTls => config.listen.expects_proxy_header(peer),
         Listener::Component | Listener::ComponentTls => false,
     }
 }
 
-/// The maximum number of connections from `peer` to the ports for clients.
+/// The maximum number of connections from `peer` to the ports for clients, or to those for other servers.
 fn most_by_address(config: &Config, peer: IpAddr, kind: Listener) -> usize {
     // The address of an HTTP proxy says nothing about its clients. They are counted as soon as the proxy has sent their
     // addresses.
     if kind == Listener::Web && config.web.trusts(peer) {
         usize::MAX
+    } else if matches!(kind, Listener::Server | Listener::ServerTls) {
+        config.federation.connections_per_ip
     } else {
         config.limits.connections_per_ip
     }
@@ -129,17 +135,21 @@ fn most_by_address(config: &Config, peer: IpAddr, kind: Listener) -> usize {
 /// Checks a connection against the limits of its listener, and counts it.
 fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, Rejection> {
     let config = node.config();
-    if has_proxy_header(&config, peer, kind) {
-        return node.connections.admit_without_address(config.limits.connections);
-    }
-    match kind {
+    let (connections, most) = match kind {
         Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls => {
-            node.connections.admit(peer, config.limits.connections, most_by_address(&config, peer, kind))
+            (&node.connections, config.limits.connections)
+        }
+        Listener::Server | Listener::ServerTls => {
+            (&node.state::<IncomingStreams>().connections, config.federation.connections)
         }
         Listener::Component | Listener::ComponentTls => {
             let most = config.components.connections;
-            node.components().connections.admit(peer, most, most)
+            return node.components().connections.admit(peer, most, most);
         }
+    };
+    match has_proxy_header(&config, peer, kind) {
+        true => connections.admit_without_address(most),
+        false => connections.admit(peer, most, most_by_address(&config, peer, kind)),
     }
 }
 
@@ -210,6 +220,9 @@ fn hand_over(
                 }
                 Listener::Component | Listener::ComponentTls => {
                     Box::pin(component::serve(node, tcp, peer.ip(), kind)).await;
+                }
+                Listener::Server | Listener::ServerTls => {
+                    Box::pin(servers::incoming::serve(node, tcp, peer, kind)).await;
                 }
             }
             drop(carried);

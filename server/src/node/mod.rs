@@ -17,7 +17,7 @@ pub mod telemetry;
 mod ticks;
 
 use std::hash::RandomState;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
 
 use actix_rt::Arbiter;
@@ -209,6 +209,9 @@ impl Node {
             tasks.push(actix_rt::spawn(learning));
         }
         let mut listeners = Vec::new();
+        let for_servers = |addresses: &[SocketAddr]| {
+            if config.federation.enabled { addresses.to_vec() } else { Vec::new() }
+        };
         for (kind, key, addresses) in [
             (Listener::C2s, "listen.c2s", &listen.c2s),
             (Listener::C2sTls, "listen.c2s_tls", &listen.c2s_tls),
@@ -216,6 +219,8 @@ impl Node {
             (Listener::WebTls, "listen.web_tls", &listen.web_tls),
             (Listener::Component, "components.listen", &context.config().components.listen),
             (Listener::ComponentTls, "components.listen_tls", &context.config().components.listen_tls),
+            (Listener::Server, "federation.listen", &for_servers(&config.federation.listen)),
+            (Listener::ServerTls, "federation.listen_tls", &for_servers(&config.federation.listen_tls)),
         ] {
             for address in addresses {
                 let listener = listener::bind(*address, addresses)

@@ -35,7 +35,9 @@ use crate::net::servers::trust::Authorities;
 use crate::net::tls::{ServedCertificate, TlsContext};
 use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
+use crate::routing::servers::incoming::IncomingStreams;
 use crate::routing::servers::link::Connector;
+use crate::routing::servers::strangers::Strangers;
 use crate::session::admission::Admission;
 use crate::session::inbox_checks::InboxChecks;
 use crate::session::logouts::Logouts;
@@ -255,5 +257,7 @@ pub(super) fn add_state(
     state.add(Dns::default());
     state.add(CurrentBackup::default());
     state.add(Connector(outgoing::connect));
+    state.add(IncomingStreams::default());
+    state.add(Strangers::default());
     REGISTRY.iter().try_for_each(|module| module.start(config, state))
 }

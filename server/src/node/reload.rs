@@ -20,6 +20,7 @@ use crate::modules::REGISTRY;
 use crate::net::servers::resolve::Dns;
 use crate::net::servers::trust::Authorities;
 use crate::net::tls::{ServedCertificate, TlsContext};
+use crate::routing::servers::incoming::IncomingStreams;
 
 /// Where the configuration of a node comes from.
 pub struct Source {
@@ -126,6 +127,7 @@ impl Reloader {
         node.config.store(Arc::clone(&config));
         node.components().set_external(external);
         node.components().configure(&config);
+        node.state::<IncomingStreams>().reloads.send_replace(());
         // Last, because it asks the modules, which read the state that was set above.
         node.offer(stream);
         Ok(ReloadReport { changed, restart: change.restart, certificate_until, uncovered, warnings })

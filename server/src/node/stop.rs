@@ -15,6 +15,7 @@ use althing_proto::stream::error::StreamCondition;
 use crate::core::context::NodeContext;
 use crate::core::session_handle::{EndReason, SessionHandle};
 use crate::routing::components::Ending;
+use crate::routing::servers::incoming::IncomingStreams;
 use crate::session::handoff::Handoff;
 
 /// Timeout for ending all sessions.
@@ -148,7 +149,8 @@ async fn end_components(context: &NodeContext) {
 /// Waits until all connections are closed, 2 s at most, so that clients receive the last stanzas and the stream error.
 pub(super) async fn wait_for_sockets(context: &NodeContext) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
-    let open = || context.connections.open() + context.components().connections.open();
+    let servers = &context.state::<IncomingStreams>().connections;
+    let open = || context.connections.open() + context.components().connections.open() + servers.open();
     while open() > 0 && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

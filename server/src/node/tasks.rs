@@ -297,6 +297,14 @@ impl NodeExecutor {
                 let event = UserEvent::Probe { from };
                 TaskReply::ProbeAccount(deliver::notify_account(node, &account, &event))
             }
+            ClusterTask::FlushServerStreams(task) => {
+                let (node, pair) =
+                    (Arc::clone(node), crate::routing::servers::Pair::of(&task.local, &task.remote));
+                return Ok(Begun::Later(Box::pin(async move {
+                    crate::routing::servers::incoming::flush_here(&node, &pair).await;
+                    Ok(TaskReply::FlushServerStreams(()))
+                })));
+            }
             ClusterTask::ReportReachability(task) => {
                 crate::routing::servers::reachability::report_here(node, &task);
                 TaskReply::ReportReachability(())

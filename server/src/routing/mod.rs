@@ -126,10 +126,10 @@ impl From<Next> for Effects {
     }
 }
 
-/// Routes a stanza that a component has sent, as [`route`] does. The stanza passes the filters, but not the modules for its
-/// sender: components are trusted with stanzas from their own domain. Errors that components send do not count as errors of this
-/// server.
-pub fn from_component(node: &Arc<NodeContext>, stanza: Stanza) -> Next {
+/// Routes a stanza that another server or a component has sent, as [`route`] does. The stanza passes the filters, but not the
+/// modules for its sender: peers are trusted with stanzas from their own domain. Errors that they send do not count as errors of
+/// this server.
+fn from_peer(node: &Arc<NodeContext>, stanza: Stanza, origin: Origin<'_>) -> Next {
     let effect = Effect::Route(stanza);
     let span = effect.span(None);
     let _in_span = span.enter();
@@ -139,7 +139,7 @@ pub fn from_component(node: &Arc<NodeContext>, stanza: Stanza) -> Next {
         return Next::NOTHING;
     }
     let Effect::Route(stanza) = effect else { return Next::NOTHING };
-    route(node, stanza, Origin::Elsewhere)
+    route(node, stanza, origin)
 }
 
 /// Performs effects outside any session, and all effects that follow from them. If the future is dropped, the remaining effects

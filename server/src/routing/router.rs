@@ -45,15 +45,26 @@ pub enum Origin<'a> {
     /// This session has caused the stanza for another reason. It does not wait for receivers, since all who send to it would wait
     /// too.
     Session(&'a SessionState),
+    /// The stanza has arrived on a stream from another server or from a component. Its lane waits as a client does.
+    Server(ServerOrigin<'a>),
     /// No session has caused the stanza.
     Elsewhere,
+}
+
+/// What the router needs of a stanza from another server or from a component.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerOrigin<'a> {
+    /// Delays the acknowledgement of the stanza.
+    pub ack_guard: &'a AckGuard,
+    /// Whether the stanza waits for receivers that do not keep up.
+    pub is_braked: bool,
 }
 
 impl<'a> Origin<'a> {
     fn session(self) -> Option<&'a SessionState> {
         match self {
             Origin::Client(session) | Origin::Session(session) => Some(session),
-            Origin::Elsewhere => None,
+            Origin::Server(_) | Origin::Elsewhere => None,
         }
     }
 }
@@ -383,9 +394,14 @@ impl RoutingAttempt<'_> {
     /// itself, so only other stanzas wait: for messages to the same account, or for all messages if the stanza is for the server
     /// or the client's own account, such as a query of the archive.
     fn wait_for_earlier(&self, routable: &RoutableStanza, target: &Target) -> Option<Next> {
-        let Origin::Client(session) = self.origin else { return None };
+        let session = match self.origin {
+            Origin::Client(session) => Some(session),
+            Origin::Server(_) => None,
+            Origin::Session(_) | Origin::Elsewhere => return None,
+        };
         let (sender, in_flight) = (routable.stanza.from()?, &self.node.routing().in_flight);
         if routable.is_stored
+            && let Some(session) = session
             && let Some(ack_guard) = session.ack_guard()
         {
             let must_wait = !ack_guard.is_ready_to_commit() || in_flight.is_retrying(Some(sender));
@@ -396,7 +412,7 @@ impl RoutingAttempt<'_> {
             return None;
         }
         let receiver = match target {
-            Target::Account(account) if account == session.account() => None,
+            Target::Account(account) if Some(account) == session.map(SessionState::account) => None,
             Target::Server => None,
             Target::Account(_) | Target::Resource(_) | Target::Remote => {
                 routable.stanza.to().map(Jid::to_bare)
@@ -521,6 +537,7 @@ impl RoutingAttempt<'_> {
     fn take_ack_guard(&self, routable: RoutableStanza) -> Option<AckGuard> {
         match self.origin {
             Origin::Client(session) | Origin::Session(session) => session.ack_guard().cloned(),
+            Origin::Server(server) => Some(server.ack_guard.clone()),
             Origin::Elsewhere => routable.ack_guard,
         }
     }
@@ -529,15 +546,20 @@ impl RoutingAttempt<'_> {
     fn ack_guard<'b>(&'b self, routable: &'b RoutableStanza) -> Option<&'b AckGuard> {
         match self.origin {
             Origin::Client(session) | Origin::Session(session) => session.ack_guard(),
+            Origin::Server(server) => Some(server.ack_guard),
             Origin::Elsewhere => routable.ack_guard.as_ref(),
         }
     }
 
     /// Slows down the client that has sent the stanza: the server reads its next stanza when all these receivers keep up again,
-    /// or after a timeout. Stanzas of any other origin do not wait.
+    /// or after a timeout. The lane of another server waits likewise. Stanzas of any other origin do not wait.
     fn brake(&self, slow: Vec<Slow>) -> Next {
-        let Origin::Client(sender) = self.origin else { return Next::NOTHING };
-        let own = |slow: &Slow| matches!(slow, Slow::Here(session) if session.jid == *sender.jid());
+        let sender = match self.origin {
+            Origin::Client(sender) => Some(sender.jid()),
+            Origin::Server(server) if server.is_braked => None,
+            _ => return Next::NOTHING,
+        };
+        let own = |slow: &Slow| matches!(slow, Slow::Here(session) if Some(&session.jid) == sender);
         let pauses: Vec<_> = slow.into_iter().filter(|slow| !own(slow)).map(Slow::pause).collect();
         if pauses.is_empty() {
             return Next::NOTHING;

@@ -2,6 +2,7 @@
 
 pub mod confirmations;
 pub mod dialback;
+pub mod incoming;
 pub mod outgoing;
 
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,7 @@
 //! The sockets for other servers.
 
 pub mod dial;
+pub mod incoming;
 pub mod outgoing;
 pub mod resolve;
 pub mod targets;

@@ -129,7 +129,7 @@ fn message(from: &str, to: &str, id: usize) -> Stanza {
 
 /// Routes a stanza, and performs the effects that follow.
 async fn send(node: &Arc<NodeContext>, stanza: Stanza) {
-    drive(node, routing::from_component(node, stanza).into()).await;
+    drive(node, routing::from_peer(node, stanza, routing::router::Origin::Elsewhere).into()).await;
 }
 
 async fn next(heard: &mut mpsc::UnboundedReceiver<QueuedStanza>) -> Stanza {

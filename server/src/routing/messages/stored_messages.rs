@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
 use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::ns;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::error::{StreamCondition, StreamError};
@@ -27,7 +28,7 @@ use super::notifications::{Notified, Recipient, has_older_session, is_older, not
 use super::waiting_messages;
 use super::waiting_messages::find_next_recipient;
 use crate::config::Durability;
-use crate::core::acknowledgements::AckGuard;
+use crate::core::acknowledgements::{AckGuard, without_delay};
 use crate::core::context::NodeContext;
 use crate::core::faults::Fault;
 use crate::core::message_entry::{Entry, Way, id_of};
@@ -138,6 +139,16 @@ fn random_id(node: &NodeContext) -> Option<StanzaId> {
     })
 }
 
+/// The id of a message from another server that has an origin-id (XEP-0359). It depends only on the content, so the message is
+/// stored once if that server sends it again. `xml` is the message as a standalone document.
+fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
+    if !node.is_remote(message.from()?) || !message.element().has_child("origin-id", ns::STANZA_ID) {
+        return None;
+    }
+    let first = without_delay(message).map(|first| first.to_standalone());
+    Some(StanzaId::derived(node.stream_secret.get()?, &[b"origin-id", first.as_deref().unwrap_or(xml)]))
+}
+
 /// A message that has a permit and is ready to be stored.
 #[derive(Debug)]
 pub struct PreparedMessage {
@@ -174,7 +185,10 @@ impl PreparedMessage {
         // once.
         let known = ack_guard.zip(node.stream_secret.get());
         let id = known.and_then(|(ack_guard, secret)| ack_guard.stanza_id(secret, stanza, &xml));
-        let id = id.or_else(|| random_id(node)).unwrap_or_else(derived);
+        let id = id
+            .or_else(|| repeatable_id(node, stanza, &xml))
+            .or_else(|| random_id(node))
+            .unwrap_or_else(derived);
         PreparedMessage {
             id,
             stamp,
@@ -218,7 +232,7 @@ impl PreparedMessage {
         let handled = ack_guard.as_mut().and_then(AckGuard::assign_position);
         // A client's message stays on the thread of its session: waking another thread costs more than the work. The timers of the
         // first attempt must belong to the runtime that waits for it.
-        let is_local = matches!(origin, Origin::Client(_));
+        let is_local = matches!(origin, Origin::Client(_) | Origin::Server(_));
         let _entered = (!is_local).then(|| node.runtime.enter());
         node.routing().in_flight.begin_announcement();
         let first = node.storage.store_stream_message(message, StoreOptions { handled, ..options });

@@ -1,8 +1,11 @@
 //! The way to other servers and back. `server/src/net/servers/` has the connections.
 
+pub mod incoming;
+pub mod intake;
 pub mod link;
 pub mod reachability;
 pub mod sending;
+pub mod strangers;
 
 pub use althing_proto::stream::server::Pair;
 

@@ -149,7 +149,13 @@ async def personal_eventing(scene: Scene, here: Server, there: Server) -> None:
     await phone.client.plugin["xep_0030"].add_feature(f"{MOOD}+notify")
     await phone.client.plugin["xep_0115"].update_caps(broadcast=False)
     phone.client.send_presence()
-    await phone.expect(f"/message[@from='{bob.bare}']/event/items/item[@id='earlier']")
+    if there.domain == "ejabberd.test":
+        # It sends no last item to other servers. After two round trips it has the answer to its query of the features.
+        await bob.see(phone.full)
+        for _ in range(2):
+            await phone.ask("get", bob.full, PING)
+    else:
+        await phone.expect(f"/message[@from='{bob.bare}']/event/items/item[@id='earlier']")
     await publish(bob, None, MOOD, "later")
     await phone.expect(f"/message[@from='{bob.bare}']/event/items/item[@id='later']")
     request = f"<pubsub xmlns='{PUBSUB}'><items node='{MOOD}'/></pubsub>"

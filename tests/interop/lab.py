@@ -317,7 +317,8 @@ class Lab:
             listen:
               - {{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128, starttls_required: true}}
               - {{ip: {address}, port: 5269, module: ejabberd_s2s_in, backlog: 128, max_stanza_size: 524288}}
-              - {{ip: {address}, port: 5347, module: ejabberd_service, hosts: {{push.{domain}: {{password: {SECRET}}}}}}}
+              - {{ip: {address}, port: 5347, module: ejabberd_service,
+                  hosts: {{push.{domain}: {{password: {SECRET}}}}}}}
             modules:
               mod_mam: {{default: always}}
               mod_muc: {{default_room_options: {{mam: true}}}}

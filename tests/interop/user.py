@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+import functools
 import itertools
 import os
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from person import Person
 STEP_S = int(os.environ.get("ALTHING_TEST_DEADLINE_S", "30"))
 PASSWORD = "password of the tests"
 _numbers = itertools.count()
+_selector = functools.cache(elementpath.Selector)
 
 
 def unique(prefix: str) -> str:
@@ -26,7 +28,7 @@ def unique(prefix: str) -> str:
 
 def matches(stanza: Element, path: str) -> bool:
     """Whether an XPath finds something in a document that consists of the stanza."""
-    return bool(elementpath.select(ElementTree.ElementTree(stanza), path))
+    return bool(_selector(path).select(ElementTree.ElementTree(stanza)))
 
 
 class Inbox:
@@ -86,6 +88,8 @@ class User(Inbox):
         # The clients of a cluster are on different nodes.
         self.place = server.places[next(_numbers) % len(server.places)]
         self.client = Person(self.place, (bare, PASSWORD), register=register, resource=resource)
+        # The library's SCRAM would take a third of the time of all checks.
+        self.client.plugin["feature_mechanisms"].use_mech = "PLAIN"
         super().__init__(self.client, lambda: self.full)
 
     def say(self, to: str, text: str, more: str = "", kind: str = "chat") -> None:

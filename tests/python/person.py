@@ -27,12 +27,12 @@ class Person(slixmpp.ClientXMPP):
     """A client of one account. Stanzas that arrive wait in `messages` and `presences` until asked for."""
 
     def __init__(self, node, account, direct_tls=False, register=False, resource="slix"):
-        super().__init__(f"{account[0]}/{resource}", account[1])
+        context = ssl.create_default_context(cafile=node.authority)
+        super().__init__(f"{account[0]}/{resource}", account[1], ssl_context=context)
         self.node, self.direct_tls = node, direct_tls
         self.messages, self.presences = asyncio.Queue(), asyncio.Queue()
         # STARTTLS or direct TLS, never plain text, and only with the node's own authority.
         self.enable_plaintext, self.enable_starttls, self.enable_direct_tls = False, not direct_tls, direct_tls
-        self.ssl_context = ssl.create_default_context(cafile=node.authority)
         self.auto_authorize, self.auto_subscribe = None, False
         self.register_plugin("xep_0030")
         self.register_plugin("xep_0199")

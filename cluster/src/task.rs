@@ -456,6 +456,15 @@ cluster_tasks! {
         id: u64,
     } -> (), since 4, Aside;
 
+    /// Hands stanzas to the node that sends to another server. The reply is `false` if they have to be sent again.
+    102 SendToServer {
+        /// The domains and the stanzas, in the server's own encoding.
+        batch: Bytes,
+    } -> bool, since 4, InOrder;
+
+    /// Requests the node's streams to and from other servers. The reply is in the server's own encoding.
+    103 ListServerLinks {} -> Bytes, since 4, Aside;
+
     /// Waits until the node has handled the stanzas that have arrived on its streams from another server.
     106 FlushServerStreams {
         /// The domain of this server.

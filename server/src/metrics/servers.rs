@@ -1,6 +1,6 @@
 //! Metrics of streams to and from other servers. No label names a domain, because strangers choose domains.
 
-use prometheus::{IntGaugeVec, Result};
+use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Result};
 
 use super::Maker;
 
@@ -9,10 +9,36 @@ use super::Maker;
 pub struct ServerMetrics {
     /// `althing_s2s_streams`.
     pub streams: IntGaugeVec,
+    /// `althing_s2s_connection_attempts_total`.
+    pub attempts: IntCounterVec,
+    /// `althing_s2s_pairs`.
+    pub pairs: IntGauge,
+    /// `althing_s2s_outbox_messages`.
+    pub outbox_rows: IntGauge,
+    /// `althing_s2s_queued_bytes`.
+    pub queued_bytes: IntGauge,
+    outgoing_stanzas: IntCounterVec,
 }
 
 impl ServerMetrics {
     pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
-        Ok(ServerMetrics { streams: make.gauges("althing_s2s_streams")? })
+        Ok(ServerMetrics {
+            streams: make.gauges("althing_s2s_streams")?,
+            attempts: make.counters("althing_s2s_connection_attempts_total")?,
+            pairs: make.gauge("althing_s2s_pairs")?,
+            outbox_rows: make.gauge("althing_s2s_outbox_messages")?,
+            queued_bytes: make.gauge("althing_s2s_queued_bytes")?,
+            outgoing_stanzas: make.counters("althing_s2s_outgoing_stanzas_total")?,
+        })
+    }
+
+    /// Counts stanzas that another server has confirmed.
+    pub fn record_sent(&self, count: u64) {
+        self.outgoing_stanzas.with_label_values(&["sent"]).inc_by(count);
+    }
+
+    /// Counts a stanza for another server that was refused or given up.
+    pub fn record_failed(&self) {
+        self.outgoing_stanzas.with_label_values(&["failed"]).inc();
     }
 }

@@ -118,6 +118,27 @@ pub const METRICS: &[Metric] = &[
         &["direction"],
         "Authenticated streams to (`out`) and from (`in`) other servers.",
     ),
+    counter(
+        "althing_s2s_connection_attempts_total",
+        &["outcome"],
+        "Attempts to open a stream to another server: `connected`, `no_service`, `forbidden`, `unreachable`, `timeout`, `tls` or `refused`.",
+    ),
+    counter(
+        "althing_s2s_outgoing_stanzas_total",
+        &["outcome"],
+        "Stanzas for other servers that these have confirmed (`sent`), or that were refused or given up (`failed`).",
+    ),
+    gauge(
+        "althing_s2s_pairs",
+        &[],
+        "Pairs of domains for which this node sends, with or without an open stream.",
+    ),
+    gauge(
+        "althing_s2s_outbox_messages",
+        &[],
+        "Stored stanzas that wait for the other servers of these pairs; read every 10 s.",
+    ),
+    gauge("althing_s2s_queued_bytes", &[], "Size of the stanzas that wait for these servers in memory only."),
     gauge("althing_rooms", &[], "Rooms with occupants that this node runs."),
     gauge("althing_room_occupants", &[], "Occupants of these rooms, on whichever node their clients are."),
     gauge(

@@ -46,6 +46,7 @@ use crate::core::stream_records::Records;
 use crate::metrics::{Listener, NodeMetrics};
 use crate::modules::{REGISTRY, anonymous, rooms, upload};
 use crate::net::listener;
+use crate::routing::servers::senders;
 use crate::runtime::workers::Workers;
 use crate::session::{handoff, node_loss};
 use crate::storage::StorageError;
@@ -242,6 +243,7 @@ impl Node {
             Arc::clone(&health),
         )));
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::runtime::clock::now)));
+        tasks.push(actix_rt::spawn(senders::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(crate::modules::pubsub::expiry::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(crate::session::announcements::run(Arc::clone(&context))));
@@ -354,6 +356,7 @@ impl Node {
         }
         stop::wait_for_sockets(&self.context).await;
         stop::wait_for_background_jobs(&self.context).await;
+        senders::stop(&self.context).await;
         let arbiters = std::mem::take(&mut *self.arbiters.lock());
         for arbiter in &arbiters {
             arbiter.stop();

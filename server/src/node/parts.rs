@@ -37,6 +37,8 @@ use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
 use crate::routing::servers::incoming::IncomingStreams;
 use crate::routing::servers::link::Connector;
+use crate::routing::servers::senders::Senders;
+use crate::routing::servers::sending::PairQueues;
 use crate::routing::servers::strangers::Strangers;
 use crate::session::admission::Admission;
 use crate::session::inbox_checks::InboxChecks;
@@ -256,6 +258,8 @@ pub(super) fn add_state(
     state.add(Authorities::load(&config.federation)?);
     state.add(Dns::default());
     state.add(CurrentBackup::default());
+    state.add(PairQueues::default());
+    state.add(Senders::default());
     state.add(Connector(outgoing::connect));
     state.add(IncomingStreams::default());
     state.add(Strangers::default());

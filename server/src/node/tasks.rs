@@ -40,6 +40,7 @@ use crate::routing::messages::{inbox, notifications, stored_messages};
 use crate::routing::nodes::{account_events, transit, usage};
 use crate::routing::presence::{broadcast, probes};
 use crate::routing::rooms::listeners;
+use crate::routing::servers::senders;
 use crate::routing::{bounce, deliver, spawn_effects};
 use crate::rules::copies::OtherReceivers;
 use crate::rules::known_presences::Lost;
@@ -221,6 +222,18 @@ impl NodeExecutor {
                 let malformed = |error| TaskRefusal::Malformed(format!("requests to a room: {error}"));
                 let handled = rooms::submit(node, wire::decode(&task.requests).map_err(malformed)?);
                 return Ok(Begun::Later(Box::pin(async move { Ok(TaskReply::AskRoom(handled.await)) })));
+            }
+            ClusterTask::SendToServer(task) => {
+                let malformed =
+                    |error| TaskRefusal::Malformed(format!("stanzas for another server: {error}"));
+                let taken = senders::submit(node, wire::decode(&task.batch).map_err(malformed)?);
+                return Ok(Begun::Later(Box::pin(async move { Ok(TaskReply::SendToServer(taken.await)) })));
+            }
+            ClusterTask::ListServerLinks(_) => {
+                let links = wire::encode(&node.state::<senders::Senders>().list());
+                TaskReply::ListServerLinks(
+                    links.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
+                )
             }
             ClusterTask::PublishRoomEvents(task) => {
                 let malformed = |error| TaskRefusal::Malformed(format!("events of a room: {error}"));

@@ -84,7 +84,7 @@ pub fn detached(node: &NodeContext, stanza: &Stanza) -> Effects {
     answer_unless_chat_state(node, stanza, StanzaError::new(StanzaCondition::ServiceUnavailable, text))
 }
 
-/// There are no streams to other servers yet, so all other domains are unknown (RFC 6120 §10.4).
+/// Without federation, all other domains are unknown (RFC 6120 §10.4).
 pub fn remote(node: &NodeContext, stanza: &Stanza) -> Effects {
     answer(node, stanza, StanzaCondition::RemoteServerNotFound.into())
 }

@@ -22,6 +22,7 @@ use super::messages::{stored_messages, waiting_messages};
 use super::nodes::address_queues::Congested;
 use super::nodes::transit;
 use super::nodes::transit::InFlightStanza;
+use super::servers::{failures, sending};
 use super::slow::Pace;
 use super::{Next, bounce, deliver, rooms};
 use crate::core::acknowledgements::AckGuard;
@@ -120,6 +121,7 @@ impl RoutingAttempt<'_> {
             }
             Target::Remote => match to_component::find(self.node, stanza) {
                 Some(connection) => self.to_component(routable, connection),
+                None if sending::is_outbound(self.node, stanza) => self.to_server(routable),
                 None => self.refuse(routable, |stanza| remote(self.node, stanza)),
             },
         }
@@ -165,6 +167,32 @@ impl RoutingAttempt<'_> {
         };
         self.store_for_sender(routable, plan);
         self.brake(slow)
+    }
+
+    fn to_server(&self, mut routable: RoutableStanza) -> Next {
+        debug!(stop = "router.server");
+        let node = self.node;
+        let is_archived = routable.is_stored && stored_messages::is_stored(node, &routable.stanza);
+        let pair = match sending::admit(node, &routable.stanza) {
+            Ok(pair) => pair,
+            Err(error) => {
+                routable.is_stored = is_archived;
+                return self.refuse(routable, |stanza| Next::Effects(failures::refuse(node, stanza, &error)));
+            }
+        };
+        if !sending::is_durable(&routable.stanza) {
+            return match sending::send_unstored(node, &pair, &routable.stanza) {
+                Ok(slow) => self.brake(slow.into_iter().collect()),
+                Err(error) => Next::Effects(failures::refuse(node, &routable.stanza, &error)),
+            };
+        }
+        let plan = match self.plan(&mut routable, None) {
+            Ok(plan) if is_archived => plan,
+            Ok(plan) => plan.without_archive(),
+            Err(instead) => return instead,
+        };
+        sending::send_stored(node, &pair, plan, self.take_ack_guard(routable), self.origin);
+        Next::NOTHING
     }
 
     /// Runs the modules for a receiver that is not a session: the server or an account.
@@ -386,7 +414,8 @@ struct RoutableStanza {
 impl RoutingAttempt<'_> {
     /// Wraps a stanza for routing. After a failed attempt, a stanza is not stored.
     fn prepare(&self, stanza: Stanza) -> RoutableStanza {
-        let is_stored = self.is_first && stored_messages::is_stored(self.node, &stanza);
+        let is_for_outbox = || sending::is_outbound(self.node, &stanza) && sending::is_durable(&stanza);
+        let is_stored = self.is_first && (stored_messages::is_stored(self.node, &stanza) || is_for_outbox());
         RoutableStanza { stanza, is_stored, permit: None, ack_guard: None }
     }
 

@@ -18,7 +18,7 @@ use crate::metered::{Meter, Work, measure};
 use crate::reply::{Outcome as _, Reply};
 use crate::{
     EmbeddedOptions, Engine, Handled, InboxShares, MessageOwner, OwnerOutcome, StorageError, StoreMessage,
-    StoreOfflineMessage, StoreStreamMessage, embedded, replicated,
+    StoreOfflineMessage, StoreOutbound, StoreStreamMessage, embedded, replicated,
 };
 
 /// A backend that makes changes and answers queries: memory, a disk, or the replicas of a cluster.
@@ -171,15 +171,24 @@ impl Storage {
         let has_shares = shares != InboxShares::UNLIMITED
             && message.owners.iter().any(is_offline)
             && self.engine.has_version(SHARES_VERSION);
+        let command = match handled {
+            _ if has_shares => StoreOfflineMessage { message, handled, shares }.into(),
+            Some(handled) => StoreStreamMessage { message, handled }.into(),
+            None => message.into(),
+        };
+        self.submit_message(command, is_durable)
+    }
+
+    /// As [`store_message`](Self::store_message), for a stanza to another server.
+    pub fn store_outbound(&self, change: StoreOutbound) -> StoreMessageFuture {
+        self.submit_message(change.into(), true)
+    }
+
+    fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {
         let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
         // Without tokio's cooperative budget: a session handles many messages in one poll. With the budget exhausted
         // the future would yield before the message is queued, and the message would lose its position.
         let mut storing: StoreMessageFuture = Box::pin(unconstrained(async move {
-            let command = match handled {
-                _ if has_shares => StoreOfflineMessage { message, handled, shares }.into(),
-                Some(handled) => StoreStreamMessage { message, handled }.into(),
-                None => message.into(),
-            };
             let answered = if is_durable { backend.run(command) } else { backend.run_unflushed(command) };
             Vec::<OwnerOutcome>::of_reply(measure(meter.as_deref(), Work::Write, answered).await?)
         }));

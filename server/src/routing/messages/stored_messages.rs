@@ -37,6 +37,8 @@ use crate::core::{faults, message_entry};
 use crate::metrics::{Dropped, StoreResult};
 use crate::routing::deliver::Receiver;
 use crate::routing::router::{Origin, service};
+use crate::routing::servers::sending::OutboxTicket;
+use crate::routing::servers::{failures, sending};
 use crate::routing::{bounce, drive};
 use crate::rules::delivery_rules;
 use crate::rules::delivery_rules::policy_of;
@@ -44,7 +46,7 @@ use crate::runtime::workers;
 use crate::storage;
 use crate::storage::{
     DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, MAX_MESSAGE_BYTES, MessageName,
-    MessageOwner, OwnerOutcome, StorageError, StoreMessage, StoreOptions,
+    MessageOwner, OwnerOutcome, StorageError, StoreMessage, StoreOptions, StoreOutbound,
 };
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.
@@ -162,6 +164,8 @@ pub struct PreparedMessage {
     /// The receiver, if it is an account of this server.
     account: Option<BareJid>,
     permit: StorePermit,
+    /// Set if the same commit appends the stanza to the outbox for another server.
+    outbox: Option<Box<OutboxTicket>>,
 }
 
 impl PreparedMessage {
@@ -198,11 +202,45 @@ impl PreparedMessage {
             policy,
             account,
             permit,
+            outbox: None,
         }
     }
 
+    /// The stanza as it was received.
+    #[must_use]
+    pub fn stanza(&self) -> &Stanza {
+        &self.stanza
+    }
+
+    /// Keeps the stanza out of all accounts.
+    #[must_use]
+    pub fn without_archive(self) -> Self {
+        PreparedMessage { policy: delivery_rules::StoragePolicy::default(), ..self }
+    }
+
+    /// Makes the commit append the stanza to an outbox.
+    #[must_use]
+    pub fn with_outbox(self, ticket: OutboxTicket) -> Self {
+        PreparedMessage { outbox: Some(Box::new(ticket)), ..self }
+    }
+
+    /// Submits the command to the store.
+    fn submit(
+        &self,
+        node: &NodeContext,
+        message: StoreMessage,
+        options: StoreOptions,
+    ) -> storage::StoreMessageFuture {
+        let (Some(ticket), Some(from)) = (&self.outbox, self.stanza.from()) else {
+            return node.storage.store_stream_message(message, options);
+        };
+        let (pair, from, limits) = (ticket.pair.clone(), from.clone(), sending::outbox_limits(node));
+        node.storage.store_outbound(StoreOutbound { pair, from, message, handled: options.handled, limits })
+    }
+
     fn needs_durable_commit(&self, node: &NodeContext) -> bool {
-        needs_durable_commit(node, &self.stanza, self.account.as_ref(), self.policy.archive)
+        self.outbox.is_some()
+            || needs_durable_commit(node, &self.stanza, self.account.as_ref(), self.policy.archive)
     }
 
     fn options(&self, node: &NodeContext, handled: Option<Handled>) -> StoreOptions {
@@ -224,7 +262,7 @@ impl PreparedMessage {
     ) {
         let recipients = recipients(node, receivers);
         let message = self.message(node, &recipients);
-        if message.owners.is_empty() {
+        if message.owners.is_empty() && self.outbox.is_none() {
             return;
         }
         let options = self.options(node, None);
@@ -235,7 +273,7 @@ impl PreparedMessage {
         let is_local = matches!(origin, Origin::Client(_) | Origin::Server(_));
         let _entered = (!is_local).then(|| node.runtime.enter());
         node.routing().in_flight.begin_announcement();
-        let first = node.storage.store_stream_message(message, StoreOptions { handled, ..options });
+        let first = self.submit(node, message, StoreOptions { handled, ..options });
         if faults::makes(Fault::AckBeforeCommit)
             && let Some(ack_guard) = ack_guard.take()
         {
@@ -299,9 +337,7 @@ impl PreparedMessage {
                 return failed;
             }
             let handled = ack_guard.as_mut().and_then(|ack_guard| ack_guard.assign_position());
-            storing = node
-                .storage
-                .store_stream_message(self.message(node, recipients), self.options(node, handled));
+            storing = self.submit(node, self.message(node, recipients), self.options(node, handled));
         }
     }
 
@@ -372,8 +408,13 @@ impl PreparedMessage {
                     ack_guard.never_acknowledge();
                 }
             }
-            Ok(outcome) => {
+            Ok(mut outcome) => {
                 guard.mark_committed();
+                if let Some(ticket) = &self.outbox
+                    && let Some(OwnerOutcome::At(number)) = outcome.pop()
+                {
+                    ticket.commit(number);
+                }
                 let is_unordered = |account| {
                     outcome.last() == Some(&OwnerOutcome::Skipped) || has_older_session(node, account)
                 };
@@ -410,7 +451,13 @@ impl PreparedMessage {
                 if let Some(ack_guard) = &mut ack_guard {
                     ack_guard.void_position();
                 }
-                Box::pin(drive(node, bounce::not_stored(node, &self.stanza, &error))).await;
+                let refusal = match (&self.outbox, &error) {
+                    (Some(ticket), StorageError::Full { .. }) => {
+                        failures::refuse(node, &self.stanza, &failures::queue_full(&ticket.pair))
+                    }
+                    _ => bounce::not_stored(node, &self.stanza, &error),
+                };
+                Box::pin(drive(node, refusal)).await;
                 drop(ack_guard);
             }
         }
@@ -440,6 +487,10 @@ impl PreparedMessage {
         outcome: &[OwnerOutcome],
         recipients: &[DeliverySession],
     ) -> Option<(Arc<Entry>, Notified)> {
+        if outcome.is_empty() {
+            // Only the outbox has the stanza.
+            return None;
+        }
         let number = |outcome: Option<&OwnerOutcome>| match outcome {
             Some(OwnerOutcome::At(number)) => Some(*number),
             _ => None,
@@ -457,6 +508,9 @@ impl PreparedMessage {
             if entry.number.is_some() || message_entry::is_eligible(&self.stanza, Way::Sent) {
                 drop(notify_sessions(node, &entry));
             }
+        }
+        if self.outbox.is_some() {
+            return None;
         }
         let outcome = outcome.last();
         let owed: Vec<_> = recipients.iter().map(|recipient| recipient.bind).collect();
@@ -499,6 +553,7 @@ pub fn storage_policy(node: &NodeContext, stanza: &Stanza) -> delivery_rules::St
 /// address may then continue on another node, and stanzas sent from there overtake nothing.
 pub async fn flush_sender(node: &NodeContext, sender: &FullJid, patience: Duration) {
     let all = async {
+        sending::flush_sender(node, &sender.clone().into()).await;
         node.routing().in_flight.wait_until_clear(Some(&sender.clone().into()), None).await;
         node.routing().transit.flush_sender(sender).await;
     };

@@ -1,9 +1,13 @@
 //! The way to other servers and back. `server/src/net/servers/` has the connections.
 
+pub mod failures;
 pub mod incoming;
 pub mod intake;
 pub mod link;
 pub mod reachability;
+mod send_queue;
+mod sender;
+pub mod senders;
 pub mod sending;
 pub mod strangers;
 

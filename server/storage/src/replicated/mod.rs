@@ -38,6 +38,8 @@
 //! - `DeletePrivate` finds no row and returns `false`.
 //! - `StoreMessage` finds the message by its id and returns the same numbers. If all owners have deleted the message
 //!   since, it is stored and delivered again.
+//! - `StoreOutbound` finds the message in the archive or the outbox. Without both, it is sent again.
+//! - `ClaimOutbox` and `SettleOutbox` lead to the same rows.
 //! - `RetractMessage` finds the tombstone and returns `false`.
 //! - `ClaimInbox` with the same `pass` returns the same messages again, except those that were received since.
 //! - `ReleaseMessages` also releases messages that a session has read since, so a message may be delivered twice.
@@ -310,6 +312,7 @@ fn is_in_order(command: &Command) -> bool {
         Command::StoreMessage(_)
             | Command::StoreStreamMessage(_)
             | Command::StoreOfflineMessage(_)
+            | Command::StoreOutbound(_)
             | Command::ChangeStreams(_)
     )
 }

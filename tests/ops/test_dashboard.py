@@ -20,7 +20,17 @@ def expressions():
 
 def test_each_row_has_panels():
     rows = [panel["title"] for panel in DASHBOARD["panels"] if panel["type"] == "row"]
-    assert rows == ["Service", "Cluster", "Balance", "Store", "Links and tasks", "Rooms", "Uploads", "System"]
+    assert rows == [
+        "Service",
+        "Cluster",
+        "Balance",
+        "Store",
+        "Links and tasks",
+        "Rooms",
+        "Uploads",
+        "Other servers",
+        "System",
+    ]
     kinds = [panel["type"] == "row" for panel in DASHBOARD["panels"]]
     assert kinds[0] and not kinds[-1] and (True, True) not in zip(kinds, kinds[1:])
 

@@ -22,14 +22,25 @@ pub struct ServerMetrics {
 
 impl ServerMetrics {
     pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
-        Ok(ServerMetrics {
+        let metrics = ServerMetrics {
             streams: make.gauges("althing_s2s_streams")?,
             attempts: make.counters("althing_s2s_connection_attempts_total")?,
             pairs: make.gauge("althing_s2s_pairs")?,
             outbox_rows: make.gauge("althing_s2s_outbox_messages")?,
             queued_bytes: make.gauge("althing_s2s_queued_bytes")?,
             outgoing_stanzas: make.counters("althing_s2s_outgoing_stanzas_total")?,
-        })
+        };
+        // A series that begins at 0 has a rate from its first event on, and an idle server has data.
+        for direction in ["in", "out"] {
+            metrics.streams.with_label_values(&[direction]);
+        }
+        for outcome in ["connected", "no_service", "forbidden", "unreachable", "timeout", "tls", "refused"] {
+            metrics.attempts.with_label_values(&[outcome]);
+        }
+        for outcome in ["sent", "failed"] {
+            metrics.outgoing_stanzas.with_label_values(&[outcome]);
+        }
+        Ok(metrics)
     }
 
     /// Counts stanzas that another server has confirmed.

@@ -191,6 +191,14 @@ impl Requests {
     }
 }
 
+/// Whether `stanza` is an IQ result or error for a domain, with an id of the form that the requests of all nodes have.
+#[must_use]
+pub fn is_answer_for_domain(stanza: &Stanza) -> bool {
+    matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error))
+        && stanza.id().is_some_and(|id| id.starts_with(PREFIX))
+        && stanza.to().is_some_and(|to| to.as_str() == to.domain().as_str())
+}
+
 /// The future answer of a request. Dropping it cancels the request.
 pub struct Answer {
     answer: oneshot::Receiver<Stanza>,

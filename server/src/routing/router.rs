@@ -29,6 +29,7 @@ use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry::Way;
+use crate::core::own_requests::is_answer_for_domain;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::session::SessionState;
 use crate::core::{message_entry, pipeline};
@@ -113,6 +114,13 @@ impl RoutingAttempt<'_> {
             Target::Server => self.for_receiver(routable.stanza, Pass::Server),
             Target::Account(account) => self.to_account(routable, account),
             Target::Resource(full) => self.to_resource(routable, &full),
+            // A stream of a component's domain asks for confirmations in the name of that domain.
+            Target::Remote
+                if is_answer_for_domain(stanza)
+                    && stanza.from().is_some_and(|from| self.node.is_remote(from)) =>
+            {
+                self.for_receiver(routable.stanza, Pass::Server)
+            }
             Target::Remote if let Some(service) = service(self.node, stanza) => {
                 self.for_receiver(routable.stanza, service)
             }

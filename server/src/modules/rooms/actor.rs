@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, warn};
 
 use althing_cluster::routes::{BindIndex, NodeState};
@@ -30,6 +30,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::routing::rooms::host_of;
 use crate::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, Refusals, Request};
+use crate::routing::servers::sending;
 use crate::routing::{drive, spawn_effects};
 use crate::rules::room_events::Publication;
 use crate::storage::{GetRoomHead, RoomRequestId, StorageError};
@@ -142,7 +143,8 @@ impl Actor<'_> {
         mut node_changes: u64,
     ) -> Result<(), Interruption> {
         let mut is_taken_over = room.occupant_count() > 0;
-        let mut next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+        let interval = UPKEEP_INTERVAL.min(Duration::from_secs(self.node.config().rooms.remote_ping_s));
+        let mut next_upkeep = Instant::now() + interval;
         loop {
             self.check_host().await?;
             room.begin_step(self.facts());
@@ -154,7 +156,7 @@ impl Actor<'_> {
             }
             let is_upkeep = Instant::now() >= next_upkeep;
             if is_upkeep {
-                next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+                next_upkeep = Instant::now() + interval;
                 self.check_occupants(room, &mut publisher);
                 room.check_remote_clients();
             }
@@ -393,6 +395,10 @@ impl Actor<'_> {
         }
         publisher.publish(node, publication);
         self.route(copies(&foreign).into_iter().chain(routed)).await;
+        if foreign.iter().any(|delivery| delivery.is_oversized) {
+            // Otherwise the rows of the next step could overtake these stanzas.
+            let _ = timeout(STORE_TIMEOUT, sending::flush_sender(node, &self.jid.clone().into())).await;
+        }
         self.route(mentions::notify(node, mentions).await.into_iter()).await;
         for answer in join_all(reads.into_iter().map(|read| stored::answer(node, self.jid, read))).await {
             let publication = room.unnumbered(answer.into_iter().collect());

@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tracing::info;
 
@@ -17,7 +18,9 @@ use crate::core::context::NodeContext;
 use crate::routing::rooms::requests::{self, Request};
 use crate::routing::servers::reachability::Reachability;
 use crate::routing::servers::{self, Pair, sending};
-use crate::storage::{CommitRoom, CommitRoomAndSend, CreateOrEndRoom, GetRoomOverflows, RoomTombstone};
+use crate::storage::{
+    CommitRoom, CommitRoomAndSend, CreateOrEndRoom, GetOutbox, GetRoomOverflows, RoomTombstone,
+};
 
 /// The rooms of this node that have users of other servers, each with their domains.
 #[derive(Default)]
@@ -69,8 +72,11 @@ impl Outboxes {
             for pair in &self.overflows {
                 room.remove_domain(pair.remote().as_str());
             }
-            for client in room.client_of_each_remote_domain() {
-                sending::announce_stored(&self.node, &Pair::of(&self.room.clone().into(), client), 0);
+            let address = self.room.clone().into();
+            let pairs = room.client_of_each_remote_domain().map(|client| Pair::of(&address, client));
+            let heads: Vec<_> = pairs.map(|pair| self.node.storage.ask(GetOutbox { pair })).collect();
+            for head in try_join_all(heads).await?.into_iter().flatten() {
+                sending::announce_stored(&self.node, &head.pair, head.last);
             }
         }
         self.register(room);
@@ -114,14 +120,14 @@ impl Outboxes {
             if let Some(number) = result.last {
                 sending::announce_stored(node, &pair, number);
             }
-            if result.is_full && !self.overflows.contains(&pair) {
-                let domain = pair.remote().as_str();
-                info!(jid = %self.room, domain, "the outbox for another server is full: its users leave the room");
+            if !result.is_full {
+                continue;
+            }
+            room.remove_domain(pair.remote().as_str());
+            if !self.overflows.contains(&pair) {
+                info!(jid = %self.room, domain = %pair.remote(), "the outbox for another server is full: its users leave the room");
                 node.metrics.rooms.overflows.inc();
-                room.remove_domain(domain);
                 self.overflows.push(pair);
-            } else if result.is_full {
-                room.remove_domain(pair.remote().as_str());
             }
         }
         Ok(routed)

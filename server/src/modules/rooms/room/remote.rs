@@ -159,7 +159,7 @@ impl Room {
     }
 
     /// Limits the stanzas of another server that no rate of an occupant covers: those of users outside the room, whose names cost
-    /// the server nothing, and requests to the room. They share the rate of one user's requests.
+    /// the server nothing, and requests and errors of occupants. They share the rate of one user's requests.
     pub(super) fn limit_remote_rate(&mut self, incoming: &Incoming<'_>) -> Handled {
         let Incoming { stanza, sender, bytes, .. } = incoming;
         if sender.session.is_some() || incoming.is_repeated || !self.is_remote(&sender.jid) {
@@ -168,7 +168,11 @@ impl Room {
         let is_occupant = self.nicks.contains_key(&sender.jid);
         let is_limited = match stanza.kind() {
             Kind::Iq(IqType::Get | IqType::Set) => !is_occupant || incoming.nick().is_none(),
-            Kind::Message(kind) => !is_occupant && kind != MessageType::Error,
+            // The room passes the errors of an occupant on, unless they remove it.
+            Kind::Message(MessageType::Error) => {
+                is_occupant && !stanza.error_condition().is_some_and(|it| DELIVERY_ERRORS.contains(&it))
+            }
+            Kind::Message(_) => !is_occupant,
             kind => !is_occupant && kind == Kind::Presence(PresenceType::Available),
         };
         let mut cost = Cost::of(stanza, *bytes);

@@ -2,11 +2,15 @@
 
 use althing_proto::jid::Jid;
 use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::server::Pair;
 
 use super::*;
 use crate::conformance::{on_every_place, with_users};
 use crate::tagged::assert_golden;
-use crate::{Answer, ArchiveQuery, ArchivedMessage, Command, DeleteAccount, Query, Storage, UnknownStanzaId};
+use crate::{
+    Answer, ArchiveQuery, ArchivedMessage, Command, DeleteAccount, OutboxLimits, Query, ReadOutbox, Storage,
+    UnknownStanzaId,
+};
 
 fn jid(text: &str) -> BareJid {
     BareJid::new(text).unwrap()
@@ -34,6 +38,7 @@ fn message(number: u64) -> RoomMessage {
 
 on_every_place!(
     only_a_commit_on_the_current_revision_changes_a_room,
+    a_full_outbox_is_recorded_and_stops_only_its_own_copies,
     rows_are_read_in_pages_and_only_of_their_room,
     a_user_creates_a_limited_number_of_rooms,
     the_count_of_rooms_includes_those_of_an_older_release,
@@ -51,6 +56,43 @@ async fn only_a_commit_on_the_current_revision_changes_a_room(storage: Storage) 
         assert_eq!(storage.run(commit("r@c", based_on, changes)).await, Ok(is_made));
     }
     assert_eq!(values(&storage, "r@c", RoomPart::Settings).await, ["c"]);
+}
+
+fn pair(domain: &str) -> Pair {
+    Pair::of(&jid("c").into(), &jid(domain).into())
+}
+
+/// A step with stanzas for one user of each domain. The third of them says that the user has left.
+fn sending(based_on: Option<u64>, rows: &[(&str, usize)]) -> CommitRoomAndSend {
+    let copies = |(domain, count): &(&str, usize)| RoomCopies {
+        pair: pair(domain),
+        receivers: vec![jid(&format!("u@{domain}")).into()],
+        rows: (0..*count)
+            .map(|stanza| RoomCopy { stanza, to: [0..1].into(), is_last: stanza == 2 })
+            .collect(),
+    };
+    CommitRoomAndSend {
+        step: CreateOrEndRoom { commit: commit("r@c", based_on, Vec::new()), tombstone: None },
+        stanzas: vec!["a".into(), "b".into(), "c".into()],
+        outboxes: rows.iter().map(copies).collect(),
+        overflows: Vec::new(),
+        stamp: Timestamp::from_millis(1),
+        limits: OutboxLimits { rows: 1, bytes: 1 << 20, rows_per_sender: 1 },
+    }
+}
+
+async fn a_full_outbox_is_recorded_and_stops_only_its_own_copies(storage: Storage) {
+    let step = sending(None, &[("full", 3), ("free", 1)]);
+    let results = storage.run(step.clone()).await.unwrap().unwrap();
+    assert_eq!(results.iter().map(|result| result.is_full).collect::<Vec<_>>(), [true, false]);
+    assert_eq!(storage.run(step).await, Ok(None), "a repeated step");
+    for (domain, expected) in [("full", vec!["a", "c"]), ("free", vec!["a"])] {
+        let page = storage.ask(ReadOutbox { pair: pair(domain), after: 0, through: 100 }).await.unwrap();
+        assert_eq!(page.rows.into_iter().map(|(_, row)| row.xml).collect::<Vec<_>>(), expected);
+    }
+    assert_eq!(storage.ask(GetRoomOverflows { room: jid("r@c") }).await, Ok(vec![pair("full")]));
+    storage.run(sending(Some(1), &[])).await.unwrap();
+    assert_eq!(storage.ask(GetRoomOverflows { room: jid("r@c") }).await, Ok(Vec::new()));
 }
 
 async fn rows_are_read_in_pages_and_only_of_their_room(storage: Storage) {
@@ -251,7 +293,10 @@ fn golden_bytes() {
     let commit = CommitRoom { room: room(), based_on: None, head: None, changes: Vec::new() };
     let end = CreateOrEndRoom { commit, tombstone: Some(tombstone("u@d", 1)) };
     assert_golden!(Command, [("00ce0372406300000001010b01037540640000010172", Command::from(end))]);
-    let queries: [(_, Query); 7] = [
+    let golden = "010e037240630001010000020a00000000000000030161016201630101630164010375406401000100010000010180804001";
+    assert_golden!(Command, [(golden, Command::from(sending(None, &[("d", 1)])))]);
+    let queries: [(_, Query); 8] = [
+        ("010e03724063", GetRoomOverflows { room: room() }.into()),
         ("00ce03724063", GetRoomTombstone { room: room() }.into()),
         ("00c803724063", GetRoomHead { room: room() }.into()),
         ("00c903724063040700", ReadRoomRows::new(&room(), RoomPart::EventsAfter(7)).into()),

@@ -1,1 +1,228 @@
-//! SKELETON
+//! Stanzas for other servers: their order, the outbox, errors for their senders, and the node that sends.
+
+use std::time::Duration;
+
+use althing_proto::ns;
+use althing_tests::client::{Client, stanza_error};
+use althing_tests::federation::{
+    NORTH, Network, PEER, REFUSED, SOUTH, Server, body_of, chat, server_and_peer, two_servers,
+};
+use minidom::Element;
+use serde_json::Value;
+
+const BOB: &str = "bob@south.test/test";
+const PATIENCE: Duration = Duration::from_secs(60);
+const SM: &str = "urn:xmpp:sm:3";
+
+/// A stanza with this id: a stored message or one of three kinds that are not stored.
+fn mixed(to: &str, id: &str, index: usize) -> String {
+    match index % 7 {
+        1 => format!(
+            "<message type='chat' to='{to}' id='{id}'><paused xmlns='{}'/></message>",
+            ns::CHAT_STATES
+        ),
+        3 => format!("<iq type='result' to='{to}' id='{id}'/>"),
+        4 => format!("<message type='headline' to='{to}' id='{id}'><body>news</body></message>"),
+        _ => chat(to, id),
+    }
+}
+
+/// The condition and the text of the error for a stanza.
+async fn error_for(client: &mut Client, id: &str) -> String {
+    let error = client.recv_until(|stanza| stanza.attr("id") == Some(id)).await.unwrap();
+    let text =
+        error.get_child("error", ns::CLIENT).and_then(|error| error.get_child("text", ns::STANZA_ERRORS));
+    format!("{}: {}", stanza_error(&error).unwrap(), text.map(Element::text).unwrap_or_default())
+}
+
+async fn next_body(client: &mut Client) -> String {
+    body_of(&client.recv_until(|stanza| body_of(stanza).is_some()).await.unwrap()).unwrap()
+}
+
+/// Waits until `althing servers --json` has a link to `domain` that `is_wanted` accepts; `null` stands for none.
+async fn until_link(
+    server: &Server,
+    index: usize,
+    domain: &str,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Value {
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        let (status, output) = server.node(index).run(&["servers", domain, "--json"]).await.unwrap();
+        if let (0, Ok(report)) = (status, serde_json::from_str::<Value>(&output))
+            && is_wanted(&report["links"][0])
+        {
+            return report["links"][0].clone();
+        }
+        assert!(tokio::time::Instant::now() < deadline, "{output}\n{}", server.node(index).log_end());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// The index of the node that sends to [`SOUTH`] over an open stream, with an empty outbox.
+async fn sending_node(server: &Server, asked: usize) -> usize {
+    let link =
+        until_link(server, asked, SOUTH, |link| link["outgoing"].is_object() && link["stored"] == 0).await;
+    link["node"].as_str().unwrap().trim_start_matches("node-").parse().unwrap()
+}
+
+#[tokio::test]
+async fn stored_and_other_stanzas_keep_their_order_from_every_node() {
+    const COUNT: usize = 70;
+    let (north, peer) = server_and_peer(3, "").await.unwrap();
+    let mut clients = Vec::new();
+    for index in 0..3 {
+        clients.push(north.online(index, &format!("user{index}")).await.unwrap());
+    }
+    for (user, client) in clients.iter_mut().enumerate() {
+        let stanzas = (0..COUNT).map(|index| mixed("bob@peer.test/r", &format!("u{user}-{index}"), index));
+        client.send(&stanzas.collect::<String>()).await.unwrap();
+    }
+    let (mut stream, mut back) = (peer.accept().await.unwrap(), peer.call(&north).await.unwrap());
+    let mut next = [0; 3];
+    while next != [COUNT; 3] {
+        let stanza =
+            stream.recv_confirming(&mut back, |stanza| stanza.attr("to") != Some(PEER)).await.unwrap();
+        let (user, index) = stanza.attr("id").unwrap().trim_start_matches('u').split_once('-').unwrap();
+        let expected = &mut next[user.parse::<usize>().unwrap()];
+        assert_eq!(index, expected.to_string(), "{stanza:?}");
+        *expected += 1;
+    }
+    let confirming = stream.recv_confirming(&mut back, |_| false);
+    let is_done = |link: &Value| link["stored"] == 0 && link["unstored"] == 0 && link["outgoing"].is_object();
+    tokio::select! {
+        ended = confirming => panic!("{ended:?}"),
+        link = until_link(&north, 1, PEER, is_done) => assert_eq!(link["incoming"].as_array().unwrap().len(), 1),
+    }
+    assert_eq!(north.metric("althing_s2s_connection_attempts_total").await, 1.0, "one stream for the pair");
+}
+
+#[tokio::test]
+async fn acknowledged_messages_wait_for_the_other_server_across_a_crash() {
+    let network = Network::new(&[(NORTH, 1), (SOUTH, 1)]).unwrap();
+    let mut north = network.start(NORTH, "[federation]\nidle_timeout_s = 1").await.unwrap();
+    let mut south = network.start(SOUTH, "").await.unwrap();
+    south.register("bob").await.unwrap();
+    south.kill_all().unwrap();
+
+    let mut alice = north.online(0, "alice").await.unwrap();
+    alice.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await.unwrap();
+    // The second one is too large for the archive.
+    let large = format!("<message type='chat' to='{BOB}'><body>{}</body></message>", "x".repeat(70_000));
+    let subscribe = "<presence type='subscribe' to='bob@south.test'/>";
+    alice.send(&[chat(BOB, "first"), large, subscribe.to_owned(), chat(BOB, "last")].concat()).await.unwrap();
+    alice.send(&format!("<r xmlns='{SM}'/>")).await.unwrap();
+    alice.recv_until(|element| element.is("a", SM) && element.attr("h") == Some("4")).await.unwrap();
+    north.kill_all().unwrap();
+
+    north.start_all().await.unwrap();
+    until_link(&north, 0, SOUTH, |link| link["stored"] == 4 && link["failure"].is_string()).await;
+    south.start_all().await.unwrap();
+    // The idle stream is closed, and nothing of the pair stays.
+    until_link(&north, 0, SOUTH, |link| link["stored"] != 4 && link["node"].is_null()).await;
+    let mut bob = south.connect(0, "bob", "test").await.unwrap();
+    bob.send("<presence/>").await.unwrap();
+    let (mut bodies, mut is_asked) = (Vec::new(), false);
+    while bodies.len() < 2 || !is_asked {
+        let stanza = bob.recv().await.unwrap();
+        is_asked |= stanza.attr("type") == Some("subscribe");
+        bodies.extend(body_of(&stanza));
+    }
+    // The other server does not store the large message for an absent user.
+    assert_eq!(bodies, ["first", "last"]);
+    assert_eq!(north.metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"").await, 4.0);
+}
+
+#[tokio::test]
+async fn senders_learn_why_their_stanzas_have_not_arrived() {
+    let overlay = "[federation]\nrequest_timeout_s = 1\nmessage_timeout_s = 3\noutbox_messages_per_sender = 2\n\
+                   block = [\"blocked.test\"]";
+    let (mut north, _peer) = server_and_peer(1, overlay).await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    let to = format!("bob@{REFUSED}");
+    alice.send(&chat("bob@rooms.blocked.test", "blocked")).await.unwrap();
+    assert!(error_for(&mut alice, "blocked").await.starts_with("not-allowed"));
+    // Each `>` takes four bytes on the stream.
+    let body = ">".repeat(200_000);
+    alice.send(&format!("<message to='{to}' id='large'><body>{body}</body></message>")).await.unwrap();
+    assert!(error_for(&mut alice, "large").await.starts_with("policy-violation"));
+
+    let request = format!("<iq type='get' to='{REFUSED}' id='request'><ping xmlns='{}'/></iq>", ns::PING);
+    alice.send(&[chat(&to, "one"), chat(&to, "two"), chat(&to, "three"), request].concat()).await.unwrap();
+    assert!(error_for(&mut alice, "three").await.starts_with("resource-constraint: too many stanzas"));
+    for id in ["request", "one", "two"] {
+        let error = error_for(&mut alice, id).await;
+        assert!(error.starts_with("remote-server-timeout: refused.test cannot be reached: "), "{error}");
+    }
+
+    // The error waits for a sender that has left, also across a crash.
+    alice.send(&chat(&to, "absent")).await.unwrap();
+    alice.ping().await.unwrap();
+    alice.close().await.unwrap();
+    until_link(&north, 0, REFUSED, |link| link["stored"] == 0).await;
+    north.kill_all().unwrap();
+    north.start_all().await.unwrap();
+    let mut alice = north.connect(0, "alice", "other").await.unwrap();
+    alice.send("<presence/>").await.unwrap();
+    assert!(error_for(&mut alice, "absent").await.starts_with("remote-server-timeout"));
+}
+
+/// Sends numbered messages until `event` is over. Returns their number.
+async fn send_during(client: &mut Client, first: usize, event: impl Future<Output = ()>) -> usize {
+    let (mut event, mut pace) = (Box::pin(event), tokio::time::interval(Duration::from_millis(20)));
+    for index in first.. {
+        tokio::select! {
+            () = &mut event => return index,
+            _ = pace.tick() => {}
+        }
+        client.send(&chat(BOB, &index.to_string())).await.unwrap();
+    }
+    first
+}
+
+#[tokio::test]
+async fn slow_a_planned_move_of_the_sender_repeats_nothing_and_a_crash_loses_nothing() {
+    let (mut north, south) = two_servers(3, 1, "").await.unwrap();
+    let mut bob = south.online(0, "bob").await.unwrap();
+    bob.set_patience(PATIENCE);
+    north.online(0, "first").await.unwrap().send(&chat(BOB, "hello")).await.unwrap();
+    assert_eq!(next_body(&mut bob).await, "hello");
+    let host = sending_node(&north, 0).await;
+    let other = (host + 1) % 3;
+    let mut alice = north.online(other, "alice").await.unwrap();
+    alice.set_patience(PATIENCE);
+
+    // The pair leaves its node and returns, once by a stop and once by a drain.
+    let mut sent = 0;
+    for is_drained in [false, true] {
+        let moves = async {
+            if is_drained {
+                let (status, output) = north.node(host).run(&["drain"]).await.unwrap();
+                assert_eq!(status, 0, "{output}");
+            }
+            assert!(north.node_mut(host).terminate().await.unwrap());
+            north.start_all().await.unwrap();
+            let name = format!("node-{host}");
+            until_link(&north, other, SOUTH, |link| link["outgoing"]["node"] == *name).await;
+        };
+        let count = send_during(&mut alice, sent, moves).await;
+        for index in sent..count {
+            assert_eq!(next_body(&mut bob).await, index.to_string());
+        }
+        sent = count;
+    }
+
+    let crash = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        north.node_mut(host).kill().unwrap();
+        let name = format!("node-{host}");
+        until_link(&north, other, SOUTH, |link| link["outgoing"].is_object() && link["node"] != *name).await;
+    };
+    let count = send_during(&mut alice, sent, crash).await;
+    while sent < count {
+        let index: usize = next_body(&mut bob).await.parse().unwrap();
+        assert!(index <= sent, "{index} has come before {sent}");
+        sent = sent.max(index + 1);
+    }
+    assert_ne!(sending_node(&north, other).await, host);
+}

@@ -87,6 +87,8 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("005d07", BeginBackup { id: 7 }.into()),
         ("005e07", ReadBackup { id: 7 }.into()),
         ("005f07", EndBackup { id: 7 }.into()),
+        ("0066043c612f3e", SendToServer { batch: xml() }.into()),
+        ("0067", ListServerLinks {}.into()),
         ("0064043c612f3e", AskRoom { requests: xml() }.into()),
         (
             "006a01610162",
@@ -176,6 +178,8 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("005e010178", TaskReply::ReadBackup(Err("x".to_owned()))),
         ("005f", TaskReply::EndBackup(())),
         ("00640101070178", TaskReply::AskRoom(Some(vec![(7, "x".to_owned())]))),
+        ("006601", TaskReply::SendToServer(true)),
+        ("0067043c612f3e", TaskReply::ListServerLinks(Bytes::from_static(b"<a/>"))),
         ("006a", TaskReply::FlushServerStreams(())),
         ("006e", TaskReply::ReportReachability(())),
         ("006f", TaskReply::CheckAnnouncement(())),

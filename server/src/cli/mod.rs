@@ -20,6 +20,7 @@ mod restore;
 mod room;
 mod route;
 mod run;
+mod servers;
 mod session;
 mod signals;
 mod stats;
@@ -83,6 +84,8 @@ enum Command {
     Announce(announce::AnnounceArgs),
     /// Show how many users, sessions and stanzas each node has
     Stats(stats::StatsArgs),
+    /// Show the streams to and from other servers, and how many stanzas wait for them
+    Servers(servers::ServersArgs),
     /// Show how much a running node logs, or change it until the node restarts or reloads its configuration
     LogLevel(log_level::LogLevelArgs),
     /// Have a running node read its configuration and certificates again, as SIGHUP does; exit code 1 when it is refused
@@ -199,6 +202,7 @@ impl Cli {
             Command::Room(command) => room::room(command)?,
             Command::Announce(args) => announce::announce(args)?,
             Command::Stats(args) => stats::stats(&args)?,
+            Command::Servers(args) => servers::servers(&args)?,
             Command::LogLevel(args) => log_level::log_level(&args)?,
             Command::Reload(args) => return reload::reload(&args),
             Command::Backup(args) => backup::backup(&args)?,

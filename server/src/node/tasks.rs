@@ -230,7 +230,7 @@ impl NodeExecutor {
                 return Ok(Begun::Later(Box::pin(async move { Ok(TaskReply::SendToServer(taken.await)) })));
             }
             ClusterTask::ListServerLinks(_) => {
-                let links = wire::encode(&node.state::<senders::Senders>().list());
+                let links = wire::encode(&super::admin::servers::NodeLinks::of(node));
                 TaskReply::ListServerLinks(
                     links.map_err(|error| TaskRefusal::Failed(error.to_string()))?.into(),
                 )

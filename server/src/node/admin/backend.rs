@@ -222,6 +222,9 @@ impl NodeAdmin {
                 sessions::announce(&self.context, &text, (user, domain)).await?
             }
             Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
+            Request::Servers { domain } => {
+                Answer::Servers(Box::pin(super::servers::report(&self.context, domain.as_deref())).await?)
+            }
             Request::DomainCheck { domain, from, part } => {
                 let check = super::domain_check::run(&self.context, &domain, from.as_deref(), part);
                 Answer::DomainCheck { steps: Box::pin(check).await? }

@@ -12,6 +12,7 @@ pub mod probe;
 pub mod protocol;
 pub(crate) mod remote;
 pub mod restore;
+pub mod servers;
 pub mod sessions;
 pub mod socket;
 pub mod status;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
 
+use super::servers::ServersReport;
 use super::status::ClusterStatus;
 use crate::modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use crate::modules::upload::Absence;
@@ -240,6 +241,12 @@ pub enum Request {
     /// Returns the statistics of all nodes: [`Answer::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics,
+    /// Returns the streams and queues for other servers: [`Answer::Servers`].
+    #[serde(rename = "servers.1")]
+    Servers {
+        /// Only this domain of another server, and its subdomains.
+        domain: Option<String>,
+    },
     /// Returns slots with which `althing check` uploads test files: [`Answer::UploadChecks`].
     #[serde(rename = "upload_check.1")]
     UploadCheck,
@@ -352,6 +359,9 @@ pub enum Answer {
     /// To [`Request::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics(StatisticsReport),
+    /// To [`Request::Servers`].
+    #[serde(rename = "servers.1")]
+    Servers(ServersReport),
     /// To [`Request::DomainCheck`].
     #[serde(rename = "domain_check.1")]
     DomainCheck {

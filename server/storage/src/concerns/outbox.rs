@@ -419,3 +419,120 @@ impl Question for ReadOutbox {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::{on_every_place, with_users};
+    use crate::tagged::assert_golden;
+    use crate::{ArchiveDefault, Command, MessageOwner, Query, Storage};
+
+    const LIMITS: OutboxLimits = OutboxLimits { rows: 3, bytes: 1 << 20, rows_per_sender: 2 };
+
+    fn jid(text: &str) -> Jid {
+        Jid::new(text).unwrap()
+    }
+
+    fn pair() -> Pair {
+        Pair::of(&jid("a"), &jid("b"))
+    }
+
+    fn holder(node: u64) -> Option<OutboxHolder> {
+        Some(OutboxHolder { node: NodeId::new(node), incarnation: Incarnation(1) })
+    }
+
+    fn outbound(from: &str, id: u8, is_archived: bool) -> StoreOutbound {
+        let owner = MessageOwner {
+            owner: jid(from).to_bare(),
+            peer: jid("x@b"),
+            outgoing: true,
+            archive: Some(ArchiveDefault::Always),
+            inbox: None,
+        };
+        let message = StoreMessage {
+            id: StanzaId::from_bytes([id; StanzaId::BYTES]),
+            stamp: Timestamp::from_millis(1),
+            xml: Bytes::from_static(b"<m/>"),
+            owners: is_archived.then_some(owner).into_iter().collect(),
+            name: None,
+        };
+        StoreOutbound { pair: pair(), from: jid(from), message, handled: None, limits: LIMITS }
+    }
+
+    async fn numbers(storage: &Storage, after: u64, through: u64) -> Vec<u64> {
+        let page = storage.ask(ReadOutbox { pair: pair(), after, through }).await.unwrap();
+        page.rows.into_iter().map(|(number, _)| number).collect()
+    }
+
+    on_every_place!(rows_are_bounded_and_stored_once_and_leave_nothing, one_process_holds_an_outbox,);
+
+    async fn rows_are_bounded_and_stored_once_and_leave_nothing(storage: Storage) {
+        with_users(&storage).await;
+        let store =
+            async |from, id, is_archived| storage.store_outbound(outbound(from, id, is_archived)).await;
+        let is_full = |result| matches!(result, Err(StorageError::Full { .. }));
+        for (id, is_archived) in [(1, true), (2, false), (1, true), (2, false)] {
+            store("juliet@example.com/r", id, is_archived).await.unwrap();
+        }
+        assert!(is_full(store("juliet@example.com/other", 3, true).await), "the share of the sender");
+        store("romeo@example.com", 4, false).await.unwrap();
+        assert!(is_full(store("nurse@example.com", 5, false).await), "the limit of the outbox");
+        assert_eq!((numbers(&storage, 0, 9).await, numbers(&storage, 1, 2).await), (vec![1, 2, 3], vec![2]));
+
+        storage
+            .run(SettleOutbox { pair: pair(), numbers: vec![1, 2, 3, 3], errors: Vec::new() })
+            .await
+            .unwrap();
+        assert_eq!(storage.ask(ListOutboxes { after: None }).await.unwrap().rows, []);
+        // The refused message has left nothing in the archive, and numbers are not used again.
+        let outcomes = store("juliet@example.com/r", 3, true).await.unwrap();
+        assert_eq!(outcomes, [OwnerOutcome::At(2), OwnerOutcome::At(4)]);
+    }
+
+    async fn one_process_holds_an_outbox(storage: Storage) {
+        let claim = async |from, to| storage.run(ClaimOutbox { pair: pair(), from, to }).await.unwrap();
+        assert_eq!(claim(None, holder(1)).await, Some(0));
+        assert_eq!((claim(None, holder(2)).await, claim(holder(2), None).await), (None, None));
+        assert_eq!(claim(holder(1), holder(2)).await, Some(0));
+        assert_eq!(claim(holder(2), None).await, Some(0));
+        assert_eq!(storage.ask(GetOutbox { pair: pair() }).await, Ok(None));
+    }
+
+    #[test]
+    fn a_backup_restores_the_rows_without_a_holder() {
+        let restored = |rows| {
+            let head = OutboxHead {
+                pair: pair(),
+                last: 7,
+                usage: OutboxUsage { rows, bytes: 4 },
+                holder: holder(1),
+            };
+            let value = restored_head(b"D", &wire::encode(&head).unwrap(), 1).unwrap()?;
+            Some(decode::<OutboxHead>(b"D", &value).unwrap())
+        };
+        assert_eq!(restored(1).map(|head| (head.last, head.holder)), Some((7, None)));
+        assert_eq!(restored(0), None);
+    }
+
+    #[test]
+    fn encodings_stay() {
+        let commands: [(&str, Command); 3] = [
+            (
+                "00e60161016201610101010101010101010101010101010101043c6d2f3e0000000380804002",
+                outbound("a", 1, false).into(),
+            ),
+            ("00e70161016200010201", ClaimOutbox { pair: pair(), from: None, to: holder(2) }.into()),
+            (
+                "00e801610162010700",
+                SettleOutbox { pair: pair(), numbers: vec![7], errors: Vec::new() }.into(),
+            ),
+        ];
+        assert_golden!(Command, commands);
+        let queries: [(&str, Query); 3] = [
+            ("00e601610162", GetOutbox { pair: pair() }.into()),
+            ("00e70101610162", ListOutboxes { after: Some(pair()) }.into()),
+            ("00e8016101620102", ReadOutbox { pair: pair(), after: 1, through: 2 }.into()),
+        ];
+        assert_golden!(Query, queries);
+    }
+}

@@ -1,0 +1,63 @@
+//! `althing servers`: shows the streams to and from other servers, and what waits for them.
+
+use anyhow::bail;
+use clap::Args;
+
+use super::console::Format;
+use super::table::table;
+use super::{NodeDoor, OTHER_ANSWER};
+use crate::node::admin::protocol::{Answer, Request};
+use crate::node::admin::servers::{Link, ServersReport};
+
+/// Arguments of `althing servers`.
+#[derive(Debug, Args)]
+pub(super) struct ServersArgs {
+    /// Show only this domain of another server, and its subdomains
+    domain: Option<String>,
+    #[command(flatten)]
+    door: NodeDoor,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub(super) fn servers(args: &ServersArgs) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        let request = Request::Servers { domain: args.domain.clone() };
+        let Answer::Servers(report) = args.door.connect().await?.ask(&request).await? else {
+            bail!(OTHER_ANSWER);
+        };
+        args.format.print(&report, || text(&report))
+    })
+}
+
+fn row(link: &Link) -> Vec<String> {
+    let outgoing = match (&link.outgoing, &link.failure) {
+        (Some(stream), _) => format!("{} by {}", stream.peer, stream.authentication),
+        (None, Some(reason)) => format!("{}: {reason}", if link.lost { "lost" } else { "failed" }),
+        (None, None) if link.node.is_some() => "connecting".to_owned(),
+        (None, None) => "-".to_owned(),
+    };
+    vec![
+        link.remote.clone(),
+        link.local.clone(),
+        link.incoming.len().to_string(),
+        link.stored.to_string(),
+        link.unstored.to_string(),
+        link.node.clone().unwrap_or_else(|| "-".to_owned()),
+        outgoing,
+    ]
+}
+
+fn text(report: &ServersReport) -> String {
+    let head = ["SERVER", "OWN DOMAIN", "INCOMING", "STORED", "IN MEMORY", "NODE", "OUTGOING"];
+    let links = match report.links.is_empty() {
+        true => "No stream is open, and nothing waits.".to_owned(),
+        false => table(&head, report.links.iter().map(row)),
+    };
+    match report.silent_nodes.is_empty() {
+        true => links,
+        false => {
+            format!("{}\nThese nodes do not answer: {}", links.trim_end(), report.silent_nodes.join(", "))
+        }
+    }
+}

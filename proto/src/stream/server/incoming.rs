@@ -734,3 +734,194 @@ fn unsupported(element: &Element) -> StreamError {
     let text = format!("<{}/> is no stanza and was not negotiated", element.name());
     StreamError::new(StreamCondition::UnsupportedStanzaType, text)
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    const HEADER: &str = "<stream:stream xmlns='jabber:server' xmlns:db='jabber:server:dialback' \
+        xmlns:stream='http://etherx.jabber.org/streams' from='b.example' to='a.example' version='1.0' xml:lang='en_US'>";
+    const STARTTLS: &str = "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
+    const AUTH: &str =
+        "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='EXTERNAL'>Yi5leGFtcGxl</auth>";
+    const CLAIM: &str = "<db:result from='B.example' to='a.example'>key</db:result>";
+    const MESSAGE: &str = "<message from='x@b.example' to='y@a.example'><body>hi</body></message>";
+    const ENABLE: &str = "<enable xmlns='urn:xmpp:sm:3'/>";
+    const ASK: &str = "<r xmlns='urn:xmpp:sm:3'/>";
+    const SECRET: [u8; 32] = [7; 32];
+    const PHRASES: [&str; 12] = [
+        HEADER,
+        STARTTLS,
+        AUTH,
+        CLAIM,
+        MESSAGE,
+        ENABLE,
+        ASK,
+        "<db:result from='b.example' to='a.example' type='valid'/>",
+        "<db:verify from='b.example' to='a.example' id='1'>key</db:verify>",
+        "<message from='x@c.example' to='y@a.example'/>",
+        "<iq from='x@b.example' to='y@c.example'/>",
+        "</stream:stream>",
+    ];
+
+    struct Facts {
+        is_certified: bool,
+    }
+
+    impl Policy for Facts {
+        fn serves(&self, local: &DomainRef) -> bool {
+            local.as_str() == "a.example"
+        }
+        fn permits(&self, remote: &DomainRef) -> bool {
+            !self.serves(remote)
+        }
+        fn is_certified(&self, remote: &DomainRef) -> bool {
+            self.is_certified && remote.as_str() == "b.example"
+        }
+        fn accepts_dialback(&self) -> bool {
+            true
+        }
+        fn dialback_secret(&self) -> Option<[u8; 32]> {
+            Some(SECRET)
+        }
+    }
+
+    struct Shell(IncomingMachine, Facts);
+
+    impl Shell {
+        fn new(is_encrypted: bool, is_certified: bool) -> Shell {
+            let limits = IncomingLimits { before: Limits::BEFORE_LOGIN, after: Limits::AFTER_LOGIN };
+            let mut shell = Shell(IncomingMachine::new(limits, [1; 32]), Facts { is_certified });
+            if is_encrypted {
+                shell.actions(IncomingInput::Encrypted);
+            }
+            shell
+        }
+
+        fn actions(&mut self, input: IncomingInput<'_>) -> Actions {
+            let mut out = Vec::new();
+            self.0.handle(input, &self.1, &mut out);
+            out
+        }
+
+        fn input(&mut self, input: IncomingInput<'_>) -> String {
+            self.actions(input).iter().map(describe).collect()
+        }
+
+        fn read(&mut self, texts: &[&str]) -> String {
+            self.input(IncomingInput::Bytes(texts.concat().as_bytes()))
+        }
+    }
+
+    fn describe(action: &IncomingAction) -> String {
+        match action {
+            IncomingAction::Send(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+            IncomingAction::Received(Received::Stanza(_)) => "[stanza]".to_owned(),
+            IncomingAction::Verify { .. } => "[verify]".to_owned(),
+            other => format!("[{other:?}]"),
+        }
+    }
+
+    fn pair() -> Pair {
+        Pair::of(&Jid::new("a.example").unwrap(), &Jid::new("b.example").unwrap())
+    }
+
+    #[test]
+    fn plaintext_behind_starttls_is_discarded() {
+        let mut shell = Shell::new(false, true);
+        assert!(
+            shell
+                .read(&[HEADER, STARTTLS, HEADER, AUTH])
+                .ends_with("[StartTls(Some(DomainPart(\"a.example\")))]")
+        );
+        shell.input(IncomingInput::Encrypted);
+        assert!(shell.read(&[HEADER, MESSAGE]).ends_with("[StreamFailed(NotAuthorized)][Close]"));
+    }
+
+    #[test]
+    fn dialback_follows_a_failure_and_needs_no_addresses_in_the_header() {
+        let mut shell = Shell::new(true, true);
+        assert!(shell.read(&[HEADER, &AUTH.replace("Yi5l", "Yy5l")]).contains("<invalid-authzid/>"));
+        assert!(shell.read(&[CLAIM, MESSAGE]).ends_with("to='B.example' type='valid'/>[stanza]"));
+
+        let mut shell = Shell::new(true, false);
+        let header = HEADER.replace("from='b.example' to='a.example'", "to=''");
+        assert!(shell.read(&[&header, CLAIM, CLAIM]).ends_with("</stream:features>[verify]"));
+        assert!(shell.input(IncomingInput::Verified(pair(), Ok(true))).ends_with("type='valid'/>"));
+        assert_eq!(shell.read(&[MESSAGE]), "[stanza]");
+    }
+
+    #[test]
+    fn strangers_get_few_verifications_and_small_elements() {
+        let mut shell = Shell::new(true, false);
+        shell.read(&[HEADER]);
+        let claims: String = (0..30).map(|n| CLAIM.replace('B', &n.to_string())).collect();
+        let said = shell.read(&[&claims]);
+        assert_eq!(said.matches("[verify]").count(), MAX_PENDING_VERIFICATIONS);
+        assert_eq!(said.matches("<resource-constraint").count(), MAX_FAILURES);
+        assert!(shell.0.is_ended());
+        let large = CLAIM.replace("key", &"k".repeat(20_000));
+        assert!(Shell::new(true, false).read(&[HEADER, &large]).contains("PolicyViolation"));
+    }
+
+    #[test]
+    fn only_own_keys_are_confirmed() {
+        let mut shell = Shell::new(true, false);
+        shell.read(&[HEADER]);
+        let key = dialback::key(&SECRET, &pair(), "1");
+        let mut ask = |id| {
+            shell.read(&[&format!("<db:verify from='b.example' to='a.example' id='{id}'>{key}</db:verify>")])
+        };
+        assert_eq!(ask(1), "<db:verify from='a.example' to='b.example' id='1' type='valid'/>");
+        assert!(ask(2).ends_with("type='invalid'/>"));
+    }
+
+    #[test]
+    fn handled_stanzas_are_counted_from_enable_on() {
+        let mut shell = Shell::new(true, true);
+        assert!(shell.read(&[HEADER, ENABLE]).contains("<failed"));
+        let said = shell.read(&[AUTH, HEADER, MESSAGE, MESSAGE, ENABLE, MESSAGE, MESSAGE, ASK, MESSAGE]);
+        assert!(said.ends_with("<enabled xmlns='urn:xmpp:sm:3'/>[stanza][stanza][stanza]"), "{said}");
+        let answers = [1, 3, 4, 5].map(|handled| shell.input(IncomingInput::Handled(Count(handled))));
+        let answer = |handled| format!("<a xmlns='urn:xmpp:sm:3' h='{handled}'/>");
+        assert_eq!(answers, [answer(0), answer(1), answer(2), String::new()]);
+        assert_eq!(shell.input(IncomingInput::Shutdown), "[Close]");
+        assert_eq!(shell.0.last_words(Count(5)), answer(3) + "</stream:stream>");
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        /// The phrases follow the beginning of a valid negotiation, so that they arrive in each state.
+        #[test]
+        fn any_order_of_elements_has_the_same_safe_result_in_any_pieces(
+            valid in 0..5_usize,
+            phrases in prop::collection::vec(prop::sample::select(&PHRASES[..]), 0..8),
+            piece in 1..40_usize,
+            is_encrypted: bool,
+            is_certified: bool,
+        ) {
+            let text = [HEADER, AUTH, HEADER, ENABLE][..valid].concat() + &phrases.concat();
+            let whole = Shell::new(is_encrypted, is_certified).actions(IncomingInput::Bytes(text.as_bytes()));
+            let mut shell = Shell::new(is_encrypted, is_certified);
+            let pieces: String = text.as_bytes().chunks(piece).map(|bytes| shell.input(IncomingInput::Bytes(bytes))).collect();
+            prop_assert_eq!(whole.iter().map(describe).collect::<String>(), pieces);
+            for (index, action) in whole.iter().enumerate() {
+                match action {
+                    IncomingAction::Received(Received::Stanza(stanza)) => {
+                        prop_assert!(is_encrypted && is_certified);
+                        prop_assert_eq!(Pair::of(stanza.to().unwrap(), stanza.from().unwrap()), pair());
+                    }
+                    IncomingAction::Received(Received::Refused(error)) => {
+                        prop_assert_eq!(Pair::of(error.from().unwrap(), error.to().unwrap()), pair());
+                    }
+                    IncomingAction::Close => prop_assert_eq!(index + 1, whole.len()),
+                    _ => {}
+                }
+            }
+        }
+    }
+}

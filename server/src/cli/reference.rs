@@ -59,6 +59,7 @@ const CORE: &[(&str, &str, &str)] = &[
     ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/src/net/tls.rs"),
     ("RFC 6120", "XMPP: Core", "proto/src/stream/machine.rs"),
     ("RFC 6121 §8", "Delivery of stanzas", "server/src/rules/delivery_rules.rs"),
+    ("RFC 6125", "Names in the certificates of other servers", "server/src/net/servers/trust.rs"),
     ("RFC 7395", "Streams over WebSocket", "proto/src/stream/websocket.rs"),
     ("RFC 7622", "Addresses; what stringprep (RFC 6122) accepts keeps its form", "proto/src/jid.rs"),
     (
@@ -89,7 +90,11 @@ const CORE: &[(&str, &str, &str)] = &[
         "server/src/session/actor/offline_messages.rs",
     ),
     ("XEP-0334", "Message Processing Hints", "server/src/rules/delivery_rules.rs"),
-    ("XEP-0368", "Direct TLS for clients; the SRV records are the operator's", "server/src/net/tls.rs"),
+    (
+        "XEP-0368",
+        "Direct TLS for clients and servers; the own SRV records are the operator's",
+        "server/src/net/tls.rs",
+    ),
     (
         "XEP-0402",
         "PEP Native Bookmarks, the same for clients of XEP-0048 (also XEP-0411)",

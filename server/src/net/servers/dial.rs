@@ -106,3 +106,30 @@ async fn race(host: &mut Host) -> Result<Dialed, ConnectFailure> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    fn bound() -> (TcpSocket, SocketAddr) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap();
+        (socket, address)
+    }
+
+    #[tokio::test]
+    async fn a_silent_and_a_closed_address_do_not_hide_one_that_works() {
+        let [(full, silent), (_unused, closed), (socket, open)] = [bound(), bound(), bound()];
+        let _listeners = (full.listen(0).unwrap(), socket.listen(8).unwrap());
+        // With a full backlog, Linux ignores further connections.
+        let _filler = TcpStream::connect(silent).await.unwrap();
+        let addresses = vec![silent, closed, open];
+        let host = Host { name: "host".to_owned(), is_direct_tls: false, addresses, failure: None };
+        let mut targets = Targets { hosts: vec![host], timeout: Duration::from_secs(20) };
+        assert_eq!(targets.connect_next().await.unwrap().unwrap().address, open);
+        assert_eq!(targets.hosts[0].addresses, [silent], "it is tried again if TLS fails");
+    }
+}

@@ -4,6 +4,6 @@ pub mod dial;
 pub mod incoming;
 pub mod outgoing;
 pub mod resolve;
-pub mod targets;
+mod targets;
 pub mod trust;
 mod writer;

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use althing_proto::jid::DomainRef;
 
-use super::targets::{Service, alternate, is_public, order};
+use super::targets::{Service, order, permitted};
 use crate::core::context::NodeContext;
 use crate::net::web::a_label;
 use crate::routing::servers::link::{ConnectFailure, FailureKind};
@@ -175,11 +175,8 @@ pub async fn find(node: &NodeContext, domain: &DomainRef) -> Result<Hosts, Conne
 async fn resolve(node: &NodeContext, service: &Service) -> Host {
     let Service { host, port, is_direct_tls, .. } = service;
     let found = node.state::<Dns>().addresses(host).await;
-    let config = node.config();
-    let all = found.iter().flatten().map(IpAddr::to_canonical);
-    let permitted = all.filter(|ip| is_public(*ip) || config.federation.permits_private_target(*ip));
-    let addresses: Vec<SocketAddr> =
-        alternate(permitted.collect()).into_iter().map(|ip| SocketAddr::new(ip, *port)).collect();
+    let permitted = permitted(found.as_deref().unwrap_or_default(), &node.config().federation);
+    let addresses: Vec<SocketAddr> = permitted.into_iter().map(|ip| SocketAddr::new(ip, *port)).collect();
     let failure = addresses.is_empty().then(|| match &found {
         Err(error) => dns_failure(host, error),
         Ok(all) if all.is_empty() => {

@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use crate::config::Federation;
+
 /// Maximum number of SRV records of a domain that are used.
 const MAX_RECORDS: usize = 8;
 /// Maximum number of addresses of a host that are used.
@@ -58,16 +60,21 @@ pub(super) fn order(mut records: Vec<Service>, mut random: impl FnMut() -> u64) 
     ordered
 }
 
+/// The addresses of a host that are public or in `federation.private_targets`, in the order in which they are tried.
+pub(super) fn permitted(addresses: &[IpAddr], federation: &Federation) -> Vec<IpAddr> {
+    let all = addresses.iter().map(IpAddr::to_canonical);
+    alternate(all.filter(|ip| is_public(*ip) || federation.permits_private_target(*ip)).collect())
+}
+
 /// Orders the addresses of a host so that IPv6 and IPv4 take turns (RFC 8305 §4).
-pub(super) fn alternate(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+fn alternate(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     let (v6, v4): (Vec<IpAddr>, Vec<IpAddr>) = addresses.into_iter().partition(IpAddr::is_ipv6);
     (0..MAX_ADDRESSES).flat_map(|n| [v6.get(n), v4.get(n)]).flatten().copied().take(MAX_ADDRESSES).collect()
 }
 
 /// Whether `address` is on the internet. Strangers choose the addresses in their DNS records, and must not direct the server to
 /// services of its own host or network.
-#[must_use]
-pub fn is_public(address: IpAddr) -> bool {
+fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => is_public_v4(address),
         IpAddr::V6(address) => is_public_v6(address),
@@ -128,6 +135,16 @@ mod tests {
         let parse = |text: &str| text.split(' ').map(|ip| ip.parse().unwrap()).collect::<Vec<IpAddr>>();
         assert_eq!(alternate(parse("192.0.2.1 ::2 ::3 ::4")), parse("::2 192.0.2.1 ::3 ::4"));
         assert_eq!(alternate(parse("192.0.2.1").repeat(100)).len(), MAX_ADDRESSES);
+    }
+
+    #[test]
+    fn private_addresses_need_an_entry() {
+        let found =
+            ["10.1.0.1", "::ffff:10.1.0.2", "10.2.0.1", "::1", "11.0.0.1"].map(|ip| ip.parse().unwrap());
+        let mut federation = Federation::default();
+        assert_eq!(permitted(&found, &federation), [found[4]]);
+        federation.private_targets.push("10.1.0.0/16".to_owned());
+        assert_eq!(permitted(&found, &federation), [found[0], found[1].to_canonical(), found[4]]);
     }
 
     proptest! {

@@ -125,7 +125,7 @@ impl Outboxes {
             }
             room.remove_domain(pair.remote().as_str());
             if !self.overflows.contains(&pair) {
-                info!(jid = %self.room, domain = %pair.remote(), "the outbox for another server is full: its users leave the room");
+                info!(jid = %self.room, to = %pair.remote(), "the outbox for another server is full: its users leave the room");
                 node.metrics.rooms.overflows.inc();
                 self.overflows.push(pair);
             }

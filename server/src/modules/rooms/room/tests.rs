@@ -484,3 +484,102 @@ fn golden_bytes() {
     let Settings { phase, options, .. } = serde_json::from_str(settings).unwrap();
     assert!(phase == Phase::Open && options.is_members_only && options.password.is_some());
 }
+
+/// A scene with federation, and `count` clients on each of `domains` other servers.
+async fn with_remote_clients(domains: usize, count: usize) -> Scene {
+    let mut scene = Scene::open(|config| config.federation.enabled = true).await;
+    for (domain, user) in (0..domains).flat_map(|domain| (0..count).map(move |user| (domain, user))) {
+        let entry = format!("<presence to='{}/{user}.{domain}'>{ENTER}</presence>", address());
+        scene.step(|room| receive_remote(room, &format!("u{user}@d{domain}/r"), &entry)).await;
+    }
+    scene
+}
+
+fn receive_remote(room: &mut Room, from: &str, xml: &str) {
+    let jid = Jid::new(from).unwrap();
+    room.receive(&Incoming {
+        stanza: &Stanza::from_own(xml.as_bytes()).unwrap().with_from(jid.clone()),
+        sender: Sender { user: jid.to_bare(), jid, session: None, is_operator: false, may_create: false },
+        bytes: xml.len(),
+        request: RoomRequestId { node: NodeId::new(1), started: room.facts.now, number: 1 },
+        fingerprint: None,
+        is_repeated: false,
+        found: Found::default(),
+    });
+}
+
+/// Lets time pass. Returns the number of pings that the room sends then.
+async fn pings_after(scene: &mut Scene, time: Duration) -> usize {
+    let mut pings = 0;
+    scene.now = scene.now.after(time);
+    let check = |room: &mut Room| {
+        room.check_remote_clients();
+        pings = room.draft.routed.len();
+    };
+    scene.step(check).await;
+    pings
+}
+
+#[tokio::test]
+async fn a_silent_remote_client_gets_few_pings_and_stays_for_days() {
+    let mut scene = with_remote_clients(1, 1).await;
+    scene.reload().await;
+    let mut pings = 0;
+    for _ in 0..72 {
+        pings += pings_after(&mut scene, DAY / 24).await;
+    }
+    assert_eq!((pings, scene.room.occupant_count()), (7, 2));
+    pings_after(&mut scene, DAY).await;
+    assert_eq!(scene.room.occupant_count(), 1);
+}
+
+#[tokio::test]
+async fn a_room_that_misses_the_loss_of_a_server_notices_it_by_its_pings() {
+    let mut scene = with_remote_clients(1, 1).await;
+    let timeout = format!(
+        "<iq type='error' id='room-ping-1' to='{}'><error type='wait'><remote-server-timeout xmlns='{}'/></error></iq>",
+        address(),
+        ns::STANZA_ERRORS
+    );
+    for occupants in [2, 1] {
+        scene.step(|room| receive_remote(room, "u0@d0/r", &timeout)).await;
+        assert_eq!(scene.room.occupant_count(), occupants);
+        assert_eq!(pings_after(&mut scene, Duration::from_secs(180)).await, occupants - 1);
+    }
+}
+
+#[tokio::test]
+async fn other_servers_fill_only_a_part_of_a_room_and_of_a_node() {
+    let mut scene = with_remote_clients(2, 1).await;
+    scene.node.configure(|config| config.rooms.remote_domains = 2);
+    let entry = |nick: &str| format!("<presence to='{}/{nick}'>{ENTER}</presence>", address());
+    for (from, occupants) in [("x@d2/r", 3), ("y@d1/r", 4)] {
+        scene.step(|room| receive_remote(room, from, &entry(&from[..1]))).await;
+        assert_eq!(scene.room.occupant_count(), occupants);
+    }
+    scene.send("owner", &format!("<presence to='{}/owner' type='unavailable'/>", address())).await;
+    scene.step(|room| ["d0", "d1"].into_iter().for_each(|domain| room.remove_domain(domain))).await;
+    for (is_node_half_full, occupants) in [(true, 0), (false, 1)] {
+        let enter = |room: &mut Room| {
+            room.facts.is_node_half_full = is_node_half_full;
+            receive_remote(room, "z@d0/r", &entry("z"));
+        };
+        scene.step(enter).await;
+        assert_eq!(scene.room.occupant_count(), occupants);
+    }
+}
+
+#[tokio::test]
+async fn many_servers_make_the_steps_of_a_room_smaller() {
+    let mut scene = with_remote_clients(100, 1).await;
+    assert!(scene.say("owner", &"x".repeat(50_000)).await.contains("policy-violation"));
+    let mut steps = 1;
+    scene.step(|room| (0..100).for_each(|domain| room.remove_domain(&format!("d{domain}")))).await;
+    while scene.room.has_work() {
+        steps += 1;
+        scene.step(|_| ()).await;
+    }
+    // The presences are 5,000 rows.
+    assert!(steps >= 9 && scene.room.occupant_count() == 1, "{steps}");
+    assert!(!scene.say("owner", &"x".repeat(50_000)).await.contains("policy-violation"));
+}

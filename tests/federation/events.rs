@@ -123,6 +123,8 @@ async fn clients_of_another_server_get_what_they_ask_for_from_any_node() {
     streams.expect(&["devices1 romeo"]).await;
     publish(&mut alice, "mood", "mood2").await;
     streams.expect(&["mood2 romeo"]).await;
+    streams.send(&format!("<presence type='subscribe' from='stranger@peer.test' to='{ALICE}'/>")).await;
+    alice.recv_until(|stanza| stanza.attr("type") == Some("subscribe")).await.unwrap();
     alice.close().await.unwrap();
 
     // The owner is offline. A stranger is not asked, and an answer that does not match the hash counts only for its sender.

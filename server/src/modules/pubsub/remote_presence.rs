@@ -151,7 +151,8 @@ async fn arrive(
         return Ok(Effects::new());
     }
     let judged = node.storage.ask(CheckPeer { owner: owner.clone(), peer: jid.clone().into() }).await?;
-    if judged.item.is_none() || judged.denied.meets(Kinds::OTHER) {
+    // A request for a subscription alone creates an item that is not listed.
+    if !judged.item.is_some_and(|item| item.listed) || judged.denied.meets(Kinds::OTHER) {
         return Ok(Effects::new());
     }
     let nodes = match capabilities.as_ref().map(|capabilities| &capabilities.hash) {

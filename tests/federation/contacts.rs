@@ -3,7 +3,9 @@
 use althing_proto::ns;
 use althing_tests::client::Client;
 use althing_tests::component::Component;
-use althing_tests::federation::{NORTH, SOUTH, Server, account_of, befriend, body_of, chat, two_servers};
+use althing_tests::federation::{
+    NORTH, SOUTH, Server, account_of, befriend, body_of, chat, server_and_peer, two_servers,
+};
 use althing_tests::friends::{is_presence, roster};
 use althing_tests::resumption::Resumable;
 use minidom::Element;
@@ -34,11 +36,14 @@ async fn until_fence(sender: &mut Client, client: &mut Client) -> Vec<Element> {
     before(client, &fence).await
 }
 
-/// The types of the presences from this address.
+/// The types of the presences from this address. Repeated available presence, such as the answer to a probe, counts once.
 fn types_from(stanzas: &[Element], from: &str) -> Vec<String> {
     let own =
         stanzas.iter().filter(|stanza| stanza.name() == "presence" && stanza.attr("from") == Some(from));
-    own.map(|stanza| stanza.attr("type").unwrap_or("available").to_owned()).collect()
+    let mut types: Vec<String> =
+        own.map(|stanza| stanza.attr("type").unwrap_or("available").to_owned()).collect();
+    types.dedup_by(|one, other| one == other && one == "available");
+    types
 }
 
 /// Reads until each of these addresses has become unavailable, in any order.
@@ -262,6 +267,49 @@ async fn t18_a_lost_server_costs_one_unavailable_and_is_probed_on_a_new_stream()
     let mut bob = log_in(&south, 0, "bob", "again").await;
     presence_of(&mut alice, bob.jid(), None).await;
     presence_of(&mut bob, alice.jid(), None).await;
+}
+
+#[tokio::test]
+async fn rooms_are_pinged_after_a_short_outage_and_left_under_the_nickname_that_they_chose() {
+    let (north, peer) = server_and_peer(1, "").await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    let mut back = peer.call(&north).await.unwrap();
+    let (kept, forgotten) = ("kept@peer.test/chosen", "forgotten@peer.test/chosen");
+    for room in ["kept", "forgotten"] {
+        let x = format!("<x xmlns='{}'/>", ns::MUC);
+        alice.send(&format!("<presence to='{room}@peer.test/asked'>{x}</presence>")).await.unwrap();
+    }
+    let mut stream = peer.accept().await.unwrap();
+    stream.recv_until(|stanza| stanza.attr("to") == Some("forgotten@peer.test/asked")).await.unwrap();
+    let me = alice.jid().to_owned();
+    for from in [kept, forgotten] {
+        let x = format!("<x xmlns='{}'><status code='110'/><status code='210'/></x>", ns::MUC_USER);
+        back.send(&format!("<presence from='{from}' to='{me}'>{x}</presence>")).await.unwrap();
+        presence_of(&mut alice, from, None).await;
+    }
+
+    drop(stream);
+    drop(peer.accept_tcp().await.unwrap());
+    let mut stream = peer.accept().await.unwrap();
+    let refusal = format!("<error type='cancel'><not-acceptable xmlns='{}'/></error>", ns::STANZA_ERRORS);
+    let mut id = String::new();
+    for room in [forgotten, kept] {
+        let is_ping =
+            |stanza: &Element| stanza.has_child("ping", ns::PING) && stanza.attr("to") == Some(room);
+        id = stream.recv_confirming(&mut back, is_ping).await.unwrap().attr("id").unwrap().to_owned();
+    }
+    back.send(&format!("<iq type='result' id='{id}' from='{kept}' to='{me}'/>")).await.unwrap();
+    back.send(&format!("<iq type='error' id='{id}' from='{forgotten}' to='{me}'>{refusal}</iq>"))
+        .await
+        .unwrap();
+    let left = alice.recv().await.unwrap();
+    assert!(is_presence(&left, forgotten, GONE) && has_status(&left, "333"), "{left:?}");
+
+    alice.close().await.unwrap();
+    for room in [forgotten, kept] {
+        let gone = stream.recv_confirming(&mut back, |stanza| is_presence(stanza, &me, GONE)).await.unwrap();
+        assert_eq!(gone.attr("to"), Some(room));
+    }
 }
 
 #[tokio::test]

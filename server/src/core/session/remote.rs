@@ -302,9 +302,10 @@ impl SessionState {
     pub fn on_room_ping_answer(&self, answer: &Stanza) -> Vec<Effect> {
         use StanzaCondition::{
             FeatureNotImplemented, ItemNotFound, RemoteServerNotFound, RemoteServerTimeout,
-            ResourceConstraint, ServiceUnavailable,
+            ServiceUnavailable,
         };
-        let may_be_joined = answer.kind() == Kind::Iq(IqType::Result)
+        let error = answer.element().get_child("error", ns::CLIENT);
+        let may_be_joined = error.is_none_or(|error| error.attr("type") == Some("wait"))
             || matches!(
                 answer.error_condition(),
                 Some(
@@ -313,12 +314,17 @@ impl SessionState {
                         | ItemNotFound
                         | RemoteServerNotFound
                         | RemoteServerTimeout
-                        | ResourceConstraint
                 )
             );
         let room = answer.from().and_then(|from| self.remote.rooms.get(&from.to_bare()));
-        let left = room.filter(|room| !may_be_joined && room.standing == Standing::Joined);
-        left.map(|room| Effect::Deliver(removal(&room.occupant, &self.jid))).into_iter().collect()
+        match room {
+            // The room is told too, so that a misunderstood error leaves no ghost.
+            Some(RemoteRoom { occupant, standing: Standing::Joined }) if !may_be_joined => vec![
+                Effect::Route(self.unavailable().with_to(occupant.clone())),
+                Effect::Deliver(removal(occupant, &self.jid)),
+            ],
+            _ => Vec::new(),
+        }
     }
 }
 
@@ -357,4 +363,54 @@ fn room_ping(from: &FullJid, occupant: &Jid) -> Stanza {
         .append(Element::bare("ping", ns::PING))
         .build();
     Stanza::from_parts(Kind::Iq(IqType::Get), Some(from.clone().into()), Some(occupant.clone()), element)
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_cluster::wire;
+    use althing_proto::roster::{RosterItem, Subscription};
+
+    use super::*;
+
+    fn jid(text: &str) -> Jid {
+        Jid::new(text).unwrap()
+    }
+
+    fn session() -> SessionState {
+        let item = RosterItem::new(BareJid::new("c@d").unwrap());
+        let roster = vec![RosterItem { subscription: Subscription::Both, ..item }];
+        SessionState::new(FullJid::new("a@b/r").unwrap(), BindIndex(7), 0, roster)
+    }
+
+    fn available(from: &str) -> Stanza {
+        let element = Element::bare("presence", ns::CLIENT);
+        Stanza::from_parts(Kind::Presence(PresenceType::Available), Some(jid(from)), None, element)
+    }
+
+    #[test]
+    fn strangers_leave_room_for_contacts_and_probes_add_one_receiver() {
+        let mut state = session();
+        for number in 0..1_000 {
+            state.see_remote(&available(&format!("stranger@e/{number:0>500}")));
+            state.add_remote_receiver(&jid(&format!("c@d/{number}")));
+        }
+        assert!(state.remote.seen.bytes <= MAX_SEEN_BYTES_FOR_STRANGERS);
+        assert_eq!(state.remote.receivers(), [jid("c@d")]);
+        state.see_remote(&available(&format!("c@d/{:0>600}", 1)));
+        assert_eq!(state.on_server_lost(jid("d").domain()).len(), 1);
+    }
+
+    /// Nodes of different releases must be able to exchange sessions.
+    #[test]
+    fn golden_bytes() {
+        let mut state = session();
+        state.claim_announcement();
+        state.add_remote_receiver(&jid("c@d"));
+        state.see_remote(&available("c@d/r"));
+        state.apply(SessionChange::Directed(jid("m@d/n")));
+        state.enter_remote_room(&jid("m@d/n"));
+        let bytes = wire::encode(state.remote()).unwrap();
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, "010701036340640301056340642f720501036d4064056d40642f6e00");
+    }
 }

@@ -18,7 +18,7 @@ use crate::routing::deliver;
 pub enum Reachability {
     /// No stream could be opened for `federation.lost_after_s`.
     Lost,
-    /// A stream is open again after a loss.
+    /// A stream is open again after a loss, or after a failed attempt.
     Returned,
 }
 

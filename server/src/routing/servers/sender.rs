@@ -80,6 +80,8 @@ struct Sender {
     backoff: Duration,
     retry_at: Instant,
     is_lost: bool,
+    /// Whether an attempt has failed since the last stream. The other server may have restarted, and presence may have expired.
+    was_unreachable: bool,
     /// When stanzas were last accepted or confirmed.
     active_at: Instant,
     /// The end of the time to finish, once the pair has moved or the node stops.
@@ -187,6 +189,7 @@ impl Sender {
             backoff: FIRST_BACKOFF,
             retry_at: now,
             is_lost: false,
+            was_unreachable: false,
             active_at: now,
             leave_at: None,
         }
@@ -393,7 +396,7 @@ impl Sender {
             Ok(stream) => {
                 (self.stream, self.confirmed) = (Some(stream), 0);
                 (self.failure, self.failing_since) = (None, None);
-                if std::mem::take(&mut self.is_lost) {
+                if std::mem::take(&mut self.is_lost) | std::mem::take(&mut self.was_unreachable) {
                     reachability::announce(&self.node, &self.pair, Reachability::Returned);
                 }
             }
@@ -402,6 +405,7 @@ impl Sender {
                     let (from, to) = (self.pair.local().as_str(), self.pair.remote().as_str());
                     info!(from, to, reason = failure.text, "another server cannot be reached");
                 }
+                self.was_unreachable = true;
                 self.back_off(failure);
             }
         }

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::Jid;
+use althing_proto::sasl::anonymous;
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
 
 use super::Session;
@@ -74,9 +75,8 @@ impl Session {
     }
 
     fn is_federating(&self) -> bool {
-        let domain = self.state.jid().domain().as_str();
         servers::is_active(&self.node)
-            && !self.node.config().auth.anonymous_hosts.iter().any(|host| host == domain)
+            && !self.state.jid().node().is_some_and(|name| anonymous::is_name(name.as_str()))
     }
 
     /// Subscribes to the loss and the return of the server of `jid`, if that is another server.

@@ -3,6 +3,7 @@
 use althing_proto::ns;
 use althing_tests::client::{Client, stanza_error};
 use althing_tests::federation::{NORTH, Network, PEER, PeerStream, SOUTH, body_of, chat, server_and_peer};
+use althing_tests::stream::Event;
 use minidom::Element;
 
 const BOB: &str = "bob@peer.test";
@@ -20,6 +21,10 @@ async fn expect(stream: &mut PeerStream, name: &str) -> Element {
     let element = stream.recv().await.unwrap();
     assert_eq!(element.name(), name, "{element:?}");
     element
+}
+
+async fn until_closed(stream: &mut PeerStream) {
+    while matches!(stream.event().await.unwrap(), Event::Element(_)) {}
 }
 
 /// Waits for the error for a message, and returns its condition and its text.
@@ -66,7 +71,7 @@ async fn dialback_follows_a_refused_certificate_and_its_key_can_be_verified() {
 
 #[tokio::test]
 async fn any_answer_to_a_ping_confirms_what_was_before_it() {
-    let (north, peer) = server_and_peer(1, "[federation]\nrequest_timeout_s = 4").await.unwrap();
+    let (north, peer) = server_and_peer(1, "[federation]\nrequest_timeout_s = 3").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     let mut back = peer.call(&north).await.unwrap();
     let refusal = |ping: &Element| {
@@ -100,11 +105,18 @@ async fn any_answer_to_a_ping_confirms_what_was_before_it() {
     expect(&mut gateway_stream, "message").await;
     gateway_back.send(&refusal(&expect(&mut gateway_stream, "iq").await)).await.unwrap();
 
-    assert_eq!(stream.expect_stream_error().await.unwrap(), "connection-timeout");
+    until_closed(&mut stream).await;
+    drop(stream);
     let mut stream = peer.accept().await.unwrap();
     assert_eq!(next_body(&mut stream).await, "unconfirmed");
     // "confirmed", the answer to the ping, and the error for the message to the gateway.
     assert_eq!(north.metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"").await, 3.0);
+
+    // A peer that cannot answer pings, but answers the end tag, gets nothing twice.
+    until_closed(&mut stream).await;
+    stream.send("</stream:stream>").await.unwrap();
+    alice.send(&chat(BOB, "next")).await.unwrap();
+    assert_eq!(next_body(&mut peer.accept().await.unwrap()).await, "next");
 }
 
 #[tokio::test]

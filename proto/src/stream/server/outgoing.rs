@@ -289,9 +289,9 @@ impl OutgoingMachine {
                 out,
             );
         }
-        // A header without a version has no features (RFC 6120 §4.7.5). Before TLS it is usually followed by an error, which says
-        // more than the missing STARTTLS.
-        let has_no_features = header.version.is_none() && self.is_encrypted;
+        // A header without a version has no features (RFC 6120 §4.7.5). Before TLS or without an id, it is usually followed by an
+        // error, which says more than what is missing.
+        let has_no_features = header.version.is_none() && header.id.is_some() && self.is_encrypted;
         self.stream_id = header.id;
         self.state = State::Features;
         if has_no_features {
@@ -674,6 +674,7 @@ mod tests {
         );
         let text = ending(&[HEADER, &error]);
         assert!(text.contains("host-unknown: not here!") && text.len() < 300, "{text}");
+        assert_eq!(ending(&[&HEADER.replace(" id='s1' xml:lang='en_US' version='1.0'", ""), &error]), text);
         let refusal = "<db:result from='b.example' to='a.example' type='error'><error type='cancel'>\
              <remote-server-timeout xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></db:result>";
         assert!(ending(&[HEADER, NOTHING, refusal]).ends_with("(remote-server-timeout)"));

@@ -408,7 +408,8 @@ impl<'a> Attempt<'a> {
         let mut text = format!("{}: {ending}", self.address);
         if let Some(reason) = &self.sasl_refusal {
             text += &format!(
-                ". It has also refused the certificate of {local} ({reason}): check its names and its issuer"
+                ". It has also refused the certificate of {local} ({reason}): check its names, issuer and usage, or ask that \
+                 server's operator to accept dialback"
             );
         }
         if is_dialback_refused && !self.is_verification {

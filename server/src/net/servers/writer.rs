@@ -16,7 +16,6 @@ use tracing::{debug, info};
 use althing_proto::jid::{BareJid, DomainRef, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::IqType;
-use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::management;
 use althing_proto::stream::server::Pair;
 use althing_proto::stream::server::confirmations::{Confirmations, Method, REQUEST_INTERVAL_BYTES};
@@ -77,6 +76,7 @@ pub(super) fn start(
         written_at: now,
         progress_at: now,
         retry_at: None,
+        is_overdue: false,
         ending: None,
     };
     writer.perform(actions.into());
@@ -144,6 +144,8 @@ struct Writer {
     progress_at: Instant,
     /// When `<r/>` is sent again.
     retry_at: Option<Instant>,
+    /// Whether this server closes the stream because nothing was confirmed in time.
+    is_overdue: bool,
     ending: Option<Ending>,
 }
 
@@ -153,6 +155,9 @@ impl Writer {
         let result = self.serve(&mut reading, &mut writing, &mut stanzas).await;
         let (from, to) = (self.pair.local(), self.pair.remote());
         match &result {
+            Ok(_) if self.is_overdue => {
+                info!(%from, %to, reason = %Abort::Unconfirmed, "stream to server failed")
+            }
             Ok(Ending::Closed) => debug!(%from, %to, "stream to server closed"),
             Ok(reason) => info!(%from, %to, %reason, "stream to server failed"),
             Err(reason) => info!(%from, %to, %reason, "stream to server failed"),
@@ -311,7 +316,15 @@ impl Writer {
                         self.confirmations.is_waiting().then(|| Instant::now() + REQUEST_RETRY_DELAY);
                 }
                 OutgoingAction::Discarded => self.node.metrics.dropped(Dropped::Malformed),
-                OutgoingAction::Close(ending) => self.ending = Some(ending),
+                OutgoingAction::Close(ending) => {
+                    // Pings get no answer if the way back is blocked. A server that answers the end tag has still read the whole
+                    // stream (RFC 6120 §4.4), and would get each stanza again.
+                    let is_answer = self.is_overdue && self.is_flushed && ending == Ending::Closed;
+                    if is_answer && self.method == Method::Pings {
+                        self.confirmations.confirm(u64::MAX);
+                    }
+                    self.ending = Some(ending);
+                }
                 // These belong to the negotiation.
                 OutgoingAction::StartTls
                 | OutgoingAction::ExternalRefused(_)
@@ -350,6 +363,7 @@ impl Writer {
         let (now, patience) = (Instant::now(), self.patience());
         match self.phase {
             _ if now < self.deadline() => {}
+            Phase::Closing(_) if self.is_overdue => return Err(Abort::Unconfirmed),
             Phase::Closing(_) => return Err(Abort::NotClosed),
             Phase::Draining(_) => self.close(),
             Phase::Open if !self.is_flushed && now >= self.written_at + patience => {
@@ -359,11 +373,8 @@ impl Writer {
                 if !self.is_flushed {
                     return Err(Abort::Unconfirmed);
                 }
-                let text = "no stanza was confirmed in time; check that this server can be reached";
-                self.handle(OutgoingInput::End(Some(StreamError::new(
-                    StreamCondition::ConnectionTimeout,
-                    text,
-                ))));
+                self.is_overdue = true;
+                self.close();
             }
             Phase::Open if self.retry_at.is_some_and(|at| now >= at) => {
                 self.retry_at = None;

@@ -4,14 +4,21 @@ use std::time::Duration;
 
 use althing_proto::ns;
 use althing_tests::client::{Client, stanza_error};
+use althing_tests::component::Component;
 use althing_tests::federation::{
     NORTH, Network, PEER, REFUSED, SOUTH, Server, body_of, chat, server_and_peer, two_servers,
 };
+use althing_tests::login::bind;
+use althing_tests::script::parser::Security;
+use althing_tests::stream::Stream;
+use althing_tests::tls::Versions;
 use minidom::Element;
 use serde_json::Value;
 
 const BOB: &str = "bob@south.test/test";
 const PATIENCE: Duration = Duration::from_secs(60);
+/// On a loaded machine, no node may count as down by mistake: that would lose the stanzas that are not stored.
+const LONG_LEASES: &str = "[cluster]\nsuspend_ms = 10000\nclose_ms = 30000\ndown_ms = 40000";
 const SM: &str = "urn:xmpp:sm:3";
 
 /// A stanza with this id: a stored message or one of three kinds that are not stored.
@@ -39,6 +46,21 @@ async fn next_body(client: &mut Client) -> String {
     body_of(&client.recv_until(|stanza| body_of(stanza).is_some()).await.unwrap()).unwrap()
 }
 
+async fn anonymous_client(server: &Server) -> Client {
+    let (mut stream, _) = Stream::open(&server.endpoint(0), Security::StartTls, Versions::Any).await.unwrap();
+    stream.send(&format!("<auth xmlns='{}' mechanism='ANONYMOUS'/>", ns::SASL)).await.unwrap();
+    assert!(stream.element().await.unwrap().is("success", ns::SASL));
+    stream.header().await.unwrap();
+    let jid = bind(&mut stream, None).await.unwrap();
+    Client::new(stream, jid)
+}
+
+/// The link of [`NORTH`] itself in a report, not those of its services.
+fn own_link(report: &Value) -> Value {
+    let mut links = report["links"].as_array().unwrap().iter();
+    links.find(|link| link["local"] == NORTH).cloned().unwrap_or_default()
+}
+
 /// Waits until `althing servers --json` has a link to `domain` that `is_wanted` accepts; `null` stands for none.
 async fn until_link(
     server: &Server,
@@ -50,9 +72,10 @@ async fn until_link(
     loop {
         let (status, output) = server.node(index).run(&["servers", domain, "--json"]).await.unwrap();
         if let (0, Ok(report)) = (status, serde_json::from_str::<Value>(&output))
-            && is_wanted(&report["links"][0])
+            && let link = own_link(&report)
+            && is_wanted(&link)
         {
-            return report["links"][0].clone();
+            return link;
         }
         assert!(tokio::time::Instant::now() < deadline, "{output}\n{}", server.node(index).log_end());
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -69,7 +92,7 @@ async fn sending_node(server: &Server, asked: usize) -> usize {
 #[tokio::test]
 async fn stored_and_other_stanzas_keep_their_order_from_every_node() {
     const COUNT: usize = 70;
-    let (north, peer) = server_and_peer(3, "").await.unwrap();
+    let (north, peer) = server_and_peer(3, LONG_LEASES).await.unwrap();
     let mut clients = Vec::new();
     for index in 0..3 {
         clients.push(north.online(index, &format!("user{index}")).await.unwrap());
@@ -136,12 +159,23 @@ async fn acknowledged_messages_wait_for_the_other_server_across_a_crash() {
 #[tokio::test]
 async fn senders_learn_why_their_stanzas_have_not_arrived() {
     let overlay = "[federation]\nrequest_timeout_s = 1\nmessage_timeout_s = 3\noutbox_messages_per_sender = 2\n\
-                   block = [\"blocked.test\"]";
+                   block = [\"blocked.test\"]\n[auth]\nanonymous_hosts = [\"north.test\"]";
     let (mut north, _peer) = server_and_peer(1, overlay).await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     let to = format!("bob@{REFUSED}");
     alice.send(&chat("bob@rooms.blocked.test", "blocked")).await.unwrap();
     assert!(error_for(&mut alice, "blocked").await.starts_with("not-allowed"));
+    // A permanent failure needs no timeout: loopback addresses are no permitted targets.
+    alice.send(&chat(&format!("bob@{}", north.address(0).ip()), "private")).await.unwrap();
+    assert!(error_for(&mut alice, "private").await.starts_with("remote-server-not-found"));
+    assert_eq!(north.metric("althing_s2s_connection_attempts_total{outcome=\"forbidden\"").await, 1.0);
+    let mut visitor = anonymous_client(&north).await;
+    visitor.send(&chat(&to, "anonymous")).await.unwrap();
+    assert!(error_for(&mut visitor, "anonymous").await.starts_with("not-allowed: users without an account"));
+    let mut gateway = Component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
+    let message =
+        format!("<message from='bot@gateway.north.test' to='{to}' id='bot'><body>hi</body></message>");
+    gateway.send(&message).await.unwrap();
     // Each `>` takes four bytes on the stream.
     let body = ">".repeat(200_000);
     alice.send(&format!("<message to='{to}' id='large'><body>{body}</body></message>")).await.unwrap();
@@ -154,6 +188,9 @@ async fn senders_learn_why_their_stanzas_have_not_arrived() {
         let error = error_for(&mut alice, id).await;
         assert!(error.starts_with("remote-server-timeout: refused.test cannot be reached: "), "{error}");
     }
+
+    let error = gateway.element().await.unwrap();
+    assert_eq!((error.attr("id"), error.attr("type")), (Some("bot"), Some("error")));
 
     // The error waits for a sender that has left, also across a crash.
     alice.send(&chat(&to, "absent")).await.unwrap();

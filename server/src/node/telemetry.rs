@@ -241,7 +241,11 @@ pub const STOPS: &[(&str, &str)] = &[
         "router.component",
         "The receiver is a component. The stanza goes to one of its connections, which is always the same for a sender.",
     ),
-    ("router.remote", "The receiver is on another server."),
+    ("router.server", "The receiver is on another server. The stanza goes to the node that sends there."),
+    (
+        "router.remote",
+        "The domain of the receiver cannot be reached: federation is off, or its component is not connected.",
+    ),
     ("delivery.fan_out", "Presence is sent to the available sessions of many accounts."),
     ("delivery.probes", "A session has become available and requests the presence of many accounts."),
     ("delivery.local", "The stanza is put into the mailbox of a session on this node."),

@@ -9,6 +9,7 @@
 //! | `nodes/` | takes stanzas to other nodes, in order |
 //! | `components/` | components, which have a domain of their own |
 //! | `rooms/` | takes stanzas to chat rooms, and their events to sessions |
+//! | `servers/` | takes stanzas to other servers through their outboxes, and routes those that come from them |
 //!
 //! This file performs the effects that need no session.
 

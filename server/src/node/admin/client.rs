@@ -63,8 +63,11 @@ impl AdminClient {
     /// # Errors
     /// The node reports a failure, does not answer in time, or ends before it answers.
     pub async fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
-        let limit =
-            if matches!(request, Request::RoomShow { .. }) { ROOM_ANSWER_BYTES } else { ANSWER_BYTES };
+        let limit = if matches!(request, Request::RoomShow { .. } | Request::Servers { .. }) {
+            ROOM_ANSWER_BYTES
+        } else {
+            ANSWER_BYTES
+        };
         let request = serde_json::to_vec(request)?;
         let answer = timeout(PATIENCE, async {
             line::write(&mut self.stream, request).await?;

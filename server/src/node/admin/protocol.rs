@@ -24,7 +24,7 @@ pub const SOCKET: &str = "admin.sock";
 pub const REQUEST_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum length of an answer in bytes, including the line break. [`USERS`] and [`SESSIONS`] limit long lists.
 pub const ANSWER_BYTES: usize = 4 * 1024 * 1024;
-/// The same for [`Answer::Room`], which has all affiliations and occupants of a room.
+/// The same for [`Answer::Room`], which has all affiliations and occupants of a room, and for [`Answer::Servers`].
 pub const ROOM_ANSWER_BYTES: usize = 1 << 30;
 /// Maximum number of accounts in one answer.
 pub const USERS: usize = 200;

@@ -4,6 +4,7 @@
 #![allow(clippy::print_stdout, reason = "the figures of the run are its result")]
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -79,6 +80,12 @@ fn is_promised(breach: &room_checker::Breach) -> bool {
     }
 }
 
+/// Writes a log to the folder `ALTHING_NEMESIS_LOGS`, if that is set.
+fn keep(name: &str, log: &str) -> Result<()> {
+    let Some(folder) = std::env::var_os("ALTHING_NEMESIS_LOGS") else { return Ok(()) };
+    Ok(std::fs::write(Path::new(&folder).join(name), log)?)
+}
+
 async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()> {
     let mut accounts = Vec::new();
     for client in 0..CLIENTS {
@@ -115,6 +122,10 @@ async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()>
     // after the second wait is lost, and the checker reports it.
     let _ = until("all messages have arrived", || crowd.progress().owed == 0).await;
     let in_rooms = check_at_rest(&crowd, &mut servers[0].connect(0, "owner", "reader").await?).await?;
+    for log in crowd.room_logs() {
+        let lines: String = log.entries.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
+        keep(&format!("room-{}-client-{}", log.room, log.client), &lines)?;
+    }
     stage.send_replace(Stage::Collect);
     until("all clients are back", || crowd.behind(Stage::Collect).is_empty()).await?;
     let _ = until("all messages have arrived", || crowd.progress().owed == 0).await;
@@ -155,12 +166,9 @@ async fn slow_two_clusters_keep_their_promises_while_nodes_fail() {
     let mut servers =
         [network.start(DOMAIN, &overlay).await.unwrap(), network.start(SOUTH, &overlay).await.unwrap()];
     let outcome = Box::pin(run(&mut servers, seed, time)).await;
-    if let Some(folder) = std::env::var_os("ALTHING_NEMESIS_LOGS") {
-        for server in &servers {
-            for node in server.nodes() {
-                let name = format!("{}-{}", server.domain(), node.setup().name);
-                std::fs::write(std::path::Path::new(&folder).join(name), node.log()).unwrap();
-            }
+    for server in &servers {
+        for node in server.nodes() {
+            keep(&format!("{}-{}", server.domain(), node.setup().name), &node.log()).unwrap();
         }
     }
     outcome.unwrap();

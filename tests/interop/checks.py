@@ -108,13 +108,14 @@ async def directed_presence(scene: Scene, here: Server, there: Server) -> None:
 
 
 async def blocking(scene: Scene, here: Server, there: Server) -> None:
-    """A blocked contact gets errors until it is unblocked (XEP-0191)."""
+    """Nothing of a blocked contact arrives until it is unblocked (XEP-0191)."""
     alice, bob = await scene.contacts(here, there)
     await alice.ask("set", None, f"<block xmlns='urn:xmpp:blocking'><item jid='{bob.bare}'/></block>")
+    # The presence of §3.3 and §3.4 is demanded of Althing only.
     if here.domain == "althing.test":
         await bob.see(alice.full, "unavailable")
     bob.say(alice.bare, "blocked")
-    await bob.expect("/message[@id='blocked'][@type='error']")
+    await bob.ask("get", alice.full, PING, "/iq[@type='error']")
     await alice.ask("set", None, f"<unblock xmlns='urn:xmpp:blocking'><item jid='{bob.bare}'/></unblock>")
     if here.domain == "althing.test":
         await bob.see(alice.full)

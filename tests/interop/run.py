@@ -1,13 +1,14 @@
 """Three Althing nodes federate with Prosody and ejabberd. Needs root.
 
-    run.py [MODE [WORD]]
+    run.py [MODE [PATTERN]]
 
 Without arguments, all checks run in the mode `mixed`, and a short exchange in the other modes of lab.py. With a mode,
-all checks run in it, or those with the word in their title.
+all checks run in it, or those whose title matches the regular expression.
 """
 
 import asyncio
 import logging
+import re
 import sys
 import time
 import traceback
@@ -40,32 +41,34 @@ async def play(title: str, check: Check, here: Server, there: Server, turns: asy
         return True
 
 
-async def play_all(mode: str, ours: Server, peers: list[Server], is_whole: bool, word: str) -> list[bool]:
+async def play_all(mode: str, ours: Server, peers: list[Server], is_whole: bool, pattern: str) -> list[bool]:
     """Runs the checks of a mode."""
     turns, plays = asyncio.Semaphore(CHECKS_AT_ONCE), []
     for check in BOTH_WAYS + ONE_WAY if is_whole else [exchange]:
         for peer in peers:
             for here, there in [(ours, peer), (peer, ours)] if check in BOTH_WAYS else [(ours, peer)]:
                 title = f"{mode}: {check.__name__} from {here.domain} to {there.domain}"
-                if word in title:
+                if re.search(pattern, title):
                     plays.append(play(title, check, here, there, turns))
     return list(await asyncio.gather(*plays))
 
 
 def main() -> int:
-    chosen, word = [*sys.argv[1:], "", ""][:2]
+    chosen, pattern = [*sys.argv[1:], "", ""][:2]
     if chosen not in ("", *MODES):
         sys.exit(__doc__)
     enter_namespaces()
     # The tasks of aborted clients would each be reported at the end.
     logging.getLogger("asyncio").setLevel(logging.CRITICAL)
+    # It warns of each new device that its list does not have yet.
+    logging.getLogger("omemo").setLevel(logging.ERROR)
     results: list[bool] = []
     for mode in [chosen] if chosen else MODES:
         with Lab.open(mode) as lab:
             peers = [lab.prosody()] if mode == "serverauth" else [lab.prosody(), lab.ejabberd()]
             ours = lab.althing("althing.test")
             lab.until_ready()
-            passed = asyncio.run(play_all(mode, ours, peers, bool(chosen) or mode == "mixed", word))
+            passed = asyncio.run(play_all(mode, ours, peers, bool(chosen) or mode == "mixed", pattern))
             if not all(passed):
                 print(lab.log_ends())
             results += passed

@@ -37,7 +37,9 @@ async def publish(client, node, item, payload):
     options = client.plugin["xep_0004"].make_form(ftype="submit")
     options.add_field("FORM_TYPE", "hidden", value="http://jabber.org/protocol/pubsub#publish-options")
     options.add_field("pubsub#access_model", value="open")
-    options.add_field("pubsub#max_items", value="max")
+    # ejabberd 23.01 refuses this option.
+    if client.boundjid.domain != "ejabberd.test":
+        options.add_field("pubsub#max_items", value="max")
     await client.plugin["xep_0060"].publish(None, node, item, payload, options, timeout=STEP_S)
 
 

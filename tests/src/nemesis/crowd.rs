@@ -9,6 +9,7 @@ use super::log::Number;
 use super::room_log::{Observation, RoomLog};
 use crate::endpoint::Endpoint;
 use crate::login::Account;
+use crate::setup::DOMAIN;
 
 /// The stage of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,7 +181,10 @@ impl Crowd {
     /// The observations in rooms so far.
     #[must_use]
     pub fn room_logs(&self) -> Vec<RoomLog> {
-        self.tally().room_logs.concat()
+        let mut logs = self.tally().room_logs.concat();
+        let is_remote = |log: &&mut RoomLog| self.endpoints_of(log.client)[0].domain != DOMAIN;
+        logs.iter_mut().filter(is_remote).for_each(RoomLog::drop_late_stanzas);
+        logs
     }
 
     /// Whether all logs of rooms meet `condition`.

@@ -99,6 +99,35 @@ pub struct RoomLog {
     pub entries: Vec<(u64, Observation)>,
 }
 
+impl RoomLog {
+    /// Removes what the room has sent to an earlier stream of the client. Between servers, such stanzas are still on
+    /// their way when the next stream binds the same address. They precede the answer to its request to enter, which
+    /// begins with the presences of the other occupants.
+    pub fn drop_late_stanzas(&mut self) {
+        let (mut kept, mut presences, mut streams, mut has_entered) = (Vec::new(), Vec::new(), 0, false);
+        for entry in std::mem::take(&mut self.entries) {
+            match entry.1 {
+                Observation::NewStream => {
+                    (streams, has_entered) = (streams + 1, false);
+                    presences.clear();
+                    kept.push(entry);
+                }
+                _ if has_entered => kept.push(entry),
+                Observation::Acknowledged(_) | Observation::Refused(_) => kept.push(entry),
+                Observation::Present { occupant, stream } => {
+                    has_entered = (occupant, stream) == (self.client, streams);
+                    presences.push(entry);
+                    if has_entered {
+                        kept.append(&mut presences);
+                    }
+                }
+                _ => presences.clear(),
+            }
+        }
+        self.entries = kept;
+    }
+}
+
 /// A room at the end of a run, as a new occupant finds it.
 #[derive(Debug, Clone, Default)]
 pub struct RoomState {

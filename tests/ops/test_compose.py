@@ -36,7 +36,7 @@ def test_nodes_share_neither_data_nor_ports(services):
     data = [volume for service in nodes(services).values() for volume in service["volumes"] if "data-" in str(volume)]
     assert len(data) == len({str(volume) for volume in data}) == 3
     ports = [str(port) for service in nodes(services).values() for port in service["ports"]]
-    assert len(ports) == len(set(ports)) == 9
+    assert len(ports) == len(set(ports)) == 15
     assert all("127.0.0.1" in port for port in ports), "not for the whole network without asking"
 
 

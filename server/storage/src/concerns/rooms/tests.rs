@@ -293,7 +293,7 @@ fn golden_bytes() {
     let commit = CommitRoom { room: room(), based_on: None, head: None, changes: Vec::new() };
     let end = CreateOrEndRoom { commit, tombstone: Some(tombstone("u@d", 1)) };
     assert_golden!(Command, [("00ce0372406300000001010b01037540640000010172", Command::from(end))]);
-    let golden = "010e037240630001010000020a00000000000000030161016201630101630164010375406401000100010000010180804001";
+    let golden = "010e037240630001010000020a000000000000000301610162016301016301640103754064010001000100000101fc0000100001";
     assert_golden!(Command, [(golden, Command::from(sending(None, &[("d", 1)])))]);
     let queries: [(_, Query); 8] = [
         ("010e03724063", GetRoomOverflows { room: room() }.into()),

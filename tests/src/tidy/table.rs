@@ -103,6 +103,11 @@ const SLED_PLACES: &[&str] = &[
 /// Code that looks like a queue, but that others cannot fill: file, word in the line, reason.
 pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
     (
+        "server/src/net/servers/outgoing.rs",
+        "actions",
+        "the actions for one read of 4 KiB, performed before the next read",
+    ),
+    (
         "server/storage/src/embedded/store.rs",
         "stopped",
         "nothing is sent: the thread ends when the sender is dropped",

@@ -3,10 +3,10 @@
 //! The socket is not read while too many of its stanzas are unhandled, or while its domain is above its rate. TCP then slows the
 //! peer down.
 
-use std::collections::VecDeque;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -183,7 +183,6 @@ impl Connection {
         }
         while !self.machine.is_ended() {
             let may_read = self.paused_until.is_none() && self.intake.has_room();
-            self.registration.set_reading(may_read);
             bytes.clear();
             let input = tokio::select! {
                 biased;
@@ -211,7 +210,7 @@ impl Connection {
                     continue;
                 }
                 () = self.intake.room(), if !may_read && self.paused_until.is_none() => continue,
-                count = read_with(&mut self.socket, |read| bytes.extend_from_slice(read)), if may_read => {
+                count = read(&mut self.socket, &mut bytes, &self.registration), if may_read => {
                     (count.unwrap_or(0) == 0).then_some(IncomingInput::PeerClosed)
                 }
             };
@@ -248,8 +247,8 @@ impl Connection {
     }
 
     async fn perform(&mut self, actions: Vec<IncomingAction>) -> io::Result<()> {
-        let (mut actions, mut output) = (VecDeque::from(actions), Vec::new());
-        while let Some(action) = actions.pop_front() {
+        let mut output = Vec::new();
+        for action in actions {
             match action {
                 IncomingAction::Send(bytes) => output.extend_from_slice(&bytes),
                 IncomingAction::StartTls(named) => {
@@ -369,6 +368,18 @@ impl Connection {
         linger(&mut self.socket).await;
         Ok(())
     }
+}
+
+/// Reads once. The stream counts as reading only while its socket has nothing.
+async fn read(socket: &mut Socket, bytes: &mut Vec<u8>, registration: &Registration) -> io::Result<usize> {
+    let mut reading = pin!(read_with(socket, |read| bytes.extend_from_slice(read)));
+    poll_fn(|context| {
+        registration.set_reading(false);
+        let result = reading.as_mut().poll(context);
+        registration.set_reading(result.is_pending());
+        result
+    })
+    .await
 }
 
 /// Asks the authoritative server about a dialback key.

@@ -45,7 +45,11 @@ pub(super) fn of_account(packet: &Packet, account: &BareJid, view: &View<'_>) ->
                 return Vec::new();
             }
         };
-        vec![Effect::Route(answer(kind, &account, from))]
+        // Any server can cause this answer. In the outboxes, it would use up the account's share for all servers.
+        let is_unstored = kind == PresenceType::Unsubscribed && node.is_remote(&from);
+        let reply = answer(kind, &account, from);
+        let reply = if is_unstored { reply.with_child(Element::bare("no-store", ns::HINTS)) } else { reply };
+        vec![Effect::Route(reply)]
     })
 }
 

@@ -148,7 +148,9 @@ pub fn is_durable(stanza: &Stanza) -> bool {
             is_archived_in_room(stanza.element()) || stanza.element().has_child("subject", ns::CLIENT)
         }
         Kind::Message(_) => policy_of(stanza).is_pending,
-        Kind::Presence(presence) => presence.is_subscription(),
+        Kind::Presence(presence) => {
+            presence.is_subscription() && !stanza.element().has_child("no-store", ns::HINTS)
+        }
         Kind::Iq(_) => false,
     }
 }

@@ -8,18 +8,17 @@ use tokio::sync::oneshot;
 
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
-use althing_cluster::task::{NotifyMessage, SessionFound, TaskKind, TaskReply};
-use althing_proto::jid::BareJid;
+use althing_cluster::task::{NotifyMessage, SessionFound, TaskReply};
 
+use super::older::{is_older, send_as_stanza};
 use super::waiting_messages;
 use crate::core::context::NodeContext;
-use crate::core::effect::Effect;
 use crate::core::message_entry;
 use crate::core::message_entry::{Entry, Way};
 use crate::core::session_handle::SessionHandle;
 use crate::metrics::Delivery;
+use crate::routing::deliver;
 use crate::routing::deliver::Receiver;
-use crate::routing::{deliver, spawn_effects};
 
 /// Whether a session that was chosen to receive a committed message has got it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,18 +60,6 @@ impl Notified {
         }
         found
     }
-}
-
-/// Whether a node runs an older release, which does not know [`NotifyMessage`].
-pub(in crate::routing) fn is_older(node: &NodeContext, other: NodeId) -> bool {
-    other != node.node_id && node.links.spoken_by(other) < TaskKind::NotifyMessage.since()
-}
-
-/// Whether the account has a session on a node of an older release.
-pub fn has_older_session(node: &NodeContext, account: &BareJid) -> bool {
-    let mut found = false;
-    node.routes.visit_account(account, &mut |_, route| found |= is_older(node, route.node));
-    found
 }
 
 /// Notifies all sessions of the account. Each gets the notifications in the order of the calls.
@@ -145,17 +132,4 @@ fn notify_session(
     }
     node.metrics.delivery(Delivery::Delivered);
     if session.pressure().is_congested() { Recipient::Slow } else { Recipient::Present }
-}
-
-/// Sends the message or its carbon copy to a session on a node of an older release, which does not know [`NotifyMessage`].
-fn send_as_stanza(node: &Arc<NodeContext>, entry: &Entry, session: Receiver) -> Recipient {
-    if !entry.is_recipient(session.route.index) {
-        spawn_effects(node, entry.carbon_for(&session.jid).map(Effect::Route).into_iter().collect());
-        return Recipient::None;
-    }
-    if let Some(stanza) = entry.with_stanza_id() {
-        // If this fails the message stays in the store.
-        let _ = deliver::deliver(node, &stanza, &[session]);
-    }
-    Recipient::Present
 }

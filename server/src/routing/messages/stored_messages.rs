@@ -24,7 +24,8 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::time::Timestamp;
 
 use super::in_flight::{InFlightGuard, StorePermit};
-use super::notifications::{Notified, Recipient, has_older_session, is_older, notify_sessions};
+use super::notifications::{Notified, Recipient, notify_sessions};
+use super::older::{has_older_session, is_older};
 use super::waiting_messages;
 use super::waiting_messages::find_next_recipient;
 use crate::config::Durability;

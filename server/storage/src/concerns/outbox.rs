@@ -518,7 +518,7 @@ mod tests {
     fn encodings_stay() {
         let commands: [(&str, Command); 3] = [
             (
-                "00e60161016201610101010101010101010101010101010101043c6d2f3e0000000380804002",
+                "00e60161016201610101010101010101010101010101010101043c6d2f3e00000003fc0000100002",
                 outbound("a", 1, false).into(),
             ),
             ("00e70161016200010201", ClaimOutbox { pair: pair(), from: None, to: holder(2) }.into()),

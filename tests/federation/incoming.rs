@@ -108,10 +108,11 @@ async fn only_proven_pairs_of_domains_can_send() {
     assert_eq!(next_body(&mut alice).await, "spared");
 }
 
-/// Sends a stanza, and returns the count in its acknowledgement.
-async fn acknowledged(stream: &mut PeerStream, stanza: &str) -> String {
+/// Sends a stanza, and waits for its acknowledgement, which has `count`. Those of earlier stanzas may come first.
+async fn send_counted(stream: &mut PeerStream, stanza: &str, count: usize) {
     stream.send(&format!("{stanza}{ASK}")).await.unwrap();
-    stream.recv().await.unwrap().attr("h").unwrap().to_owned()
+    let handled = |answer: &Element| answer.attr("h").unwrap().parse::<usize>().unwrap();
+    assert_eq!(handled(&stream.recv_until(|answer| handled(answer) >= count).await.unwrap()), count);
 }
 
 #[tokio::test]
@@ -151,8 +152,7 @@ async fn messages_are_committed_once_in_order_and_without_forgeries() {
     let delayed = format!("{origin}<delay xmlns='urn:xmpp:delay' stamp='2001-01-01T00:00:00Z'/>");
     for (count, (body, more)) in [("once", origin), ("once", &delayed), ("other", origin)].iter().enumerate()
     {
-        let handled = acknowledged(&mut stream, &message("bob@peer.test/a", ALICE, body, more)).await;
-        assert_eq!(handled, (count + 1).to_string());
+        send_counted(&mut stream, &message("bob@peer.test/a", ALICE, body, more), count + 1).await;
     }
     assert_eq!([next_body(&mut alice).await, next_body(&mut alice).await], ["once", "other"]);
     // Addresses that are invalid here count as stanzas, and do not end the stream.
@@ -164,11 +164,11 @@ async fn messages_are_committed_once_in_order_and_without_forgeries() {
     stream.send("<db:result from='peer.test' to='conference.north.test'>key</db:result>").await.unwrap();
     assert_eq!(stream.recv().await.unwrap().attr("type"), Some("valid"));
     let to_room = "<message type='groupchat' from='bob@peer.test/a' to='room@conference.north.test'/>";
-    assert_eq!(acknowledged(&mut stream, to_room).await, "6");
+    send_counted(&mut stream, to_room, 6).await;
 
     north.register("carol").await.unwrap();
     let to_carol = |body| message("bob@peer.test/a", "carol@north.test", body, "");
-    assert_eq!(acknowledged(&mut stream, &to_carol("before the crash")).await, "7");
+    send_counted(&mut stream, &to_carol("before the crash"), 7).await;
     north.kill_all().unwrap();
     north.start_all().await.unwrap();
 
@@ -293,8 +293,10 @@ async fn slow_a_node_without_its_majority_acknowledges_nothing_and_ends_the_stre
     north.register("alice").await.unwrap();
     let room = "room@conference.north.test";
     let mut owner = north.online(0, "owner").await.unwrap();
-    owner.send(&format!("<presence to='{room}/owner'/>")).await.unwrap();
-    next_message(&mut owner).await;
+    owner.send(&format!("<presence to='{room}/owner'><x xmlns='{}'/></presence>", ns::MUC)).await.unwrap();
+    let instant =
+        format!("<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'/></query>", ns::MUC_OWNER);
+    assert_eq!(owner.iq("set", Some(room), &instant).await.unwrap().attr("type"), Some("result"));
     let join =
         format!("<presence from='bob@peer.test/a' to='{room}/bob'><x xmlns='{}'/></presence>", ns::MUC);
     let mut streams = Vec::new();
@@ -309,7 +311,7 @@ async fn slow_a_node_without_its_majority_acknowledges_nothing_and_ends_the_stre
         let mut stream = peer.call_as(PEER, domain, north.address(0)).await.unwrap();
         stream.send(ENABLE).await.unwrap();
         stream.recv().await.unwrap();
-        assert_eq!(acknowledged(&mut stream, &first).await, "1");
+        send_counted(&mut stream, &first, 1).await;
         streams.push((stream, second));
     }
     owner.recv_until(|stanza| stanza.attr("from") == Some(&format!("{room}/bob"))).await.unwrap();

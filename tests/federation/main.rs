@@ -9,3 +9,4 @@ mod nemesis;
 mod outbox;
 mod outgoing;
 mod rooms;
+mod shares;

@@ -49,7 +49,8 @@ section! {
         request_timeout_s: u64 = 30, in 1..=3600;
         /// Seconds for which the server tries to deliver a message to another server. Then its sender gets an error.
         message_timeout_s: u64 = 900, in 1..=604800;
-        /// Seconds without stanzas after which a stream to another server is closed.
+        /// Seconds without stanzas after which a stream to another server is closed. One from another server gets six times
+        /// as long.
         idle_timeout_s: u64 = 600, in 1..=86400;
         /// Maximum number of stored messages that wait for one other server, from one domain of this server.
         outbox_messages: u32 = 100_000, in 1..=10000000;
@@ -58,7 +59,7 @@ section! {
         /// Maximum size of these messages, in MiB. One sender can use a quarter of it, and this much for all servers together.
         outbox_mib: u64 = 128, in 4..=65536;
         /// Maximum number of pairs of domains for which one node sends at a time. Messages for further ones wait in the store,
-        /// and other stanzas are refused with `resource-constraint`.
+        /// and other stanzas are refused with `resource-constraint`. Domains with the same last two labels get an eighth.
         pairs_per_node: usize = 4096, in 1..=1000000;
         /// Seconds after which the users of a server that cannot be reached are shown as unavailable, and leave rooms.
         lost_after_s: u64 = 180, in 1..=86400;

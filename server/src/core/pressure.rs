@@ -73,6 +73,12 @@ impl Pressure {
         enter(&self.mailbox_bytes, bytes, self.mailbox_limit.get())
     }
 
+    /// The size of the stanzas in the mailbox, in bytes.
+    #[must_use]
+    pub fn mailbox_bytes(&self) -> usize {
+        self.mailbox_bytes.load(Ordering::Relaxed)
+    }
+
     /// Removes a stanza of `bytes` from the mailbox.
     pub fn leave(&self, bytes: usize) {
         self.mailbox_bytes.fetch_sub(bytes, Ordering::Relaxed);

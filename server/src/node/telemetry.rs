@@ -184,7 +184,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     (
         "messages",
         "number",
-        "Number of messages that clients have received, but that are still pending in the store.",
+        "Number of messages that are still in the store: received by clients, or waiting for other servers.",
     ),
     ("module", "text", "Module that has handled or refused the stanza."),
     ("node", "text", "Value of `node.name`."),

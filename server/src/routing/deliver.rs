@@ -2,6 +2,7 @@
 //!
 //! A full mailbox is counted. A message or request then returns to its sender with `resource-constraint`. If presence does not
 //! fit, the receiver's stream is closed with `policy-violation`: a session that misses presence would show a wrong state forever.
+//! Presence of strangers on other servers is dropped instead, and gets only a part of the mailbox.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,10 +19,11 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 use super::nodes::address_queues::Congested;
 use super::nodes::transit;
 use super::nodes::transit::InFlightStanza;
+use super::servers::strangers::is_unsolicited_presence;
 use crate::core::context::NodeContext;
 use crate::core::effect::UserEvent;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle, StartAction};
-use crate::metrics::{Delivery, Dropped};
+use crate::metrics::{Delivery, Dropped, IncomingEvent};
 use crate::rules::copies::{Copies, OtherReceivers};
 use crate::runtime::wait;
 
@@ -103,6 +105,15 @@ pub fn deliver_to(
 ) -> Result<(), Refused> {
     debug!(stop = "delivery.local", to = %session.jid);
     let presence = matches!(stanza.kind(), Kind::Presence(_));
+    if is_unsolicited_presence(node, session.shown(), &stanza) {
+        let fits = has_room_for_stranger(node, session, &stanza);
+        match if fits { session.deliver(stanza, share) } else { Err(Refused::Full) } {
+            Ok(()) => node.metrics.delivery(Delivery::Delivered),
+            Err(Refused::Full) => node.metrics.incoming.count(IncomingEvent::StrangerRefused),
+            Err(ended) => return Err(ended),
+        }
+        return Ok(());
+    }
     let result = session.deliver(stanza, share);
     match result {
         Ok(()) => node.metrics.delivery(Delivery::Delivered),
@@ -117,6 +128,20 @@ pub fn deliver_to(
         Err(Refused::Ending | Refused::Gone) => {}
     }
     result
+}
+
+/// Maximum size of the presence of a stranger on another server, in bytes.
+const MAX_STRANGER_PRESENCE_BYTES: usize = 16 << 10;
+
+/// Less than half of the size of any presence. Bytes therefore limit the number of stanzas too, which actix does not tell.
+const STRANGER_BYTES_PER_SLOT: usize = 24;
+
+/// Whether a stranger's presence leaves most of the mailbox to others.
+fn has_room_for_stranger(node: &NodeContext, session: &SessionHandle, presence: &Stanza) -> bool {
+    let config = node.config();
+    let share =
+        (config.limits.mailbox_stanzas * STRANGER_BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);
+    presence.to_bytes().len() <= MAX_STRANGER_PRESENCE_BYTES && session.pressure().mailbox_bytes() < share
 }
 
 /// Delivers the presences that a session has asked for. If its mailbox is full, its stream is closed.

@@ -109,9 +109,10 @@ pub struct PublishedPresence {
     latest_capabilities: Mutex<String>,
     event_order: Mutex<EventOrder>,
     watched_servers: WatchedServers,
+    addressed: WatchedServers,
 }
 
-/// The hashes of the domains with which a session has exchanged presence, sorted.
+/// The hashes of the domains or accounts with which a session has exchanged presence, sorted.
 #[derive(Debug, Default)]
 pub struct WatchedServers(Mutex<Vec<u64>>);
 
@@ -149,6 +150,18 @@ impl PublishedPresence {
     #[must_use]
     pub fn watched_servers(&self) -> &WatchedServers {
         &self.watched_servers
+    }
+
+    /// The accounts and rooms on other servers that have got presence of the session without a subscription.
+    #[must_use]
+    pub fn addressed(&self) -> &WatchedServers {
+        &self.addressed
+    }
+
+    /// Whether the session is available, and has a subscription with `account` in either direction.
+    #[must_use]
+    pub fn has_contact(&self, account: &BareJid) -> bool {
+        self.visible.read().as_ref().is_some_and(|view| view.contacts.contains_key(account))
     }
 
     /// Publishes a new presence.

@@ -24,12 +24,16 @@ use crate::core::background::{Capacity, Job, Queue};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::{Effects, Packet, Pass};
-use crate::metrics::ModuleMetrics;
+use crate::metrics::{Dropped, ModuleMetrics};
 use crate::routing::background;
+use crate::routing::servers::strangers::site_of;
 use crate::storage::{CheckPeer, StorageError};
 
 /// The bounds of the queue. After a restart, the contacts of all users answer probes at once.
 const CAPACITY: Capacity = Capacity { jobs: 16_384, workers: 16 };
+
+/// Maximum number of jobs for the domains of one [site](site_of).
+const MAX_SITE_JOBS: usize = CAPACITY.jobs / 2;
 
 /// Maximum number of clients that wait for the answer to a query for capabilities.
 const MAX_WAITING_CLIENTS: usize = 10_000;
@@ -44,12 +48,44 @@ const SAME_LOGIN: Duration = Duration::from_secs(5);
 pub(super) struct RemotePresence {
     queue: Arc<Queue>,
     queries: Mutex<Queries>,
+    /// The number of jobs of each site that has some.
+    site_jobs: Mutex<HashMap<String, usize>>,
+}
+
+/// Counts a job for its site until it is dropped.
+struct SiteJob {
+    node: Arc<NodeContext>,
+    site: String,
+}
+
+impl SiteJob {
+    /// `None` if the site of `from` has used up its share.
+    fn begin(node: &Arc<NodeContext>, from: &Jid) -> Option<Self> {
+        let site = site_of(from.domain().as_str()).to_owned();
+        let mut sites = node.state::<RemotePresence>().site_jobs.lock();
+        let jobs = sites.entry(site.clone()).or_default();
+        if *jobs >= MAX_SITE_JOBS {
+            return None;
+        }
+        *jobs += 1;
+        Some(SiteJob { node: Arc::clone(node), site })
+    }
+}
+
+impl Drop for SiteJob {
+    fn drop(&mut self) {
+        let mut sites = self.node.state::<RemotePresence>().site_jobs.lock();
+        match sites.get_mut(&self.site) {
+            Some(jobs) if *jobs > 1 => *jobs -= 1,
+            _ => _ = sites.remove(&self.site),
+        }
+    }
 }
 
 impl Default for RemotePresence {
     fn default() -> Self {
         let queue = Arc::new(Queue::new(super::SPEC.name, CAPACITY, ModuleMetrics::default()));
-        RemotePresence { queue, queries: Mutex::default() }
+        RemotePresence { queue, queries: Mutex::default(), site_jobs: Mutex::default() }
     }
 }
 
@@ -116,12 +152,17 @@ fn submit(
     owner: &BareJid,
     work: impl Future<Output = Result<Effects, StorageError>> + Send + 'static,
 ) {
+    let Some(counted) = SiteJob::begin(node, from) else {
+        node.metrics.dropped(Dropped::ModuleFull);
+        return;
+    };
     // The queue does not keep the content of the presence, which can be large.
     let (kind, element) = (Kind::Presence(PresenceType::Available), Element::bare("presence", ns::CLIENT));
     let stanza = Stanza::from_parts(kind, Some(from.clone()), Some(owner.clone().into()), element);
     let packet = Packet::new(stanza, Pass::Account(owner.clone()));
     let jid = from.clone();
     let work = async move {
+        let _counted = counted;
         work.await.unwrap_or_else(|error| {
             warn!(%jid, %error, "a client of another server may miss notifications until its next presence");
             Effects::new()

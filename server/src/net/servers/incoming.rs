@@ -55,6 +55,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After the peer has gone, its unhandled stanzas keep the connection counted for this long at most.
 const UNHANDLED_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A stream without stanzas is closed after this many times `federation.idle_timeout_s`. The peer should be first, since only it
+/// knows that no stanza is on its way.
+const IDLE_TIMEOUTS: u64 = 6;
+
 /// Serves one accepted connection to its end.
 pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: SocketAddr, listener: Listener) {
     debug!(%peer, listener = listener.name(), "connection accepted");
@@ -137,6 +141,8 @@ struct Connection {
     paused_until: Option<Instant>,
     /// The end of the time for the authentication, or for the peer's end tag.
     deadline: Option<Instant>,
+    /// When the last stanza has arrived, or the stream was authenticated.
+    active_at: Instant,
     /// The number of handled stanzas that the machine knows.
     handled: Count,
     /// How often the node had lost its lease when the connection began.
@@ -161,6 +167,7 @@ impl Connection {
             paused_until: None,
             // Dialback needs a second connection, which has the same time.
             deadline: Some(Instant::now() + 2 * Duration::from_secs(config.federation.connect_timeout_s)),
+            active_at: Instant::now(),
             handled: Count(0),
             losses: node.lease.losses(),
             node,
@@ -183,6 +190,8 @@ impl Connection {
         }
         while !self.machine.is_ended() {
             let may_read = self.paused_until.is_none() && self.intake.has_room();
+            let idle_at =
+                self.active_at + Duration::from_secs(IDLE_TIMEOUTS * node.config().federation.idle_timeout_s);
             bytes.clear();
             let input = tokio::select! {
                 biased;
@@ -199,6 +208,10 @@ impl Connection {
                         IncomingInput::Fail(StreamError::new(StreamCondition::ConnectionTimeout, text))
                     }
                 }),
+                () = sleep_until(idle_at), if may_read && self.deadline.is_none() => {
+                    (is_stopping, self.deadline) = (true, Some(Instant::now() + CLOSE_TIMEOUT));
+                    Some(IncomingInput::Shutdown)
+                }
                 Ok(()) = reloads.changed() => Some(IncomingInput::Reconfigured),
                 Some(verified) = self.verifications.next() => Some(verified),
                 handled = self.intake.received().handled_after(self.handled), if self.machine.awaits_handled() => {
@@ -266,7 +279,10 @@ impl Connection {
                     let from = self.machine.named_remote().map(|remote| remote.as_str());
                     info!(peer = %self.peer, from, reason, "another server is not authenticated");
                 }
-                IncomingAction::Received(received) => self.route(received),
+                IncomingAction::Received(received) => {
+                    self.active_at = Instant::now();
+                    self.route(received);
+                }
                 IncomingAction::StreamFailed(condition) => {
                     self.node.metrics.stream_error(condition);
                     let from = self.machine.named_remote().map(|remote| remote.as_str());
@@ -327,6 +343,7 @@ impl Connection {
         info!(%peer, from, to, mechanism = ?authentication, "another server is authenticated");
         if !*node.stopping.borrow() && self.deadline.take().is_some() {
             from.clone_into(&mut self.payer);
+            self.active_at = Instant::now();
         }
         sending::report_incoming(node, &pair);
         self.registration.add_pair(IncomingPair { pair, peer, authentication, since: node.now() });

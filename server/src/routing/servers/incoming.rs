@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,6 +20,7 @@ use althing_proto::stream::server::Authentication;
 use althing_proto::time::Timestamp;
 
 use super::Pair;
+use super::strangers::site_of;
 use crate::core::acknowledgements::ReceivedStanzas;
 use crate::core::context::NodeContext;
 use crate::runtime::connections::Connections;
@@ -33,6 +34,9 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A domain can send the bytes of this time at once.
 const BURST: Duration = Duration::from_secs(2);
+
+/// All domains of a [site](site_of) together get this many times the rate of one.
+const RATES_PER_SITE: u32 = 4;
 
 /// With this many entries, the domains that are below their rate are forgotten.
 const MAX_PACED_DOMAINS: usize = 4_096;
@@ -48,7 +52,7 @@ pub struct IncomingStreams {
     pub reloads: watch::Sender<()>,
     streams: Mutex<HashMap<u64, Arc<OpenStream>>>,
     last_number: AtomicU64,
-    /// For the hash of each domain, the time at which it has paid for the bytes that it has sent.
+    /// For the hash of each domain and site, the time at which it has paid for the bytes that it has sent.
     paid_until: Mutex<HashMap<u64, Instant>>,
 }
 
@@ -176,11 +180,19 @@ pub async fn flush_here(node: &NodeContext, pair: &Pair) {
 }
 
 /// Counts `bytes` that `sender`, a domain or an address, has sent. Returns the time from which its streams may be read again, if it
-/// is above `federation.bytes_per_second`.
+/// is above `federation.bytes_per_second`, or its site above a multiple of it.
 #[must_use]
 pub fn pace(node: &NodeContext, sender: &str, bytes: usize) -> Option<Instant> {
     let cost = Duration::from_secs(bytes as u64).checked_div(node.config().federation.bytes_per_second)?;
-    let (now, sender) = (Instant::now(), node.seen_keys.hash_one(sender));
+    let own = charge(node, node.seen_keys.hash_one(sender), cost);
+    if sender.parse::<IpAddr>().is_ok() {
+        return own;
+    }
+    own.max(charge(node, node.seen_keys.hash_one(("site", site_of(sender))), cost / RATES_PER_SITE))
+}
+
+fn charge(node: &NodeContext, sender: u64, cost: Duration) -> Option<Instant> {
+    let now = Instant::now();
     let mut paid_until = node.state::<IncomingStreams>().paid_until.lock();
     if paid_until.len() >= MAX_PACED_DOMAINS && !paid_until.contains_key(&sender) {
         paid_until.retain(|_, until| *until > now);

@@ -52,6 +52,10 @@ const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// on, a sender with an open stream lets batches wait.
 const MAX_UNSTORED_BYTES: usize = 4 << 20;
 const MAX_NODE_UNSTORED_BYTES: usize = 128 << 20;
+/// The pairs of one site get one of this many parts of the node's bytes.
+const SITE_PARTS: usize = 4;
+/// An empty queue takes a stanza of this size whatever the other pairs use.
+const SMALL_STANZA_BYTES: usize = 8 << 10;
 
 /// The rows of a range, and the last number of the range.
 type Loading = BoxFuture<'static, (Page<(u64, OutboundRow)>, u64)>;
@@ -280,6 +284,17 @@ impl Sender {
         !self.queue.is_empty() && (self.stream.is_some() || self.failure.is_none())
     }
 
+    /// The size up to which the unstored stanzas of this pair may grow now. Pairs without a stream get only half of the bytes of
+    /// the node and of their site, so that they cannot stop those that have one.
+    fn room(&self) -> usize {
+        let budget =
+            if self.stream.is_some() { MAX_NODE_UNSTORED_BYTES } else { MAX_NODE_UNSTORED_BYTES / 2 };
+        let of_node = self.node.state::<Senders>().unstored_bytes.load(Ordering::Relaxed);
+        let of_site = self.handle.site.unstored_bytes.load(Ordering::Relaxed);
+        let free = budget.saturating_sub(of_node).min((budget / SITE_PARTS).saturating_sub(of_site));
+        (self.counted_bytes + free).min(MAX_UNSTORED_BYTES)
+    }
+
     fn accept(&mut self, Envelope { batch, taken }: Envelope) {
         // Without a receiver of the answer, the batch was given up or is sent again.
         if taken.send(()).is_err() {
@@ -292,12 +307,11 @@ impl Sender {
             }
             *last = (batch.started, batch.number);
         }
-        let node_bytes = self.node.state::<Senders>().unstored_bytes.load(Ordering::Relaxed);
+        let room = self.room();
         let mut refused = Vec::new();
         for item in batch.items {
-            let is_full = self.queue.unstored_bytes() > MAX_UNSTORED_BYTES
-                // Pairs that cannot be reached must not stop those that can.
-                || node_bytes > MAX_NODE_UNSTORED_BYTES && self.queue.unstored_count() > 0;
+            let is_full = self.queue.unstored_bytes() >= room
+                && (self.queue.unstored_count() > 0 || item.size() > SMALL_STANZA_BYTES);
             match item {
                 Item::Incoming => {
                     self.retry_at = self.retry_at.min(self.failed_at + FIRST_BACKOFF / 4);
@@ -373,6 +387,8 @@ impl Sender {
 
     fn count_bytes(&mut self, bytes: usize) {
         if bytes != self.counted_bytes {
+            self.handle.site.unstored_bytes.fetch_add(bytes, Ordering::Relaxed);
+            self.handle.site.unstored_bytes.fetch_sub(self.counted_bytes, Ordering::Relaxed);
             let total = &self.node.state::<Senders>().unstored_bytes;
             total.fetch_add(bytes, Ordering::Relaxed);
             let before = total.fetch_sub(self.counted_bytes, Ordering::Relaxed);
@@ -487,13 +503,15 @@ impl Sender {
         };
     }
 
-    /// Whether the sender has had no work for long enough. If the node has no room for other pairs, a short time is enough.
+    /// Whether the sender has had no work for long enough. If the node or the site has no room for other pairs, a short time is enough.
     fn is_idle(&self) -> bool {
         let quiet = self.active_at.elapsed();
         if !self.queue.is_empty() || self.settling.is_some() || !self.queue.finished.is_empty() {
             return false;
         }
-        if quiet >= LINGER && self.node.state::<Senders>().is_full(&self.node) {
+        if quiet >= LINGER
+            && (self.handle.site.is_full(&self.node) || self.node.state::<Senders>().is_full(&self.node))
+        {
             return true;
         }
         let config = &self.node.config().federation;

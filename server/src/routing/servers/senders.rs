@@ -21,7 +21,8 @@ use althing_proto::stream::server::Authentication;
 use althing_proto::time::Timestamp;
 
 use super::sending::ITEM_OVERHEAD_BYTES;
-use super::{Pair, failures, is_active, sender, sending};
+use super::strangers::site_of;
+use super::{FEDERATION_VERSION, Pair, failures, is_active, sender, sending};
 use crate::core::context::NodeContext;
 use crate::routing::components::balance::{mix, stable_hash};
 use crate::runtime::wait;
@@ -29,6 +30,10 @@ use crate::storage::{ListOutboxes, OutboxHead, StorageError};
 
 /// Maximum number of batches that wait for one sender. Each node has one at a time.
 pub(super) const MAILBOX_BATCHES: usize = 64;
+/// The domains of one [site](site_of) get one of this many parts of `federation.pairs_per_node`.
+const SITE_PARTS: usize = 8;
+/// The share of a site is enough for a server with its services, however small the limit is.
+const MIN_SITE_PAIRS: usize = 4;
 /// How long one attempt waits for the node of a pair.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between two checks whether nodes have come or gone.
@@ -115,6 +120,23 @@ pub(super) struct SenderHandle {
     pub(super) found: Mutex<u64>,
     /// Makes the sender check its situation at once.
     pub(super) wake: Notify,
+    pub(super) site: Arc<Site>,
+}
+
+/// What the senders for the domains of one [site](site_of) use together.
+#[derive(Default)]
+pub(super) struct Site {
+    pairs: AtomicUsize,
+    /// Their part of [`Senders::unstored_bytes`].
+    pub(super) unstored_bytes: AtomicUsize,
+}
+
+impl Site {
+    /// Whether no further sender can start for the site.
+    pub(super) fn is_full(&self, node: &NodeContext) -> bool {
+        let share = (node.config().federation.pairs_per_node / SITE_PARTS).max(MIN_SITE_PAIRS);
+        self.pairs.load(Ordering::Relaxed) >= share
+    }
 }
 
 struct Running {
@@ -126,6 +148,8 @@ struct Running {
 #[derive(Default)]
 pub struct Senders {
     running: Mutex<HashMap<Pair, Running>>,
+    /// The sites that have senders. It changes only while `running` is locked.
+    sites: Mutex<HashMap<String, Arc<Site>>>,
     ended: Notify,
     is_stopping: AtomicBool,
     /// The size of the stanzas that all senders have in memory only, in bytes.
@@ -210,20 +234,31 @@ pub fn submit(node: &Arc<NodeContext>, batch: Batch) -> impl Future<Output = boo
     async move { answer.await.is_ok() }
 }
 
-/// Starts the sender of `pair`, unless it runs or the node has no room for it.
+/// Starts the sender of `pair`, unless it runs or the node or its site has no room for it.
 fn start(node: &Arc<NodeContext>, running: &mut HashMap<Pair, Running>, pair: &Pair) {
     if running.contains_key(pair) || running.len() >= node.config().federation.pairs_per_node {
         return;
     }
+    let name = site_of(pair.remote().as_str()).to_owned();
+    let site = Arc::clone(node.state::<Senders>().sites.lock().entry(name.clone()).or_default());
+    if site.is_full(node) {
+        return;
+    }
+    site.pairs.fetch_add(1, Ordering::Relaxed);
     let (mailbox, envelopes) = mpsc::channel(MAILBOX_BATCHES);
-    let handle = Arc::new(SenderHandle::default());
+    let handle = Arc::new(SenderHandle { site: Arc::clone(&site), ..SenderHandle::default() });
     running.insert(pair.clone(), Running { mailbox, handle: Arc::clone(&handle) });
     node.metrics.servers.pairs.inc();
     let (own, pair) = (Arc::clone(node), pair.clone());
     node.runtime.spawn(async move {
         Box::pin(sender::run(Arc::clone(&own), pair.clone(), envelopes, handle)).await;
         let senders = own.state::<Senders>();
-        senders.running.lock().remove(&pair);
+        let mut running = senders.running.lock();
+        running.remove(&pair);
+        if site.pairs.fetch_sub(1, Ordering::Relaxed) == 1 {
+            senders.sites.lock().remove(&name);
+        }
+        drop(running);
         own.metrics.servers.pairs.dec();
         senders.ended.notify_waiters();
     });
@@ -248,7 +283,7 @@ pub async fn list_outboxes(node: &NodeContext) -> Result<Vec<OutboxHead>, Storag
 /// Takes up the outboxes of this node: at its start, when nodes come or go, and at intervals. Never returns while federation is on.
 pub async fn supervise(node: Arc<NodeContext>) {
     if !node.config().federation.enabled {
-        return;
+        return report_stranded(&node).await;
     }
     let (mut known, mut next_sweep) = (None, Instant::now());
     loop {
@@ -259,6 +294,26 @@ pub async fn supervise(node: Arc<NodeContext>) {
                 Ok(()) => (known, next_sweep) = (present, Instant::now() + SWEEP_INTERVAL),
                 Err(error) => debug!(%error, "the outboxes cannot be listed now"),
             }
+        }
+        sleep(HOSTS_INTERVAL).await;
+    }
+}
+
+/// Warns once if the outboxes have rows, which nobody sends while federation is off.
+async fn report_stranded(node: &NodeContext) {
+    loop {
+        if node.lease.holds()
+            && node.links.spoken() >= FEDERATION_VERSION
+            && let Ok(heads) = list_outboxes(node).await
+        {
+            let messages: i64 = heads.iter().map(|head| i64::from(head.usage.rows)).sum();
+            if messages > 0 {
+                warn!(
+                    messages,
+                    "messages for other servers stay in the store until federation.enabled is true again"
+                );
+            }
+            return;
         }
         sleep(HOSTS_INTERVAL).await;
     }

@@ -22,6 +22,7 @@ use crate::core::pipeline::Effects;
 use crate::metrics::IncomingEvent;
 use crate::routing::{Next, rooms};
 use crate::rules::delivery_rules::policy_of;
+use crate::rules::published_presence::PublishedPresence;
 use crate::runtime::rate_limit::RateLimit;
 use crate::storage::{GetRosterItem, LoadRoster};
 
@@ -180,8 +181,21 @@ async fn has_room_for_request(node: &NodeContext, account: &BareJid, sender: &Ba
 }
 
 /// The last two labels of a domain. Subdomains cost nothing, so they must not multiply the limits.
-fn site_of(domain: &str) -> &str {
+#[must_use]
+pub fn site_of(domain: &str) -> &str {
     domain.rmatch_indices('.').nth(1).and_then(|(dot, _)| domain.get(dot + 1..)).unwrap_or(domain)
+}
+
+/// Whether `stanza` is presence from another server, and its sender is neither a contact of the session nor has got its directed
+/// presence, as a room has. Such presence is dropped before it can end the session.
+#[must_use]
+pub fn is_unsolicited_presence(node: &NodeContext, session: &PublishedPresence, stanza: &Stanza) -> bool {
+    let (Kind::Presence(_), Some(from)) = (stanza.kind(), stanza.from()) else { return false };
+    node.is_remote(from) && {
+        let sender = from.to_bare();
+        !session.has_contact(&sender)
+            && !session.addressed().contains(node.seen_keys.hash_one(sender.as_str()))
+    }
 }
 
 fn refuse(node: &NodeContext, stanza: &Stanza, text: &'static str) -> Effects {

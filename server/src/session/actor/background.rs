@@ -88,7 +88,9 @@ impl Session {
         self.node.metrics.mailbox_full();
         if matches!(stanza.kind(), Kind::Presence(_)) {
             self.node.metrics.dropped(Dropped::MailboxFull);
-            if let Some(session) = self.node.sessions.get(self.state.index()) {
+            if !routing::servers::strangers::is_unsolicited_presence(&self.node, &self.shown, stanza)
+                && let Some(session) = self.node.sessions.get(self.state.index())
+            {
                 deliver::close_congested(&session);
             }
         } else if share.record_failure() {

@@ -65,6 +65,9 @@ impl Handler<Deliver> for Session {
             return;
         }
         self.when_serving(ctx, |session, ctx| {
+            if session.drop_unsolicited(&incoming.stanza) {
+                return;
+            }
             let Some(incoming) = session.limit_occupant_traffic(incoming) else { return };
             let Some(incoming) = session.queue_behind_messages(incoming, ctx) else { return };
             let effects = session.receive(incoming);

@@ -17,6 +17,8 @@ use crate::core::effect::{Effect, Later, SessionChange};
 use crate::core::pipeline::Effects;
 use crate::core::session::remote::Remote;
 use crate::core::session_handle::ServerEvent;
+use crate::metrics::IncomingEvent;
+use crate::routing::servers::strangers::is_unsolicited_presence;
 use crate::routing::{Next, servers};
 use crate::storage::Announcement;
 
@@ -49,7 +51,10 @@ impl Session {
         for to in remote_receivers(&self.node, effect) {
             if kind == PresenceType::Unavailable {
                 is_changed |= self.state.remove_remote_receiver(to);
-            } else if self.state.add_remote_receiver(to) {
+                continue;
+            }
+            self.note_addressed(to);
+            if self.state.add_remote_receiver(to) {
                 self.watch_server_of(to);
                 is_changed = true;
             }
@@ -86,6 +91,23 @@ impl Session {
         }
     }
 
+    /// Publishes that `to` is no stranger, unless its subscription says so.
+    fn note_addressed(&self, to: &Jid) {
+        let account = to.to_bare();
+        if !self.state.subscription(&account).is_from() {
+            self.shown.addressed().insert(self.node.seen_keys.hash_one(account.as_str()));
+        }
+    }
+
+    /// Keeps the presence of strangers on other servers out of a crowded outbox. Returns whether `stanza` is dropped.
+    pub(super) fn drop_unsolicited(&self, stanza: &Stanza) -> bool {
+        let is_dropped = is_unsolicited_presence(&self.node, &self.shown, stanza) && self.outbox.is_crowded();
+        if is_dropped {
+            self.node.metrics.incoming.count(IncomingEvent::StrangerRefused);
+        }
+        is_dropped
+    }
+
     /// Records a presence of another server that was written to the client.
     pub(super) fn see_remote(&mut self, presence: &Stanza, from: &Jid) {
         if presence.kind() == Kind::Presence(PresenceType::Available) {
@@ -101,6 +123,7 @@ impl Session {
         self.state.set_remote(remote);
         if self.node.config().federation.enabled {
             self.state.remote().addresses().for_each(|jid| self.watch_server_of(jid));
+            self.state.remote().receivers().iter().for_each(|jid| self.note_addressed(jid));
             self.state.probe_targets().for_each(|jid| self.watch_server_of(jid));
         }
     }

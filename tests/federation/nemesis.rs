@@ -48,6 +48,18 @@ async fn until(what: &str, condition: impl Fn() -> bool) -> Result<()> {
     within_time(HEAL, what, reached).await
 }
 
+/// Waits until all acknowledged messages have arrived, or no further one does. The checker reports the rest.
+async fn until_arrived(crowd: &Crowd) {
+    let (mut last, mut since) = (crowd.progress(), Instant::now());
+    while last.owed > 0 && since.elapsed() < HEAL / 4 {
+        sleep(Duration::from_millis(100)).await;
+        if crowd.progress() != last {
+            (last, since) = (crowd.progress(), Instant::now());
+        }
+    }
+    println!("{:>4} s  {last}", crowd.now() / 1_000);
+}
+
 /// Causes one fault, and ends it. Some faults end before the other nodes declare the node down.
 async fn strike(server: &mut Server, dice: &mut Dice, crowd: &Crowd) -> Result<()> {
     let (index, kind) = (dice.index(NODES), ["kill", "pause", "stop"][dice.index(3)]);
@@ -118,9 +130,8 @@ async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()>
 
     stage.send_replace(Stage::Settle);
     until("all messages are acknowledged", || crowd.behind(Stage::Settle).is_empty()).await?;
-    // The archives of the rooms are complete only when the queues between the servers are empty. What is still missing
-    // after the second wait is lost, and the checker reports it.
-    let _ = until("all messages have arrived", || crowd.progress().owed == 0).await;
+    // The archives of the rooms are complete only when the queues between the servers are empty.
+    until_arrived(&crowd).await;
     let in_rooms = check_at_rest(&crowd, &mut servers[0].connect(0, "owner", "reader").await?).await?;
     for log in crowd.room_logs() {
         let lines: String = log.entries.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
@@ -128,13 +139,17 @@ async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()>
     }
     stage.send_replace(Stage::Collect);
     until("all clients are back", || crowd.behind(Stage::Collect).is_empty()).await?;
-    let _ = until("all messages have arrived", || crowd.progress().owed == 0).await;
+    until_arrived(&crowd).await;
     stage.send_replace(Stage::Leave);
     let mut logs = Vec::new();
     for person in people {
         logs.push(within_time(HEAL, "leaving", async { Ok(person.await?) }).await?);
     }
 
+    for (client, log) in logs.iter().enumerate() {
+        let lines: String = log.0.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
+        keep(&format!("client-{client}"), &lines)?;
+    }
     let (figures, breaches) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
     for kind in breaches.iter().map(Breach::word) {
@@ -161,10 +176,9 @@ async fn slow_two_clusters_keep_their_promises_while_nodes_fail() {
     let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;
     let time = Duration::from_secs(number("ALTHING_NEMESIS_SECONDS", 60) as u64);
     let network = Network::new(&[(DOMAIN, NODES), (SOUTH, NODES)]).unwrap();
-    let overlay =
-        format!("{}{}", rooms::UNLIMITED, std::env::var("ALTHING_NEMESIS_OVERLAY").unwrap_or_default());
+    let overlay = rooms::UNLIMITED;
     let mut servers =
-        [network.start(DOMAIN, &overlay).await.unwrap(), network.start(SOUTH, &overlay).await.unwrap()];
+        [network.start(DOMAIN, overlay).await.unwrap(), network.start(SOUTH, overlay).await.unwrap()];
     let outcome = Box::pin(run(&mut servers, seed, time)).await;
     for server in &servers {
         for node in server.nodes() {

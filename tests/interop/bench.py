@@ -100,6 +100,8 @@ def main() -> None:
         figures: dict[str, list[tuple[float, float]]] = {"althing": [], "prosody": []}
         for name in list(figures) * ROUNDS:
             with Lab.open("certs") as lab:
+                # Prosody has no such limit here either.
+                lab.federation_keys = "bytes_per_second = 0"
                 start = lab.althing if name == "althing" else lab.prosody
                 north, south = start("north.test", archive), start("south.test", archive)
                 lab.until_ready()

@@ -134,6 +134,8 @@ class Lab:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.althing_addresses: list[str] = []
         self.peer_addresses: list[str] = []
+        # Further lines for the section `[federation]` of Althing.
+        self.federation_keys = ""
         self.level = os.environ.get("ALTHING_INTEROP_LEVEL", "info")
         # Servers trust `ca.crt`. Clients trust the issuer, which is another authority in the mode dialback.
         self.trusted = self.certificates / "ca.crt"
@@ -250,6 +252,7 @@ class Lab:
                 ca = "{self.trusted}"
                 private_targets = ["127.0.0.0/8"]
                 dialback = {str(self.has_dialback).lower()}
+                {self.federation_keys}
                 """
             cluster = f"""
                 [cluster]

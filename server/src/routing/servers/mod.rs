@@ -1,4 +1,13 @@
 //! The way to other servers and back. `server/src/net/servers/` has the connections.
+//!
+//! | file | content |
+//! |---|---|
+//! | `sending.rs` | commits a stanza to its outbox, and takes it to the node of its pair of domains |
+//! | `senders.rs`, `sender.rs`, `send_queue.rs` | the senders of a node, one of them, and the order in which it writes |
+//! | `link.rs` | the contract between a sender and its connection |
+//! | `failures.rs`, `reachability.rs` | errors for senders; tells sessions and rooms of a lost server |
+//! | `incoming.rs`, `intake.rs` | the streams from other servers, and the order of their stanzas |
+//! | `strangers.rs` | limits for senders that are not contacts |
 
 pub mod failures;
 pub mod incoming;

@@ -27,6 +27,11 @@ pub struct RoomMetrics {
 
 impl RoomMetrics {
     pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+        let mentions = make.counters("althing_room_mentions_total")?;
+        // A series that begins at 0 has a rate from its first event on.
+        for result in ["notified", "skipped"] {
+            mentions.with_label_values(&[result]);
+        }
         Ok(RoomMetrics {
             occupied: make.gauge("althing_rooms")?,
             occupants: make.gauge("althing_room_occupants")?,
@@ -34,7 +39,7 @@ impl RoomMetrics {
             messages: make.counter("althing_room_messages_total")?,
             loads: make.counter("althing_room_loads_total")?,
             catch_ups: make.counter("althing_room_catch_ups_total")?,
-            mentions: make.counters("althing_room_mentions_total")?,
+            mentions,
             overflows: make.counter("althing_s2s_room_overflows_total")?,
         })
     }

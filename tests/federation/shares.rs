@@ -15,7 +15,7 @@ fn presence(from: &str, bytes: usize) -> String {
 
 #[tokio::test]
 async fn presence_of_strangers_does_not_end_a_session_that_lags() {
-    let overlay = "[federation]\nbytes_per_second = 0\n[limits]\noutbox_bytes = 65536\nmailbox_bytes = 65536";
+    let overlay = "[federation]\nbytes_per_second = 0";
     let (north, peer) = server_and_peer(1, overlay).await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     alice

@@ -105,7 +105,7 @@ const CORE: &[(&str, &str, &str)] = &[
         "server/src/modules/pubsub/bookmarks.rs",
     ),
     ("XEP-0440", "SASL Channel-Binding Type Capability", "proto/src/stream/features.rs"),
-    ("XEP-0478", "Stream Limits Advertisement, for clients", "proto/src/stream/features.rs"),
+    ("XEP-0478", "Stream Limits Advertisement, for clients and servers", "proto/src/stream/features.rs"),
 ];
 
 /// The table between the marks in docs/specifications.md, from the specifications of the modules and [`CORE`].

@@ -1,5 +1,7 @@
 //! Tests with two servers that federate. Those named `slow_*` are run by `make test-federation` only.
 
+#![allow(clippy::unwrap_used, reason = "the whole program is a test")]
+
 mod chat;
 mod contacts;
 mod dialing;

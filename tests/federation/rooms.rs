@@ -1,7 +1,5 @@
 //! Users of other servers in the rooms of this one, and notifications of mentioned members.
 
-#![allow(clippy::unwrap_used, reason = "the whole file is a test")]
-
 use althing_proto::ns;
 use althing_tests::client::{Client, stanza_error};
 use althing_tests::component::Component;

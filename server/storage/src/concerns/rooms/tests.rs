@@ -68,7 +68,7 @@ fn sending(based_on: Option<u64>, rows: &[(&str, usize)]) -> CommitRoomAndSend {
         pair: pair(domain),
         receivers: vec![jid(&format!("u@{domain}")).into()],
         rows: (0..*count)
-            .map(|stanza| RoomCopy { stanza, to: [0..1].into(), is_last: stanza == 2 })
+            .map(|stanza| RoomCopy { stanza, to: std::iter::once(0..1).collect(), is_last: stanza == 2 })
             .collect(),
     };
     CommitRoomAndSend {

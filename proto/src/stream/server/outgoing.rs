@@ -156,7 +156,7 @@ enum State {
     Ended,
 }
 
-/// What the last stream features have announced.
+/// The offers in the last stream features.
 #[derive(Debug, Default)]
 struct Offer {
     has_management: bool,
@@ -221,7 +221,7 @@ impl OutgoingMachine {
         }
     }
 
-    /// What the machine waits for, as text for an operator.
+    /// The step that the machine waits for, as text for an operator.
     #[must_use]
     pub fn awaited(&self) -> &'static str {
         match self.state {
@@ -590,7 +590,7 @@ mod tests {
 
     #[test]
     fn a_certificate_authenticates_the_stream_after_starttls() {
-        // What follows `<proceed/>` in plaintext must not count as a part of the encrypted stream.
+        // Plaintext after `<proceed/>` must not count as a part of the encrypted stream.
         let shell =
             Shell::new(SEND, OutgoingInput::Connected).read(&[HEADER, STARTTLS, PROCEED, HEADER, EXTERNAL]);
         assert_eq!(shell.1.last(), Some(&OutgoingAction::StartTls));

@@ -230,7 +230,7 @@ fn own_domain(account: &BareJid) -> BareJid {
     account.domain().to_owned().into()
 }
 
-/// What clients with this hash want, if any node of the cluster knows it for the domain of `account`.
+/// The interests of clients with this hash, if any node of the cluster knows them for the domain of `account`.
 pub(super) async fn find(
     node: &NodeContext,
     account: &BareJid,

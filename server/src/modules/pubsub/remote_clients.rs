@@ -88,7 +88,8 @@ impl RemoteClients<'_> {
     /// One client, if it is known.
     pub(super) async fn get(self, jid: &FullJid) -> Result<Option<RemoteClient>, StorageError> {
         let query = GetPrivate { user: self.owner.clone(), namespace: ROWS.to_owned(), key: jid.to_string() };
-        Ok(self.node.storage.ask(query).await?.and_then(|row| wire::decode(&row).ok()))
+        let row = self.node.storage.ask(query).await?;
+        Ok(row.and_then(|row| decode(jid.as_str(), &row)).map(|(_, client)| client))
     }
 
     /// The clients of one contact.
@@ -170,8 +171,14 @@ impl RemoteClients<'_> {
     }
 }
 
+/// A damaged row is logged, and its client counts as unknown until its next presence.
 fn decode(key: &str, row: &[u8]) -> Option<(FullJid, RemoteClient)> {
-    Some((jid::parse(key).ok()?.try_as_full().ok()?.clone(), wire::decode(row).ok()?))
+    let jid = jid::parse(key).ok().and_then(|jid| jid.try_as_full().ok().cloned());
+    let decoded = jid.zip(wire::decode(row).ok());
+    if decoded.is_none() {
+        warn!(jid = key, "the stored row of a remote client is damaged");
+    }
+    decoded
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ struct Queries {
     clients: usize,
 }
 
-/// What a query is about.
+/// The subject of a query.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Subject {
     /// All clients with this hash.

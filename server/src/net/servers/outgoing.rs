@@ -76,7 +76,7 @@ pub fn dialback_secret(node: &NodeContext) -> Option<[u8; 32]> {
 pub struct ProbeStep {
     /// `DNS`, `connection`, `TLS`, `certificate`, `authentication` or `stream`.
     pub name: &'static str,
-    /// What was found, or what is wrong.
+    /// The finding, or the reason of the failure.
     pub result: Result<String, String>,
 }
 
@@ -138,7 +138,7 @@ struct Opening<'a> {
     node: &'a Arc<NodeContext>,
     pair: &'a Pair,
     steps: Mutex<Vec<ProbeStep>>,
-    /// What the attempt that has last made progress waits for.
+    /// The pending step of the attempt that has last made progress.
     awaited: Mutex<String>,
 }
 

@@ -57,11 +57,11 @@ pub enum Verdict {
 /// A step of the check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// What was tested.
+    /// The subject of the test.
     pub step: String,
     /// The result.
     pub verdict: Verdict,
-    /// What was found, and what to do about a defect.
+    /// The finding, with the remedy for a defect.
     pub text: String,
 }
 

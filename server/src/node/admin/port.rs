@@ -31,7 +31,7 @@ pub(crate) struct AdminPort {
     _accepting: JoinSet<()>,
 }
 
-/// What the connections of all listeners share.
+/// The state that the connections of all listeners share.
 struct Service {
     tls: AdminTls,
     backend: Arc<dyn AdminBackend>,

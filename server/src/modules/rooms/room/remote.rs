@@ -43,7 +43,7 @@ pub(super) struct RemoteClients {
     activity: HashMap<Jid, Activity>,
 }
 
-/// What the room has heard of a remote client.
+/// The room's record of the activity of a remote client.
 struct Activity {
     /// When it has sent its last stanza.
     seen: Timestamp,
@@ -59,7 +59,7 @@ impl Activity {
     }
 }
 
-/// What a step writes to outboxes.
+/// The rows that a step writes to outboxes.
 #[derive(Default)]
 pub(super) struct OutboxLoad {
     rows: usize,

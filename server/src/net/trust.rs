@@ -1,13 +1,50 @@
 //! Verifies the certificate of a server of this installation, which commands reach by an address and not by a name in it.
+//! All certificate verifiers share its checks of signatures.
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+/// The algorithms that are accepted for signatures of certificates and handshakes.
+pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
+    rustls::crypto::ring::default_provider().signature_verification_algorithms
+}
+
+/// The methods by which a verifier checks that the peer has the key of its certificate. The traits for servers and for clients
+/// both require them, and have no defaults.
+macro_rules! signature_checks {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &rustls_pki_types::CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            let algorithms = $crate::net::trust::algorithms();
+            rustls::crypto::verify_tls12_signature(message, certificate, signature, &algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &rustls_pki_types::CertificateDer<'_>,
+            signature: &rustls::DigitallySignedStruct,
+        ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+            let algorithms = $crate::net::trust::algorithms();
+            rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+            $crate::net::trust::algorithms().supported_schemes()
+        }
+    };
+}
+pub(super) use signature_checks;
 
 /// The certificates that a client accepts. The server also has to prove that it has the key.
 #[derive(Debug)]
@@ -25,19 +62,12 @@ impl Trust {
     /// The TLS library refuses its own defaults.
     pub(crate) fn into_client(self) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = Verifier { trust: self, algorithms: provider.signature_verification_algorithms };
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
+        Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(self)))
     }
 }
 
-#[derive(Debug)]
-struct Verifier {
-    trust: Trust,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -46,7 +76,7 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match &self.trust {
+        match self {
             Trust::Authorities(roots) => {
                 let leaf = ParsedCertificate::try_from(leaf)?;
                 verify_server_cert_signed_by_trust_anchor(
@@ -54,7 +84,7 @@ impl ServerCertVerifier for Verifier {
                     roots,
                     intermediates,
                     now,
-                    self.algorithms.all,
+                    algorithms().all,
                 )?;
             }
             Trust::Configured(expected) if expected.as_ref() == leaf.as_ref() => {}
@@ -67,25 +97,5 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+    signature_checks!();
 }

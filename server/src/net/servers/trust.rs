@@ -8,15 +8,11 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use rustls::client::Resumption;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::SingleCertAndKey;
-use rustls::{
-    ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
-    SignatureScheme,
-};
+use rustls::{ClientConfig, CommonState, DistinguishedName, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
@@ -29,6 +25,7 @@ use crate::config::Federation;
 use crate::core::context::NodeContext;
 use crate::net::certificate::{has_xmpp_server_name, parse, read_chain};
 use crate::net::tls::{TlsContext, versions};
+use crate::net::trust::{algorithms, signature_checks};
 use crate::net::web::a_label;
 
 /// XEP-0368 §5: the application protocol of direct TLS between servers.
@@ -129,10 +126,6 @@ fn explain(error: &webpki::Error) -> String {
     }
 }
 
-fn algorithms() -> WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
-}
-
 /// RFC 6120 §13.7.2.1: the name is the XMPP domain, never the target of an SRV record.
 fn server_name(domain: &str) -> io::Result<ServerName<'static>> {
     match domain.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -161,7 +154,7 @@ pub async fn connect(
         .with_protocol_versions(versions(node.config().tls.min_version))
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(KeyProof(algorithms())))
+        .with_custom_certificate_verifier(Arc::new(KeyProof))
         .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
     config.resumption = Resumption::disabled();
     config.alpn_protocols.extend(is_direct_tls.then(|| ALPN_SERVER.to_vec()));
@@ -185,7 +178,7 @@ pub async fn accept(
     let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_protocol_versions(versions(node.config().tls.min_version))
         .map_err(io::Error::other)?
-        .with_client_cert_verifier(Arc::new(KeyProof(algorithms())))
+        .with_client_cert_verifier(Arc::new(KeyProof))
         .with_cert_resolver(resolver);
     // After STARTTLS the protocol is known, and a wrong name for it need not end the connection.
     config.alpn_protocols.extend(named.is_none().then(|| ALPN_SERVER.to_vec()));
@@ -199,7 +192,7 @@ pub async fn accept(
 /// Checks only that the peer has the key of its certificate. [`PeerChain::verify`] does the rest after the handshake: a caller
 /// names its domain later, and dialback needs no valid certificate.
 #[derive(Debug)]
-struct KeyProof(WebPkiSupportedAlgorithms);
+struct KeyProof;
 
 impl ServerCertVerifier for KeyProof {
     fn verify_server_cert(
@@ -213,27 +206,7 @@ impl ServerCertVerifier for KeyProof {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
+    signature_checks!();
 }
 
 impl ClientCertVerifier for KeyProof {
@@ -254,27 +227,7 @@ impl ClientCertVerifier for KeyProof {
         Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
+    signature_checks!();
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ section! {
         /// Maximum size of these messages, in MiB. One sender can use a quarter of it, and this much for all servers together.
         outbox_mib: u64 = 128, in 4..=65536;
         /// Maximum number of pairs of domains for which one node sends at a time. Messages for further ones wait in the store,
-        /// and other stanzas are refused with `resource-constraint`. Domains with the same last two labels get an eighth.
+        /// and other stanzas are refused with `resource-constraint`. A domain with all its subdomains gets an eighth.
         pairs_per_node: usize = 4096, in 1..=1000000;
         /// Seconds after which the users of a server that cannot be reached are shown as unavailable, and leave rooms.
         lost_after_s: u64 = 180, in 1..=86400;

@@ -35,6 +35,9 @@ const PENDING_PARTS: usize = 4;
 /// All domains of a [site](site_of) together get this many times the limits of one domain.
 const DOMAINS_PER_SITE: u32 = 2;
 
+/// The labels below which the registries of many countries give out names.
+const REGISTRY_LABELS: [&str; 8] = ["ac", "co", "com", "edu", "gov", "net", "or", "org"];
+
 /// Number of conversations in each of the two generations that a node remembers.
 const MAX_CONVERSATIONS: usize = 100_000;
 
@@ -180,10 +183,15 @@ async fn has_room_for_request(node: &NodeContext, account: &BareJid, sender: &Ba
     of_domain < share && of_site < share * DOMAINS_PER_SITE as usize
 }
 
-/// The last two labels of a domain. Subdomains cost nothing, so they must not multiply the limits.
+/// The part of a domain that its owner has registered: two labels, or three below a suffix such as `co.uk`. Subdomains cost nothing,
+/// so they must not multiply the limits. The Public Suffix List is not used, because it also has services with free subdomains.
 #[must_use]
 pub fn site_of(domain: &str) -> &str {
-    domain.rmatch_indices('.').nth(1).and_then(|(dot, _)| domain.get(dot + 1..)).unwrap_or(domain)
+    let mut labels = domain.rsplit('.');
+    let is_country = labels.next().is_some_and(|top| top.len() == 2);
+    let is_shared = is_country && labels.next().is_some_and(|second| REGISTRY_LABELS.contains(&second));
+    let dot = domain.rmatch_indices('.').nth(if is_shared { 2 } else { 1 });
+    dot.and_then(|(dot, _)| domain.get(dot + 1..)).unwrap_or(domain)
 }
 
 /// Whether `stanza` is presence from another server, and its sender is neither a contact of the session nor has got its directed
@@ -214,6 +222,10 @@ mod tests {
         assert_eq!(
             ["a.b.example.net", "example.net", "net"].map(site_of),
             ["example.net", "example.net", "net"]
+        );
+        assert_eq!(
+            ["a.example.co.uk", "example.com.br", "co.uk", "a.example.uk", "a.co.example"].map(site_of),
+            ["example.co.uk", "example.com.br", "co.uk", "example.uk", "co.example"]
         );
         let (strangers, now) = (Strangers::default(), Timestamp::from_millis(0));
         let admitted = &mut *strangers.0.lock();

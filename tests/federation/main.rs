@@ -8,6 +8,7 @@ mod dialing;
 mod events;
 mod incoming;
 mod nemesis;
+mod operation;
 mod outbox;
 mod outgoing;
 mod rooms;

@@ -35,14 +35,14 @@ fn mixed(to: &str, id: &str, index: usize) -> String {
 }
 
 /// The condition and the text of the error for a stanza.
-async fn error_for(client: &mut Client, id: &str) -> String {
+pub(crate) async fn error_for(client: &mut Client, id: &str) -> String {
     let error = client.recv_until(|stanza| stanza.attr("id") == Some(id)).await.unwrap();
     let text =
         error.get_child("error", ns::CLIENT).and_then(|error| error.get_child("text", ns::STANZA_ERRORS));
     format!("{}: {}", stanza_error(&error).unwrap(), text.map(Element::text).unwrap_or_default())
 }
 
-async fn next_body(client: &mut Client) -> String {
+pub(crate) async fn next_body(client: &mut Client) -> String {
     body_of(&client.recv_until(|stanza| body_of(stanza).is_some()).await.unwrap()).unwrap()
 }
 
@@ -62,7 +62,7 @@ fn own_link(report: &Value) -> Value {
 }
 
 /// Waits until `althing servers --json` has a link to `domain` that `is_wanted` accepts; `null` stands for none.
-async fn until_link(
+pub(crate) async fn until_link(
     server: &Server,
     index: usize,
     domain: &str,

@@ -1,8 +1,8 @@
 //! One server gets only a share of what all users need, however many addresses it has.
 
 use althing_proto::ns;
-use althing_tests::client::stanza_error;
-use althing_tests::federation::{NORTH, Network, PEER, SOUTH, body_of, chat, server_and_peer};
+use althing_tests::client::{Client, stanza_error};
+use althing_tests::federation::{NORTH, Network, PEER, REFUSED, SOUTH, body_of, chat, server_and_peer};
 
 const REFUSALS: &str = "althing_s2s_incoming_total{event=\"stranger_refused\"";
 
@@ -61,4 +61,47 @@ async fn silent_subdomains_leave_pairs_for_other_servers() {
     alice.send(&chat("bob@south.test", "unhindered")).await.unwrap();
     let message = south.accept().await.unwrap().recv().await.unwrap();
     assert_eq!(body_of(&message).as_deref(), Some("unhindered"));
+}
+
+/// Sends presence, requests and headlines of 100 kB each, to these domains in turn. Returns the number of megabytes that were accepted.
+async fn flood(client: &mut Client, domains: &[String], megabytes: usize) -> usize {
+    let (text, mut accepted) = ("x".repeat(100_000), 10 * megabytes);
+    for (n, domain) in domains.iter().cycle().take(10 * megabytes).enumerate() {
+        let stanza = match n % 3 {
+            0 => format!("<presence to='bob@{domain}/a'><status>{text}</status></presence>"),
+            1 => {
+                format!("<iq type='set' id='{n}' to='{domain}'><data xmlns='urn:example'>{text}</data></iq>")
+            }
+            _ => format!("<message type='headline' to='bob@{domain}'><body>{text}</body></message>"),
+        };
+        let ping = format!("<iq type='get' id='ping' to='{NORTH}'><ping xmlns='{}'/></iq>", ns::PING);
+        client.send(&(stanza + &ping)).await.unwrap();
+        loop {
+            let answer = client.recv().await.unwrap();
+            if answer.attr("id") == Some("ping") {
+                break;
+            }
+            assert_eq!(stanza_error(&answer).unwrap(), "resource-constraint");
+            accepted -= 1;
+        }
+    }
+    accepted / 10
+}
+
+#[tokio::test]
+async fn slow_servers_that_read_nothing_or_are_down_take_bounded_memory() {
+    let (north, peer) = server_and_peer(1, "[federation]\nrequest_timeout_s = 600").await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    alice.send(&chat("bob@peer.test", "first")).await.unwrap();
+    let _unread = peer.accept().await.unwrap();
+    let before = north.node(0).resident().unwrap();
+    // The node keeps 20 MiB for one pair, and the sockets take some more.
+    let accepted = flood(&mut alice, &[PEER.to_owned()], 60).await;
+    assert!((16..40).contains(&accepted), "{accepted} MB for a server that reads nothing");
+    // Without a stream, all subdomains together get 16 MiB.
+    let dead: Vec<String> = (0..50).map(|n| format!("s{n}.{REFUSED}")).collect();
+    let accepted = flood(&mut alice, &dead, 60).await;
+    assert!((12..24).contains(&accepted), "{accepted} MB for servers that are down");
+    let growth = north.node(0).resident().unwrap().saturating_sub(before);
+    assert!(growth < 100 << 20, "the node has grown by {growth} bytes");
 }

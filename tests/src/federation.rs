@@ -304,6 +304,19 @@ impl Server {
         Ok(())
     }
 
+    /// Lays this TOML over the configuration files of all nodes, without notifying them.
+    ///
+    /// # Errors
+    /// The overlay is invalid, or a file cannot be written.
+    pub fn reconfigure(&mut self, overlay: &str) -> Result<()> {
+        for node in &mut self.nodes {
+            let mut table: Table = node.setup().overlay.parse()?;
+            lay_over(&mut table, overlay.parse().context("the overlay is no TOML")?);
+            node.rewrite(&table.to_string())?;
+        }
+        Ok(())
+    }
+
     /// Kills all running nodes with SIGKILL.
     ///
     /// # Errors

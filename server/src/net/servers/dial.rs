@@ -46,7 +46,7 @@ impl Targets {
     /// # Errors
     /// The domain is not permitted or has no service, or DNS has failed.
     pub async fn find(node: &Arc<NodeContext>, domain: &DomainRef) -> Result<Targets, ConnectFailure> {
-        if !node.config().federation.permits(domain.as_str()) {
+        if !node.config().federation.enabled || !node.config().federation.permits(domain.as_str()) {
             let text = format!("this server does not federate with {}", domain.as_str());
             return Err(ConnectFailure { kind: FailureKind::Forbidden, text });
         }

@@ -96,7 +96,7 @@ pub(super) fn refuse_all(
 pub(super) fn refuse_items(node: &Arc<NodeContext>, items: &[Item], error: &StanzaError) {
     let stanzas = items.iter().filter_map(|item| match item {
         Item::Stanza { xml, .. } => own_xml::read_stanza(xml),
-        Item::Stored(_) | Item::Incoming => None,
+        Item::Stored(_) | Item::Incoming | Item::Outage { .. } => None,
     });
     refuse_all(node, stanzas, error);
 }

@@ -317,6 +317,7 @@ impl Sender {
                     self.retry_at = self.retry_at.min(self.failed_at + FIRST_BACKOFF / 4);
                     continue;
                 }
+                Item::Outage { duration, is_lost } => self.continue_outage(duration, is_lost),
                 Item::Stored(number) => self.queue.announce(number),
                 Item::Stanza { .. } if is_full => refused.push(item),
                 Item::Stanza { xml, expires, after } => self.queue.push(xml, expires, after),
@@ -327,6 +328,17 @@ impl Sender {
         if !refused.is_empty() {
             failures::refuse_items(&self.node, &refused, &failures::queue_full(&self.pair));
         }
+    }
+
+    /// Continues the attempts of the previous sender, so that users learn of the loss and of the return.
+    fn continue_outage(&mut self, duration: Duration, is_lost: bool) {
+        if self.stream.is_some() {
+            return reachability::announce(&self.node, &self.pair, Reachability::Returned);
+        }
+        let now = Instant::now();
+        self.failing_since = Some(now.checked_sub(duration).unwrap_or(now));
+        self.is_lost |= is_lost;
+        self.was_unreachable = true;
     }
 
     /// Writes stanzas while the stream has room.
@@ -482,9 +494,14 @@ impl Sender {
     fn check(&mut self) {
         self.queue.announce(*self.handle.found.lock());
         let config = self.node.config();
-        if self.stream.is_some() && !config.federation.permits(self.pair.remote().as_str()) {
-            // The next attempt finds the domain forbidden.
+        let is_in_use = self.stream.is_some() || self.queue.has_entries();
+        if is_in_use
+            && !self.has_permanent_failure()
+            && !config.federation.permits(self.pair.remote().as_str())
+        {
+            // The next attempt begins at once, and finds the domain forbidden.
             self.read_confirmations(false);
+            (self.connecting, self.retry_at) = (None, Instant::now());
         }
         let expired = self.queue.take_expired(Some(self.node.now()));
         if !expired.is_empty() {
@@ -555,7 +572,9 @@ impl Sender {
             }
             Content::Copy(..) => None,
         };
-        let items: Vec<Item> = self.queue.unstored().filter_map(item).collect();
+        let mut items: Vec<Item> = self.queue.unstored().filter_map(item).collect();
+        let outage = self.failing_since.filter(|_| self.was_unreachable || self.is_lost);
+        items.extend(outage.map(|since| Item::Outage { duration: since.elapsed(), is_lost: self.is_lost }));
         if items.is_empty() {
             return;
         }

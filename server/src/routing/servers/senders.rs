@@ -40,6 +40,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two looks for rows that were committed but not announced.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The same while federation is off.
+const DISABLED_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a stopping node waits until the senders have its stanzas, and then until its own senders have ended.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
@@ -60,6 +62,13 @@ pub enum Item {
     Stored(u64),
     /// The other server has opened a stream to this one.
     Incoming,
+    /// In a handover: the previous sender could not reach the other server.
+    Outage {
+        /// For how long it has tried.
+        duration: Duration,
+        /// Whether it has announced that the server is lost.
+        is_lost: bool,
+    },
 }
 
 impl Item {
@@ -280,40 +289,21 @@ pub async fn list_outboxes(node: &NodeContext) -> Result<Vec<OutboxHead>, Storag
     }
 }
 
-/// Takes up the outboxes of this node: at its start, when nodes come or go, and at intervals. Never returns while federation is on.
+/// Takes up the outboxes of this node: at its start, when nodes come or go, and at intervals. Never returns.
+///
+/// If federation is off, rows are left from before or come from a backup. Their senders get errors, because no stream is permitted.
 pub async fn supervise(node: Arc<NodeContext>) {
-    if !node.config().federation.enabled {
-        return report_stranded(&node).await;
-    }
+    let interval = if node.config().federation.enabled { SWEEP_INTERVAL } else { DISABLED_SWEEP_INTERVAL };
     let (mut known, mut next_sweep) = (None, Instant::now());
     loop {
         let present = Some((hosts(&node), node.lease.losses()));
-        if node.lease.holds() && is_active(&node) && (present != known || Instant::now() >= next_sweep) {
+        let has_outboxes = node.lease.holds() && node.links.spoken() >= FEDERATION_VERSION;
+        if has_outboxes && (present != known || Instant::now() >= next_sweep) {
             node.state::<Senders>().wake_all();
             match sweep(&node).await {
-                Ok(()) => (known, next_sweep) = (present, Instant::now() + SWEEP_INTERVAL),
+                Ok(()) => (known, next_sweep) = (present, Instant::now() + interval),
                 Err(error) => debug!(%error, "the outboxes cannot be listed now"),
             }
-        }
-        sleep(HOSTS_INTERVAL).await;
-    }
-}
-
-/// Warns once if the outboxes have rows, which nobody sends while federation is off.
-async fn report_stranded(node: &NodeContext) {
-    loop {
-        if node.lease.holds()
-            && node.links.spoken() >= FEDERATION_VERSION
-            && let Ok(heads) = list_outboxes(node).await
-        {
-            let messages: i64 = heads.iter().map(|head| i64::from(head.usage.rows)).sum();
-            if messages > 0 {
-                warn!(
-                    messages,
-                    "messages for other servers stay in the store until federation.enabled is true again"
-                );
-            }
-            return;
         }
         sleep(HOSTS_INTERVAL).await;
     }

@@ -116,6 +116,38 @@ async fn send_counted(stream: &mut PeerStream, stanza: &str, count: usize) {
 }
 
 #[tokio::test]
+async fn a_stanza_with_too_much_structure_fails_alone() {
+    let (north, peer) = server_and_peer(1, "").await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    let mut stream = peer.call(&north).await.unwrap();
+    stream.send(ENABLE).await.unwrap();
+    assert_eq!(stream.recv().await.unwrap().name(), "enabled");
+    let attributes: String = (0..100).map(|n| format!(" a{n}=''")).collect();
+    let deep = format!("<x xmlns='urn:test'>{}text{}</x>", "<x>".repeat(5_000), "</x>".repeat(5_000));
+    let from = "bob@peer.test/a";
+    let stanzas = [
+        format!("<presence from='room@peer.test/bob' to='{ALICE}/test'>{deep}</presence>"),
+        message("room@peer.test/bob", ALICE, "refused", &deep).replace("'chat'", "'groupchat'"),
+        message(from, ALICE, "refused", &deep),
+        message(from, ALICE, "refused", &format!("<x xmlns='urn:test'{attributes}/><thread>1</thread>")),
+        message(from, ALICE, "refused", &format!("<x xmlns='urn:{}'/>", "n".repeat(300))),
+        message(from, ALICE, "refused", &format!("<x xmlns='urn:test'>{}</x>", "<y/>".repeat(50_000))),
+        message(from, ALICE, "refused", "").replace(" id='m'", &format!(" id='m'{attributes}")),
+    ];
+    for (index, stanza) in stanzas.iter().enumerate() {
+        let next = message(from, ALICE, "next", "");
+        send_counted(&mut stream, &format!("{stanza}{next}"), 2 * (index + 1)).await;
+        assert_eq!(next_body(&mut alice).await, "next");
+    }
+    let mut answers = peer.accept().await.unwrap();
+    for _ in &stanzas[2..] {
+        let answer = answers.recv_confirming(&mut stream, |stanza| stanza.name() != "iq").await.unwrap();
+        assert_eq!((answer.attr("to"), answer.attr("id")), (Some(from), Some("m")));
+        assert_eq!(stanza_error(&answer).unwrap(), "policy-violation");
+    }
+}
+
+#[tokio::test]
 async fn messages_are_committed_once_in_order_and_without_forgeries() {
     let (mut north, peer) = server_and_peer(1, "").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();

@@ -83,6 +83,14 @@ struct Open {
     mark: usize,
 }
 
+/// The rest of a first-level element that has exceeded a limit is being skipped.
+#[derive(Debug)]
+struct Skipping {
+    limit: LimitExceeded,
+    /// Number of open elements below the first level.
+    depth: usize,
+}
+
 /// Reads one stream. After a stream restart (RFC 6120 §4.3.3), a new reader is needed.
 ///
 /// The caller passes in bytes and gets events. The events do not depend on how the bytes are split. Between stanzas,
@@ -110,6 +118,11 @@ pub struct StreamReader {
     head: Option<Head>,
     open: Vec<Open>,
     failed: Option<XmlError>,
+    /// See [`set_skipping`](Self::set_skipping).
+    may_skip: bool,
+    skipping: Option<Skipping>,
+    /// The limit that the last first-level element has exceeded.
+    exceeded: Option<LimitExceeded>,
 }
 
 impl StreamReader {
@@ -142,6 +155,9 @@ impl StreamReader {
             head: None,
             open: Vec::new(),
             failed: None,
+            may_skip: false,
+            skipping: None,
+            exceeded: None,
         }
     }
 
@@ -167,6 +183,18 @@ impl StreamReader {
     /// Changes the limits from the next byte on, also for the current element.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
+    }
+
+    /// Whether the stream survives a first-level element that exceeds a limit for its structure. Such an element is returned without
+    /// its content, possibly without some attributes, and [`take_exceeded`](Self::take_exceeded) names the limit. The limits for the
+    /// bytes of an element, a name and a value still end the stream.
+    pub fn set_skipping(&mut self, may_skip: bool) {
+        self.may_skip = may_skip;
+    }
+
+    /// The limit that the element which was just returned has exceeded, if it is incomplete for this reason.
+    pub fn take_exceeded(&mut self) -> Option<LimitExceeded> {
+        self.exceeded.take()
     }
 
     /// Returns the next event, or `None` if all of `input` is consumed and more is needed.
@@ -270,6 +298,46 @@ impl StreamReader {
     }
 
     fn handle(&mut self, event: RawEvent) -> Result<Option<XmlEvent>, XmlError> {
+        if self.skipping.is_some() {
+            return self.skip(&event);
+        }
+        match self.build(event) {
+            Err(XmlError::Limit(limit)) if self.may_skip && self.phase == Phase::Stream => {
+                // The limit was exceeded in a start tag, whose element is not in `open` yet.
+                let depth = self.open.len();
+                self.open.truncate(1);
+                match (self.open.first_mut(), &mut self.head) {
+                    (Some(first), head) => {
+                        first.element.take_nodes();
+                        *head = None;
+                    }
+                    (None, Some(head)) => head.prefixed.clear(),
+                    (None, None) => return Err(limit.into()),
+                }
+                self.skipping = Some(Skipping { limit, depth });
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+
+    fn skip(&mut self, event: &RawEvent) -> Result<Option<XmlEvent>, XmlError> {
+        let Some(skipping) = &mut self.skipping else { return Ok(None) };
+        match event {
+            RawEvent::ElementHeadOpen(..) => skipping.depth += 1,
+            RawEvent::ElementHeadClose(_) if self.head.is_some() => return self.head_complete(),
+            RawEvent::ElementFoot(_) if skipping.depth > 0 => skipping.depth -= 1,
+            RawEvent::ElementFoot(_) => {
+                self.exceeded = Some(skipping.limit);
+                self.skipping = None;
+                return Ok(self.end());
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    fn build(&mut self, event: RawEvent) -> Result<Option<XmlEvent>, XmlError> {
         match event {
             RawEvent::XmlDeclaration(..) if self.padded => {
                 Err(not_well_formed("XML declaration after whitespace"))

@@ -14,11 +14,11 @@ use crate::entropy::Entropy;
 use crate::jid::{BareJid, DomainPart, DomainRef, Jid};
 use crate::ns;
 use crate::sasl::{SaslCondition, SaslFailure};
-use crate::stanza::{ParseError, Stanza, StanzaCondition, StanzaError};
+use crate::stanza::{ParseError, Stanza, StanzaCondition, StanzaError, error_for};
 use crate::stream::error::{StreamCondition, StreamError};
 use crate::stream::management::{self, Count, Request};
 use crate::xml::limits::Limits;
-use crate::xml::reader::{StreamHeader, StreamReader, XmlEvent};
+use crate::xml::reader::{LimitExceeded, StreamHeader, StreamReader, XmlEvent};
 use crate::xml::writer::{write_attribute, write_element};
 
 /// Maximum number of dialback keys of one stream that are being verified. Each verification opens a connection.
@@ -289,6 +289,7 @@ impl IncomingMachine {
     fn read(&mut self, mut input: &[u8], policy: &dyn Policy, out: &mut Actions) {
         // Plaintext after `<starttls/>` is discarded, so that it cannot count as encrypted (RFC 6120 §5.4.3.3).
         while !matches!(self.state, State::Handshake | State::Ended(_)) {
+            self.reader.set_skipping(self.is_authenticated());
             let result = match self.reader.next(&mut input) {
                 Ok(None) => return,
                 Ok(Some(XmlEvent::StreamStart(header))) => self.open(&header, policy, out),
@@ -297,7 +298,10 @@ impl IncomingMachine {
                 Ok(Some(XmlEvent::Element(element))) if element.is("error", ns::STREAM) => {
                     return self.end(None, out);
                 }
-                Ok(Some(XmlEvent::Element(element))) => self.element(element, policy, out),
+                Ok(Some(XmlEvent::Element(element))) => match self.reader.take_exceeded() {
+                    None => self.element(element, policy, out),
+                    Some(limit) => self.refuse_excess(&element, limit, out),
+                },
                 Err(error) => Err(StreamError::new(error.condition(), error.to_string())),
             };
             if let Err(error) = result {
@@ -427,6 +431,29 @@ impl IncomingMachine {
         } else {
             return Err(unsupported(&element));
         }
+        Ok(())
+    }
+
+    /// Refuses a stanza whose structure exceeds a limit. The peer cannot know these limits and passes on what its users write, so a
+    /// stream error would let one of them cut off all others.
+    fn refuse_excess(
+        &mut self,
+        element: &Element,
+        limit: LimitExceeded,
+        out: &mut Actions,
+    ) -> Result<(), StreamError> {
+        if !element.has_ns(ns::CLIENT) || !matches!(element.name(), "message" | "presence" | "iq") {
+            return Err(StreamError::new(StreamCondition::PolicyViolation, limit.to_string()));
+        }
+        // A room can take an error for its stanzas as a reason to remove the receiver (XEP-0045 §18.1.2).
+        let is_answered = element.name() != "presence" && element.attr("type") != Some("groupchat");
+        let error = StanzaError::new(StanzaCondition::PolicyViolation, limit.to_string());
+        let received = match error_for(element, &error).filter(|_| is_answered) {
+            Some(answer) => self.address_refusal(answer),
+            None => Received::Dropped("its structure exceeds a limit"),
+        };
+        self.counters.received = self.counters.received.next();
+        out.push(IncomingAction::Received(received));
         Ok(())
     }
 

@@ -129,14 +129,13 @@ section! {
     /// Notifications for users whose devices are not connected (XEP-0357). They go to push services that the clients
     /// register.
     Push = "push" {
-        /// Whether clients can register push services. These must be components of this server, because it does not connect
-        /// to other servers yet.
+        /// Whether clients can register push services. Those of most apps are on other servers, and need `federation.enabled`.
         enabled: bool = true;
         /// Maximum number of push services of an account. Each pubsub node of a service counts separately.
         registrations: usize = 10, in 1..=100;
         /// Whether a notification contains the sender of the last message. Third parties can read it.
         sender: bool = false;
-        /// Whether a notification contains the text of the last message. Third parties can read it.
+        /// Whether a notification contains the text of the last message. Third parties can read it. If not, it says "New message".
         body: bool = false;
     }
 }

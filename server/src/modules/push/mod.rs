@@ -15,7 +15,8 @@ use althing_cluster::wire;
 use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
-use althing_proto::xml::{Element, writer};
+use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::{Element, name, writer};
 use althing_proto::{jid, ns};
 
 use super::roster::storage_failed;
@@ -158,11 +159,16 @@ fn decide(payload: &Element) -> Result<Asked, StanzaError> {
         "enable" => {
             let mut options = Vec::new();
             if let Some(form) = payload.get_child("x", ns::DATA_FORMS) {
-                let parsed = Form::parse(form).ok().filter(|form| form.kind == FormKind::Submit);
+                // Some libraries send the type `form`, or none. The service expects a submitted form (XEP-0060 §7.1.5).
+                let mut form = form.clone();
+                if matches!(form.attr("type"), None | Some("form")) {
+                    form.set(name!("type"), FormKind::Submit.name());
+                }
+                let parsed = Form::parse(&form).ok().filter(|form| form.kind == FormKind::Submit);
                 if parsed.as_ref().and_then(Form::form_type) != Some(PUBLISH_OPTIONS) {
                     return refuse(StanzaCondition::BadRequest, "the form has no publish options");
                 }
-                writer::write_element(form, ns::CLIENT, &mut options);
+                writer::write_element(&form, ns::CLIENT, &mut options);
                 if options.len() > MAX_OPTIONS {
                     return refuse(StanzaCondition::NotAcceptable, "the publish options are too long");
                 }

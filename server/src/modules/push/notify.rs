@@ -43,6 +43,56 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Maximum length of the message text in a notification, in bytes.
 const MAX_TEXT: usize = 500;
 
+/// Takes the place of the text of an urgent message. Services send a notification without a text at a low priority, or without an
+/// alert, so that a sleeping phone shows nothing.
+const PLACEHOLDER: &str = "New message";
+
+/// The children that make a message urgent besides a text: encrypted content (XEP-0380), a call (XEP-0353), and a direct
+/// invitation (XEP-0249).
+const URGENT: [(&str, &str); 3] = [
+    ("encryption", "urn:xmpp:eme:0"),
+    ("propose", "urn:xmpp:jingle-message:0"),
+    ("x", ns::DIRECT_INVITATION),
+];
+
+/// XEP-0384 0.3 and 0.8.
+const OMEMO: [&str; 2] = ["eu.siacs.conversations.axolotl", "urn:xmpp:omemo:2"];
+
+/// The messages that a notification is about.
+#[derive(Default)]
+struct News {
+    /// The latest urgent one, or else the latest one. `None` if it is not known.
+    message: Option<Stanza>,
+    /// Whether the user wants an alert for one of them.
+    is_urgent: bool,
+}
+
+impl News {
+    /// An unknown message counts as urgent: a missing alert is worse than a needless one.
+    fn of(message: Option<&Stanza>) -> Self {
+        let is_urgent = message.is_none_or(|message| message.element().children().any(is_urgent_content));
+        News { message: message.cloned(), is_urgent }
+    }
+}
+
+/// PURE: whether this child of a message is something to read or to answer, unlike a receipt or a marker.
+fn is_urgent_content(child: &Element) -> bool {
+    child.is("body", ns::CLIENT)
+        || URGENT.iter().any(|(name, namespace)| child.is(name, *namespace))
+        // Without a payload, the message only carries keys.
+        || OMEMO.iter().any(|omemo| child.is("encrypted", *omemo) && child.has_child("payload", *omemo))
+        || child.is("x", ns::MUC_USER) && child.has_child("invite", ns::MUC_USER)
+}
+
+/// A notification that its service has not answered yet.
+#[derive(Default, Clone, Copy)]
+struct Unanswered {
+    is_urgent: bool,
+    /// Whether further messages have arrived since, and whether one of them is urgent.
+    has_more: bool,
+    has_more_urgent: bool,
+}
+
 /// The account for which a notification is sent, and which of its services get it.
 type NotificationTarget = (BareJid, Services);
 
@@ -58,12 +108,10 @@ enum Services {
 /// The state of the push notifications of a node.
 #[derive(Default)]
 pub(super) struct Pushes {
-    /// The notifications that wait in the module's queue, each with the latest message. The capacity of the queue
-    /// limits their number.
-    waiting: Mutex<HashMap<NotificationTarget, Option<Stanza>>>,
-    /// The services that have not answered yet, and whether further messages have arrived since. The maximum number of
-    /// pending requests of the node limits their number.
-    asked: Mutex<HashMap<Registered, bool>>,
+    /// The notifications that wait in the module's queue. The capacity of the queue limits their number.
+    waiting: Mutex<HashMap<NotificationTarget, News>>,
+    /// The services that have not answered yet. The maximum number of pending requests of the node limits their number.
+    asked: Mutex<HashMap<Registered, Unanswered>>,
 }
 
 /// A registration: the account, and the key of the row.
@@ -72,22 +120,22 @@ type Registered = (BareJid, String);
 impl Pushes {
     /// Starts a notification of a service. Returns `false` if the service has not answered the previous one. Then it
     /// gets another one after its answer.
-    fn begin(&self, registered: &Registered) -> bool {
+    fn begin(&self, registered: &Registered, is_urgent: bool) -> bool {
         match self.asked.lock().entry(registered.clone()) {
             Entry::Vacant(free) => {
-                free.insert(false);
+                free.insert(Unanswered { is_urgent, ..Unanswered::default() });
                 true
             }
             Entry::Occupied(mut asked) => {
-                asked.insert(true);
+                asked.get_mut().has_more = true;
+                asked.get_mut().has_more_urgent |= is_urgent;
                 false
             }
         }
     }
 
-    /// Ends a notification of a service, because it has answered or the notification was not sent. Returns whether the
-    /// service must get another one.
-    fn end(&self, registered: &Registered) -> bool {
+    /// Ends a notification of a service, because it has answered or the notification was not sent.
+    fn end(&self, registered: &Registered) -> Unanswered {
         self.asked.lock().remove(registered).unwrap_or_default()
     }
 }
@@ -100,13 +148,19 @@ pub(super) fn notify(node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
         return;
     }
     let services = resource.map_or(Services::All, |resource| Services::Of(resource.to_owned()));
-    notify_at(node, (account.clone(), services), message);
+    notify_at(node, (account.clone(), services), News::of(message));
 }
 
-fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, message: Option<&Stanza>) {
-    let account = who.0.clone();
-    if node.state::<Pushes>().waiting.lock().insert(who.clone(), message.cloned()).is_some() {
-        return;
+fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, news: News) {
+    let (account, message) = (who.0.clone(), news.message.clone());
+    match node.state::<Pushes>().waiting.lock().entry(who.clone()) {
+        Entry::Vacant(free) => _ = free.insert(news),
+        Entry::Occupied(mut earlier) => {
+            if news.is_urgent || !earlier.get().is_urgent {
+                earlier.insert(news);
+            }
+            return;
+        }
     }
     let waiting = Waiting { node: Arc::clone(node), who, taken: false };
     let Some(member) =
@@ -118,7 +172,7 @@ fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, message: Option<&
         let element = Element::bare("message", ns::CLIENT);
         Stanza::from_parts(Kind::Message(MessageType::Normal), None, Some(account.clone().into()), element)
     };
-    let packet = Packet::new(message.cloned().unwrap_or_else(nothing), Pass::Account(account.clone()));
+    let packet = Packet::new(message.unwrap_or_else(nothing), Pass::Account(account.clone()));
     let job = Job::new(Arc::clone(&member.queue), packet, Box::pin(publish(waiting)));
     if background::submit(node, job, None).is_err() {
         // The message is stored anyway, so its sender gets no error.
@@ -134,9 +188,9 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn take(&mut self) -> Option<Stanza> {
+    fn take(&mut self) -> News {
         self.taken = true;
-        self.node.state::<Pushes>().waiting.lock().remove(&self.who).flatten()
+        self.node.state::<Pushes>().waiting.lock().remove(&self.who).unwrap_or_default()
     }
 }
 
@@ -149,7 +203,7 @@ impl Drop for Waiting {
 }
 
 async fn publish(mut waiting: Waiting) -> Effects {
-    let message = waiting.take();
+    let news = waiting.take();
     let (node, (account, services)) = (Arc::clone(&waiting.node), &waiting.who);
     let rows = match node.storage.list(ListPrivate::of(account, PUSH, MOST)).await {
         Ok(rows) => rows,
@@ -178,12 +232,12 @@ async fn publish(mut waiting: Waiting) -> Effects {
         .await
         .ok()
         .map(|summary| summary.messages);
-    let form = summary(&node.config().push, waits, message.as_ref());
+    let form = summary(&node.config().push, waits, &news);
     let mut effects = Effects::new();
     let Ok(server) = Jid::new(account.domain().as_str()) else { return effects };
     for (service, registration, row) in registered {
         let registered = (account.clone(), service.key());
-        if !node.state::<Pushes>().begin(&registered) {
+        if !node.state::<Pushes>().begin(&registered, news.is_urgent) {
             continue;
         }
         let payload = notification(&service, &registration, &form);
@@ -196,10 +250,10 @@ async fn publish(mut waiting: Waiting) -> Effects {
         };
         let own = Arc::clone(&node);
         answer.then(&node, move |outcome| {
-            let more = own.state::<Pushes>().end(&registered);
+            let ended = own.state::<Pushes>().end(&registered);
             let mut effects = answered(&own, registered.clone(), row, outcome);
-            if more {
-                effects.push(notify_of_later_messages(&own, registered));
+            if ended.has_more {
+                effects.push(notify_of_later_messages(&own, registered, ended));
             }
             effects
         });
@@ -210,9 +264,9 @@ async fn publish(mut waiting: Waiting) -> Effects {
     effects
 }
 
-/// §8: creates the summary. By default, it contains only the number of pending messages, but no senders and no text (§10).
-fn summary(config: &config::Push, waits: Option<u32>, message: Option<&Stanza>) -> Form {
-    let mut form = Form::submit().typed(SUMMARY);
+/// §8: creates the summary. By default, it contains the number of pending messages and their urgency, but no senders and no text (§10).
+fn summary(config: &config::Push, waits: Option<u32>, news: &News) -> Form {
+    let (mut form, message) = (Form::submit().typed(SUMMARY), news.message.as_ref());
     if let Some(waits) = waits {
         form = form.with(Field::text("message-count").value(waits.to_string()));
     }
@@ -220,8 +274,10 @@ fn summary(config: &config::Push, waits: Option<u32>, message: Option<&Stanza>) 
         form = form.with(Field::jid("last-message-sender").value(from.to_string()));
     }
     let text = message.and_then(|message| message.element().get_child("body", ns::CLIENT)).map(Element::text);
-    if let Some(text) = text.filter(|_| config.body) {
-        form = form.with(Field::text("last-message-body").value(truncate_to_bytes(&text, MAX_TEXT)));
+    let text = text.filter(|text| config.body && !text.trim().is_empty());
+    if news.is_urgent {
+        let text = text.as_deref().unwrap_or(PLACEHOLDER);
+        form = form.with(Field::text("last-message-body").value(truncate_to_bytes(text, MAX_TEXT)));
     }
     form
 }
@@ -267,17 +323,23 @@ fn is_refused_here(node: &NodeContext, error: &Stanza) -> bool {
 }
 
 /// Notifies a service of the messages that have arrived before its answer, if any are still pending. Other services
-/// already know of them.
-fn notify_of_later_messages(node: &Arc<NodeContext>, (account, key): Registered) -> Effect {
+/// already know of them. A text in a room is never pending, so it is notified if the phone has got no alert yet.
+fn notify_of_later_messages(
+    node: &Arc<NodeContext>,
+    (account, key): Registered,
+    ended: Unanswered,
+) -> Effect {
     let node = Arc::clone(node);
     Effect::Later(Later(Box::pin(async move {
-        if node
-            .storage
-            .ask(GetInboxSummary { user: account.clone() })
-            .await
-            .is_ok_and(|waits| waits.messages > 0)
+        let is_urgent = ended.has_more_urgent;
+        if is_urgent && !ended.is_urgent
+            || node
+                .storage
+                .ask(GetInboxSummary { user: account.clone() })
+                .await
+                .is_ok_and(|waits| waits.messages > 0)
         {
-            notify_at(&node, (account, Services::One(key)), None);
+            notify_at(&node, (account, Services::One(key)), News { message: None, is_urgent });
         }
         Effects::new()
     })))

@@ -28,6 +28,7 @@ use super::{Session, Shutdown};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::handover::{Carried, Ticket, TransferError, TransferredSession};
+use crate::core::message_entry::{Way, copied};
 use crate::core::module::WaitingMessage;
 use crate::core::pipeline::Effects;
 use crate::core::session::SessionState;
@@ -250,13 +251,19 @@ impl Session {
     }
 
     /// Sends a push notification (XEP-0357) if the client has no connection and the message is one that is stored for it, or a text
-    /// in a room.
+    /// in a room. The copy of a message that another device has received (XEP-0280) counts like the message.
     pub(super) fn push_if_away(&self, stanza: &Stanza) {
+        if self.resumption.waiting.is_none() {
+            return;
+        }
+        let original = copied(stanza).filter(|(way, _)| *way == Way::Received);
+        let original = original.and_then(|(_, message)| Stanza::parse(message.clone()).ok());
+        let stanza = original.as_ref().unwrap_or(stanza);
         let is_room_text = || {
             stanza.kind() == Kind::Message(MessageType::Groupchat)
                 && stanza.element().has_child("body", ns::CLIENT)
         };
-        if self.resumption.waiting.is_some() && (policy_of(stanza).is_pending || is_room_text()) {
+        if policy_of(stanza).is_pending || is_room_text() {
             self.announce_waiting(Some(stanza));
         }
     }

@@ -61,7 +61,7 @@ fn a_notification_says_nothing_of_a_message_unless_it_is_to() {
     let message = message();
     let says = |sender, body| {
         let config = config::Push { sender, body, ..config::Push::default() };
-        String::from(&summary(&config, Some(3), Some(&message)).to_element())
+        String::from(&summary(&config, Some(3), &News::of(Some(&message))).to_element())
     };
     let plain = says(false, false);
     assert!(

@@ -44,6 +44,7 @@ use crate::routing::nodes::{account_events, transit};
 use crate::routing::router;
 use crate::rules::copies::OtherReceivers;
 use crate::rules::delivery_rules::policy_of;
+use crate::rules::own_xml;
 use crate::rules::published_presence::Interests;
 use crate::session::logouts;
 use crate::session::outbox::{HandedOver, Outbox};
@@ -227,9 +228,8 @@ impl Session {
         debug!(jid = %self.state.jid(), "session waits to be resumed");
         self.outbox.detach(Bytes::new());
         self.shown.set_detached();
-        if self.resumption.waiting.is_none() && self.outbox.has_unreceived() {
-            // The client may not have received these messages, so it gets a push notification (XEP-0357).
-            self.announce_waiting(None);
+        if self.resumption.waiting.is_none() {
+            self.push_unacknowledged();
         }
         self.resumption.waiting.get_or_insert_with(|| Detached::new(self.node.metrics.streams.detached()));
         self.resumption.detached += 1;
@@ -250,21 +250,27 @@ impl Session {
         WaitingMessage { account: self.state.account(), resource, message }.announce(&self.node);
     }
 
-    /// Sends a push notification (XEP-0357) if the client has no connection and the message is one that is stored for it, or a text
-    /// in a room. The copy of a message that another device has received (XEP-0280) counts like the message.
+    /// Sends a push notification (XEP-0357) if the client has no connection and the stanza is [worth one](notified_message).
     pub(super) fn push_if_away(&self, stanza: &Stanza) {
-        if self.resumption.waiting.is_none() {
-            return;
+        if self.resumption.waiting.is_some()
+            && let Some(message) = notified_message(stanza)
+        {
+            self.announce_waiting(Some(&message));
         }
-        let original = copied(stanza).filter(|(way, _)| *way == Way::Received);
-        let original = original.and_then(|(_, message)| Stanza::parse(message.clone()).ok());
-        let stanza = original.as_ref().unwrap_or(stanza);
-        let is_room_text = || {
-            stanza.kind() == Kind::Message(MessageType::Groupchat)
-                && stanza.element().has_child("body", ns::CLIENT)
-        };
-        if policy_of(stanza).is_pending || is_room_text() {
-            self.announce_waiting(Some(stanza));
+    }
+
+    /// Sends one push notification for the messages that the client may not have received. A phone that falls asleep leaves its
+    /// connection open, so they were written before the loss was noticed.
+    fn push_unacknowledged(&self) {
+        if self.outbox.has_unreceived() {
+            return self.announce_waiting(None);
+        }
+        let unacknowledged = self.outbox.unacknowledged_messages();
+        let messages =
+            unacknowledged.iter().filter_map(|bytes| notified_message(&own_xml::read_stanza(bytes)?));
+        if let Some(message) = messages.max_by_key(|message| message.element().has_child("body", ns::CLIENT))
+        {
+            self.announce_waiting(Some(&message));
         }
     }
 
@@ -521,4 +527,16 @@ impl Handler<HandOver> for Session {
             let _ = hand_over.answer.send(Err(TransferError::Unknown));
         }
     }
+}
+
+/// The message that a push notification for this stanza is about: one that is stored for absent users, or a text in a room. The
+/// copy of a message that another device has received (XEP-0280) counts like the message.
+fn notified_message(stanza: &Stanza) -> Option<Stanza> {
+    let message = match copied(stanza) {
+        Some((Way::Received, original)) => Stanza::parse(original.clone()).ok()?,
+        _ => stanza.clone(),
+    };
+    let is_room_text = message.kind() == Kind::Message(MessageType::Groupchat)
+        && message.element().has_child("body", ns::CLIENT);
+    (is_room_text || policy_of(&message).is_pending).then_some(message)
 }

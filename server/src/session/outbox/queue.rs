@@ -241,6 +241,11 @@ impl<T> Queue<T> {
         }
     }
 
+    /// The items that are not deferred, in order.
+    pub(super) fn ready(&self) -> impl Iterator<Item = &T> {
+        self.ready.iter()
+    }
+
     /// Removes the items for which `is_meant` returns `true`, in order. Ignores deferred ones.
     pub(super) fn extract(&mut self, is_meant: impl Fn(&T) -> bool) -> Vec<T> {
         let (out, ready): (Vec<T>, Vec<T>) = std::mem::take(&mut self.ready).into_iter().partition(is_meant);

@@ -228,6 +228,22 @@ impl Outbox {
         self.ended.notify_one();
     }
 
+    /// The messages that the client has not acknowledged or was not sent, in order.
+    #[must_use]
+    pub fn unacknowledged_messages(&self) -> Vec<Bytes> {
+        let (managed, queue) = (self.managed.borrow(), self.queue.borrow());
+        let sent = managed.iter().flat_map(|managed| &managed.sent.unacknowledged).map(|(stanza, _)| stanza);
+        let waiting = queue.ready().filter_map(|piece| match piece {
+            Piece::Stanza(stanza) => Some(stanza),
+            _ => None,
+        });
+        sent.chain(waiting)
+            .map(|stanza| &stanza.bytes)
+            .filter(|bytes| bytes.starts_with(b"<message"))
+            .cloned()
+            .collect()
+    }
+
     /// Removes the stanzas that the client has not acknowledged or was not sent and that can be delivered elsewhere. Returns them
     /// in order, when the session ends.
     #[must_use]

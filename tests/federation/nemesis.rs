@@ -15,7 +15,6 @@ use althing_tests::nemesis::checker::{Breach, Rules, check};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::dice::Dice;
 use althing_tests::nemesis::person::Person;
-use althing_tests::nemesis::room_checker::{self, Violation};
 use althing_tests::nemesis::room_log::check_at_rest;
 use althing_tests::rooms;
 use althing_tests::setup::DOMAIN;
@@ -78,18 +77,6 @@ async fn strike(server: &mut Server, dice: &mut Dice, crowd: &Crowd) -> Result<(
     server.start_all().await?;
     let healed = crowd.now();
     until("all clients are served", || crowd.unheard_since(healed).is_empty()).await
-}
-
-/// Whether a violation breaks a promise that holds between servers. Unlike chat messages, the stanzas between a room and
-/// an occupant on another server are not stored on their way: a node that fails can lose or repeat them.
-fn is_promised(breach: &room_checker::Breach) -> bool {
-    let is_remote = |client: usize| client % 2 == 1;
-    match breach.violation {
-        Violation::Doubled(_) | Violation::NotArchived(_) | Violation::OutOfOrder(_) => true,
-        Violation::OtherOrder(_) => true,
-        Violation::Removed(occupant) if is_remote(occupant) => false,
-        _ => !breach.client.is_some_and(is_remote),
-    }
 }
 
 /// Writes a log to the folder `ALTHING_NEMESIS_LOGS`, if that is set.
@@ -155,16 +142,10 @@ async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()>
     for kind in breaches.iter().map(Breach::word) {
         *kinds.entry(kind).or_default() += 1;
     }
-    let (broken, permitted): (Vec<_>, Vec<_>) =
-        in_rooms.breaches.iter().partition(|breach| is_promised(breach));
+    let broken = &in_rooms.breaches;
     breaches.iter().take(SHOWN).for_each(|breach| println!("BREACH {breach:?}"));
     broken.iter().take(SHOWN).for_each(|breach| println!("BREACH {breach:?}"));
-    permitted.iter().take(SHOWN).for_each(|breach| println!("permitted {breach:?}"));
-    println!(
-        "seed {seed} faults {} {figures}; in rooms: {in_rooms}, {} permitted",
-        faults.len(),
-        permitted.len()
-    );
+    println!("seed {seed} faults {} {figures}; in rooms: {in_rooms}", faults.len());
     ensure!(breaches.is_empty() && broken.is_empty(), "breaches: {kinds:?}, and {} in rooms", broken.len());
     ensure!(figures.acknowledged >= LEAST_ACKNOWLEDGED && in_rooms.acknowledged > 0, "too little happened");
     ensure!(figures.refused == 0, "messages were refused, although both servers had a majority");

@@ -6,7 +6,7 @@ use althing_proto::ns;
 use althing_tests::client::{Client, stanza_error};
 use althing_tests::component::Component;
 use althing_tests::federation::{
-    NORTH, Network, PEER, REFUSED, SOUTH, Server, body_of, chat, server_and_peer, two_servers,
+    NORTH, Network, PEER, Peer, REFUSED, SOUTH, Server, body_of, chat, server_and_peer, two_servers,
 };
 use althing_tests::login::bind;
 use althing_tests::script::parser::Security;
@@ -202,6 +202,69 @@ async fn senders_learn_why_their_stanzas_have_not_arrived() {
     let mut alice = north.connect(0, "alice", "other").await.unwrap();
     alice.send("<presence/>").await.unwrap();
     assert!(error_for(&mut alice, "absent").await.starts_with("remote-server-timeout"));
+}
+
+/// Sends stanzas on a new stream, and waits for the acknowledgement of `count`.
+async fn send_acknowledged(peer: &Peer, server: &Server, stanzas: &str, count: &str) {
+    let mut stream = peer.call(server).await.unwrap();
+    stream.send(&format!("<enable xmlns='{SM}'/>{stanzas}<r xmlns='{SM}'/>")).await.unwrap();
+    stream.recv_until(|answer| answer.attr("h") == Some(count)).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_error_for_a_refused_message_survives_a_crash_of_either_server() {
+    let (mut north, peer) = server_and_peer(1, "[offline]\nmessages = 2").await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    alice.send(&chat("bob@peer.test", "sent")).await.unwrap();
+    alice.ping().await.unwrap();
+    alice.close().await.unwrap();
+    let error = |id: &str| {
+        format!(
+            "<message type='error' from='bob@peer.test' to='alice@north.test/test' id='{id}'>\
+             <error type='wait'><resource-constraint xmlns='{}'/></error></message>",
+            ns::STANZA_ERRORS
+        )
+    };
+    send_acknowledged(&peer, &north, &["never sent", "sent", "sent"].map(error).concat(), "3").await;
+
+    // Carol's inbox is full before the last message. The peer does not answer the stream for the errors yet.
+    north.register("carol").await.unwrap();
+    let message =
+        |id: &str| chat("carol@north.test", id).replace("<message ", "<message from='bob@peer.test/a' ");
+    send_acknowledged(&peer, &north, &["1", "2", "3"].map(message).concat(), "3").await;
+    north.kill_all().unwrap();
+    north.start_all().await.unwrap();
+
+    let mut alice = north.connect(0, "alice", "other").await.unwrap();
+    alice.send("<presence/>").await.unwrap();
+    let first = alice.recv_until(|stanza| stanza.name() == "message").await.unwrap();
+    assert_eq!((first.attr("id"), first.attr("type")), (Some("sent"), Some("error")));
+    // The connection of the killed process comes first.
+    let mut back = match peer.accept().await {
+        Ok(stream) => stream,
+        Err(_) => peer.accept().await.unwrap(),
+    };
+    let refusal = back.recv_until(|stanza| stanza.attr("id") == Some("3")).await.unwrap();
+    assert_eq!(stanza_error(&refusal).unwrap(), "resource-constraint");
+}
+
+#[tokio::test]
+async fn a_repeated_message_of_a_remote_room_is_shown_once_and_its_history_again() {
+    let (north, peer) = server_and_peer(1, "").await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    let message = |(id, more): (&str, &str)| {
+        format!(
+            "<message type='groupchat' from='room@peer.test/bob' to='alice@north.test/test'><body>{id}</body>\
+             <stanza-id xmlns='{}' by='room@peer.test' id='{id}'/>{more}</message>",
+            ns::STANZA_ID
+        )
+    };
+    let delay = "<delay xmlns='urn:xmpp:delay' from='room@peer.test' stamp='2001-01-01T00:00:00Z'/>";
+    send_acknowledged(&peer, &north, &[("1", ""), ("2", "")].map(message).concat(), "2").await;
+    send_acknowledged(&peer, &north, &[("2", ""), ("3", ""), ("1", delay)].map(message).concat(), "3").await;
+    for body in ["1", "2", "3", "1"] {
+        assert_eq!(next_body(&mut alice).await, body);
+    }
 }
 
 /// Sends numbered messages until `event` is over. Returns their number.

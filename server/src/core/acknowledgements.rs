@@ -60,6 +60,10 @@ pub struct ReceivedStanzas {
     record: OnceLock<RecordedStream>,
     /// Whether the stream is queued in [`Records`] for an update of its record.
     is_queued: AtomicBool,
+    /// Whether the peer is a server that keeps its stanzas until they are acknowledged.
+    is_repeatable: AtomicBool,
+    /// Whether the stream has to end, so that this server sends the unacknowledged stanzas again.
+    is_abandoned: AtomicBool,
 }
 
 /// A stream that has a record in the store.
@@ -82,7 +86,32 @@ impl ReceivedStanzas {
     pub fn new(handled: Count, writer: Arc<Notify>) -> Arc<Self> {
         let counter = Mutex::new(HandledCounter::after(handled));
         let (progress, record) = (Notify::new(), OnceLock::new());
-        Arc::new(ReceivedStanzas { counter, writer, progress, record, is_queued: AtomicBool::new(false) })
+        let [is_queued, is_repeatable, is_abandoned] = [false; 3].map(AtomicBool::new);
+        Arc::new(ReceivedStanzas {
+            counter,
+            writer,
+            progress,
+            record,
+            is_queued,
+            is_repeatable,
+            is_abandoned,
+        })
+    }
+
+    /// Permits [`AckGuard::abandon_stream`]: the peer is a server that asks for acknowledgements.
+    pub fn set_repeatable(&self) {
+        self.is_repeatable.store(true, Ordering::Release);
+    }
+
+    /// Whether [`AckGuard::abandon_stream`] has succeeded.
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::Acquire)
+    }
+
+    /// Waits until the stream [is abandoned](Self::is_abandoned).
+    pub async fn abandoned(&self) {
+        wait::until(&self.progress, || self.is_abandoned()).await;
     }
 
     /// Creates the record of the stream in the store, with the number of stanzas that are handled so far. If the durability of
@@ -275,6 +304,25 @@ impl AckGuard {
     pub fn never_acknowledge(mut self) {
         self.void_position();
         self.never_handled = true;
+    }
+
+    /// Ends the stream of another server without an acknowledgement of this stanza, so that it comes again. Returns `false`, and
+    /// changes nothing, if the peer would not notice this.
+    #[must_use]
+    pub fn abandon_stream(&self) -> bool {
+        let is_repeatable = self.received.is_repeatable.load(Ordering::Acquire);
+        if is_repeatable {
+            self.clone().never_acknowledge();
+            self.received.is_abandoned.store(true, Ordering::Release);
+            self.received.progress.notify_waiters();
+        }
+        is_repeatable
+    }
+
+    /// Whether this stanza or another one has [abandoned](Self::abandon_stream) the stream.
+    #[must_use]
+    pub fn is_stream_abandoned(&self) -> bool {
+        self.received.is_abandoned()
     }
 
     /// The number of the stanza on its stream.

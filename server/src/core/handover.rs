@@ -195,6 +195,9 @@ pub struct TransferredSession {
     /// Receivers, contacts and rooms on other servers.
     #[serde(skip)]
     pub remote: Remote,
+    /// Stanzas from other servers that have waited behind stored messages, as standalone documents.
+    #[serde(skip)]
+    pub queued: Vec<Bytes>,
     /// The rest.
     pub carried: Carried,
 }
@@ -226,6 +229,7 @@ impl TransferredSession {
             more: LaterFields::default(),
             rooms: Vec::new(),
             remote: Remote::default(),
+            queued: Vec::new(),
             carried,
         }
     }
@@ -262,8 +266,8 @@ impl TransferredSession {
         if version >= KNOWS_ROOMS {
             bytes.extend(wire::encode(&self.rooms)?);
         }
-        if version >= KNOWS_SERVERS && self.remote != Remote::default() {
-            bytes.extend(wire::encode(&self.remote)?);
+        if version >= KNOWS_SERVERS && (self.remote != Remote::default() || !self.queued.is_empty()) {
+            bytes.extend(wire::encode(&(&self.remote, &self.queued))?);
         }
         Ok(bytes.into())
     }
@@ -276,8 +280,9 @@ impl TransferredSession {
         let (handed, more) = wire::decode_first::<Self>(bytes)?;
         let (more, rooms) = if more.is_empty() { Default::default() } else { wire::decode_first(more)? };
         let (rooms, remote) = if rooms.is_empty() { Default::default() } else { wire::decode_first(rooms)? };
-        let remote = if remote.is_empty() { Remote::default() } else { wire::decode(remote)? };
-        Ok(TransferredSession { more, rooms, remote, ..handed })
+        let (remote, queued): (Remote, Vec<Bytes>) =
+            if remote.is_empty() { Default::default() } else { wire::decode(remote)? };
+        Ok(TransferredSession { more, rooms, remote, queued, ..handed })
     }
 }
 

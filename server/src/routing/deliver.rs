@@ -20,6 +20,7 @@ use super::nodes::address_queues::Congested;
 use super::nodes::transit;
 use super::nodes::transit::InFlightStanza;
 use super::servers::strangers::is_unsolicited_presence;
+use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
 use crate::core::effect::UserEvent;
 use crate::core::session_handle::{EndReason, Refused, SessionHandle, StartAction};
@@ -76,6 +77,19 @@ pub fn deliver(
     stanza: &Stanza,
     receivers: &[Receiver],
 ) -> Result<Vec<Slow>, Congested> {
+    deliver_before_ack(node, stanza, receivers, None)
+}
+
+/// As [`deliver`]. `ack_guard` delays the acknowledgement until the receivers have the stanza.
+///
+/// # Errors
+/// As [`deliver`].
+pub fn deliver_before_ack(
+    node: &Arc<NodeContext>,
+    stanza: &Stanza,
+    receivers: &[Receiver],
+    ack_guard: Option<&AckGuard>,
+) -> Result<Vec<Slow>, Congested> {
     let share = match receivers {
         [] | [_] => OtherReceivers::Alone,
         _ if matches!(stanza.kind(), Kind::Presence(_)) => OtherReceivers::Broadcast,
@@ -87,7 +101,8 @@ pub fn deliver(
     };
     let mut slow = Vec::new();
     for receiver in receivers {
-        match transit::send(node, receiver, InFlightStanza::new(node, stanza.clone(), share.clone())) {
+        let item = InFlightStanza::new(node, stanza.clone(), share.clone()).with_ack_guard(ack_guard);
+        match transit::send(node, receiver, item) {
             Ok(receiver) => slow.extend(receiver),
             Err(Congested) if share.record_failure() => return Err(Congested),
             Err(Congested) => {}

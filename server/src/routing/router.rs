@@ -170,7 +170,7 @@ impl RoutingAttempt<'_> {
             Ok(plan) => plan,
             Err(instead) => return instead,
         };
-        let Ok(slow) = deliver::deliver(self.node, &routable.stanza, &[connection]) else {
+        let Ok(slow) = self.deliver(&routable.stanza, &[connection]) else {
             return Next::Effects(bounce::congested(self.node, &routable.stanza));
         };
         self.store_for_sender(routable, plan);
@@ -223,6 +223,16 @@ impl RoutingAttempt<'_> {
         Next::Effects(pipeline::run(&node.modules, &packet, &view))
     }
 
+    fn deliver(&self, stanza: &Stanza, receivers: &[Receiver]) -> Result<Vec<Slow>, Congested> {
+        deliver::deliver_before_ack(self.node, stanza, receivers, self.server_guard(stanza))
+    }
+
+    /// The guard of a stanza from another server. That server can continue on any node as soon as it has the acknowledgement.
+    fn server_guard(&self, stanza: &Stanza) -> Option<&AckGuard> {
+        let Origin::Server(server) = self.origin else { return None };
+        stanza.from().is_some_and(|from| self.node.is_remote(from)).then_some(server.ack_guard)
+    }
+
     fn sessions_of(&self, account: &BareJid) -> Vec<Receiver> {
         let mut sessions = Receiver::of_account(self.node, account);
         sessions.retain(|session| Some(session.route.index) != self.excluded);
@@ -247,11 +257,12 @@ impl RoutingAttempt<'_> {
         let route = node.routes.locate(full).filter(|route| Some(route.index) != self.excluded);
         let delivered = match route.map(|route| Receiver { jid: full.clone(), route }) {
             Some(receiver) if routable.is_stored => return self.store(routable, &account, &[receiver]),
-            Some(receiver) => deliver::deliver(node, stanza, &[receiver]),
+            Some(receiver) => self.deliver(stanza, &[receiver]),
             // A stanza that is routed again is the first of this queue.
             None if self.is_first && !routable.is_stored && node.routing().transit.must_wait(full, None) => {
                 let item = InFlightStanza::new(node, stanza.clone(), OtherReceivers::Alone);
-                transit::queue_behind(node, full, item).map(Vec::from_iter)
+                transit::queue_behind(node, full, item.with_ack_guard(self.server_guard(stanza)))
+                    .map(Vec::from_iter)
             }
             None => return self.absent(routable, full),
         };
@@ -305,7 +316,7 @@ impl RoutingAttempt<'_> {
             return self.store(routable, &account, &receivers);
         }
         let is_receiver = |_: &FullJid, index| receivers.iter().any(|receiver| receiver.route.index == index);
-        let next = match deliver::deliver(node, stanza, &receivers) {
+        let next = match self.deliver(stanza, &receivers) {
             Ok(_) if receivers.is_empty() => waiting_messages::no_recipient(node, stanza, &account),
             Ok(slow) => self.brake(slow),
             // `deliver.rs` closes a session that has no room for presence.

@@ -246,7 +246,10 @@ impl Session {
             Effect::Deliver(stanza) if is_room_ping_answer(&stanza) => {
                 return Next::Effects(self.state.on_room_ping_answer(&stanza));
             }
-            Effect::Deliver(stanza) => self.write(&stanza),
+            Effect::Deliver(stanza) => match self.remember_room_message(&stanza) {
+                true => self.write(&stanza),
+                false => self.node.metrics.dropped(Dropped::Twice),
+            },
             Effect::Copies(stanzas) => stanzas.iter().for_each(|stanza| self.write_copy(stanza)),
             Effect::Session(change) => return self.change(change),
             // A stanza from the session to itself needs no router.

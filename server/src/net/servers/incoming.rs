@@ -15,7 +15,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tracing::{debug, info};
 
 use althing_proto::jid::DomainRef;
@@ -52,6 +52,11 @@ const STANZA_CHILDREN: usize = 16_384;
 /// long for its sockets.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// On a stopping node, the last acknowledgement also waits this long at most until the sessions have left, since stanzas follow
+/// them to other nodes.
+const HANDOFF_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDOFF_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
 /// After the peer has gone, its unhandled stanzas keep the connection counted for this long at most.
 const UNHANDLED_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -69,13 +74,16 @@ pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: SocketAddr, lis
     if let Err(error) = connection.run(listener == Listener::ServerTls).await {
         debug!(%peer, %error, "connection lost");
     }
-    let Connection { node, intake, socket, registration, .. } = connection;
+    let Connection { node, intake, socket, registration, losses, .. } = connection;
     drop(socket);
     // The stream stays in the list, so that the next one of the peer waits for these stanzas.
     let mut stopping = node.stopping.subscribe();
     tokio::select! {
         _ = timeout(UNHANDLED_TIMEOUT, intake.received().all_handled()) => {}
         _ = stopping.wait_for(|stopping| *stopping) => {}
+        // In these two cases the stanzas are never handled.
+        () = intake.received().abandoned() => {}
+        () = std::future::ready(()), if node.lease.losses() != losses => {}
     }
     drop(registration);
 }
@@ -196,6 +204,10 @@ impl Connection {
             let input = tokio::select! {
                 biased;
                 () = &mut lost => Some(IncomingInput::Fail(cut_off())),
+                () = self.intake.received().abandoned() => {
+                    let text = "the store does not answer: send the unacknowledged stanzas again";
+                    Some(IncomingInput::Fail(StreamError::new(StreamCondition::InternalServerError, text)))
+                }
                 _ = stopping.wait_for(|stopping| *stopping), if !is_stopping => {
                     (is_stopping, self.deadline) = (true, Some(Instant::now() + CLOSE_TIMEOUT));
                     self.paused_until = None;
@@ -256,6 +268,9 @@ impl Connection {
     async fn handle(&mut self, input: IncomingInput<'_>) -> io::Result<()> {
         let mut actions = Vec::new();
         self.machine.handle(input, &self.facts, &mut actions);
+        if self.machine.awaits_handled() {
+            self.intake.received().set_repeatable();
+        }
         self.perform(actions).await
     }
 
@@ -376,8 +391,20 @@ impl Connection {
 
     async fn close(&mut self) -> io::Result<()> {
         let received = Arc::clone(self.intake.received());
-        // After the timeout, the peer sends the unacknowledged stanzas again.
-        let _ = timeout(CLOSE_TIMEOUT, received.all_handled()).await;
+        let node = Arc::clone(&self.node);
+        let has_sessions_to_move = || *node.stopping.borrow() && !node.sessions.is_empty();
+        let patience = async {
+            let deadline = Instant::now() + HANDOFF_TIMEOUT;
+            while has_sessions_to_move() && Instant::now() < deadline {
+                sleep(HANDOFF_CHECK_INTERVAL).await;
+            }
+            sleep(CLOSE_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = received.all_handled() => {}
+            // The peer sends the unacknowledged stanzas again.
+            () = patience => {}
+        }
         let words = self.machine.last_words(received.handled());
         self.deadline = Some(Instant::now());
         self.write(&words).await?;

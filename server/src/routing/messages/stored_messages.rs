@@ -36,11 +36,11 @@ use crate::core::message_entry::{Entry, Way, id_of};
 use crate::core::session_handle::EndReason;
 use crate::core::{faults, message_entry};
 use crate::metrics::{Dropped, StoreResult};
+use crate::routing::bounce;
 use crate::routing::deliver::Receiver;
 use crate::routing::router::{Origin, service};
 use crate::routing::servers::sending::OutboxTicket;
-use crate::routing::servers::{failures, sending};
-use crate::routing::{bounce, drive};
+use crate::routing::servers::{failures, refusals, sending};
 use crate::rules::delivery_rules;
 use crate::rules::delivery_rules::policy_of;
 use crate::runtime::workers;
@@ -333,6 +333,10 @@ impl PreparedMessage {
             sleep(pause).await;
             pause = (pause * 2).min(MAX_PAUSE);
             let keeps_order = guard.wait_for_retry().await;
+            if ack_guard.as_ref().is_some_and(|ack_guard| ack_guard.is_stream_abandoned()) {
+                // The message comes again, behind an earlier one that was not stored either.
+                return failed;
+            }
             if !keeps_order && !may_be_stored || !node.lease.serving().await || node.lease.losses() != losses
             {
                 return failed;
@@ -447,6 +451,9 @@ impl PreparedMessage {
                 }
             }
             Err(StorageError::Unknown) => Box::pin(self.finish_unknown(node, ack_guard)).await,
+            Err(_) if ack_guard.as_ref().is_some_and(AckGuard::is_stream_abandoned) => {
+                ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
+            }
             // The error is sent before the acknowledgement.
             Err(error) => {
                 if let Some(ack_guard) = &mut ack_guard {
@@ -458,21 +465,25 @@ impl PreparedMessage {
                     }
                     _ => bounce::not_stored(node, &self.stanza, &error),
                 };
-                Box::pin(drive(node, refusal)).await;
+                Box::pin(refusals::refuse(node, &self.stanza, refusal, ack_guard.as_ref())).await;
                 drop(ack_guard);
             }
         }
     }
 
     /// Handles a message that may or may not be stored. An error could be wrong, so a stream that can be resumed ends instead: the
-    /// answer to `<resume/>` tells its client whether the message was handled (XEP-0198 §5).
+    /// answer to `<resume/>` tells its client whether the message was handled (XEP-0198 §5). The stream of another server ends too.
     async fn finish_unknown(self, node: &Arc<NodeContext>, mut ack_guard: Option<AckGuard>) {
         if let Some(account) = self.account.filter(|_| self.policy.is_pending) {
             node.runtime.spawn(waiting_messages::release_when_possible(Arc::clone(node), account, self.id));
         }
+        if ack_guard.as_ref().is_some_and(AckGuard::abandon_stream) {
+            return;
+        }
         let Some(sender) = ack_guard.as_ref().and_then(AckGuard::resumable_session) else {
             ack_guard.iter_mut().for_each(AckGuard::void_position);
-            return drive(node, bounce::not_stored(node, &self.stanza, &StorageError::Unknown)).await;
+            let refusal = bounce::not_stored(node, &self.stanza, &StorageError::Unknown);
+            return refusals::refuse(node, &self.stanza, refusal, ack_guard.as_ref()).await;
         };
         ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
         if let Some(session) = node.sessions.get(sender) {

@@ -23,6 +23,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::{Kind, Stanza};
 
 use super::address_queues::{AddressQueues, Congested};
+use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
 use crate::core::pipeline::Effects;
@@ -66,13 +67,22 @@ pub struct InFlightStanza {
     share: OtherReceivers,
     /// How often the node had lost its lease when the stanza was sent. After another loss, it no longer acts for the sender.
     losses: u64,
+    /// Delays the acknowledgement to another server until a session has the stanza, or its sender an error.
+    ack_guard: Option<AckGuard>,
 }
 
 impl InFlightStanza {
     /// A stanza that is sent now.
     #[must_use]
     pub fn new(node: &NodeContext, stanza: Stanza, share: OtherReceivers) -> Self {
-        InFlightStanza { stanza, share, losses: node.lease.losses() }
+        InFlightStanza { stanza, share, losses: node.lease.losses(), ack_guard: None }
+    }
+
+    /// Keeps the stanza unacknowledged while it is on its way. So the next stream of its server cannot overtake it, and that
+    /// server sends it again if this node fails.
+    #[must_use]
+    pub fn with_ack_guard(self, ack_guard: Option<&AckGuard>) -> Self {
+        InFlightStanza { ack_guard: ack_guard.cloned(), ..self }
     }
 
     fn task(&self, to: &FullJid, owner: BindIndex, is_retry: bool) -> ClusterTask {
@@ -387,7 +397,8 @@ async fn retry(
             wait_for_change(node, to, reason).await;
         }
         if has_lost_lease() {
-            // The sender's session has ended. Another node tells its client which stanzas were handled.
+            // The sender's stream has ended. Another node tells its client which stanzas were handled; a server repeats them.
+            item.ack_guard.take().into_iter().for_each(AckGuard::never_acknowledge);
             if !leave_in_store(node, to, &item.stanza).await {
                 node.metrics.dropped(Dropped::SessionGone);
             }

@@ -32,7 +32,7 @@ use crate::core::acknowledgements::{AckGuard, without_delay};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::session::SessionState;
-use crate::routing::drive;
+use crate::routing::servers::refusals;
 use crate::rules::room_events::Attendance;
 use crate::rules::shared_stanza::SharedStanza;
 
@@ -382,9 +382,11 @@ async fn finish(node: &Arc<NodeContext>, mut queued: Queued, result: &Result<Ref
             return;
         }
         Err(Failure::Refused(error)) => {
-            if let Request::Stanza { stanza, .. } = &queued.request {
-                let answer = stanza.stanza().and_then(|stanza| stanza.error(error.clone()));
-                drive(node, answer.map(Effect::Route).into_iter().collect()).await;
+            if let Request::Stanza { stanza, .. } = &queued.request
+                && let Some(stanza) = stanza.stanza()
+            {
+                let answer: Vec<_> = stanza.error(error.clone()).map(Effect::Route).into_iter().collect();
+                refusals::refuse(node, stanza, answer, queued.waiters.ack_guard.as_ref()).await;
             }
             error.text.clone()
         }

@@ -119,6 +119,11 @@ impl FailedRow {
         Some(FailedRow { number: entry.number, id, answer: error_for(node, &stanza, error)? })
     }
 
+    /// An error that the other server has sent. It belongs to no row.
+    pub(super) fn received(id: StanzaId, answer: Stanza) -> Self {
+        FailedRow { number: 0, id, answer }
+    }
+
     /// The error as a pending message; `None` if its receiver has no inbox.
     fn pending(&self, node: &NodeContext) -> Option<StoreMessage> {
         let (answer, config, stamp) = (&self.answer, node.config(), node.now());

@@ -2,7 +2,7 @@
 //!
 //! Such a stream carries many conversations. A stanza that has to wait delays only the later ones of its sender to its receiver,
 //! which form a *lane*. A lane exists only while a stanza waits. Each stanza has an [`AckGuard`], so the stream counts it as handled
-//! when its effects are committed.
+//! when its effects are committed, or its receiver's session has it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -20,6 +20,7 @@ use althing_proto::jid::Jid;
 use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::management::Count;
 
+use super::refusals;
 use super::strangers::Screen;
 use crate::core::acknowledgements::{AckGuard, ReceivedStanzas};
 use crate::core::context::NodeContext;
@@ -60,6 +61,8 @@ struct Routing {
     ack_guard: AckGuard,
     since: Instant,
     is_started: bool,
+    /// Whether the stanza has passed the limits for strangers.
+    is_admitted: bool,
     effects: VecDeque<Effect>,
     performed: usize,
 }
@@ -110,8 +113,15 @@ impl Intake {
         };
         let lane = lane_of(node, &stanza);
         let (ack_guard, since) = (shared.received.begin(), Instant::now());
-        let mut routing =
-            Routing { stanza, ack_guard, since, is_started: false, effects: VecDeque::new(), performed: 0 };
+        let mut routing = Routing {
+            stanza,
+            ack_guard,
+            since,
+            is_started: false,
+            is_admitted: false,
+            effects: VecDeque::new(),
+            performed: 0,
+        };
         if let Some(behind) = shared.lanes.borrow_mut().get_mut(&lane) {
             shared.lane_bytes.set(shared.lane_bytes.get() + routing.bytes());
             return behind.push_back(routing);
@@ -158,8 +168,10 @@ impl Shared {
         let node = &self.node;
         while !routing.is_started || !routing.effects.is_empty() {
             let holds = node.lease.holds();
-            if node.lease.losses() != self.losses || !holds && node.lease.standing() == Standing::Lost {
-                // The other nodes act in the place of this one, and the peer sends the stanza again.
+            let is_lost =
+                node.lease.losses() != self.losses || !holds && node.lease.standing() == Standing::Lost;
+            if is_lost || self.received.is_abandoned() {
+                // The peer sends the stanza again, on another stream.
                 routing.ack_guard.clone().never_acknowledge();
                 return None;
             }
@@ -206,18 +218,34 @@ impl Shared {
             }));
         }
         match &self.screen {
+            Some(_) if refusals::may_refuse_own_message(&self.node, &stanza) => {
+                let (node, ack_guard) = (Arc::clone(&self.node), routing.ack_guard.clone());
+                Next::Wait(Box::pin(refusals::receive(node, stanza, ack_guard)))
+            }
             Some(screen) => screen.check(&self.node, stanza),
             None => Next::Effects(vec![Effect::Route(stanza)]),
         }
     }
 
-    fn perform(&self, effect: Effect, routing: &Routing) -> Next {
+    fn perform(&self, effect: Effect, routing: &mut Routing) -> Next {
         match effect {
             // The stanza itself, also after it has waited, and not an answer to it.
             Effect::Route(stanza) if stanza.from() == routing.stanza.from() => {
+                routing.is_admitted = true;
                 let is_braked = self.screen.is_some() && routing.since.elapsed() < MAX_BRAKING;
                 let origin = ServerOrigin { ack_guard: &routing.ack_guard, is_braked };
                 from_peer(&self.node, stanza, Origin::Server(origin))
+            }
+            // The lane does not wait for the commit. Strangers above their limit cause none.
+            Effect::Route(answer)
+                if routing.is_admitted && refusals::is_refusal(&self.node, &routing.stanza, &answer) =>
+            {
+                let (node, message) = (Arc::clone(&self.node), routing.stanza.clone());
+                let ack_guard = routing.ack_guard.clone();
+                actix_rt::spawn(async move {
+                    refusals::refuse(&node, &message, vec![Effect::Route(answer)], Some(&ack_guard)).await;
+                });
+                Next::NOTHING
             }
             // A change is committed before it is acknowledged. Other jobs may wait for an answer on this very stream.
             Effect::Background(mut job) if matches!(routing.stanza.kind(), Kind::Iq(IqType::Set)) => {

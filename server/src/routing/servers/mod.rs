@@ -7,6 +7,7 @@
 //! | `link.rs` | the contract between a sender and its connection |
 //! | `failures.rs`, `reachability.rs` | errors for senders; tells sessions and rooms of a lost server |
 //! | `incoming.rs`, `intake.rs` | the streams from other servers, and the order of their stanzas |
+//! | `refusals.rs` | stores the errors with which a server refuses messages, on both sides |
 //! | `strangers.rs` | limits for senders that are not contacts |
 
 pub mod failures;
@@ -14,6 +15,7 @@ pub mod incoming;
 pub mod intake;
 pub mod link;
 pub mod reachability;
+pub mod refusals;
 mod send_queue;
 mod sender;
 pub mod senders;

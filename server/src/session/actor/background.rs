@@ -126,9 +126,11 @@ impl Session {
         }
         let IncomingStanza { stanza, share } = incoming;
         let over = self.node.lease.losses() != self.losses;
-        if !share.record_failure() || over || matches!(stanza.kind(), Kind::Presence(_)) {
+        let is_outdated = matches!(stanza.kind(), Kind::Presence(_)) || self.is_from_remote_room(&stanza);
+        if !share.record_failure() || over || is_outdated {
             // Not routed again: stanzas of a node that has lost its lease, because it must not act for its old sessions; stanzas
-            // that another session has received; and presence, which could arrive after the unavailable presence.
+            // that another session has received; presence, which could arrive after the unavailable presence; and messages of a
+            // room, whose error could remove the next session with this address from it.
             self.node.metrics.dropped(Dropped::SessionGone);
             return;
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
+use bytes::Bytes;
 use tracing::warn;
 
 use althing_proto::jid::Jid;
@@ -32,6 +33,9 @@ use crate::storage::{InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
 
 /// Maximum number of stanzas that queue behind stored messages. Their bytes count against the mailbox.
 const MAX_QUEUED_STANZAS: usize = 1_024;
+
+/// Maximum size of the queued stanzas that move with a session, in bytes. Further ones are forwarded.
+const MAX_TRANSFERRED_BYTES: usize = 4 << 20;
 
 /// How long a missing message may still be in flight before it is read from the store: notifications from two nodes may arrive in
 /// either order.
@@ -185,9 +189,15 @@ impl Session {
                 (self.order.buffer.has_pending() || !self.order.has_sent(self.order.last_late_notification))
                     && !self.is_early()
             }
-            // Presence overtakes the messages of others, but not those of its sender, such as an occupant of a room.
+            // Presence overtakes the messages of others, but not those of its sender, such as an occupant of a room. A room of
+            // another server counts as one sender.
             Kind::Presence(_) => {
-                self.order.buffer.unnumbered().any(|item| item.from() == incoming.stanza.from())
+                let from = incoming.stanza.from();
+                let is_same_account = |(one, other): (&Jid, &Jid)| {
+                    one.node() == other.node() && one.domain() == other.domain() && self.node.is_remote(one)
+                };
+                let mut queued = self.order.buffer.unnumbered();
+                queued.any(|item| item.from() == from || item.from().zip(from).is_some_and(is_same_account))
             }
         };
         if !queues {
@@ -246,6 +256,40 @@ impl Session {
         let pressure = self.outbox.pressure();
         queued.iter().for_each(|incoming| pressure.leave(incoming.stanza.to_bytes().len()));
         queued
+    }
+
+    /// Removes the queued stanzas when the session moves. Returns those that move with it, and those to forward. Stanzas from other
+    /// servers move with it, because later ones go straight to the new actor and would overtake them.
+    pub(crate) fn take_queued_for_transfer(&mut self) -> (Vec<Stanza>, Vec<IncomingStanza>) {
+        let (mut moving, mut others, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for incoming in self.take_queued_stanzas() {
+            let is_remote = incoming.stanza.from().is_some_and(|from| self.node.is_remote(from));
+            bytes += if is_remote { incoming.stanza.to_bytes().len() } else { 0 };
+            match is_remote && bytes <= MAX_TRANSFERRED_BYTES {
+                true => moving.push(incoming.stanza),
+                false => others.push(incoming),
+            }
+        }
+        (moving, others)
+    }
+
+    /// Queues the stanzas that have moved with the session, before any from its mailbox.
+    pub(crate) fn restore_queued(&mut self, queued: &[Bytes], ctx: &mut Context<Self>) {
+        for xml in queued {
+            let Some(stanza) = own_xml::read_stanza(xml) else {
+                self.node.metrics.dropped(Dropped::Malformed);
+                continue;
+            };
+            // As for a forwarded stanza: other sessions may have it too.
+            let incoming = IncomingStanza { stanza, share: OtherReceivers::Broadcast };
+            match self.outbox.pressure().enter(incoming.stanza.to_bytes().len()) {
+                true => self.order.buffer.insert_unnumbered(Unnumbered::IncomingStanza(incoming)),
+                false => self.congested(&incoming),
+            }
+        }
+        if !queued.is_empty() {
+            self.send_ready(ctx);
+        }
     }
 
     /// Sends queued messages and stanzas in order, as long as the client reads them. Then reads further pending messages, if there

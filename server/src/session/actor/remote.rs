@@ -8,12 +8,15 @@ use futures_util::future::BoxFuture;
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::Jid;
+use althing_proto::ns;
 use althing_proto::sasl::anonymous;
-use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_proto::stanza::{Kind, MessageType, PresenceType, Stanza};
+use althing_proto::stanza_id::StanzaId;
 
 use super::Session;
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later, SessionChange};
+use crate::core::message_entry;
 use crate::core::pipeline::Effects;
 use crate::core::session::remote::Remote;
 use crate::core::session_handle::ServerEvent;
@@ -106,6 +109,25 @@ impl Session {
             self.node.metrics.incoming.count(IncomingEvent::StrangerRefused);
         }
         is_dropped
+    }
+
+    /// Whether a stanza is a message of a room on another server.
+    pub(super) fn is_from_remote_room(&self, stanza: &Stanza) -> bool {
+        stanza.kind() == Kind::Message(MessageType::Groupchat)
+            && stanza.from().is_some_and(|from| self.node.is_remote(from))
+    }
+
+    /// Remembers a message of a room on another server by its stanza-id (XEP-0359). Returns `false` if the client has it already:
+    /// servers repeat unacknowledged stanzas after a failure. The history is sent each time that the client enters.
+    pub(super) fn remember_room_message(&mut self, stanza: &Stanza) -> bool {
+        let Some(from) = stanza.from().filter(|_| self.is_from_remote_room(stanza)) else { return true };
+        let (room, element) = (from.to_bare(), stanza.element());
+        let of_room = element.children().find(|child| message_entry::is_id_of(child, &room));
+        let Some(id) = of_room.and_then(|child| child.attr("id")) else { return true };
+        // With the occupant, so that nobody hides the messages of others in a room that passes forged ids on.
+        let parts = [from.as_str(), id, stanza.id().unwrap_or_default()].map(str::as_bytes);
+        self.remember_if_new(StanzaId::derived(b"room message", &parts))
+            || element.has_child("delay", ns::DELAY)
     }
 
     /// Records a presence of another server that was written to the client.

@@ -189,7 +189,7 @@ impl Session {
     /// Restores the state of the previous actor. Changes in the meantime follow as effects.
     pub(super) fn restore_previous_state(&mut self, ctx: &mut Context<Self>) {
         let Some(handed) = self.resumption.carried.take() else { return };
-        let TransferredSession { from, mut carried, rooms, remote, .. } = *handed;
+        let TransferredSession { from, mut carried, rooms, remote, queued, .. } = *handed;
         let messages = (std::mem::take(&mut carried.arrived), std::mem::take(&mut carried.recent));
         if from != self.node.node_id {
             carried.seen = self.probably_seen();
@@ -203,6 +203,7 @@ impl Session {
         self.show();
         // Messages that were pending for the interrupted stream are now pending for this one.
         self.continue_draining(messages);
+        self.restore_queued(&queued, ctx);
         self.perform_then(effects, ctx, |_, _| ());
     }
 
@@ -290,6 +291,8 @@ impl Session {
         handed.more.last = self.order.position();
         handed.rooms = self.state.occupancies();
         handed.remote = self.state.remote().clone();
+        let (queued, to_forward) = self.take_queued_for_transfer();
+        handed.queued = queued.iter().map(|stanza| Bytes::from(stanza.to_standalone())).collect();
         handed.more.interests = Interests::clone(&self.shown.interests());
         if given.is_some() {
             // The node stops, and the client has not yet said what it has received. A client that resumes has done so already.
@@ -334,6 +337,9 @@ impl Session {
                     .await;
                     logouts::unbind(&node, &jid, index, logout).await;
                     let (messages, answers) = split_unacknowledged(unsent, &jid);
+                    let queued =
+                        queued.into_iter().filter(|stanza| !matches!(stanza.kind(), Kind::Presence(_)));
+                    let messages: Vec<_> = messages.into_iter().chain(queued).collect();
                     for message in messages {
                         routing::drive(&node, router::reroute(&node, message, Some(index)).into()).await;
                     }
@@ -368,6 +374,7 @@ impl Session {
         self.resumption.moved = true;
         self.shown.set(None);
         self.reroute_queued();
+        to_forward.into_iter().for_each(|incoming| self.forward_or_reroute(incoming));
         actix_rt::spawn(async move {
             shutdown.await;
             // The actor first handles the messages that are already in its mailbox.

@@ -261,6 +261,6 @@ async def omemo(scene: Scene, here: Server, there: Server) -> None:
 
 
 # Checks that run with Althing as the first server, and as the second.
-BOTH_WAYS = [exchange, messages, presence, directed_presence, blocking, vcards, personal_eventing, pubsub, rooms]
+BOTH_WAYS = [exchange, messages, presence, directed_presence, blocking, vcards, personal_eventing, pubsub, rooms, omemo]
 # Checks that run with Althing as the first server.
-ONE_WAY = [push, omemo]
+ONE_WAY = [push]

@@ -113,6 +113,16 @@ def is_listening(address: str, port: int) -> bool:
         return probe.connect_ex((address, port)) == 0
 
 
+def is_answering(address: str) -> bool:
+    """Whether the port for clients answers a header. ejabberd listens long before it accepts."""
+    try:
+        with socket.create_connection((address, 5222), 1) as probe:
+            probe.sendall(b"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>")
+            return bool(probe.recv(1))
+    except OSError:
+        return False
+
+
 def get(address: str, path: str) -> str | None:
     """The answer of the HTTP port of an Althing node, if it is a success."""
     with contextlib.closing(http.client.HTTPConnection(address, 5280, timeout=10)) as connection:
@@ -282,6 +292,8 @@ class Lab:
             admins = {{ "admin@{domain}" }}
             interfaces = {{ "{address}" }}
             component_interfaces = {{ "{address}" }}
+            http_ports = {{}}
+            https_interfaces = {{ "{address}" }}
             s2s_direct_tls_ports = {{ 5270 }}
             modules_enabled = {{ {", ".join(map(repr, modules))} }}
             authentication = "internal_hashed"
@@ -294,6 +306,7 @@ class Lab:
             Component "conference.{domain}" "muc"
             modules_enabled = {{ "muc_mam" }}
             Component "pubsub.{domain}" "pubsub"
+            Component "upload.{domain}" "http_file_share"
             Component "push.{domain}"
             component_secret = "{SECRET}"
             """
@@ -317,12 +330,17 @@ class Lab:
             s2s_use_starttls: required
             # By default, a domain that has failed is not tried again for up to 5 minutes.
             s2s_max_retry_delay: 1
+            acl: {{local: {{server: {domain}}}}}
+            access_rules: {{local: {{allow: local}}}}
             listen:
+              - {{ip: {address}, port: 5281, module: ejabberd_http, tls: true,
+                  request_handlers: {{/upload: mod_http_upload}}}}
               - {{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128, starttls_required: true}}
               - {{ip: {address}, port: 5269, module: ejabberd_s2s_in, backlog: 128, max_stanza_size: 524288}}
               - {{ip: {address}, port: 5347, module: ejabberd_service,
                   hosts: {{push.{domain}: {{password: {SECRET}}}}}}}
             modules:
+              mod_http_upload: {{put_url: "https://upload.{domain}:5281/upload", docroot: files}}
               mod_mam: {{default: always}}
               mod_muc: {{default_room_options: {{mam: true}}}}
               mod_pubsub: {{plugins: [flat, pep]}}
@@ -347,7 +365,8 @@ class Lab:
         deadline = time.monotonic() + START_S
         while not (
             all(get(address, "/readyz") is not None for address in self.althing_addresses)
-            and all(is_listening(address, port) for address in self.peer_addresses for port in (5222, 5269, 5347))
+            and all(is_listening(address, port) for address in self.peer_addresses for port in (5269, 5347))
+            and all(map(is_answering, self.peer_addresses))
         ):
             ended = [name for name, process in self.processes.items() if process.poll() is not None]
             if ended or time.monotonic() > deadline:

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::outbox::{error_for, next_body, until_link};
+use crate::outbox::{LONG_LEASES, error_for, next_body, until_link};
 
 #[tokio::test]
 async fn waiting_messages_fail_when_their_domain_is_blocked_or_federation_is_turned_off() {
@@ -135,8 +135,8 @@ async fn servers_federate_over_ipv6() {
 #[tokio::test]
 async fn slow_the_return_of_a_lost_server_is_noticed_after_its_pair_has_moved() {
     let network = Network::new(&[(NORTH, 3), (PEER, 1)]).unwrap();
-    let mut north =
-        network.start(NORTH, "[federation]\nlost_after_s = 1\nrequest_timeout_s = 1").await.unwrap();
+    let overlay = format!("[federation]\nlost_after_s = 1\nrequest_timeout_s = 1\n{LONG_LEASES}");
+    let mut north = network.start(NORTH, &overlay).await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     alice.iq("get", Some(PEER), &format!("<ping xmlns='{}'/>", ns::PING)).await.unwrap();
     let is_lost = |link: &Value| link["lost"] == true && link["unstored"] == 0;

@@ -18,7 +18,7 @@ use serde_json::Value;
 const BOB: &str = "bob@south.test/test";
 const PATIENCE: Duration = Duration::from_secs(60);
 /// On a loaded machine, no node may count as down by mistake: that would lose the stanzas that are not stored.
-const LONG_LEASES: &str = "[cluster]\nsuspend_ms = 10000\nclose_ms = 30000\ndown_ms = 40000";
+pub(crate) const LONG_LEASES: &str = "[cluster]\nsuspend_ms = 10000\nclose_ms = 30000\ndown_ms = 40000";
 const SM: &str = "urn:xmpp:sm:3";
 
 /// A stanza with this id: a stored message or one of three kinds that are not stored.

@@ -152,6 +152,9 @@ pub trait Module: Send + Sync {
     /// Called if a message is pending in the store, or for a client that has lost its connection.
     fn on_waiting(&self, _node: &Arc<NodeContext>, _waiting: &WaitingMessage<'_>) {}
 
+    /// Called if a session of `account` has a stored message. Must be cheap.
+    fn on_delivered(&self, _node: &Arc<NodeContext>, _account: &BareJid, _message: &Stanza) {}
+
     /// Called for presence from another server to an account or one of its resources, whether or not a session gets it. Privacy
     /// lists are not applied yet.
     fn on_remote_presence(&self, _node: &Arc<NodeContext>, _presence: &Stanza) {}

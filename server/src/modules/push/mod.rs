@@ -3,8 +3,10 @@
 //!
 //! A registration is a row of the user's private data. Its key contains the service and the node there, and its value
 //! contains the resource that has registered. For an absent user, all services are notified. For a session that waits
-//! to be resumed, only those of its resource are notified.
+//! to be resumed, only those of its resource are notified. If another device gets the message, those of resources
+//! without a session are notified.
 
+mod known;
 mod notify;
 
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use althing_cluster::wire;
 use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::BareJid;
-use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name, writer};
 use althing_proto::{jid, ns};
@@ -61,6 +63,10 @@ impl Module for Push {
 
     fn on_waiting(&self, node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
         notify::notify(node, waiting);
+    }
+
+    fn on_delivered(&self, node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
+        notify::notify_absent(node, account, message);
     }
 
     /// §5.1: the account announces the feature.
@@ -210,12 +216,15 @@ fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, v
         match node
             .storage
             .run(PutPrivateWithQuota {
-                row: PutPrivate { user: owner, namespace: PUSH.to_owned(), key, value: row.to_vec() },
+                row: PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row.to_vec() },
                 bound,
             })
             .await
         {
-            Ok(()) => vec![Effect::Route(packet.stanza.result(None))],
+            Ok(()) => {
+                node.state::<Pushes>().known.forget(&owner);
+                vec![Effect::Route(packet.stanza.result(None))]
+            }
             Err(error @ (StorageError::Full { .. } | StorageError::TooLarge { .. })) => {
                 refusal(&packet, StanzaError::new(StanzaCondition::ResourceConstraint, error.to_string()))
             }

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tracing::{debug, warn};
@@ -20,6 +20,7 @@ use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
+use super::known::KnownResources;
 use super::{MOST, PUSH, PushService, Registration};
 use crate::config;
 use crate::core::background::Job;
@@ -101,6 +102,8 @@ enum Services {
     All,
     /// Those that this resource has registered.
     Of(String),
+    /// Those of resources that have no session.
+    Absent,
     /// The one with this key.
     One(String),
 }
@@ -112,6 +115,7 @@ pub(super) struct Pushes {
     waiting: Mutex<HashMap<NotificationTarget, News>>,
     /// The services that have not answered yet. The maximum number of pending requests of the node limits their number.
     asked: Mutex<HashMap<Registered, Unanswered>>,
+    pub(super) known: KnownResources,
 }
 
 /// A registration: the account, and the key of the row.
@@ -151,6 +155,25 @@ pub(super) fn notify(node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
     notify_at(node, (account.clone(), services), News::of(message));
 }
 
+/// Notifies the devices without a session of a message that another device has received. They find it in the archive.
+pub(super) fn notify_absent(node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
+    let config = node.config();
+    let can_reach_services = config.federation.enabled || !config.components.external.is_empty();
+    if !config.push.enabled || !can_reach_services || !message.element().children().any(is_urgent_content) {
+        return;
+    }
+    let is_absent = |resource: &str| !has_session(node, account, resource);
+    if node.state::<Pushes>().known.should_read(account, Instant::now(), is_absent) {
+        notify_at(node, (account.clone(), Services::Absent), News::of(Some(message)));
+    }
+}
+
+fn has_session(node: &NodeContext, account: &BareJid, resource: &str) -> bool {
+    let mut is_found = false;
+    node.routes.visit_account(account, &mut |jid, _| is_found |= jid.resource().as_str() == resource);
+    is_found
+}
+
 fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, news: News) {
     let (account, message) = (who.0.clone(), news.message.clone());
     match node.state::<Pushes>().waiting.lock().entry(who.clone()) {
@@ -175,6 +198,7 @@ fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, news: News) {
     let packet = Packet::new(message.unwrap_or_else(nothing), Pass::Account(account.clone()));
     let job = Job::new(Arc::clone(&member.queue), packet, Box::pin(publish(waiting)));
     if background::submit(node, job, None).is_err() {
+        node.state::<Pushes>().known.forget(&account);
         // The message is stored anyway, so its sender gets no error.
         node.metrics.pushed(Pushed::Dropped);
     }
@@ -209,20 +233,35 @@ async fn publish(mut waiting: Waiting) -> Effects {
         Ok(rows) => rows,
         Err(error) => {
             warn!(jid = %account, %error, "who is to be notified is not known");
+            node.state::<Pushes>().known.forget(account);
             node.metrics.pushed(Pushed::Dropped);
             return Effects::new();
         }
     };
+    let mut resources = Vec::new();
     let registered = rows.into_iter().filter_map(|(key, row)| {
-        let registration: Registration = wire::decode(&row).ok()?;
+        let registration: Registration = match wire::decode(&row) {
+            Ok(registration) => registration,
+            Err(error) => {
+                warn!(jid = %account, %error, "a push registration is damaged");
+                return None;
+            }
+        };
+        resources.extend(registration.resource.clone());
         let wanted = match services {
             Services::All => true,
             Services::Of(resource) => registration.resource.as_ref() == Some(resource),
+            Services::Absent => {
+                registration.resource.as_ref().is_some_and(|own| !has_session(&node, account, own))
+            }
             Services::One(wanted) => key == *wanted,
         };
         wanted.then_some((PushService::of_key(&key)?, registration, row))
     });
     let registered: Vec<_> = registered.collect();
+    if *services == Services::Absent {
+        node.state::<Pushes>().known.set(account, resources, Instant::now());
+    }
     if registered.is_empty() {
         return Effects::new();
     }

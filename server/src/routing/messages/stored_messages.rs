@@ -440,7 +440,13 @@ impl PreparedMessage {
                 if recipients.is_empty() && !delays_later {
                     return waiting_messages::spawn_find_next_recipient(node, entry);
                 }
-                match notified.recipient().await {
+                let recipient = notified.recipient().await;
+                if recipient != Recipient::None {
+                    node.modules
+                        .modules()
+                        .for_each(|module| module.on_delivered(node, &entry.account, &self.stanza));
+                }
+                match recipient {
                     Recipient::Present => node.routing().slow.remove(&entry.account),
                     Recipient::Slow => Box::pin(slow_down_senders(node, &entry.account)).await,
                     Recipient::None => {

@@ -1,4 +1,4 @@
-//! What operators do with a server that federates: turning it off, backups, load balancers, IPv6, and stopping nodes.
+//! What operators do with a server that federates: turning it off, backups, load balancers, IPv6, and draining nodes.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
@@ -136,14 +136,16 @@ async fn servers_federate_over_ipv6() {
 async fn slow_the_return_of_a_lost_server_is_noticed_after_its_pair_has_moved() {
     let network = Network::new(&[(NORTH, 3), (PEER, 1)]).unwrap();
     let overlay = format!("[federation]\nlost_after_s = 1\nrequest_timeout_s = 1\n{LONG_LEASES}");
-    let mut north = network.start(NORTH, &overlay).await.unwrap();
+    let north = network.start(NORTH, &overlay).await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     alice.iq("get", Some(PEER), &format!("<ping xmlns='{}'/>", ns::PING)).await.unwrap();
+    alice.close().await.unwrap();
     let is_lost = |link: &Value| link["lost"] == true && link["unstored"] == 0;
     let first = until_link(&north, 0, PEER, is_lost).await["node"].clone();
     let host: usize = first.as_str().unwrap().trim_start_matches("node-").parse().unwrap();
     let other = (host + 1) % 3;
-    assert!(north.node_mut(host).terminate().await.unwrap());
+    let (code, output) = north.node(host).run(&["drain"]).await.unwrap();
+    assert_eq!(code, 0, "{output}");
     until_link(&north, other, PEER, |link| is_lost(link) && link["node"] != first).await;
 
     // No stanza waits, so only the outage makes the new sender call.

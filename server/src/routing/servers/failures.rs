@@ -14,6 +14,7 @@ use super::Pair;
 use super::link::{ConnectFailure, FailureKind};
 use super::send_queue::Entry;
 use super::senders::Item;
+use super::threads;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry::{self, Way};
@@ -88,7 +89,7 @@ pub(super) fn refuse_all(
     let effects: Effects = stanzas.flat_map(|stanza| refuse(node, &stanza, error)).collect();
     if !effects.is_empty() {
         let own = Arc::clone(node);
-        node.runtime.spawn(async move { drive(&own, effects).await });
+        threads::spawn(node, async move { drive(&own, effects).await });
     }
 }
 
@@ -202,7 +203,7 @@ async fn deliver(node: &Arc<NodeContext>, row: FailedRow, message: StoreMessage,
         is_pending: true,
     });
     let (own, notified) = (Arc::clone(node), notify_sessions(node, &entry));
-    node.runtime.spawn(async move {
+    threads::spawn(node, async move {
         if notified.recipient().await == Recipient::None {
             waiting_messages::notify_available(&own, &entry.account).await;
         }

@@ -21,6 +21,7 @@ mod sender;
 pub mod senders;
 pub mod sending;
 pub mod strangers;
+mod threads;
 
 pub use althing_proto::stream::server::Pair;
 

@@ -22,6 +22,7 @@ use althing_proto::time::Timestamp;
 
 use super::sending::ITEM_OVERHEAD_BYTES;
 use super::strangers::site_of;
+use super::threads::{self, Threads};
 use super::{FEDERATION_VERSION, Pair, failures, is_active, sender, sending};
 use crate::core::context::NodeContext;
 use crate::routing::components::balance::{mix, stable_hash};
@@ -161,6 +162,7 @@ pub struct Senders {
     sites: Mutex<HashMap<String, Arc<Site>>>,
     ended: Notify,
     is_stopping: AtomicBool,
+    pub(super) threads: Threads,
     /// The size of the stanzas that all senders have in memory only, in bytes.
     pub(super) unstored_bytes: AtomicUsize,
 }
@@ -259,7 +261,7 @@ fn start(node: &Arc<NodeContext>, running: &mut HashMap<Pair, Running>, pair: &P
     running.insert(pair.clone(), Running { mailbox, handle: Arc::clone(&handle) });
     node.metrics.servers.pairs.inc();
     let (own, pair) = (Arc::clone(node), pair.clone());
-    node.runtime.spawn(async move {
+    threads::spawn(node, async move {
         Box::pin(sender::run(Arc::clone(&own), pair.clone(), envelopes, handle)).await;
         let senders = own.state::<Senders>();
         let mut running = senders.running.lock();

@@ -23,6 +23,7 @@ use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, Sta
 use althing_proto::time::Timestamp;
 
 use super::senders::{self, Batch, Item};
+use super::threads;
 use super::{Pair, failures, is_active};
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
@@ -320,7 +321,7 @@ impl Queues {
     /// Appends to the queue of `pair`. Returns the means to wake its task.
     fn push(&mut self, node: &Arc<NodeContext>, pair: &Pair, queued: Queued) -> Arc<Notify> {
         let queue = self.pairs.entry(pair.clone()).or_insert_with(|| {
-            node.runtime.spawn(empty_queue(Arc::clone(node), pair.clone()));
+            threads::spawn(node, empty_queue(Arc::clone(node), pair.clone()));
             Queue::default()
         });
         let bytes = if let State::Ready(item) = &queued.state { item.size() } else { 0 };

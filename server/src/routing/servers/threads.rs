@@ -1,0 +1,46 @@
+//! The threads for streams to other servers.
+//!
+//! One user can make the node look up and call a thousand domains at once. On the runtime of the cluster, that work would delay
+//! heartbeats and the lease.
+
+use std::num::NonZero;
+use std::sync::OnceLock;
+
+use tokio::runtime::{Builder, Runtime};
+use tracing::warn;
+
+use super::senders::Senders;
+use crate::core::context::NodeContext;
+
+/// Maximum number of threads. Half of the cores at most are used.
+const MAX_THREADS: usize = 8;
+
+/// A runtime that starts with its first task, so that a node without federation has none.
+#[derive(Default)]
+pub(super) struct Threads(OnceLock<Option<Runtime>>);
+
+/// Runs `task` on the threads for other servers.
+pub(super) fn spawn(node: &NodeContext, task: impl Future<Output = ()> + Send + 'static) {
+    let runtime = node.state::<Senders>().threads.0.get_or_init(start);
+    runtime.as_ref().map_or(&node.runtime, Runtime::handle).spawn(task);
+}
+
+fn start() -> Option<Runtime> {
+    let threads = (std::thread::available_parallelism().map_or(1, NonZero::get) / 2).clamp(1, MAX_THREADS);
+    match Builder::new_multi_thread().worker_threads(threads).thread_name("servers").enable_all().build() {
+        Ok(runtime) => Some(runtime),
+        Err(error) => {
+            warn!(%error, "streams to other servers get no threads of their own");
+            None
+        }
+    }
+}
+
+impl Drop for Threads {
+    /// The last owner of the node can be a task, where a runtime must not wait for its threads.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take().flatten() {
+            runtime.shutdown_background();
+        }
+    }
+}

@@ -112,7 +112,7 @@ impl Handler<NewMessage> for Session {
 
     fn handle(&mut self, NewMessage(entry): NewMessage, ctx: &mut Context<Self>) {
         let Some(shutdown) = self.over() else {
-            return self.when_serving(ctx, |session, ctx| session.enqueue_message(entry, ctx));
+            return self.when_serving(ctx, |session, ctx| session.enqueue_unless_repeated(entry, ctx));
         };
         if self.resumption.moved {
             // The session that takes over may have started after the others were notified.
@@ -132,6 +132,25 @@ impl Session {
     pub(crate) fn start_order(&mut self, last: u64) {
         self.order.buffer.start_after(self.resumption.position().unwrap_or(last));
         self.order.buffer.expect_up_to(last);
+    }
+
+    /// A message that another server repeats keeps its first number, and an earlier session may have received it. So a message
+    /// from there whose number has passed is sent only if it is still pending. The mailbox waits for the store, to keep the order.
+    fn enqueue_unless_repeated(&mut self, entry: Arc<Entry>, ctx: &mut Context<Self>) {
+        let from = entry.message.as_ref().and_then(Stanza::from);
+        let may_repeat = entry.is_pending && from.is_some_and(|from| self.node.is_remote(from));
+        let passed = entry.number.filter(|number| may_repeat && Some(*number) <= self.order.position());
+        let Some(number) = passed else { return self.enqueue_message(entry, ctx) };
+        let (storage, user) = (self.node.storage.clone(), self.state.account().clone());
+        let read = async move { storage.ask(ReadNumbers { user, first: number, last: number }).await };
+        ctx.wait(read.into_actor(self).map(move |page, session, ctx| {
+            // Without an answer of the store, a second copy is better than none.
+            if page.is_ok_and(|page| page.messages.iter().all(|message| message.owed.is_none())) {
+                session.node.metrics.dropped(Dropped::Twice);
+            } else {
+                session.when_serving(ctx, |session, ctx| session.enqueue_message(entry, ctx));
+            }
+        }));
     }
 
     fn enqueue_message(&mut self, entry: Arc<Entry>, ctx: &mut Context<Self>) {

@@ -253,6 +253,7 @@ impl Person {
         // The address may still belong to a session on a failed node, so the bind can take longer.
         let jid = bind(stream, Some(RESOURCE)).await?;
         stream.send(&format!("<enable xmlns='{}' resume='true'/>", ns::STREAM_MANAGEMENT)).await?;
+        let mut from_rooms = Vec::new();
         let id = loop {
             let answer = stream.element().await?;
             if answer.is("enabled", ns::STREAM_MANAGEMENT) {
@@ -260,7 +261,11 @@ impl Person {
             }
             // Stanzas that arrive for the full JID before `<enabled/>` are not counted.
             ensure!(answer.ns() == ns::CLIENT, "<enable/> was answered with {answer:?}");
-            self.take(&answer);
+            match rooms::room_of(&answer) {
+                // A room of another server still writes to the address. This belongs to the log of the new stream.
+                Some(_) => from_rooms.push(answer),
+                None => self.take(&answer),
+            }
         };
         self.note(Entry::Enabled);
         self.stream = Some(Managed { id, came: 0, handled: 0, out: VecDeque::new() });
@@ -275,6 +280,7 @@ impl Person {
                     &self.streams.to_string(),
                 )));
             }
+            from_rooms.iter().for_each(|stanza| self.take(stanza));
         }
         for out in first {
             self.send(out);

@@ -151,4 +151,8 @@ impl Routes for RaftRoutes {
     fn node_state(&self, node: NodeId) -> Option<NodeState> {
         self.table.node(node)
     }
+
+    fn stopping_nodes(&self) -> Vec<NodeId> {
+        self.table.stopping_nodes()
+    }
 }

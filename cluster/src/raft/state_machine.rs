@@ -128,6 +128,12 @@ impl AppliedRoutes {
         self.state.read().table.clone()
     }
 
+    /// As [`RouteTable::stopping_nodes`].
+    #[must_use]
+    pub fn stopping_nodes(&self) -> Vec<NodeId> {
+        self.state.read().table.stopping_nodes()
+    }
+
     /// The index of the last entry applied; 0 before the first.
     #[must_use]
     pub fn index(&self) -> u64 {

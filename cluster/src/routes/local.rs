@@ -130,6 +130,10 @@ impl Routes for LocalRoutes {
     fn node_state(&self, node: NodeId) -> Option<NodeState> {
         self.state.read().1.node(node)
     }
+
+    fn stopping_nodes(&self) -> Vec<NodeId> {
+        self.state.read().1.stopping_nodes()
+    }
 }
 
 #[cfg(test)]

@@ -129,6 +129,11 @@ pub trait Routes: Send + Sync {
 
     /// The state of a node in the table; `None` if it was never up.
     fn node_state(&self, node: NodeId) -> Option<NodeState>;
+
+    /// As [`RouteTable::stopping_nodes`]. It is asked for each batch to another server, which a copy of the table would slow down.
+    fn stopping_nodes(&self) -> Vec<NodeId> {
+        self.table().stopping_nodes()
+    }
 }
 
 /// An effect of an entry on sessions, besides the replies.

@@ -68,7 +68,7 @@ pub(super) async fn end_sessions(context: &Arc<NodeContext>, sessions: Vec<Arc<S
 
 /// As [`end_sessions`] without the components, at a pace that the other nodes can take. The remaining sessions are served meanwhile.
 pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
-    let (sessions, stopping) = (context.sessions.all(), context.routes.table().stopping_nodes());
+    let (sessions, stopping) = (context.sessions.all(), context.routes.stopping_nodes());
     let others = context
         .nodes_up()
         .iter()

@@ -63,7 +63,7 @@ impl Handoff {
             Some(NodeState::Up(incarnation)) if peer != node.node_id => Some((peer, incarnation)),
             _ => None,
         };
-        let stopping = node.routes.table().stopping_nodes();
+        let stopping = node.routes.stopping_nodes();
         let staying = node.links.peers().into_iter().filter(|peer| !stopping.contains(peer));
         let targets = staying.filter_map(up).collect();
         let (turns, now) = (Arc::new(Semaphore::new(AT_ONCE)), Instant::now());

@@ -12,6 +12,7 @@ mod contact;
 mod error;
 mod federation;
 mod hidden;
+mod invitations;
 mod limits;
 mod listen;
 mod log_filter;
@@ -45,6 +46,7 @@ pub use contact::Contact;
 pub use error::{ConfigError, Problem};
 pub use federation::{Federation, HostEntry};
 pub use hidden::Hidden;
+pub use invitations::Invitations;
 pub use limits::Limits;
 pub use listen::{CertificateFiles, Http, Listen, Tls, TlsVersion};
 pub(crate) use log_filter::directives as log_directives;
@@ -89,6 +91,8 @@ pub struct Config {
     pub auth: Auth,
     /// Section `[registration]`.
     pub registration: Registration,
+    /// Section `[invitations]`.
+    pub invitations: Invitations,
     /// Section `[search]`.
     pub search: Search,
     /// Section `[pubsub]`.
@@ -148,6 +152,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Services>(),
     info::<Auth>(),
     info::<Registration>(),
+    info::<Invitations>(),
     info::<Search>(),
     info::<Pubsub>(),
     info::<Rooms>(),

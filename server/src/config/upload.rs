@@ -46,7 +46,7 @@ section! {
 }
 
 /// The scheme and the host of a URL that clients can use, without a slash at the end. Without TLS, only the own machine is allowed.
-fn is_base(url: &str) -> bool {
+pub(super) fn is_base(url: &str) -> bool {
     let (authority, is_secure) = match (url.strip_prefix("https://"), url.strip_prefix("http://")) {
         (Some(authority), _) => (authority, true),
         (None, Some(authority)) => (authority, false),
@@ -78,6 +78,11 @@ impl Config {
         if let Some(url) = &self.upload.url {
             return Some(url.trim_end_matches('/').to_owned());
         }
+        self.direct_web_url(domain)
+    }
+
+    /// The URL without a path at which clients of `domain` reach `listen.web_tls`, unless they come through a proxy.
+    pub(super) fn direct_web_url(&self, domain: &str) -> Option<String> {
         // Clients come to another address than `listen.web_tls`, and nobody knows whether it leads here for other paths too.
         if self.web.websocket_url.is_some() {
             return None;

@@ -1,0 +1,56 @@
+//! Section `[invitations]`: links with which people create an account or become a contact (XEP-0401).
+
+use super::Config;
+use super::section::section;
+use super::upload::is_base;
+use super::validate::{Finding, finding};
+
+section! {
+    /// Invitations (XEP-0401, XEP-0445, XEP-0379): links with which one person creates an account, even if
+    /// `registration.enabled` is false, or becomes a contact of the inviter.
+    Invitations = "invitations" {
+        /// Whether invitations can be created and used.
+        enabled: bool = false;
+        /// Whether the invitations of all users can create accounts. If it is false, only those of `althing invite` and of
+        /// `xmpp.admins` can, and other users invite contacts who have an account already.
+        by_users: bool = true;
+        /// Days for which an invitation is valid.
+        valid_days: u32 = 7, in 1..=365;
+        /// Invitations that a user can create within `valid_days`. Some clients create one each time they show the user's QR
+        /// code. The limit does not apply to `xmpp.admins`.
+        per_user: u32 = 50, in 0..=1000;
+        /// URL at which browsers reach the page of an invitation, without a path. Its path `/invite/` must lead to
+        /// `listen.web_tls` or `listen.web`. If it is not set, it consists of the domain and the port of `listen.web_tls`.
+        url: Option<String> = None, like "\"https://chat.example.org\"";
+    }
+}
+
+impl Config {
+    /// The URL without a path at which browsers reach the invitations of `domain`. `None` if they cannot.
+    #[must_use]
+    pub fn invitation_url(&self, domain: &str) -> Option<String> {
+        match &self.invitations.url {
+            Some(url) => Some(url.trim_end_matches('/').to_owned()),
+            None => self.direct_web_url(domain),
+        }
+    }
+
+    pub(super) fn check_invitations(&self, found: &mut Vec<Finding>) {
+        if let Some(url) = &self.invitations.url
+            && !is_base(url.trim_end_matches('/'))
+        {
+            let allowed = "https://, a host and maybe a port, such as \"https://chat.example.org\"";
+            found.push(finding("invitations.url", format!("\"{url}\" cannot be used"), allowed));
+        }
+    }
+
+    pub(super) fn warn_about_invitations(&self, found: &mut Vec<Finding>) {
+        let has_no_page = |domain: &String| self.invitation_url(domain).is_none();
+        if self.invitations.enabled && self.xmpp.domains.iter().any(has_no_page) {
+            let what =
+                "is not set, so invitations have no web page and work only for people who have a client";
+            let allowed = "the URL whose path /invite/ leads to listen.web_tls or listen.web";
+            found.push(finding("invitations.url", what, allowed));
+        }
+    }
+}

@@ -5,6 +5,8 @@ use std::str::FromStr;
 
 use ring::hmac;
 
+use crate::jid::BareJid;
+
 /// A stanza id: 128 bits. Its text form has 32 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct StanzaId([u8; Self::BYTES]);
@@ -45,6 +47,37 @@ impl StanzaId {
             *byte = *from;
         }
         StanzaId(id)
+    }
+
+    /// The id that a client means by `text`: the parsed one, or else a hash of an id from another server.
+    #[must_use]
+    pub fn named(text: &str) -> Self {
+        text.parse().unwrap_or_else(|_| StanzaId::derived(b"named", &[text.as_bytes()]))
+    }
+
+    /// The id in the store of a message that had this [named](Self::named) id before it was imported into the archive of `owner`.
+    /// Other servers can use the same id in several archives.
+    #[must_use]
+    pub fn in_archive_of(self, owner: &BareJid) -> Self {
+        StanzaId::derived(b"archive", &[owner.stored().as_bytes(), &self.0])
+    }
+
+    /// The id in the store of a waiting message of `owner` whose `<stanza-id/>` has `text`.
+    #[must_use]
+    pub fn in_inbox_of(text: &str, owner: &BareJid) -> Self {
+        text.parse().unwrap_or_else(|_| StanzaId::of_copy(StanzaId::named(text), owner))
+    }
+
+    /// The id for the copy that `owner` has of an imported waiting message.
+    #[must_use]
+    pub fn of_copy(id: StanzaId, owner: &BareJid) -> Self {
+        StanzaId::derived(b"inbox", &[owner.stored().as_bytes(), &id.0])
+    }
+
+    /// The second half. In a room, the first one is the number of the message.
+    #[must_use]
+    pub const fn tag(self) -> u64 {
+        u128::from_be_bytes(self.0) as u64
     }
 }
 

@@ -49,6 +49,7 @@ fn config() -> StreamConfig {
         starttls: true,
         allow_plaintext: true,
         mechanisms: Mechanism::ALL.to_vec(),
+        missing_keys: Vec::new(),
         anonymous: Vec::new(),
         registration: true,
         limits_before: Limits::BEFORE_LOGIN,

@@ -84,7 +84,7 @@ pub(super) fn bounded_iterations(iterations: u32) -> Result<NonZeroU32, Password
 
 /// The server's keys for one password and one hash function (RFC 5802 §3). An attacker who has stolen them can
 /// impersonate the server and search for the password, but cannot log in with them.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScramKeys {
     /// Iteration count of PBKDF2.
     pub iterations: u32,
@@ -118,7 +118,9 @@ impl fmt::Debug for ScramKeys {
 ///
 /// The three sets of keys have the same salt. Their PBKDF2 functions differ, so one set does not help to compute
 /// another, and a client that changes to a stronger mechanism gets the same salt as before.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// An imported account has the keys that its previous server had, with their salts. The other sets are empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
     /// Keys for SCRAM-SHA-1.
     pub sha1: ScramKeys,
@@ -153,18 +155,41 @@ impl Credentials {
         }
     }
 
+    /// The keys for one hash function, to replace them.
+    pub fn keys_mut(&mut self, hash: Hash) -> &mut ScramKeys {
+        match hash {
+            Hash::Sha1 => &mut self.sha1,
+            Hash::Sha256 => &mut self.sha256,
+            Hash::Sha512 => &mut self.sha512,
+        }
+    }
+
+    /// Whether there are keys for this hash function.
+    #[must_use]
+    pub fn has(&self, hash: Hash) -> bool {
+        !self.keys(hash).stored_key.is_empty()
+    }
+
+    /// Whether there are no keys, so that nobody can log in.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !Hash::ALL.into_iter().any(|hash| self.has(hash))
+    }
+
     /// Whether the keys were derived from `password`. The comparison takes constant time. This runs PBKDF2 once and
     /// takes milliseconds, so it must not run on an event loop. For an unknown user, call it on [`decoy`] credentials,
     /// so that the answer takes as long.
     #[must_use]
     pub fn verify_password(&self, password: &str) -> bool {
-        let (Ok(prepared), Ok(iterations)) =
-            (prepare_password(password), bounded_iterations(self.sha256.iterations))
+        let Some(hash) = [Hash::Sha256, Hash::Sha512, Hash::Sha1].into_iter().find(|hash| self.has(*hash))
         else {
             return false;
         };
-        let candidate = ScramKeys::derive(Hash::Sha256, &prepared, iterations, &self.sha256.salt);
-        candidate.stored_key.ct_eq(&self.sha256.stored_key).into()
+        let keys = self.keys(hash);
+        // Imported keys can have fewer iterations than new ones.
+        let iterations = NonZeroU32::new(keys.iterations).filter(|count| count.get() <= MAX_ITERATIONS);
+        let (Ok(prepared), Some(iterations)) = (prepare_password(password), iterations) else { return false };
+        ScramKeys::derive(hash, &prepared, iterations, &keys.salt).stored_key.ct_eq(&keys.stored_key).into()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use minidom::Element;
 
 use crate::jid::DomainPart;
-use crate::sasl::Mechanism;
+use crate::sasl::{Hash, Mechanism};
 use crate::xml::limits::Limits;
 
 /// Settings for client streams. All connections of a listener share them.
@@ -20,6 +20,9 @@ pub struct StreamConfig {
     /// The mechanisms to offer, if the connection supports them. The order does not matter: the strongest is always
     /// offered first.
     pub mechanisms: Vec<Mechanism>,
+    /// The hash functions for which some account of a domain has no keys. Their mechanisms are offered only to clients that name an
+    /// account with such keys in their stream header.
+    pub missing_keys: Vec<(DomainPart, Hash)>,
     /// Domains on which clients can log in without an account (XEP-0175).
     pub anonymous: Vec<DomainPart>,
     /// Whether in-band registration (XEP-0077) is offered before login.

@@ -8,7 +8,7 @@ use super::config::StreamConfig;
 use super::framing::Framing;
 use crate::jid::DomainPart;
 use crate::ns;
-use crate::sasl::{Mechanism, TlsInfo};
+use crate::sasl::{Hash, Mechanism, TlsInfo};
 use crate::xml::build::BuilderExt as _;
 use crate::xml::name;
 
@@ -22,11 +22,13 @@ pub(super) fn may_start_tls(config: &StreamConfig, tls: Option<&TlsInfo>, framin
     tls.is_none() && config.starttls && framing == Framing::Tcp
 }
 
-/// The mechanisms that this connection supports, the strongest first.
+/// The mechanisms that this connection supports, the strongest first. Those with a `withheld` hash function are left out,
+/// unless no other remains.
 pub(super) fn mechanisms(
     config: &StreamConfig,
     tls: Option<&TlsInfo>,
     domain: Option<&DomainPart>,
+    withheld: &[Hash],
 ) -> Vec<Mechanism> {
     if !may_log_in(config, tls) {
         return Vec::new();
@@ -37,7 +39,13 @@ pub(super) fn mechanisms(
     let fits =
         |mechanism: &Mechanism| config.mechanisms.contains(mechanism) && (can_bind || !mechanism.is_plus());
     let anonymous = domain.is_some_and(|domain| config.anonymous.contains(domain));
-    Mechanism::ALL.into_iter().filter(fits).chain(anonymous.then_some(Mechanism::Anonymous)).collect()
+    let mut offered: Vec<Mechanism> = Mechanism::ALL.into_iter().filter(fits).collect();
+    let has_keys = |mechanism: &Mechanism| mechanism.hash().is_none_or(|hash| !withheld.contains(&hash));
+    if offered.iter().any(has_keys) {
+        offered.retain(has_keys);
+    }
+    offered.extend(anonymous.then_some(Mechanism::Anonymous));
+    offered
 }
 
 /// The `<limits/>` element of XEP-0478: the maximum size of an element, and the time after which an idle client is pinged.
@@ -54,7 +62,7 @@ fn limits(max_bytes: usize, idle: Option<Duration>) -> Element {
 pub(super) fn before_login(
     config: &StreamConfig,
     tls: Option<&TlsInfo>,
-    domain: Option<&DomainPart>,
+    offered: &[Mechanism],
     framing: Framing,
 ) -> Element {
     let mut features = Element::bare("features", ns::STREAM);
@@ -65,10 +73,9 @@ pub(super) fn before_login(
         }
         features.append_child(starttls);
     }
-    let offered = mechanisms(config, tls, domain);
     if !offered.is_empty() {
         let mut list = Element::bare("mechanisms", ns::SASL);
-        for mechanism in &offered {
+        for mechanism in offered {
             list.append_child(Element::builder("mechanism", ns::SASL).append(mechanism.name()).build());
         }
         features.append_child(list);

@@ -14,12 +14,35 @@ use super::state::State;
 use crate::jid::{BareJid, NodePart};
 use crate::ns;
 use crate::sasl::server::ScramStart;
-use crate::sasl::{Mechanism, SaslCondition, SaslFailure, anonymous, decoy, plain};
+use crate::sasl::{Hash, Mechanism, SaslCondition, SaslFailure, anonymous, decoy, plain};
 
 /// Number of random octets in the server's nonce.
 const NONCE_BYTES: usize = 18;
 
 impl StreamMachine {
+    /// Sends the features before the login. While some accounts lack keys, the mechanisms depend on the account that the client
+    /// names (§4.7.1): clients give up if their first choice fails, and some refuse a weaker mechanism than at their last login.
+    pub(super) fn offer_login(&mut self, from: Option<BareJid>, out: &mut Output<'_>) {
+        let domain = self.domain.as_ref();
+        let missing = self.config.missing_keys.iter().filter(|(of, _)| Some(of) == domain);
+        self.withheld = missing.map(|(_, hash)| *hash).collect();
+        let is_account = |user: &BareJid| {
+            user.node().is_some() && domain.is_some_and(|domain| user.domain().as_str() == domain.as_str())
+        };
+        let depends = !self.withheld.is_empty() && features::may_log_in(&self.config, self.tls.as_ref());
+        match from.filter(|user| depends && is_account(user)) {
+            Some(user) => {
+                out.push(Action::FetchCredentials { user });
+                self.state = State::Offer;
+            }
+            None => self.send_login_features(out),
+        }
+    }
+
+    fn send_login_features(&self, out: &mut Output<'_>) {
+        out.send(&features::before_login(&self.config, self.tls.as_ref(), &self.offered(), out.framing()));
+    }
+
     pub(super) fn sasl(&mut self, element: &Element, out: &mut Output<'_>) {
         // A failed step ends the exchange (§6.4.5), and the client can begin another one.
         let state = std::mem::replace(&mut self.state, State::Login);
@@ -96,7 +119,7 @@ impl StreamMachine {
     }
 
     fn offered(&self) -> Vec<Mechanism> {
-        features::mechanisms(&self.config, self.tls.as_ref(), self.domain.as_ref())
+        features::mechanisms(&self.config, self.tls.as_ref(), self.domain.as_ref(), &self.withheld)
     }
 
     /// The account with this simple user name. `authzid` must be the same account, because clients can only act as
@@ -115,11 +138,21 @@ impl StreamMachine {
     pub(super) fn credentials(&mut self, reply: CredentialsReply, out: &mut Output<'_>) {
         let (start, user) = match std::mem::replace(&mut self.state, State::Login) {
             State::ScramKeys { start, user } => (start, user),
+            State::Offer => {
+                if let CredentialsReply::Found { credentials, .. } = reply
+                    && !credentials.is_empty()
+                {
+                    self.withheld = Hash::ALL.into_iter().filter(|hash| !credentials.has(*hash)).collect();
+                }
+                return self.send_login_features(out);
+            }
             other => return self.state = other,
         };
         let (credentials, known, bar) = match reply {
-            CredentialsReply::Found { credentials, bar } => (credentials, true, bar),
-            CredentialsReply::Unknown => {
+            CredentialsReply::Found { credentials, bar } if credentials.has(start.hash()) => {
+                (credentials, true, bar)
+            }
+            CredentialsReply::Found { .. } | CredentialsReply::Unknown => {
                 let fake = decoy(&self.config.decoy_secret, user.as_str(), self.config.scram_iterations);
                 (Box::new(fake), false, None)
             }

@@ -49,6 +49,8 @@ pub struct StreamMachine {
     pub(super) auth_failures: u32,
     /// The mechanism of the current SASL exchange.
     pub(super) mechanism: Option<Mechanism>,
+    /// The hash functions whose mechanisms this stream does not offer.
+    pub(super) withheld: Vec<crate::sasl::Hash>,
     /// Number of IQs before the login and of failed binds. It is limited, because each costs time.
     pub(super) requests: u32,
     pub(super) reader: StreamReader,
@@ -80,6 +82,7 @@ impl StreamMachine {
             domain: None,
             auth_failures: 0,
             mechanism: None,
+            withheld: Vec::new(),
             requests: 0,
             reader: reader(framing, config.limits_before),
             websocket: (framing == Framing::WebSocket).then(Box::default),
@@ -312,10 +315,7 @@ impl StreamMachine {
                 out.send(&features::after_login(&self.config));
                 self.state = State::Bind { user };
             }
-            None => {
-                let (tls, domain) = (self.tls.as_ref(), self.domain.as_ref());
-                out.send(&features::before_login(&self.config, tls, domain, out.framing()));
-            }
+            None => self.offer_login(to, out),
         }
     }
 

@@ -10,6 +10,8 @@ use super::input::Bar;
 pub(super) enum State {
     /// The client must send its header. `user` is set if it has logged in on the previous stream.
     Header { user: Option<BareJid> },
+    /// The machine waits for the keys of the account in the header, to offer their mechanisms.
+    Offer,
     /// The features were sent. The client has not logged in.
     Login,
     /// `<proceed/>` was sent. The machine waits for the TLS handshake.
@@ -44,7 +46,8 @@ impl State {
     pub(super) fn waits(&self) -> bool {
         matches!(
             self,
-            State::PreLogin
+            State::Offer
+                | State::PreLogin
                 | State::ScramKeys { .. }
                 | State::Password { .. }
                 | State::Binding { .. }

@@ -30,6 +30,7 @@ pub(crate) fn config() -> StreamConfig {
         starttls: true,
         allow_plaintext: false,
         mechanisms: Mechanism::ALL.to_vec(),
+        missing_keys: Vec::new(),
         anonymous: Vec::new(),
         registration: false,
         limits_before: Limits::BEFORE_LOGIN,

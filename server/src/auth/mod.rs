@@ -5,14 +5,15 @@ pub mod anonymous;
 use std::sync::Arc;
 
 use althing_proto::jid::BareJid;
-use althing_proto::sasl::{Credentials, PasswordError, Secret, decoy};
+use althing_proto::sasl::{Credentials, Hash, PasswordError, Secret, decoy};
 use althing_proto::stream::{Bar, CredentialsReply, PasswordVerdict};
 
 use crate::core::context::NodeContext;
 use crate::session::ending;
 use crate::session::ending::Ending;
 use crate::storage::{
-    Account, CreateAccount, GetAccount, GetStanding, SetCredentials, SetDisabled, Standing, StorageError,
+    Account, CompleteKeys, CreateAccount, GetAccount, GetStanding, SetCredentials, SetDisabled, Standing,
+    StorageError,
 };
 
 /// Why an account could not be created.
@@ -139,9 +140,12 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
     let (secret, iterations) = (node.decoy_secret, node.config().auth.scram_iterations);
     let name = user.as_str().to_owned();
     let (bar, is_known) = (standing.as_ref().and_then(login_bar), standing.is_some());
+    let stored = standing.map(|standing| standing.account.credentials).filter(|keys| !keys.is_empty());
+    let is_incomplete = |keys: &&Credentials| !Hash::ALL.into_iter().all(|hash| keys.has(hash));
+    let incomplete =
+        stored.as_ref().filter(is_incomplete).map(|keys| (Box::new(keys.clone()), password.clone()));
     let checked = on_blocking_pool(node, move || {
-        let credentials = standing
-            .map_or_else(|| decoy(&secret, &name, iterations), |standing| standing.account.credentials);
+        let credentials = stored.unwrap_or_else(|| decoy(&secret, &name, iterations));
         // `&` instead of `&&`: the password is also checked for unknown users.
         credentials.verify_password(password.expose()) & is_known
     });
@@ -150,7 +154,27 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
         Some(false) => PasswordVerdict::Wrong,
         None => PasswordVerdict::Unavailable,
     };
+    if let Some((keys, password)) = incomplete.filter(|_| verdict == PasswordVerdict::Right)
+        && let Err(error) = Box::pin(complete_keys(node, user, keys, password)).await
+    {
+        tracing::warn!(jid = %user, %error, "an imported account does not get its missing keys yet");
+    }
     PasswordCheck { verdict, is_known }
+}
+
+/// Gives an imported account the keys for all mechanisms. Those that it has stay, since clients may have stored keys for their salt.
+async fn complete_keys(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    before: Box<Credentials>,
+    password: Secret,
+) -> Result<(), CreateError> {
+    let mut after = Box::new(derive(node, password).await?);
+    for hash in Hash::ALL.into_iter().filter(|hash| before.has(*hash)) {
+        after.keys_mut(hash).clone_from(before.keys(hash));
+    }
+    node.storage.run(CompleteKeys { user: user.clone(), before, after }).await?;
+    Ok(())
 }
 
 /// Runs expensive work on the blocking pool. Returns `None` if the node is stopping.

@@ -55,6 +55,11 @@ impl Accounts {
         })
     }
 
+    /// The store itself.
+    pub(super) fn storage(&self) -> &Storage {
+        &self.storage
+    }
+
     /// Parses the address of an account on a domain of this server.
     ///
     /// # Errors

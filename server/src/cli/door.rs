@@ -23,8 +23,15 @@ pub(super) struct AccountOptions {
     server: ServerOption,
 }
 
+impl AccountOptions {
+    /// The path of the configuration.
+    pub(super) fn file(&self) -> &std::path::Path {
+        &self.config.path
+    }
+}
+
 /// How the accounts are accessed.
-enum AccountSource {
+pub(super) enum AccountSource {
     /// Through the running node.
     Node(AdminClient),
     /// In the store, because the node is not running.
@@ -66,6 +73,11 @@ impl AccountAccess {
             None => AccountSource::Store(Accounts::open(config)?),
         };
         Ok(AccountAccess { way, domains: config.xmpp.domains.clone() })
+    }
+
+    /// The connection or the store itself.
+    pub(super) fn into_source(self) -> AccountSource {
+        self.way
     }
 
     /// Parses the address of an account on a domain of this server.

@@ -13,6 +13,7 @@ mod console;
 mod dev;
 mod door;
 mod log_level;
+mod moving;
 pub mod queues;
 mod reference;
 mod reload;
@@ -94,6 +95,10 @@ enum Command {
     Backup(backup::BackupArgs),
     /// Take a backup in, through a running node of a server that has no accounts; all of it or nothing
     Restore(restore::RestoreArgs),
+    /// Bring in the users of another server: from Prosody's data, or from XEP-0227 files; exit code 3 if a part is broken
+    Import(moving::ImportArgs),
+    /// Write all accounts, or one, with their data to a file in the format of XEP-0227
+    Export(moving::ExportArgs),
     /// Make certificates
     #[command(subcommand)]
     Cert(cert::CertCommand),
@@ -207,6 +212,8 @@ impl Cli {
             Command::Reload(args) => return reload::reload(&args),
             Command::Backup(args) => backup::backup(&args)?,
             Command::Restore(args) => restore::restore(&args)?,
+            Command::Import(args) => return moving::import(&args),
+            Command::Export(args) => moving::export(&args)?,
             Command::Cert(command) => cert::cert(&command)?,
             Command::Reference { what } => say(what.text().trim_end())?,
             Command::Completion { shell } => say(completion(shell).trim_end())?,

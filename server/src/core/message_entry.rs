@@ -43,7 +43,7 @@ impl Entry {
     pub fn with_stanza_id(&self) -> Option<Stanza> {
         let message = self.message.as_ref()?;
         Some(match self.number {
-            Some(_) => message.with_child(stanza_id(&self.account, self.id)),
+            Some(_) => with_id(message, &self.account, self.id),
             None => message.clone(),
         })
     }
@@ -66,7 +66,21 @@ pub fn id_of(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
     if !matches!(stanza.kind(), Kind::Message(_)) {
         return None;
     }
-    stanza.element().children().find(|child| is_id_of(child, account))?.attr("id")?.parse().ok()
+    id_in(stanza.element(), account)
+}
+
+fn id_in(message: &Element, account: &BareJid) -> Option<StanzaId> {
+    let text = message.children().find(|child| is_id_of(child, account))?.attr("id")?;
+    Some(StanzaId::in_inbox_of(text, account))
+}
+
+/// A stored message with the `<stanza-id/>` of `account`. An imported message has the one from its previous server already.
+#[must_use]
+pub fn with_id(message: &Stanza, account: &BareJid, id: StanzaId) -> Stanza {
+    match id_in(message.element(), account) == Some(id) {
+        true => message.clone(),
+        false => message.with_child(stanza_id(account, id)),
+    }
 }
 
 /// The element `<stanza-id/>` with the id that a message has for `account`.
@@ -197,7 +211,7 @@ pub fn copied(stanza: &Stanza) -> Option<(Way, &Element)> {
 #[must_use]
 pub fn id_of_copied(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
     let (_, original) = copied(stanza).filter(|(way, _)| *way == Way::Received)?;
-    original.children().find(|child| is_id_of(child, account))?.attr("id")?.parse().ok()
+    id_in(original, account)
 }
 
 #[cfg(test)]

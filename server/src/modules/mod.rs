@@ -2,11 +2,17 @@
 //! `CONTRIBUTING.md`, "Add a XEP", explains how to add a module.
 
 pub use crate::core::module::{Discovered, Feature, Module, Spec, Stage, is_info};
+pub(crate) use archive::preferences::{
+    read as read_archive_preferences, written as write_archive_preferences,
+};
+pub(crate) use archive::results::archived_id;
 pub use disco::{Capabilities, Offered, info};
+pub(crate) use privacy::rules::{item as write_privacy_rule, list as read_privacy_list};
 pub use register::{anonymous, before_login, remove_account};
 pub use statistics::{
     MAX_OVER_NODES as FIGURES_NOT_ADDED, by_node as figures_by_node, of_node as figures_of_node,
 };
+pub(crate) use vcard::document as vcard_document;
 
 /// Declares each module with `mod`, and adds it to [`REGISTRY`].
 macro_rules! modules {

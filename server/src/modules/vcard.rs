@@ -126,18 +126,21 @@ async fn photo_change(
     }
 }
 
+/// The document for a vCard. Its note is the hash of the photo.
+pub(crate) fn document(owner: &BareJid, vcard: &Element) -> NewDocument {
+    let note = Photo::find(vcard).map(|photo| photo.hash()).unwrap_or_default().into();
+    let (words, shown) = search::listing(owner, vcard);
+    NewDocument { content: writer::to_string(vcard, ns::CLIENT).into(), note, words, shown }
+}
+
 /// Stores the vCard of an account. The returned effect notifies its sessions: their presence then contains the new photo (XEP-0398).
 pub(super) async fn store(
     node: &NodeContext,
     owner: &BareJid,
     vcard: &Element,
 ) -> Result<Effects, StorageError> {
-    let mut content = Vec::new();
-    writer::write_element(vcard, ns::CLIENT, &mut content);
-    let hash = Photo::find(vcard).map(|photo| photo.hash());
-    let (words, shown) = search::listing(owner, vcard);
-    let note = hash.clone().unwrap_or_default().into();
-    let new = NewDocument { content: content.into(), note, words, shown };
+    let new = document(owner, vcard);
+    let hash = (!new.note.is_empty()).then(|| String::from_utf8_lossy(&new.note).into_owned());
     let revision = node.storage.store_document(owner, ns::VCARD, new).await?;
     let event = UserEvent::Avatar(Avatar { revision, hash });
     Ok(vec![Effect::Notify { account: owner.clone(), event }])

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod cluster;
 pub mod drain;
 pub mod identity;
+pub(crate) mod missing_keys;
 mod parts;
 mod rejoin;
 mod reload;
@@ -162,6 +163,7 @@ impl Node {
         });
         context.offer(Clone::clone(&*context.stream_config()));
         executor.set_node(&context);
+        tasks.push(actix_rt::spawn(missing_keys::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(node_loss::watch(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(handoff::watch(Arc::clone(&context))));
         health.add_condition("storage", {

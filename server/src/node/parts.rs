@@ -181,6 +181,7 @@ pub(super) fn stream_config(
         starttls: tls,
         allow_plaintext: config.auth.allow_plaintext,
         mechanisms: mechanisms.collect(),
+        missing_keys: Vec::new(),
         anonymous: prepared(&config.auth.anonymous_hosts).context("auth.anonymous_hosts")?,
         registration: config.registration.enabled,
         limits_before: Limits { stanza_bytes: limits.stanza_bytes_before_login, ..limits_after },

@@ -10,6 +10,7 @@ pub(crate) mod accounts;
 pub(crate) mod announcements;
 pub(crate) mod archive;
 pub(crate) mod documents;
+pub(crate) mod imports;
 pub(crate) mod inbox;
 pub(crate) mod logins;
 pub(crate) mod logouts;
@@ -183,6 +184,7 @@ concerns! {
     }
     outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
+    imports since 4 { 340 Import, 341 CompleteKeys } { 340 GetImportState, 341 GetMissingKeys }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -84,6 +84,8 @@ tagged! {
         176 ItemsChanged(ItemsChanged), since 4;
         /// The outcome of a step of a room for each outbox; `None` if the room has another revision.
         270 RoomSent(Option<Vec<crate::RoomCopiesStored>>), since 4;
+        /// The result of each entry of an import.
+        340 Imported(Vec<crate::Imported>), since 4;
     }
 }
 
@@ -127,6 +129,7 @@ outcomes! {
     Indexes(Vec<u32>),
     Withdrawn(Vec<crate::Withdrawal>),
     ItemsChanged(ItemsChanged),
+    Imported(Vec<crate::Imported>),
     RoomSent(Option<Vec<crate::RoomCopiesStored>>),
 }
 

@@ -109,18 +109,18 @@ pub(super) fn delete_old(folder: &Path, new: &Path, keep: usize) -> io::Result<V
 
 /// A file that gets its final name when it is complete. Until then it has another name, and it is removed if this value is
 /// dropped.
-pub(super) struct PartialFile {
+pub(in crate::cli) struct PartialFile {
     path: PathBuf,
     part: PathBuf,
     /// Locked, so that another backup does not remove it as the remains of a crash.
-    pub(super) file: File,
+    pub(in crate::cli) file: File,
     /// Whether it takes the place of a file that exists.
     pub(super) replaces: bool,
     kept: bool,
 }
 
 impl PartialFile {
-    pub(super) fn make(path: &Path, may_replace: bool) -> anyhow::Result<Self> {
+    pub(in crate::cli) fn make(path: &Path, may_replace: bool) -> anyhow::Result<Self> {
         let name = path.display();
         let replaces = match path.symlink_metadata() {
             Err(_) => false,
@@ -152,7 +152,7 @@ impl PartialFile {
         Ok(PartialFile { path: path.to_owned(), part, file, replaces, kept: false })
     }
 
-    pub(super) fn finish(mut self) -> anyhow::Result<()> {
+    pub(in crate::cli) fn finish(mut self) -> anyhow::Result<()> {
         let rename = || {
             self.file.sync_all()?;
             match fs::hard_link(&self.part, &self.path) {

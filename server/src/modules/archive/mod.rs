@@ -4,7 +4,7 @@
 //! Pages are in the order of commits, so a client that reads one page after the other misses no message. A page has a limited
 //! number of messages and bytes. A background job reads it, and first waits a moment if the client reads slowly.
 
-mod preferences;
+pub(super) mod preferences;
 pub(super) mod query;
 pub(super) mod results;
 mod retraction;
@@ -134,8 +134,8 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
                 let (results, fin) = results::of(page, &query, &jid, most);
                 answer(&packet, results, fin)
             }
-            Ok(Err(unknown)) => {
-                let text = format!("{} is not in the archive", unknown.0);
+            Ok(Err(_)) => {
+                let text = "no such id is in the archive";
                 refusal(&packet, StanzaError::new(StanzaCondition::ItemNotFound, text))
             }
             Err(error) => failed(&packet, &error),

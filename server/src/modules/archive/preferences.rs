@@ -62,7 +62,8 @@ pub(super) fn set(
     })
 }
 
-fn read(said: &Element) -> Result<ArchivePreferences, StanzaError> {
+/// Parses `<prefs/>`.
+pub(crate) fn read(said: &Element) -> Result<ArchivePreferences, StanzaError> {
     let default = match said.attr("default") {
         Some("always") => ArchiveDefault::Always,
         Some("never") => ArchiveDefault::Never,
@@ -86,7 +87,8 @@ fn read(said: &Element) -> Result<ArchivePreferences, StanzaError> {
     Ok(ArchivePreferences { default, always: list("always")?, never: list("never")? })
 }
 
-fn written(preferences: &ArchivePreferences) -> Element {
+/// The `<prefs/>` element.
+pub(crate) fn written(preferences: &ArchivePreferences) -> Element {
     let default = match preferences.default {
         ArchiveDefault::Always => "always",
         ArchiveDefault::Never => "never",

@@ -45,9 +45,9 @@ impl Query {
             let text = "pages are not numbered";
             return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text));
         }
-        archive.after.extend(page.after.as_deref().map(id).transpose()?);
+        archive.after.extend(page.after.as_deref().map(StanzaId::named));
         archive.backwards = page.before.is_some();
-        archive.before.extend(page.before.as_deref().filter(|id| !id.is_empty()).map(id).transpose()?);
+        archive.before.extend(page.before.as_deref().filter(|id| !id.is_empty()).map(StanzaId::named));
         archive.limit = page.max.map_or(PAGE, |max| max.min(PAGE));
         Ok(Query {
             id: query.attr("queryid").map(str::to_owned),
@@ -56,11 +56,6 @@ impl Query {
             flipped: query.get_child("flip-page", ns::MAM).is_some(),
         })
     }
-}
-
-fn id(text: &str) -> Result<StanzaId, StanzaError> {
-    let unknown = |_| StanzaError::new(StanzaCondition::ItemNotFound, "no such id is in the archive");
-    text.parse().map_err(unknown)
 }
 
 /// §4.1: reads the fields of the form. All fields are optional, and unknown ones are refused (§4.1.5).
@@ -78,14 +73,14 @@ fn filter(form: &Form, archive: &mut ArchiveQuery) -> Result<(), StanzaError> {
         };
         match (var, value) {
             ("FORM_TYPE", _) => {}
-            ("ids", _) => archive.ids = values.map(id).collect::<Result<_, _>>()?,
+            ("ids", _) => archive.ids = values.map(StanzaId::named).collect(),
             ("with", Some(with)) => {
                 archive.with = Some(jid::parse(with).map_err(|_| bad("'with' is no address"))?)
             }
             ("start", Some(start)) => archive.start = Some(time(start)?),
             ("end", Some(end)) => archive.end = Some(time(end)?),
-            ("after-id", Some(after)) => archive.after.push(id(after)?),
-            ("before-id", Some(before)) => archive.before.push(id(before)?),
+            ("after-id", Some(after)) => archive.after.push(StanzaId::named(after)),
+            ("before-id", Some(before)) => archive.before.push(StanzaId::named(before)),
             ("include-groupchat", Some("true" | "false" | "1" | "0")) => {}
             ("include-groupchat", Some(_)) => return Err(bad("'include-groupchat' is true or false")),
             ("with" | "start" | "end" | "after-id" | "before-id" | "include-groupchat", None) => {}
@@ -194,16 +189,12 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_told() {
-        use StanzaCondition::{BadRequest, FeatureNotImplemented, ItemNotFound};
+        use StanzaCondition::{BadRequest, FeatureNotImplemented};
         for (content, condition) in [
             (fields(&[("start", &["yesterday"])]), BadRequest),
             (fields(&[("with", &["@"])]), BadRequest),
             (fields(&[("include-groupchat", &["perhaps"])]), BadRequest),
             (fields(&[("{urn:x}text", &["x"])]), FeatureNotImplemented),
-            (fields(&[("after-id", &["28482-98726-73623"])]), ItemNotFound),
-            (fields(&[("ids", &[ID, "x"])]), ItemNotFound),
-            (set("<after>x</after>"), ItemNotFound),
-            (set("<before>x</before>"), ItemNotFound),
             (set("<max>x</max>"), BadRequest),
             (set("<index>3</index>"), FeatureNotImplemented),
             ("<x xmlns='jabber:x:data' type='submit'/>".to_owned(), BadRequest),

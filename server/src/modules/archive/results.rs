@@ -1,9 +1,10 @@
 //! PURE: the stanzas of a page (XEP-0313 §4.2, §4.3): one message for each result, and the `<fin/>` at the end.
 
-use althing_proto::jid::Jid;
+use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::rsm;
 use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name};
 
@@ -24,7 +25,13 @@ pub(crate) fn most_bytes(outbox: usize) -> usize {
 pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) -> (Vec<Stanza>, Element) {
     let dropped = truncate_page(&mut page.messages, query.archive.backwards, most);
     let complete = page.complete && !dropped;
-    let ids: Vec<String> = page.messages.iter().map(|message| message.id.to_string()).collect();
+    // §3.2: if the stored stanza cannot be read, the result is sent without it.
+    let read =
+        |message: &ArchivedMessage| own_xml::read_stanza(&message.xml).map(|stanza| stanza.to_element());
+    let stanzas: Vec<Option<Element>> = page.messages.iter().map(read).collect();
+    let ids =
+        page.messages.iter().zip(&stanzas).map(|(message, stanza)| archived_id(message.id, stanza.as_ref()));
+    let ids: Vec<String> = ids.collect();
     // The store can end a page early, because it has checked too many messages that do not match. Then the page ends at
     // the last message that was checked, and the client continues from there.
     let looked = page.looked.filter(|_| !dropped).map(|id| id.to_string());
@@ -37,13 +44,25 @@ pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) ->
     if complete {
         fin.set(name!("complete"), "true");
     }
-    let results = page.messages.iter().zip(&ids);
+    let results = page.messages.iter().zip(stanzas).zip(&ids);
     let mut results: Vec<Stanza> =
-        results.map(|(message, id)| result(message, id, query.id.as_deref(), to)).collect();
+        results.map(|((message, stanza), id)| result(message, stanza, id, query.id.as_deref(), to)).collect();
     if query.flipped {
         results.reverse();
     }
     (results, fin)
+}
+
+/// The id of an archived message as clients know it. An imported message keeps the text of its earlier id in a `<stanza-id/>`,
+/// from which its id in the store is derived.
+pub(crate) fn archived_id(id: StanzaId, stanza: Option<&Element>) -> String {
+    let own = id.to_string();
+    let earlier = stanza.into_iter().flat_map(Element::children).find_map(|child| {
+        let text = child.attr("id").filter(|text| child.is("stanza-id", ns::STANZA_ID) && *text != own)?;
+        let archive = BareJid::new(child.attr("by")?).ok()?;
+        (StanzaId::named(text).in_archive_of(&archive).tag() == id.tag()).then(|| text.to_owned())
+    });
+    earlier.unwrap_or(own)
 }
 
 /// Shortens a page to `most` bytes, but leaves at least one message. Removes the messages that the client would reach
@@ -68,10 +87,14 @@ fn truncate_page(messages: &mut Vec<ArchivedMessage>, backwards: bool, most: usi
     dropped > 0
 }
 
-fn result(message: &ArchivedMessage, id: &str, query: Option<&str>, to: &Jid) -> Stanza {
+fn result(
+    message: &ArchivedMessage,
+    stanza: Option<Element>,
+    id: &str,
+    query: Option<&str>,
+    to: &Jid,
+) -> Stanza {
     let delay = Element::builder("delay", ns::DELAY).set(name!("stamp"), message.stamp.to_xep0082()).build();
-    // §3.2: if the stored stanza cannot be read, the result is sent without it.
-    let stanza = own_xml::read_stanza(&message.xml).map(|stanza| stanza.to_element());
     let forwarded = Element::builder("forwarded", ns::FORWARD).append(delay).append_all(stanza).build();
     let mut result = Element::builder("result", ns::MAM).set(name!("id"), id).append(forwarded).build();
     if let Some(query) = query {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+use althing_proto::jid::DomainPart;
+use althing_proto::sasl::Hash;
 use althing_proto::stream::{StreamConfig, StreamMachine};
 
 use super::{Capabilities, info};
@@ -42,6 +44,18 @@ impl NodeContext {
         }
     }
 
+    /// Changes [`StreamConfig::missing_keys`] for new streams.
+    pub fn set_missing_keys(&self, missing: &[(DomainPart, Hash)]) {
+        if self.stream_config().missing_keys == missing {
+            return;
+        }
+        self.state::<Offered>().0.rcu(|offer| {
+            let stream =
+                StreamConfig { missing_keys: missing.to_vec(), ..StreamConfig::clone(&offer.stream) };
+            Offer { stream: Arc::new(stream), capabilities: Arc::clone(&offer.capabilities) }
+        });
+    }
+
     /// Returns the service discovery information of the server, and its hashes (XEP-0115, XEP-0390).
     #[must_use]
     pub fn capabilities(&self) -> Arc<Capabilities> {
@@ -55,6 +69,7 @@ impl NodeContext {
         let view = View { node: self, session: None, now: self.now() };
         let capabilities = Capabilities::of(info(At::SERVER, &view));
         stream.features_after_login.extend(capabilities.stream_features());
+        stream.missing_keys.clone_from(&self.stream_config().missing_keys);
         let offered = Offer { stream: Arc::new(stream), capabilities: Arc::new(capabilities) };
         self.state::<Offered>().0.store(Arc::new(offered));
     }

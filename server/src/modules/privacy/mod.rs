@@ -3,7 +3,7 @@
 //! `blocking/enforce.rs` and `core/session/privacy.rs` apply the lists, together with the block list, which is a part
 //! of the default list.
 
-mod rules;
+pub(super) mod rules;
 
 use std::collections::HashSet;
 use std::sync::Arc;

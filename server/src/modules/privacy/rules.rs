@@ -90,6 +90,14 @@ pub(super) fn wanted(query: &Element) -> Result<Wanted, StanzaError> {
     Ok(Wanted::List(name, rules))
 }
 
+/// Reads a `<list/>`: its name and its rules. `None` if it has no rules.
+pub(crate) fn list(list: Element) -> Result<Option<(String, Vec<Item>)>, StanzaError> {
+    Ok(match wanted(&Element::builder("query", ns::PRIVACY).append(list).build())? {
+        Wanted::List(name, rules) => Some((name, rules)),
+        _ => None,
+    })
+}
+
 fn named(list: &Element) -> Result<String, StanzaError> {
     match list.attr("name") {
         Some(name) if name.len() > MAX_NAME_BYTES => {
@@ -137,7 +145,7 @@ fn rule(item: &Element) -> Result<Item, StanzaError> {
 }
 
 /// Returns the XML of a rule.
-pub(super) fn item(rule: &Item) -> Element {
+pub(crate) fn item(rule: &Item) -> Element {
     let (type_, value) = match &rule.subject {
         Subject::Any => (None, None),
         Subject::Jid(jid) => (Some("jid"), Some(jid.as_str())),

@@ -18,7 +18,7 @@ use crate::modules::vcard;
 use crate::storage::{ItemChoice, StorageError};
 
 /// XEP-0084 §4: the pictures, each under its hash.
-const DATA: &str = "urn:xmpp:avatar:data";
+pub(super) const DATA: &str = "urn:xmpp:avatar:data";
 /// XEP-0084 §4: what the user's avatar is now.
 pub(super) const METADATA: &str = "urn:xmpp:avatar:metadata";
 /// The feature of XEP-0398.
@@ -171,19 +171,23 @@ async fn publish(request: &Request, node: &str, id: &str, payload: &Element) -> 
     publish_item(request, node, Some(&new_item(request, id.to_owned(), Some(payload))), None, &created).await
 }
 
+/// PURE: the payloads of the two items of an avatar: its data, and its metadata (XEP-0084 §4).
+pub(super) fn payloads_of(photo: &Photo) -> [Element; 2] {
+    let info = Element::builder("info", METADATA)
+        .set(name!("bytes"), photo.bytes().len().to_string())
+        .set(name!("id"), photo.hash())
+        .set(name!("type"), photo.kind());
+    let data = Element::builder("data", DATA).append(photo.to_base64()).build();
+    [data, Element::builder("metadata", METADATA).append(info.build()).build()]
+}
+
 /// XEP-0398 §3.2.
 async fn publish_photo(request: &Request, photo: &Photo) -> Result<Effects, Refused> {
     let avatar = Avatar::read(request).await?;
     if avatar.photo.is_some() && avatar.is_same_as(photo) {
         return Ok(Effects::new());
     }
-    let hash = photo.hash();
-    let info = Element::builder("info", METADATA)
-        .set(name!("bytes"), photo.bytes().len().to_string())
-        .set(name!("id"), &hash)
-        .set(name!("type"), photo.kind());
-    let data = Element::builder("data", DATA).append(photo.to_base64()).build();
-    let metadata = Element::builder("metadata", METADATA).append(info.build()).build();
+    let (hash, [data, metadata]) = (photo.hash(), payloads_of(photo));
     let mut effects = publish(request, DATA, &hash, &data).await?;
     effects.extend(publish(request, METADATA, &hash, &metadata).await?);
     Ok(effects)

@@ -9,6 +9,7 @@
 //! | `bookmark_forms` | converts bookmarks between their old and new form                    |
 //! | `discovery`      | which nodes and items there are                                      |
 //! | `expiry`         | deletes items that have expired                                      |
+//! | `import`         | converts the nodes of an account from another server                 |
 //! | `items`          | read and delete items                                                |
 //! | `last_items`     | the last items, for a client that comes online and for a new contact |
 //! | `nodes`          | create, configure and delete nodes, and their affiliations           |
@@ -29,6 +30,7 @@ mod bookmark_forms;
 pub(super) mod bookmarks;
 mod discovery;
 pub mod expiry;
+pub(crate) mod import;
 pub(super) mod interests;
 mod items;
 mod last_items;

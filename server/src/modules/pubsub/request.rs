@@ -223,12 +223,7 @@ impl Request {
 
     /// The configuration of a new node. Some XEPs define another one for their nodes, so it can depend on the name.
     pub(super) fn default_config(&self, name: Option<&str>) -> NodeConfig {
-        match name {
-            _ if self.is_for_service() => NodeConfig::of_service(),
-            // XEP-0402 §3: not all clients say that others must not read them.
-            Some(bookmarks::NODE) => publish::private_node(),
-            _ => name.and_then(vcard4::node_config).unwrap_or_else(NodeConfig::of_account),
-        }
+        if self.is_for_service() { NodeConfig::of_service() } else { account_config(name) }
     }
 
     /// Creates a node. Returns `false` if it exists by now.
@@ -377,4 +372,13 @@ pub(super) fn is_of_client(error: &StorageError) -> bool {
         error,
         StorageError::UnknownUser { .. } | StorageError::Full { .. } | StorageError::TooLarge { .. }
     )
+}
+
+/// The configuration of a new node of an account.
+pub(super) fn account_config(name: Option<&str>) -> NodeConfig {
+    match name {
+        // XEP-0402 §3: not all clients say that others must not read them.
+        Some(bookmarks::NODE) => publish::private_node(),
+        _ => name.and_then(vcard4::node_config).unwrap_or_else(NodeConfig::of_account),
+    }
 }

@@ -57,6 +57,7 @@ use crate::routing::servers::reachability::RoomReachability;
 use crate::storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms};
 
 pub use host::{submit, supervise};
+pub(crate) use room::ImportedRoom;
 
 /// The module.
 pub(super) const MODULE: Rooms = Rooms;

@@ -17,11 +17,13 @@
 //! | `queries.rs` | requests to the room: service discovery, archive, vCard |
 //! | `remote.rs` | occupants on other servers: limits, pings and errors (§18.1.2) |
 //! | `mentions.rs` | the absent members that a message mentions (XEP-0372) |
+//! | `import.rs` | the rows of a room from another server |
 //! | `journal.rs` | the stored events of the last minutes |
 
 mod applications;
 mod corrections;
 mod forwarding;
+mod import;
 mod invitations;
 mod journal;
 mod lifecycle;
@@ -55,6 +57,7 @@ use crate::rules::room_events::{Event, Notice, Publication, StoredEvents};
 use crate::rules::shared_stanza::SharedStanza;
 use crate::storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
 pub(super) use corrections::{Version, versions_of};
+pub(crate) use import::ImportedRoom;
 pub(super) use invitations::invitees;
 use journal::Journal;
 use lifecycle::Phase;
@@ -237,11 +240,7 @@ pub(super) struct Room {
 impl Room {
     pub(super) fn new(jid: BareJid, rows: Rows, facts: Facts) -> Self {
         let is_stored = rows.head.is_some();
-        // The numbers of a new room are above those of any earlier room with its address.
-        let first = facts.now.as_millis() * 1_000;
-        let new_head =
-            || RoomHead { revision: first, last_events: first, expired_events: first, ..RoomHead::default() };
-        let head = rows.head.unwrap_or_else(new_head);
+        let head = rows.head.unwrap_or_else(|| first_head(facts.now));
         let mut room = Room {
             jid,
             facts,
@@ -593,6 +592,12 @@ impl Room {
     pub(super) fn announce_position(&self) -> Publication {
         Publication::position(&self.jid, self.head.last_events)
     }
+}
+
+/// The head of a new room. Its numbers are above those of any earlier room with its address.
+fn first_head(now: Timestamp) -> RoomHead {
+    let first = now.as_millis() * 1_000;
+    RoomHead { revision: first, last_events: first, expired_events: first, ..RoomHead::default() }
 }
 
 /// Refuses a request unless `is_met`.

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, StanzaCondition};
+use althing_proto::stanza_id::StanzaId;
 
 use super::room::{Found, Incoming, Retracted, Room, Version, invitees, retracted_id, versions_of};
 use super::stored;
@@ -55,10 +56,7 @@ async fn find_message(
     incoming: &Incoming<'_>,
     id: &str,
 ) -> Result<Option<RoomMessage>, StorageError> {
-    let mut found = match id.parse() {
-        Ok(id) => stored::message(node, room, id).await?,
-        Err(_) => None,
-    };
+    let mut found = stored::message(node, room, StanzaId::named(id)).await?;
     if found.is_none() && matches!(incoming.stanza.kind(), Kind::Message(_)) {
         let query = ArchiveQuery { backwards: true, ..messages_of(&incoming.sender.user) };
         stored::read_pages(node, room, query, 1, |message| {

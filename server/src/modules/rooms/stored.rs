@@ -239,8 +239,8 @@ async fn read_stanzas(node: &NodeContext, room: &BareJid, read: &Read) -> Result
                     let most_bytes = results::most_bytes(node.config().limits.outbox_bytes);
                     results::of(page.into(), query, room, most_bytes)
                 }
-                Err(unknown) => {
-                    let text = format!("{} is not in the archive", unknown.0);
+                Err(_) => {
+                    let text = "no such id is in the archive";
                     return Ok(read
                         .request
                         .error(StanzaError::new(StanzaCondition::ItemNotFound, text))

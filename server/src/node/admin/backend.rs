@@ -234,6 +234,11 @@ impl NodeAdmin {
                 let checks = domains.into_iter().map(|domain| self.upload_check(domain));
                 Answer::UploadChecks { domains: join_all(checks).await }
             }
+            Request::ImportSettings => {
+                Answer::ImportSettings(Box::new(super::moving::ImportSettings::of(&self.context.config())))
+            }
+            Request::Import { command } => Box::pin(super::moving::import(&self.context, &command)).await?,
+            Request::StoreQuery { query } => super::moving::read(&self.context, &query).await?,
             Request::LogFilter { filter } => {
                 let log = self.reloader.as_ref().context("the log is not this node's own")?.log();
                 if let Some(filter) = filter {

@@ -63,7 +63,10 @@ impl AdminClient {
     /// # Errors
     /// The node reports a failure, does not answer in time, or ends before it answers.
     pub async fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
-        let limit = if matches!(request, Request::RoomShow { .. } | Request::Servers { .. }) {
+        let limit = if matches!(
+            request,
+            Request::RoomShow { .. } | Request::StoreQuery { .. } | Request::Servers { .. }
+        ) {
             ROOM_ANSWER_BYTES
         } else {
             ANSWER_BYTES

@@ -7,6 +7,7 @@ pub mod health;
 pub mod http;
 pub mod line;
 pub mod members;
+pub mod moving;
 pub(crate) mod port;
 pub mod probe;
 pub mod protocol;

@@ -260,6 +260,23 @@ pub enum Request {
         /// The part.
         part: super::domain_check::Part,
     },
+    /// Returns the configuration that an import depends on: [`Answer::ImportSettings`].
+    #[serde(rename = "import_settings.1")]
+    ImportSettings,
+    /// Stores a batch of imported data: [`Answer::Imported`].
+    #[serde(rename = "import.1")]
+    Import {
+        /// The command, as the store encodes it.
+        #[serde(with = "base64")]
+        command: Bytes,
+    },
+    /// Reads from the store, for an import or export: [`Answer::StoreAnswer`].
+    #[serde(rename = "store_query.1")]
+    StoreQuery {
+        /// The query, as the store encodes it.
+        #[serde(with = "base64")]
+        query: Bytes,
+    },
     /// Returns the log filter of the node, or replaces it until the node restarts or reloads: [`Answer::LogFilter`].
     #[serde(rename = "log_filter.1")]
     LogFilter {
@@ -373,6 +390,22 @@ pub enum Answer {
     UploadChecks {
         /// One entry for each domain.
         domains: Vec<UploadCheck>,
+    },
+    /// To [`Request::ImportSettings`].
+    #[serde(rename = "import_settings.1")]
+    ImportSettings(Box<super::moving::ImportSettings>),
+    /// To [`Request::Import`].
+    #[serde(rename = "imported.1")]
+    Imported {
+        /// The result of each entry.
+        outcomes: Vec<crate::storage::Imported>,
+    },
+    /// To [`Request::StoreQuery`].
+    #[serde(rename = "store_answer.1")]
+    StoreAnswer {
+        /// The answer, as the store encodes it.
+        #[serde(with = "base64")]
+        answer: Bytes,
     },
     /// To [`Request::LogFilter`].
     #[serde(rename = "log_filter.1")]

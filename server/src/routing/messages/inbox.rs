@@ -379,7 +379,7 @@ pub fn count_fetching(node: &NodeContext, sessions: &[BindIndex]) -> u64 {
 #[must_use]
 pub fn with_id_and_delay(message: &InboxMessage, account: &BareJid) -> Option<Stanza> {
     let stanza = delayed(&own_xml::read_stanza(&message.xml)?, account, message.stamp);
-    Some(stanza.with_child(message_entry::stanza_id(account, message.id)))
+    Some(message_entry::with_id(&stanza, account, message.id))
 }
 
 /// Adds the time of arrival to a message for this account (XEP-0203 §2), unless this server has already added one.

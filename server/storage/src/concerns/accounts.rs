@@ -87,6 +87,7 @@ impl Change for SetCredentials {
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         let key = ACCOUNTS.of(&self.user);
         let Some(account) = rows.read::<Account>(&key)? else { return Ok(false) };
+        super::imports::index_keys(rows, &self.user, &self.credentials)?;
         rows.put(key, &Account { credentials: self.credentials, ..account })?;
         Ok(true)
     }

@@ -21,6 +21,10 @@ use crate::keyspace::{Keyspace, number_in};
 /// `messages.rs` declares the rows.
 pub(crate) const ROWS: &[Keyspace] = &[];
 
+/// Imported messages have the numbers from this one on, which sessions never ask for. In an archive they come before all others.
+/// Within each of the two parts, the times never decrease.
+pub(crate) const FIRST_IMPORTED: u64 = 1 << 63;
+
 /// A query for messages of an archive. A message must match all given conditions.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ArchiveQuery {
@@ -246,7 +250,10 @@ impl Question for GetArchiveEnds {
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         rows.between_batches(|tree| {
-            let mut rows = tree.scan_prefix(ARCHIVES.of(&self.user));
+            let key = |number| ARCHIVES.numbered(&self.user, number);
+            let mut rows = tree
+                .range(key(FIRST_IMPORTED)..=key(u64::MAX))
+                .chain(tree.range(key(0)..key(FIRST_IMPORTED)));
             let Some(first) = rows.next().transpose()? else { return Ok(None) };
             let last = rows.next_back().transpose()?.unwrap_or_else(|| first.clone());
             let first: ArchiveRow = decode(&first.0, &first.1)?;
@@ -276,27 +283,35 @@ impl Question for ReadArchive {
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         let ReadArchive { user, query } = self;
-        let plan = rows.between_batches(|tree| plan(tree, user, query))?;
-        let mut plan = match plan {
-            Ok(plan) => plan,
+        let planned = rows.between_batches(|tree| plan(tree, user, query))?;
+        let (mut plans, mut matching) = match planned {
+            Ok(Planned { parts, count }) => (parts, count),
             Err(unknown) => return Ok(Err(unknown)),
         };
-        if query.limit == 0 && plan.count.is_none() {
-            plan.count = count(rows, user, query, &plan)?;
+        if query.limit == 0 && matching.is_none() {
+            matching = plans
+                .iter()
+                .map(|plan| count(rows, user, query, plan))
+                .sum::<Result<Option<u64>, Fault>>()?;
+        }
+        if query.backwards {
+            plans.reverse();
         }
         let mut filling = Filling::default();
         let mut steps = 0;
-        while !filling.full && plan.low <= plan.high && (steps < STEPS || filling.looked.is_none()) {
-            rows.between_batches(|tree| step(tree, user, query, &mut plan, &mut filling))?;
-            steps += 1;
+        for plan in &mut plans {
+            while !filling.full && plan.low <= plan.high && (steps < STEPS || filling.looked.is_none()) {
+                rows.between_batches(|tree| step(tree, user, query, plan, &mut filling))?;
+                steps += 1;
+            }
         }
         let Filling { mut page, full, looked, .. } = filling;
-        let more = !full && plan.low <= plan.high;
+        let more = !full && plans.iter().any(|plan| plan.low <= plan.high);
         if query.backwards {
             page.messages.reverse();
         }
         let looked = looked.filter(|_| more);
-        Ok(Ok(ArchivePage { complete: !full && !more, count: plan.count, looked, ..page }))
+        Ok(Ok(ArchivePage { complete: !full && !more, count: matching, looked, ..page }))
     }
 }
 
@@ -308,14 +323,20 @@ const STEP: usize = 1_000;
 const STEPS: usize = 5;
 
 /// The rows that a page has to examine.
+struct Planned {
+    /// Those of the imported messages, if there are any, and those of the others.
+    parts: Vec<Plan>,
+    /// The number of matching messages, if it is known.
+    count: Option<u64>,
+}
+
+/// The rows to examine in one part of an archive.
 struct Plan {
     /// The first and the last number.
     low: u64,
     high: u64,
     /// Only these numbers; `None` for all.
     only: Option<BTreeSet<u64>>,
-    /// The number of matching messages, if it is known.
-    count: Option<u64>,
 }
 
 /// A page that is being filled.
@@ -329,17 +350,45 @@ struct Filling {
     looked: Option<StanzaId>,
 }
 
-fn plan(tree: &Tree, user: &BareJid, query: &ArchiveQuery) -> Result<Result<Plan, UnknownStanzaId>, Fault> {
+fn plan(
+    tree: &Tree,
+    user: &BareJid,
+    query: &ArchiveQuery,
+) -> Result<Result<Planned, UnknownStanzaId>, Fault> {
     let head: MailboxTotals = tree.read(&MAILBOXES.of(user))?.unwrap_or_default();
 
     let mut numbers = Vec::new();
     for id in query.after.iter().chain(&query.before).chain(&query.ids) {
-        let Some((seq, _)) = find_archived(tree, user, *id)? else { return Ok(Err(UnknownStanzaId(*id))) };
+        let found = match find_archived(tree, user, *id)? {
+            None => find_archived(tree, user, id.in_archive_of(user))?,
+            found => found,
+        };
+        let Some((seq, _)) = found else { return Ok(Err(UnknownStanzaId(*id))) };
         numbers.push(seq);
     }
-    let mut numbers = numbers.into_iter();
-    let mut low = numbers.by_ref().take(query.after.len()).fold(0, u64::max) + 1;
-    let mut high = numbers.by_ref().take(query.before.len()).fold(head.next, u64::min) - 1;
+    let mut imported =
+        tree.range(ARCHIVES.numbered(user, FIRST_IMPORTED)..=ARCHIVES.numbered(user, u64::MAX)).keys();
+    let imported = imported.next().transpose()?.map(|_| (FIRST_IMPORTED, u64::MAX - 1));
+    let parts = imported.into_iter().chain([(1, head.next - 1)]);
+    let parts = parts.map(|part| plan_part(tree, user, query, part, &numbers)).collect::<Result<_, _>>()?;
+    Ok(Ok(Planned { parts, count: query.is_counted_already().then_some(head.archived) }))
+}
+
+/// The plan for the part with the numbers from `low` to `high`. `numbers` has those of all ids in the query.
+fn plan_part(
+    tree: &Tree,
+    user: &BareJid,
+    query: &ArchiveQuery,
+    (low, high): (u64, u64),
+    numbers: &[u64],
+) -> Result<Plan, Fault> {
+    // Positions are in the order of the archive. The same function converts them back.
+    let position = |number: u64| number ^ FIRST_IMPORTED;
+    let mut numbers = numbers.iter().copied();
+    let start =
+        numbers.by_ref().take(query.after.len()).map(|seq| position(seq) + 1).fold(position(low), u64::max);
+    let end = numbers.by_ref().take(query.before.len()).map(position).fold(position(high) + 1, u64::min);
+    let (mut low, mut high) = if start < end { (position(start), position(end - 1)) } else { (1, 0) };
     let only: BTreeSet<u64> = numbers.collect();
     if let Some(start) = query.start {
         low = first(tree, user, low, high, |stamp| stamp >= start)?;
@@ -355,7 +404,7 @@ fn plan(tree: &Tree, user: &BareJid, query: &ArchiveQuery) -> Result<Result<Plan
             None => named,
         });
     }
-    Ok(Ok(Plan { low, high, only, count: query.is_counted_already().then_some(head.archived) }))
+    Ok(Plan { low, high, only })
 }
 
 /// Counts the matching messages; `None` if more rows would have to be examined than for a page.

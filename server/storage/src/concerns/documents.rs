@@ -297,6 +297,11 @@ fn drop_parts(
     Ok(())
 }
 
+/// Whether the user has a document with this name.
+pub(crate) fn has_document(rows: &impl ReadRows, user: &BareJid, name: &str) -> Result<bool, Fault> {
+    Ok(rows.get(&document_key(user, name))?.is_some())
+}
+
 /// Deletes a document that has no words in the directory.
 pub(crate) fn delete_document(rows: &mut Tx<'_, '_>, user: &BareJid, name: &str) -> Result<(), Fault> {
     drop_parts(rows, user, name, &[])?;

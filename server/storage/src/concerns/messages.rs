@@ -61,6 +61,11 @@ fn id_key(kind: &Keyspace, id: StanzaId) -> Vec<u8> {
     [&[kind.kind()], id.as_bytes().as_slice()].concat()
 }
 
+/// The key of the text of a message.
+pub(crate) fn text_key(id: StanzaId) -> Vec<u8> {
+    id_key(&MESSAGES, id)
+}
+
 /// The key of an archived message in the index by contact. The resource of the contact does not count.
 pub(crate) fn contact_index_key(user: &BareJid, with: &Jid, seq: u64) -> Vec<u8> {
     let mut key = ARCHIVES_WITH.of(user);

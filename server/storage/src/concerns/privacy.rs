@@ -228,6 +228,17 @@ struct PrivacyHead {
     active: Vec<(SessionKey, u32)>,
 }
 
+/// The overview of a user's lists.
+pub(crate) fn overview(rows: &impl ReadRows, owner: &BareJid) -> Result<Lists, Fault> {
+    load(rows, owner, &WhichList::None)
+}
+
+/// The sessions of a user that have an active list.
+pub(crate) fn active_sessions(rows: &impl ReadRows, owner: &BareJid) -> Result<Vec<SessionKey>, Fault> {
+    let head: PrivacyHead = rows.read(&PRIVACY.of(owner))?.unwrap_or_default();
+    Ok(head.active.into_iter().map(|(session, _)| session).collect())
+}
+
 /// The overview of a user's lists, with the content of the selected one.
 fn load(rows: &impl ReadRows, owner: &BareJid, which: &WhichList) -> Result<Lists, Fault> {
     let Some(head) = rows.read::<PrivacyHead>(&PRIVACY.of(owner))? else { return Ok(Lists::default()) };

@@ -203,7 +203,7 @@ fn item_key(owner: &BareJid, node: &str, number: u64) -> Vec<u8> {
     [within(&ITEMS, owner, node).as_slice(), &number.to_be_bytes()].concat()
 }
 
-fn number_key(owner: &BareJid, node: &str, id: &str) -> Vec<u8> {
+pub(super) fn number_key(owner: &BareJid, node: &str, id: &str) -> Vec<u8> {
     [within(&ITEM_NUMBERS, owner, node).as_slice(), id.as_bytes()].concat()
 }
 

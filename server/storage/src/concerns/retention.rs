@@ -8,7 +8,7 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::archive::ArchiveRow;
+use super::archive::{ArchiveRow, FIRST_IMPORTED};
 use super::inbox::{InboxCursor, InboxRow, waiting_after};
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, Scope};
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
@@ -85,9 +85,14 @@ impl Question for FindDue {
         for (user, head) in heads {
             // One scan for each user, so that the writer waits for one at most.
             let limit = usize::from(limits_archives && head.archived > 0);
-            let oldest =
-                rows.scan(&ARCHIVES.of(&user), None, limit, |key, value| decode::<ArchiveRow>(&key, &value))?;
-            if head.is_due(&self.rules, oldest.first().map(|row| row.stamp)) {
+            let first = |after: u64| {
+                let after = ARCHIVES.numbered(&user, after);
+                rows.scan(&ARCHIVES.of(&user), Some(&after), limit, |key, value| {
+                    decode::<ArchiveRow>(&key, &value)
+                })
+            };
+            let oldest = first(0)?.into_iter().chain(first(FIRST_IMPORTED - 1)?).map(|row| row.stamp).min();
+            if head.is_due(&self.rules, oldest) {
                 users.push(user);
             }
         }
@@ -122,7 +127,11 @@ impl Change for SweepMessages {
             }
             // One more than may be deleted shows whether there are more.
             let most = limit.saturating_sub(swept.inbox) as usize + 1;
-            for (seq, row) in rows.numbered::<ArchiveRow>((&ARCHIVES, user), 0, most)? {
+            let mut oldest = rows.numbered::<ArchiveRow>((&ARCHIVES, user), FIRST_IMPORTED - 1, most)?;
+            let own = rows.numbered::<ArchiveRow>((&ARCHIVES, user), 0, most)?;
+            oldest.extend(own.into_iter().filter(|(seq, _)| *seq < FIRST_IMPORTED));
+            oldest.sort_by_key(|(_, row)| row.stamp);
+            for (seq, row) in oldest {
                 if !rows.head(user)?.is_some_and(|head| head.is_archived_too_long(rules, row.stamp)) {
                     break;
                 }

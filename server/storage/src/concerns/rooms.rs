@@ -88,6 +88,14 @@ fn numbered_key(kind: &Keyspace, room: &BareJid, number: u64) -> Vec<u8> {
     [kind.of(room).as_slice(), &number.to_be_bytes()].concat()
 }
 
+pub(super) fn head_key(room: &BareJid) -> Vec<u8> {
+    HEADS.of(room)
+}
+
+pub(super) fn message_key(room: &BareJid, number: u64) -> Vec<u8> {
+    numbered_key(&MESSAGES, room, number)
+}
+
 /// The row of a room that each commit changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomHead {
@@ -218,7 +226,12 @@ impl RoomChange {
                 (pair_key(&CREATED, &by, room), Some(Bytes::new()))
             }
             RoomChange::Destroyed(creator) => (pair_key(&CREATED, &creator, room), None),
-            RoomChange::Settings(value) => (SETTINGS.of(room), value),
+            RoomChange::Settings(value) => {
+                if value.is_none() {
+                    super::imports::end_imported_room(rows, room)?;
+                }
+                (SETTINGS.of(room), value)
+            }
             RoomChange::Listing(name) => (DIRECTORY.of(room), name.map(Bytes::from)),
             RoomChange::Vcard(value) => (VCARDS.of(room), value),
             RoomChange::Affiliation { user, value, outlasts_account } => {
@@ -235,6 +248,7 @@ impl RoomChange {
                 return Ok(rows.put(numbered_key(&MESSAGES, room, message.number()), &message)?);
             }
             RoomChange::DeleteMessages(numbers) => {
+                super::imports::forget_imported_messages(rows, room, &numbers)?;
                 numbers.for_each(|number| rows.remove(numbered_key(&MESSAGES, room, number)));
                 return Ok(());
             }

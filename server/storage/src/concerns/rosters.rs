@@ -170,6 +170,24 @@ fn put_item(
     Ok(())
 }
 
+/// Adds an item as it is, whatever the limits are. If the roster has one for the contact, it stays and is returned.
+pub(crate) fn add_item(
+    rows: &mut Tx<'_, '_>,
+    owner: &BareJid,
+    item: &RosterItem,
+) -> Result<Option<RosterItem>, Fault> {
+    let existing = rows.read(&item_key(owner, &item.jid))?;
+    if existing.is_none()
+        && let Some(old) = head(rows, owner)?
+    {
+        let (items, requests) = count(Some(item));
+        let version = old.version + u64::from(item.listed);
+        let new = RosterHead { version, items: old.items + items, requests: old.requests + requests };
+        put_item(rows, owner, &item.jid, (old, None), (new, Some(item)))?;
+    }
+    Ok(existing)
+}
+
 /// Ends the subscriptions between `user` and the contact of `item` in the contact's roster, if the contact has an
 /// account on this server. So the next owner of the name inherits none.
 pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, item: &RosterItem) -> Result<(), Fault> {

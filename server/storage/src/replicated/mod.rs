@@ -59,6 +59,7 @@
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` stores the same token again.
 //! - `UseToken` finds that the count was used and returns `false`. The device has to log in by other means.
+//! - `Import` finds its marks. `CompleteKeys` finds other keys and returns `false`.
 //! - `DropTokens` finds no tokens.
 //! - `CommitRoom` and `CreateOrEndRoom` find another revision and return `false`.
 //!

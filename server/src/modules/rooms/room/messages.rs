@@ -28,7 +28,7 @@ const LEGACY_DELAY: &str = "jabber:x:delay";
 /// Stands for the session of a user of another server in the stored fingerprints.
 const NO_SESSION: BindIndex = BindIndex(0);
 /// Maximum size of the subject in bytes.
-const MAX_SUBJECT_BYTES: usize = 8 << 10;
+pub(super) const MAX_SUBJECT_BYTES: usize = 8 << 10;
 /// Maximum size of the history in bytes.
 pub(crate) const MAX_HISTORY_BYTES: usize = 256 << 10;
 /// Maximum number of old messages that one step deletes.
@@ -41,9 +41,9 @@ pub(crate) const EXPIRY_SLACK: Duration = Duration::from_secs(24 * 3_600);
 pub(crate) struct Subject {
     pub(crate) text: String,
     /// The occupant who has set it, and its user.
-    address: FullJid,
-    user: BareJid,
-    stamp: Timestamp,
+    pub(super) address: FullJid,
+    pub(super) user: BareJid,
+    pub(super) stamp: Timestamp,
 }
 
 /// The subject of a message that changes the subject of the room (§8.1).

@@ -163,8 +163,7 @@ impl Room {
 
     /// XEP-0421: identifies a user in this room, whatever the nickname, and nowhere else.
     pub(super) fn occupant_id(&self, user: &BareJid) -> Element {
-        let id = StanzaId::derived(&self.settings.secret, &[b"occupant", user.as_str().as_bytes()]);
-        Element::builder("occupant-id", ns::OCCUPANT_ID).set(name!("id"), id.to_string()).build()
+        occupant_id(&self.settings.secret, user)
     }
 
     /// The presence of an occupant. It is unavailable if the occupant has no role or changes its nickname.
@@ -424,4 +423,10 @@ impl Room {
             Attendance::Absent => self.remove_client(client, &Cause::default().with(Status::Failure)),
         }
     }
+}
+
+/// The id of a user in the room with this secret (XEP-0421).
+pub(super) fn occupant_id(secret: &[u8], user: &BareJid) -> Element {
+    let id = StanzaId::derived(secret, &[b"occupant", user.as_str().as_bytes()]);
+    Element::builder("occupant-id", ns::OCCUPANT_ID).set(name!("id"), id.to_string()).build()
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HEADS, MAX_PAGE_BYTES, MESSAGES, RoomHead, numbered_key};
 use crate::concern::{Fault, Question, Rows};
+use crate::concerns::imports::find_imported_message;
 use crate::{
     ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, StorageError, UnknownStanzaId, check_query,
 };
@@ -94,6 +95,14 @@ impl ReadRoomArchive {
         rows.read(&numbered_key(&MESSAGES, &self.room, number))
     }
 
+    /// The number of the message with this id, or of the imported one that had it.
+    fn find(&self, rows: &Rows, id: StanzaId) -> Result<Option<u64>, Fault> {
+        match self.message(rows, number_in(id))? {
+            Some(message) if message.archived.id == id => Ok(Some(number_in(id))),
+            _ => find_imported_message(rows.tree(), &self.room, id),
+        }
+    }
+
     /// The first of `numbers` whose message is not early, by binary search.
     fn partition_point(
         &self,
@@ -153,12 +162,14 @@ impl Question for ReadRoomArchive {
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         let query = &self.query;
         let mut numbers = rows.read::<RoomHead>(&HEADS.of(&self.room))?.unwrap_or_default().messages;
+        let mut found = Vec::new();
         for &id in query.after.iter().chain(&query.before).chain(&query.ids) {
-            let stored = self.message(rows, number_in(id))?.map(|message| message.archived.id);
-            if stored != Some(id) || !numbers.contains(&number_in(id)) {
-                return Ok(Err(UnknownStanzaId(id)));
+            match self.find(rows, id)?.filter(|number| numbers.contains(number)) {
+                Some(number) => found.push(number),
+                None => return Ok(Err(UnknownStanzaId(id))),
             }
         }
+        let mut found = found.into_iter();
         if let Some(start) = query.start {
             numbers.start = self.partition_point(rows, numbers.clone(), |stamp| stamp < start)?;
         }
@@ -166,12 +177,13 @@ impl Question for ReadRoomArchive {
             numbers.end = self.partition_point(rows, numbers.clone(), |stamp| stamp <= end)?;
         }
         let count = (query.with.is_none() && query.ids.is_empty()).then(|| numbers.end - numbers.start);
-        numbers.start = query.after.iter().map(|id| number_in(*id) + 1).fold(numbers.start, u64::max);
-        numbers.end = query.before.iter().map(|id| number_in(*id)).fold(numbers.end, u64::min);
+        numbers.start =
+            found.by_ref().take(query.after.len()).map(|number| number + 1).fold(numbers.start, u64::max);
+        numbers.end = found.by_ref().take(query.before.len()).fold(numbers.end, u64::min);
         let page = if query.ids.is_empty() {
             self.fill_page(rows, numbers)?
         } else {
-            let named: std::collections::BTreeSet<u64> = query.ids.iter().map(|id| number_in(*id)).collect();
+            let named: std::collections::BTreeSet<u64> = found.collect();
             self.fill_page(rows, named.into_iter().filter(|number| numbers.contains(number)))?
         };
         Ok(Ok(RoomMessages { count, ..page }))

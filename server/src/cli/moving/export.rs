@@ -1,0 +1,402 @@
+//! `althing export`: writes accounts in the format of XEP-0227, version 1.1. Sections refer to it.
+//!
+//! One page of one account is in memory at a time. The same data always gives the same bytes.
+
+use std::io::{self, BufWriter, Write};
+use std::path::PathBuf;
+
+use anyhow::{Context, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use clap::Args;
+
+use althing_proto::form::{Field, Form, FormKind};
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::pubsub::{MAX_ITEMS, NodeConfig};
+use althing_proto::sasl::{Credentials, Mechanism};
+use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::{Element, name, own, writer};
+
+use super::messages::{is_id_by, remove_children};
+use super::store::Store;
+use crate::cli::backup::target::PartialFile;
+use crate::cli::backup::{Progress, note};
+use crate::cli::door::AccountOptions;
+use crate::core::roster_pushes::item_element;
+use crate::modules::{archived_id, write_archive_preferences, write_privacy_rule};
+use crate::node::admin::account_address;
+use crate::routing::messages::inbox::with_id_and_delay;
+use crate::storage::{
+    ArchiveQuery, GetArchivePreferences, GetInboxMessage, GetNodeOptions, GetStanding, ItemChoice,
+    ListAccounts, ListInbox, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy,
+    LoadRoster, MAX_PAGE, NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, Standing, WhichList,
+};
+
+const PIE: &str = "urn:xmpp:pie:0";
+const SCRAM: &str = "urn:xmpp:pie:0#scram";
+const ARCHIVE: &str = "urn:xmpp:pie:0#mam";
+/// The namespace for what XEP-0227 has no element for. Other servers ignore it (§4).
+const EXTENSION: &str = "urn:althing:export:0";
+
+/// Number of accounts that are listed at once.
+const ACCOUNTS_PER_PAGE: usize = 500;
+
+/// Arguments of `althing export`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ExportArgs {
+    #[command(flatten)]
+    options: AccountOptions,
+    /// Only this account
+    #[arg(long, value_name = "JID")]
+    user: Option<String>,
+    /// Replace FILE if it exists
+    #[arg(long)]
+    replace: bool,
+    /// The file to write, which only its owner can read; "-": standard output
+    file: PathBuf,
+}
+
+/// Writes the file. It gets its name only when it is complete.
+pub(in crate::cli) fn export(args: &ExportArgs) -> anyhow::Result<()> {
+    let mut store = Store::open(&args.options)?;
+    let user = args.user.as_ref().map(|jid| account_address(jid, &store.settings.domains)).transpose()?;
+    let accounts = if args.file.as_os_str() == "-" {
+        write_all(&mut store, &mut io::stdout().lock(), user.as_ref())?
+    } else {
+        let mut partial = PartialFile::make(&args.file, args.replace)?;
+        let accounts = write_all(&mut store, &mut partial.file, user.as_ref())?;
+        partial.finish()?;
+        accounts
+    };
+    note(format!("exported {accounts} {}", if accounts == 1 { "account" } else { "accounts" }));
+    store.close()
+}
+
+/// Returns the number of accounts.
+fn write_all(store: &mut Store, out: &mut dyn Write, only: Option<&BareJid>) -> anyhow::Result<u64> {
+    let domains =
+        only.map_or_else(|| store.settings.domains.clone(), |user| vec![user.domain().as_str().to_owned()]);
+    let mut export = Export { store, out: Output { file: BufWriter::new(out), open: Vec::new() } };
+    let (mut accounts, mut progress) = (0, Progress::default());
+    writeln!(export.out.file, "<?xml version='1.0' encoding='UTF-8'?>")?;
+    export.out.start("server-data", PIE, &[])?;
+    for domain in domains {
+        export.out.start("host", PIE, &[("jid", &domain)])?;
+        let mut users = match only {
+            Some(user) => vec![user.clone()],
+            None => export.store.ask(ListAccounts::of(&domain, None, ACCOUNTS_PER_PAGE))?.rows,
+        };
+        while !users.is_empty() {
+            for user in &users {
+                match export.store.ask(GetStanding { user: user.clone() })? {
+                    Some(standing) => {
+                        export.user(user, &standing).with_context(|| format!("cannot export {user}"))?
+                    }
+                    None if only.is_some() => bail!("{user} has no account"),
+                    // It was deleted meanwhile.
+                    None => continue,
+                }
+                accounts += 1;
+                progress.tell(|| format!("{accounts} accounts"));
+            }
+            users = match only {
+                Some(_) => Vec::new(),
+                None => export.store.ask(ListAccounts::of(&domain, users.last(), ACCOUNTS_PER_PAGE))?.rows,
+            };
+        }
+        export.out.end()?;
+    }
+    export.out.end()?;
+    export.out.file.flush()?;
+    Ok(accounts)
+}
+
+/// Writes XML, with each piece of data on a line of its own.
+struct Output<'a> {
+    file: BufWriter<&'a mut dyn Write>,
+    /// The names and namespaces of the elements that are not closed yet.
+    open: Vec<(&'static str, &'static str)>,
+}
+
+impl Output<'_> {
+    fn namespace(&self) -> &'static str {
+        self.open.last().map_or("", |(_, namespace)| namespace)
+    }
+
+    fn start(
+        &mut self,
+        name: &'static str,
+        namespace: &'static str,
+        attributes: &[(&str, &str)],
+    ) -> io::Result<()> {
+        let mut line = format!("<{name}").into_bytes();
+        if namespace != self.namespace() {
+            writer::write_attribute("xmlns", namespace, &mut line);
+        }
+        attributes.iter().for_each(|(name, value)| writer::write_attribute(name, value, &mut line));
+        line.extend(b">\n");
+        self.open.push((name, namespace));
+        self.file.write_all(&line)
+    }
+
+    fn end(&mut self) -> io::Result<()> {
+        self.open.pop().map_or(Ok(()), |(name, _)| writeln!(self.file, "</{name}>"))
+    }
+
+    fn element(&mut self, element: &Element) -> io::Result<()> {
+        let line = writer::to_string(element, self.namespace());
+        writeln!(self.file, "{line}")
+    }
+
+    /// Writes an element with these children, unless there are none.
+    fn list(&mut self, name: &'static str, namespace: &'static str, children: &[Element]) -> io::Result<()> {
+        if children.is_empty() {
+            return Ok(());
+        }
+        self.start(name, namespace, &[])?;
+        children.iter().try_for_each(|child| self.element(child))?;
+        self.end()
+    }
+
+    /// Writes a child of an element that begins with its first child, and ends with [`Output::end_if_open`].
+    fn child_of(&mut self, name: &'static str, namespace: &'static str, child: &Element) -> io::Result<()> {
+        if self.open.last() != Some(&(name, namespace)) {
+            self.start(name, namespace, &[])?;
+        }
+        self.element(child)
+    }
+
+    fn end_if_open(&mut self, name: &str) -> io::Result<()> {
+        if self.open.last().is_some_and(|(open, _)| *open == name) { self.end() } else { Ok(()) }
+    }
+}
+
+fn stored(xml: &[u8]) -> anyhow::Result<Element> {
+    own::read(xml).context("stored XML is damaged")
+}
+
+struct Export<'a, 'o> {
+    store: &'a mut Store,
+    out: Output<'o>,
+}
+
+impl Export<'_, '_> {
+    fn user(&mut self, user: &BareJid, standing: &Standing) -> anyhow::Result<()> {
+        self.out.start("user", PIE, &[("name", user.node().map_or("", |node| node.as_str()))])?;
+        credentials(&standing.account.credentials).try_for_each(|keys| self.out.element(&keys))?;
+        let mut account = Element::bare("account", EXTENSION);
+        account.set(name!("created"), standing.account.created.to_xep0082());
+        if standing.disabled.is_some() {
+            account.set(name!("disabled"), "true");
+        }
+        self.out.element(&account)?;
+        self.roster(user)?;
+        if let Some(vcard) =
+            self.store.ask(LoadDocument { user: user.clone(), document: ns::VCARD.to_owned() })?
+        {
+            self.out.element(&stored(&vcard.content)?)?;
+        }
+        for (_, query) in self.store.list(ListPrivate::of(user, ns::PRIVATE, usize::MAX))? {
+            stored(&query)?
+                .children()
+                .try_for_each(|child| self.out.child_of("query", ns::PRIVATE, child))?;
+        }
+        self.out.end_if_open("query")?;
+        self.privacy_lists(user)?;
+        self.nodes(user)?;
+        self.waiting_messages(user)?;
+        if let Some(preferences) = self.store.ask(GetArchivePreferences { user: user.clone() })? {
+            self.out.element(&write_archive_preferences(&preferences))?;
+        }
+        self.archive(user)?;
+        Ok(self.out.end()?)
+    }
+
+    /// §4.4, §4.9.
+    fn roster(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        let items = self.store.ask(LoadRoster { owner: user.clone() })?.items;
+        let listed: Vec<Element> = items.iter().filter(|item| item.listed).map(item_element).collect();
+        self.out.list("query", ns::ROSTER, &listed)?;
+        for item in items {
+            let Some(request) = item.pending_in else { continue };
+            let mut request = match request.is_empty() {
+                true => Element::builder("presence", ns::CLIENT).set(name!("type"), "subscribe").build(),
+                false => stored(&request)?,
+            };
+            request.set(name!("from"), item.jid.as_str());
+            request.set(name!("to"), user.as_str());
+            self.out.element(&request)?;
+        }
+        Ok(())
+    }
+
+    /// §4.8. The block list is a part of the default list.
+    fn privacy_lists(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        let mut overview = self.store.ask(LoadPrivacy { owner: user.clone(), which: WhichList::None })?;
+        overview.heads.sort_by(|one, other| one.name.cmp(&other.name));
+        let mut children = Vec::new();
+        for head in overview.heads {
+            let list = self
+                .store
+                .ask(LoadPrivacy { owner: user.clone(), which: WhichList::Named(head.name.clone()) })?;
+            let rules = list.list.map(|list| list.rules()).unwrap_or_default();
+            // XEP-0016 §2.8: a list without rules does not exist.
+            if rules.is_empty() {
+                continue;
+            }
+            let named = |element| Element::builder(element, ns::PRIVACY).set(name!("name"), &head.name);
+            if overview.default == Some(head.number) {
+                children.insert(0, named("default").build());
+            }
+            children.push(named("list").append_all(rules.iter().map(write_privacy_rule)).build());
+        }
+        Ok(self.out.list("query", ns::PRIVACY, &children)?)
+    }
+
+    /// §4.10.
+    fn nodes(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        let nodes = self.store.list(ListPubsubNodes::of(user))?;
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        let names =
+            nodes.iter().map(|(node, _)| NodeName { owner: user.clone(), node: node.clone() }).collect();
+        let options = self.store.ask(GetNodeOptions { nodes: names })?;
+        self.out.start("pubsub", ns::PUBSUB_OWNER, &[])?;
+        for ((name, node), options) in nodes.iter().zip(options) {
+            self.node_settings(user, name, node, &NodeConfig { options, ..node.config.clone() })?;
+        }
+        self.out.end()?;
+        self.out.start("pubsub", ns::PUBSUB, &[])?;
+        for (name, node) in &nodes {
+            self.out.start("items", ns::PUBSUB, &[("node", name)])?;
+            self.items(user, name, node)?;
+            self.out.end()?;
+        }
+        Ok(self.out.end()?)
+    }
+
+    fn node_settings(
+        &mut self,
+        user: &BareJid,
+        name: &str,
+        node: &PubsubNode,
+        config: &NodeConfig,
+    ) -> anyhow::Result<()> {
+        let of_node = |element: &str| Element::builder(element, ns::PUBSUB_OWNER).set(name!("node"), name);
+        let entry =
+            |element: &str, jid: &str| Element::builder(element, ns::PUBSUB_OWNER).set(name!("jid"), jid);
+        let form = config.form(FormKind::Submit);
+        let plain = |field: Field| Field { label: None, options: Vec::new(), ..field };
+        let form = Form { fields: form.fields.into_iter().map(plain).collect(), ..Form::submit() };
+        self.out.element(&of_node("configure").append(form.to_element()).build())?;
+        let mut affiliations = node.affiliations.clone();
+        affiliations.sort_by(|(one, _), (other, _)| one.cmp(other));
+        if !affiliations.is_empty() {
+            let all = affiliations.iter().map(|(user, affiliation)| {
+                entry("affiliation", user.as_str()).set(name!("affiliation"), affiliation.name()).build()
+            });
+            self.out.element(&of_node("affiliations").append_all(all).build())?;
+        }
+        if node.subscriptions > 0 {
+            let all = self.store.list(ListSubscriptions::of(user, name))?;
+            let all = all.iter().map(|(jid, state)| {
+                entry("subscription", jid.as_str()).set(name!("subscription"), state.name()).build()
+            });
+            self.out.element(&of_node("subscriptions").append_all(all).build())?;
+        }
+        Ok(())
+    }
+
+    fn items(&mut self, user: &BareJid, name: &str, node: &PubsubNode) -> anyhow::Result<()> {
+        let mut after = 0;
+        while node.items > 0 && after < node.last {
+            let choice = ItemChoice::First { after: Some(after), limit: MAX_ITEMS };
+            let page = self.store.ask(ReadItems { owner: user.clone(), node: name.to_owned(), choice })?;
+            after = page.last().map_or(u64::MAX, |item| item.number);
+            for mut item in page {
+                if item.document_bytes > 0 {
+                    let document = PubsubItem::document(name, &item.id);
+                    let Some(found) = self.store.ask(LoadDocument { user: user.clone(), document })? else {
+                        continue;
+                    };
+                    item.payload = found.content;
+                }
+                let element = Element::builder("item", ns::PUBSUB)
+                    .set(name!("id"), &item.id)
+                    .set(name!("publisher"), item.publisher.as_str())
+                    .set(name!("published"), item.stamp.to_xep0082())
+                    .append_all((!item.payload.is_empty()).then(|| stored(&item.payload)).transpose()?);
+                self.out.element(&element.build())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// §4.5.
+    fn waiting_messages(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        let mut after = None;
+        loop {
+            let page = self.store.ask(ListInbox {
+                user: user.clone(),
+                device: None,
+                after,
+                limit: MAX_PAGE as u32,
+            })?;
+            for entry in &page {
+                let message = self.store.ask(GetInboxMessage { user: user.clone(), id: entry.id })?;
+                let Some(message) = message.filter(|message| !message.retracted) else { continue };
+                let stanza = with_id_and_delay(&message, user).context("a waiting message is damaged")?;
+                self.out.child_of("offline-messages", PIE, &stanza.to_element())?;
+            }
+            after = page.last().map(|entry| entry.seq);
+            if page.len() < MAX_PAGE {
+                return Ok(self.out.end_if_open("offline-messages")?);
+            }
+        }
+    }
+
+    /// §4.11.
+    fn archive(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        let mut query = ArchiveQuery { limit: MAX_PAGE as u32, ..ArchiveQuery::default() };
+        loop {
+            // An unknown id belongs to a message that has expired meanwhile, together with all earlier ones.
+            let Ok(page) = self.store.ask(ReadArchive { user: user.clone(), query: query.clone() })? else {
+                query.after.clear();
+                continue;
+            };
+            for message in &page.messages {
+                let mut stanza = stored(&message.xml)?;
+                let id = archived_id(message.id, Some(&stanza));
+                remove_children(&mut stanza, |child| is_id_by(child, user));
+                let delay =
+                    Element::builder("delay", ns::DELAY).set(name!("stamp"), message.stamp.to_xep0082());
+                let forwarded = Element::builder("forwarded", ns::FORWARD).append(delay).append(stanza);
+                let result = Element::builder("result", ns::MAM).set(name!("id"), id).append(forwarded);
+                self.out.child_of("archive", ARCHIVE, &result.build())?;
+            }
+            match page.looked.or(page.messages.last().map(|message| message.id)) {
+                Some(last) if !page.complete => query.after = vec![last],
+                _ => return Ok(self.out.end_if_open("archive")?),
+            }
+        }
+    }
+}
+
+/// §4.3.
+fn credentials(credentials: &Credentials) -> impl Iterator<Item = Element> {
+    [Mechanism::ScramSha1, Mechanism::ScramSha256, Mechanism::ScramSha512].into_iter().filter_map(
+        |mechanism| {
+            let keys = credentials.keys(mechanism.hash().filter(|hash| credentials.has(*hash))?);
+            let child = |name: &str, text: String| Element::builder(name, SCRAM).append(text).build();
+            let element = Element::builder("scram-credentials", SCRAM)
+                .set(name!("mechanism"), mechanism.name())
+                .append(child("iter-count", keys.iterations.to_string()))
+                .append(child("salt", STANDARD.encode(&keys.salt)))
+                .append(child("server-key", STANDARD.encode(&keys.server_key)))
+                .append(child("stored-key", STANDARD.encode(&keys.stored_key)));
+            Some(element.build())
+        },
+    )
+}

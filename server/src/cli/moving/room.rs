@@ -1,0 +1,103 @@
+//! PURE: checks the records of a room, and converts them for the store.
+
+use althing_proto::jid::BareJid;
+use althing_proto::muc::Affiliation;
+use althing_proto::time::Timestamp;
+
+use super::account::{Context, fields};
+use super::messages::{Message, SameTime, Unusable, address};
+use super::model::{Record, Setting};
+use crate::modules::rooms::ImportedRoom;
+use crate::storage::ImportData;
+
+/// Maximum number of affiliations: the highest value of `rooms.affiliations`.
+const MAX_AFFILIATIONS: usize = 100_000;
+
+/// A room that is being read.
+pub(super) struct Room {
+    jid: BareJid,
+    rows: ImportedRoom,
+    /// Whether it is created although it was destroyed after an earlier import.
+    recreates: bool,
+    /// Whether all but the messages was returned.
+    is_begun: bool,
+    affiliations: usize,
+    messages: u64,
+    last_stamp: Timestamp,
+    same_time: SameTime,
+}
+
+impl Room {
+    /// `secret` is random.
+    pub(super) fn new(
+        jid: BareJid,
+        config: Vec<Setting>,
+        secret: [u8; 32],
+        recreates: bool,
+        context: &mut Context<'_>,
+    ) -> Self {
+        let (rows, unused) = ImportedRoom::new(jid.clone(), fields(config), secret);
+        context.report_options(unused);
+        let (last_stamp, same_time) = (Timestamp::from_millis(0), SameTime::default());
+        Room { jid, rows, recreates, is_begun: false, affiliations: 0, messages: 0, last_stamp, same_time }
+    }
+
+    /// Takes a record. Returns it if it is a message, which is stored after the data of [`Room::begin`].
+    pub(super) fn add(
+        &mut self,
+        record: Record,
+        context: &mut Context<'_>,
+    ) -> Result<Option<ImportData>, Unusable> {
+        match record {
+            Record::Archived { id, stamp, author, message } => {
+                let message = Message::read(message, &self.jid, id)?;
+                let author =
+                    author.map(|jid| address(&jid, "the author")).transpose()?.map(|jid| jid.into_bare());
+                let id = message.id(&self.jid, stamp, self.same_time.count(stamp));
+                // The times in the archive of a room never decrease.
+                self.last_stamp = self.last_stamp.max(stamp);
+                if self.messages == context.settings.room_messages {
+                    context.report.warn(
+                        "the room loses its oldest messages with the next one: raise rooms.archive_messages",
+                    );
+                }
+                self.messages += 1;
+                return Ok(Some(ImportData::Room(self.rows.message(
+                    &message.stanza,
+                    id,
+                    self.last_stamp,
+                    author,
+                ))));
+            }
+            _ if self.is_begun => return Err("this data of a room comes after its messages".into()),
+            Record::RoomAffiliation { .. } if self.affiliations >= MAX_AFFILIATIONS => {
+                return Err(Unusable::Skipped(format!("a room has at most {MAX_AFFILIATIONS} affiliations")));
+            }
+            Record::RoomAffiliation { jid, affiliation, nick } => {
+                let affiliation =
+                    Affiliation::from_name(&affiliation).ok_or("the affiliation is not one of XEP-0045")?;
+                let user = address(&jid, "the affiliated")?.into_bare();
+                self.affiliations = self.rows.affiliate(user, affiliation, nick.as_deref())?;
+            }
+            Record::Subject { text, nick, stamp } => {
+                self.rows.set_subject(text, nick.as_deref(), stamp.unwrap_or(context.now))?;
+            }
+            Record::Vcard(vcard) => self.rows.set_vcard(vcard)?,
+            _ => return Err("this data does not belong to a room".into()),
+        }
+        Ok(None)
+    }
+
+    /// All data but the messages, the first time that this is called.
+    pub(super) fn begin(&mut self, now: Timestamp) -> Result<Vec<ImportData>, Unusable> {
+        if std::mem::replace(&mut self.is_begun, true) {
+            return Ok(Vec::new());
+        }
+        if !self.rows.has_members() {
+            return Err(Unusable::Skipped("the room has no owner, admin or member".to_owned()));
+        }
+        let rows =
+            self.rows.rows(now, self.recreates).map_err(|error| Unusable::Broken(error.to_string()))?;
+        Ok(rows.into_iter().map(ImportData::Room).collect())
+    }
+}

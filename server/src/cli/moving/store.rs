@@ -1,0 +1,94 @@
+//! Access to the store for an import or export: through the running node, or directly if a single server is not running.
+
+use actix_rt::SystemRunner;
+use anyhow::{Context, bail};
+
+use althing_proto::jid::BareJid;
+
+use crate::cli::OTHER_ANSWER;
+use crate::cli::door::{AccountAccess, AccountOptions, AccountSource};
+use crate::config::Config;
+use crate::node::admin::moving::ImportSettings;
+use crate::node::admin::protocol::{Answer, Request};
+use crate::storage::{self, Asked, Command, Import, Imported, Paged, Query};
+
+/// The store. Its methods block, since the readers are not asynchronous.
+pub(super) struct Store {
+    source: AccountSource,
+    pub(super) settings: ImportSettings,
+    runner: SystemRunner,
+}
+
+impl Store {
+    pub(super) fn open(options: &AccountOptions) -> anyhow::Result<Self> {
+        let runner = actix_rt::System::new();
+        let mut source = runner.block_on(AccountAccess::open(options))?.into_source();
+        let settings = match &mut source {
+            AccountSource::Store(_) => ImportSettings::of(&Config::load(options.file())?),
+            AccountSource::Node(node) => match runner.block_on(node.ask(&Request::ImportSettings))? {
+                Answer::ImportSettings(settings) => *settings,
+                _ => bail!(OTHER_ANSWER),
+            },
+        };
+        Ok(Store { source, settings, runner })
+    }
+
+    /// Answers a query.
+    pub(super) fn ask<Q: Asked>(&mut self, question: Q) -> anyhow::Result<Q::Answer> {
+        let node = match &mut self.source {
+            AccountSource::Store(accounts) => {
+                return Ok(self.runner.block_on(accounts.storage().ask(question))?);
+            }
+            AccountSource::Node(node) => node,
+        };
+        let query: Query = question.into();
+        let request = Request::StoreQuery { query: query.encode()? };
+        let Answer::StoreAnswer { answer } = self.runner.block_on(node.ask(&request))? else {
+            bail!(OTHER_ANSWER)
+        };
+        Q::answer(storage::Answer::decode(&answer)?).context(OTHER_ANSWER)
+    }
+
+    /// All rows of a query that is answered page by page.
+    pub(super) fn list<Q: Paged>(&mut self, question: Q) -> anyhow::Result<Vec<Q::Row>> {
+        let mut rows = Vec::new();
+        loop {
+            let page = self.ask(question.clone().after(rows.last(), u64::MAX))?;
+            let is_last = !page.more || page.rows.is_empty();
+            rows.extend(page.rows);
+            if is_last {
+                return Ok(rows);
+            }
+        }
+    }
+
+    /// Stores a batch.
+    pub(super) fn import(&mut self, import: Import) -> anyhow::Result<Vec<Imported>> {
+        let node = match &mut self.source {
+            AccountSource::Store(accounts) => {
+                return Ok(self.runner.block_on(accounts.storage().run(import))?);
+            }
+            AccountSource::Node(node) => node,
+        };
+        let request = Request::Import { command: Command::from(import).encode()? };
+        let Answer::Imported { outcomes } = self.runner.block_on(node.ask(&request))? else {
+            bail!(OTHER_ANSWER)
+        };
+        Ok(outcomes)
+    }
+
+    /// Ends the sessions of a user, which have read roster and block list when they began.
+    pub(super) fn end_sessions(&mut self, user: &BareJid) -> anyhow::Result<()> {
+        let AccountSource::Node(node) = &mut self.source else { return Ok(()) };
+        let reason = Some("your data from the previous server has arrived: connect again".to_owned());
+        self.runner.block_on(node.ask(&Request::SessionKick { jid: user.to_string(), reason })).map(drop)
+    }
+
+    /// Writes all changes to the disk and closes the store, if it is open.
+    pub(super) fn close(self) -> anyhow::Result<()> {
+        match self.source {
+            AccountSource::Store(accounts) => self.runner.block_on(accounts.close()),
+            AccountSource::Node(_) => Ok(()),
+        }
+    }
+}

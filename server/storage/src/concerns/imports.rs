@@ -1,0 +1,491 @@
+//! Data from another server, and the marks by which a repeated import changes nothing that it has brought before.
+//!
+//! An import only adds. A mark stays when its data is changed or deleted, so a contact that the user has removed does not come back,
+//! and a message is not delivered twice.
+
+mod keys;
+mod rooms;
+#[cfg(test)]
+mod tests;
+
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::privacy::{Connected, Item, PrivacyChange, SessionKey};
+use althing_proto::pubsub::{AccessModel, Affiliation, NodeConfig, NodeOptions, SubscriptionState};
+use althing_proto::roster::RosterItem;
+use althing_proto::sasl::Credentials;
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::accounts::{ACCOUNTS, Account, DISABLED};
+use super::archive::{ArchiveRow, FIRST_IMPORTED};
+use super::documents::{self, PART_BYTES};
+use super::messages::{
+    ARCHIVE_PREFERENCES, ARCHIVES, BodyHead, Scope, contact_index_key, number_of, text_key,
+};
+use super::{privacy, private, pubsub, rosters};
+use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, within};
+use crate::keyspace::Keyspace;
+use crate::{
+    ArchivePreferences, ChangePrivacy, ChangeSubscriptions, ConfigureNode, InboxDelivery, InboxQuota,
+    ItemUpload, MAX_DOCUMENT_BYTES, MAX_ITEM_BYTES, MAX_KEY_BYTES, MAX_MESSAGE_BYTES, MAX_NODE_NAME_BYTES,
+    MAX_VALUE_BYTES, MessageOwner, OwnerOutcome, PrivacyLimits, PublishItem, PubsubItem, PubsubNode,
+    PutPubsubNode, SealDocument, SetArchivePreferences, StorageError, StoreMessage, Word,
+};
+
+pub(crate) use keys::index_keys;
+pub use keys::{CompleteKeys, GetMissingKeys};
+pub use rooms::RoomData;
+pub(crate) use rooms::{end_imported_room, find_imported_message, forget_imported_messages};
+
+/// `+` user: empty. The account takes imported data. `+` user hash: empty. The data with this hash was imported.
+const MARKS: Keyspace = Keyspace::of_users(b'+');
+/// `,` hash: an account or a room was imported. The row outlasts it, so it does not contain the address. See also `rooms.rs`.
+const OWNERS: Keyspace = Keyspace::of_nobody(b',');
+pub(crate) const ROWS: &[Keyspace] =
+    &[MARKS, OWNERS, keys::WITHOUT_SHA1, keys::WITHOUT_SHA256, keys::WITHOUT_SHA512];
+
+/// Maximum number of entries of an [`Import`].
+pub const MAX_IMPORT_ENTRIES: usize = 100;
+/// Maximum size of an imported message in bytes. It can be larger than others by the id that it had.
+const MAX_IMPORTED_MESSAGE_BYTES: usize = MAX_MESSAGE_BYTES + (8 << 10);
+/// The number of an imported message has its time, followed by this many bits for the order of messages with the same time.
+const ORDER_BITS: u32 = 16;
+/// The number of the upload of each imported document.
+const UPLOAD: u64 = 0;
+
+fn owner_key(kind: &str, owner: &BareJid) -> Vec<u8> {
+    let hash = StanzaId::derived(kind.as_bytes(), &[owner.stored().as_bytes()]);
+    [&[OWNERS.kind()], hash.as_bytes().as_slice()].concat()
+}
+
+/// Adds data to accounts and rooms. Returns the result of each entry. Repeating it changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Import {
+    /// At most [`MAX_IMPORT_ENTRIES`].
+    pub entries: Vec<ImportEntry>,
+}
+
+/// One piece of imported data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportEntry {
+    /// The account or the room.
+    pub owner: BareJid,
+    /// The data.
+    pub data: ImportData,
+}
+
+/// The result of an [`ImportEntry`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Imported {
+    /// It is stored now.
+    Added,
+    /// It was imported before, or the server has the same data.
+    Known,
+    /// The server has other data in its place, which stays.
+    Conflict,
+}
+
+/// The kinds of imported data. New cases are added at the end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the fields are those of the changes that make the same rows")]
+pub enum ImportData {
+    /// Creates the account, without keys. Other data is accepted only after this. With `merges`, an existing account takes the
+    /// data too. With `recreates`, an account is created although it was deleted after an earlier import.
+    Account { now: Timestamp, merges: bool, recreates: bool },
+    /// The times since which the account exists and is disabled. They are set only while it has no keys.
+    Standing { created: Option<Timestamp>, disabled: Option<Timestamp> },
+    /// The keys, if the account has none.
+    Keys(Box<Credentials>),
+    /// A roster item.
+    Contact(RosterItem),
+    /// A privacy list.
+    PrivacyList { name: String, rules: Vec<Item> },
+    /// The name of the default privacy list.
+    DefaultList(String),
+    /// An entry of the block list.
+    Blocked(Jid),
+    /// A private row.
+    Private { namespace: String, key: String, value: Bytes },
+    /// A document.
+    Document { name: String, content: Bytes, note: Bytes, words: Vec<Word>, shown: Bytes },
+    /// A pubsub node.
+    Node { node: String, config: NodeConfig, options: NodeOptions, affiliations: Vec<(BareJid, Affiliation)> },
+    /// An item. It is added only if the node has this access model, and replaces no other item.
+    Item { node: String, access: AccessModel, item: PubsubItem },
+    /// A subscription to a pubsub node with this access model.
+    Subscription { node: String, access: AccessModel, subscriber: Jid, state: SubscriptionState },
+    /// The archive preferences.
+    ArchivePreferences(ArchivePreferences),
+    /// A message for the inbox.
+    Waiting { id: StanzaId, stamp: Timestamp, expires: Timestamp, from: Jid, xml: Bytes },
+    /// A message for the archive. `id` is [`StanzaId::named`] for its earlier id. `position` counts the messages before it that
+    /// have the same time.
+    Archived { id: StanzaId, stamp: Timestamp, position: u16, with: Jid, outgoing: bool, xml: Bytes },
+    /// Data of a room.
+    Room(RoomData),
+}
+
+impl Change for Import {
+    type Outcome = Vec<Imported>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        within("list of ids", self.entries.len(), MAX_IMPORT_ENTRIES)?;
+        self.entries.iter().try_for_each(ImportEntry::check)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<Imported>, Refusal> {
+        self.entries.into_iter().map(|entry| entry.apply(rows)).collect()
+    }
+}
+
+impl ImportEntry {
+    /// Refuses data that exceeds a limit of the store.
+    ///
+    /// # Errors
+    /// [`StorageError::TooLarge`].
+    pub fn check(&self) -> Result<(), StorageError> {
+        match &self.data {
+            ImportData::PrivacyList { name, rules } => {
+                let list = PrivacyChange::SetList { name: name.clone(), rules: rules.clone() };
+                within("value", list.size(), MAX_DOCUMENT_BYTES)
+            }
+            ImportData::Private { namespace, key, value } => {
+                within("key", namespace.len().max(key.len()), MAX_KEY_BYTES)?;
+                within("value", value.len(), MAX_VALUE_BYTES)
+            }
+            ImportData::Document { content, .. } => within("document", content.len(), MAX_DOCUMENT_BYTES),
+            ImportData::Node { node, config, affiliations, .. } => {
+                new_node(&self.owner, node.clone(), config.clone(), affiliations.clone()).check()
+            }
+            ImportData::Item { node, item, .. } => {
+                within("name", node.len().max(item.id.len()), MAX_NODE_NAME_BYTES)?;
+                within("document", item.payload.len(), MAX_DOCUMENT_BYTES)
+            }
+            ImportData::Subscription { node, .. } => within("name", node.len(), MAX_NODE_NAME_BYTES),
+            ImportData::ArchivePreferences(preferences) => {
+                SetArchivePreferences { user: self.owner.clone(), preferences: preferences.clone() }.check()
+            }
+            ImportData::Waiting { xml, .. }
+            | ImportData::Archived { xml, .. }
+            | ImportData::Room(RoomData::Message { xml, .. }) => {
+                within("message", xml.len(), MAX_IMPORTED_MESSAGE_BYTES)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Imported, Refusal> {
+        let ImportEntry { owner, data } = self;
+        let is_of_account = !matches!(data, ImportData::Account { .. } | ImportData::Room(_));
+        if is_of_account && rows.get(&MARKS.of(&owner))?.is_none() {
+            return Ok(Imported::Conflict);
+        }
+        if let Some(mark) = data.mark() {
+            let key = [MARKS.of(&owner).as_slice(), mark.as_bytes()].concat();
+            if rows.get(&key)?.is_some() {
+                return Ok(Imported::Known);
+            }
+            rows.put_bytes(key, "");
+        }
+        data.add(rows, owner)
+    }
+}
+
+/// The result for data whose place is taken by something `is_same` or else.
+fn found(is_same: bool) -> Imported {
+    if is_same { Imported::Known } else { Imported::Conflict }
+}
+
+fn added(is_added: bool) -> Imported {
+    if is_added { Imported::Added } else { Imported::Conflict }
+}
+
+impl ImportData {
+    /// The hash of what identifies the data within its account. `None` for data that is recognized in another way.
+    fn mark(&self) -> Option<StanzaId> {
+        let hash = |kind: &str, first: &str, second: &str| {
+            Some(StanzaId::derived(kind.as_bytes(), &[first.as_bytes(), second.as_bytes()]))
+        };
+        match self {
+            ImportData::Account { .. } | ImportData::Archived { .. } | ImportData::Room(_) => None,
+            ImportData::Standing { .. } => hash("standing", "", ""),
+            ImportData::Keys(_) => hash("keys", "", ""),
+            ImportData::Contact(item) => hash("contact", &item.jid.stored(), ""),
+            ImportData::PrivacyList { name, .. } => hash("list", name, ""),
+            ImportData::DefaultList(_) => hash("default list", "", ""),
+            ImportData::Blocked(jid) => hash("blocked", &jid.stored(), ""),
+            ImportData::Private { namespace, key, .. } => hash("private", namespace, key),
+            ImportData::Document { name, .. } => hash("document", name, ""),
+            ImportData::Node { node, .. } => hash("node", node, ""),
+            ImportData::Item { node, item, .. } => hash("item", node, &item.id),
+            ImportData::Subscription { node, subscriber, .. } => {
+                hash("subscription", node, &subscriber.stored())
+            }
+            ImportData::ArchivePreferences(_) => hash("preferences", "", ""),
+            ImportData::Waiting { id, .. } => Some(*id),
+        }
+    }
+
+    /// Stores the data, unless its place is taken. The configured limits do not apply, as if they had been lowered afterwards.
+    fn add(self, rows: &mut Tx<'_, '_>, owner: BareJid) -> Result<Imported, Refusal> {
+        Ok(match self {
+            ImportData::Account { now, merges, recreates } => match account_state(rows, &owner)? {
+                ImportState::Imported => Imported::Known,
+                ImportState::Other if !merges => Imported::Conflict,
+                ImportState::Deleted if !recreates => Imported::Conflict,
+                state => add_account(rows, &owner, (state != ImportState::Other).then_some(now))?,
+            },
+            ImportData::Standing { created, disabled } => {
+                let Some(account) = without_keys(rows, &owner)? else { return Ok(found(disabled.is_none())) };
+                rows.put(
+                    ACCOUNTS.of(&owner),
+                    &Account { created: created.unwrap_or(account.created), ..account },
+                )?;
+                disabled.map_or(Ok(()), |since| rows.put(DISABLED.of(&owner), &since))?;
+                Imported::Added
+            }
+            ImportData::Keys(credentials) => {
+                let Some(account) = without_keys(rows, &owner)? else { return Ok(Imported::Conflict) };
+                index_keys(rows, &owner, &credentials)?;
+                rows.put(ACCOUNTS.of(&owner), &Account { credentials: *credentials, ..account })?;
+                Imported::Added
+            }
+            ImportData::Contact(item) => match rosters::add_item(rows, &owner, &item)? {
+                Some(existing) => found(existing == item),
+                None => Imported::Added,
+            },
+            ImportData::PrivacyList { name, rules } => {
+                let is_free = privacy::overview(rows, &owner)?.heads.iter().all(|list| list.name != name);
+                added(is_free && change_lists(rows, owner, PrivacyChange::SetList { name, rules })?)
+            }
+            ImportData::DefaultList(name) => {
+                // No session is asking, and none loses its active list.
+                let own = SessionKey { start: 0, bind: 0 };
+                let sessions = Connected { own, others: privacy::active_sessions(rows, &owner)?, latest: 0 };
+                let is_free = privacy::overview(rows, &owner)?.default.is_none();
+                added(
+                    is_free
+                        && change_lists(
+                            rows,
+                            owner,
+                            PrivacyChange::SetDefault { name: Some(name), sessions },
+                        )?,
+                )
+            }
+            ImportData::Blocked(jid) => added(change_lists(rows, owner, PrivacyChange::Block(vec![jid]))?),
+            ImportData::Private { namespace, key, value } => {
+                let key = private::row_key(&owner, &namespace, &key);
+                if let Some(existing) = rows.get(&key)? {
+                    return Ok(found(existing == value));
+                }
+                rows.put_bytes(key, value);
+                Imported::Added
+            }
+            ImportData::Document { name, mut content, note, words, shown } => {
+                if documents::has_document(rows, &owner, &name)? {
+                    return Ok(Imported::Conflict);
+                }
+                let parts = put_parts(rows, (&owner, &name), &mut content)?;
+                let (user, document, last) = (owner, name, content);
+                let seal = SealDocument { user, document, upload: UPLOAD, parts, last, note, words, shown };
+                added(documents::seal(rows, seal)?.is_some())
+            }
+            ImportData::Node { node, config, options, affiliations } => added(
+                ConfigureNode { node: new_node(&owner, node, config, affiliations), options }.apply(rows)?,
+            ),
+            ImportData::Item { node, access, item } => add_item(rows, owner, node, access, item)?,
+            ImportData::Subscription { node, access, subscriber, state } => {
+                let Some(found) = node_with(rows, &owner, &node, access)? else {
+                    return Ok(Imported::Conflict);
+                };
+                let (seen, changes) = (found.revision, vec![(subscriber, Some(state))]);
+                added(
+                    ChangeSubscriptions { owner, node, seen, changes, limit: u32::MAX, bytes: u64::MAX }
+                        .apply(rows)?,
+                )
+            }
+            ImportData::ArchivePreferences(preferences) => {
+                if let Some(existing) = rows.read::<ArchivePreferences>(&ARCHIVE_PREFERENCES.of(&owner))? {
+                    return Ok(found(existing == preferences));
+                }
+                SetArchivePreferences { user: owner, preferences }.apply(rows)?;
+                Imported::Added
+            }
+            ImportData::Waiting { id, stamp, expires, from, xml } => {
+                if number_of(rows, &owner, id)?.is_some() {
+                    return Ok(Imported::Known);
+                }
+                // The owner must never get the text of another user's message that has this id.
+                let id = if rows.get(&text_key(id))?.is_some() { StanzaId::of_copy(id, &owner) } else { id };
+                let quota = InboxQuota { messages: u32::MAX, bytes: u64::MAX };
+                let inbox = Some(InboxDelivery { sessions: Vec::new(), expires, quota, each_device: false });
+                let owners = vec![MessageOwner { owner, peer: from, outgoing: false, archive: None, inbox }];
+                let outcomes = StoreMessage { id, stamp, xml, owners, name: None }.apply(rows)?;
+                added(matches!(outcomes[..], [OwnerOutcome::At(_)]))
+            }
+            ImportData::Archived { id, stamp, position, with, outgoing, xml } => {
+                let is_own = super::archive::find_archived(rows, &owner, id)?.is_some();
+                let (id, size) = (id.in_archive_of(&owner), u32::try_from(xml.len()).unwrap_or(u32::MAX));
+                if is_own || rows.get(&text_key(id))?.is_some() {
+                    return Ok(Imported::Known);
+                }
+                add_archived(
+                    rows,
+                    &owner,
+                    &ArchiveRow { id, stamp, with, outgoing, size, name: None },
+                    position,
+                    &xml,
+                )?
+            }
+            ImportData::Room(data) => data.add(rows, &owner)?,
+        })
+    }
+}
+
+/// Lets an account take imported data. With `created`, it is a new one.
+fn add_account(rows: &mut Tx<'_, '_>, user: &BareJid, created: Option<Timestamp>) -> Result<Imported, Fault> {
+    if let Some(created) = created {
+        rows.put(ACCOUNTS.of(user), &Account { credentials: Credentials::default(), created })?;
+    }
+    rows.put_bytes(MARKS.of(user), "");
+    rows.put_bytes(owner_key("account", user), "");
+    Ok(if created.is_some() { Imported::Added } else { Imported::Known })
+}
+
+/// The account, if it has no keys.
+fn without_keys(rows: &Tx<'_, '_>, user: &BareJid) -> Result<Option<Account>, Fault> {
+    Ok(rows.read::<Account>(&ACCOUNTS.of(user))?.filter(|account| account.credentials.is_empty()))
+}
+
+fn change_lists(rows: &mut Tx<'_, '_>, owner: BareJid, change: PrivacyChange) -> Result<bool, Refusal> {
+    let limits = PrivacyLimits { entries: u32::MAX, entry_bytes: u32::MAX, lists: u32::MAX, items: u32::MAX };
+    Ok(ChangePrivacy { owner, change, limits }.apply(rows)?.is_ok())
+}
+
+/// Writes all parts of a document but the last one, which stays in `content`. Returns their number.
+fn put_parts(rows: &mut Tx<'_, '_>, document: (&BareJid, &str), content: &mut Bytes) -> Result<u32, Fault> {
+    let mut parts = 0;
+    while content.len() > PART_BYTES {
+        documents::put_part(rows, document, UPLOAD, parts, content.split_to(PART_BYTES))?;
+        parts += 1;
+    }
+    Ok(parts)
+}
+
+fn new_node(
+    owner: &BareJid,
+    node: String,
+    config: NodeConfig,
+    affiliations: Vec<(BareJid, Affiliation)>,
+) -> PutPubsubNode {
+    let (owner, limit, most_items) = (owner.clone(), u32::MAX, u32::MAX);
+    PutPubsubNode { owner, node, seen: None, config, affiliations, creator: None, limit, most_items }
+}
+
+/// The node, if it has this access model. Otherwise others might read what was private.
+fn node_with(
+    rows: &Tx<'_, '_>,
+    owner: &BareJid,
+    node: &str,
+    access: AccessModel,
+) -> Result<Option<PubsubNode>, Fault> {
+    Ok(rows.read::<PubsubNode>(&pubsub::node_key(owner, node))?.filter(|node| node.config.access == access))
+}
+
+fn add_item(
+    rows: &mut Tx<'_, '_>,
+    owner: BareJid,
+    node: String,
+    access: AccessModel,
+    mut item: PubsubItem,
+) -> Result<Imported, Refusal> {
+    let Some(state) = node_with(rows, &owner, &node, access)? else { return Ok(Imported::Conflict) };
+    if state.items >= state.config.max_items
+        || rows.get(&pubsub::number_key(&owner, &node, &item.id))?.is_some()
+    {
+        return Ok(Imported::Conflict);
+    }
+    let mut upload = None;
+    if item.payload.len() > MAX_ITEM_BYTES {
+        item.document_bytes = u32::try_from(item.payload.len()).unwrap_or(u32::MAX);
+        let parts = put_parts(rows, (&owner, &PubsubItem::document(&node, &item.id)), &mut item.payload)?;
+        upload = Some(ItemUpload { number: UPLOAD, parts });
+    }
+    let (seen, limit, most_items) = (state.revision, u64::MAX, u32::MAX);
+    Ok(added(PublishItem { owner, node, seen, item, upload, limit, most_items }.apply(rows)?))
+}
+
+/// Gives the message a number by its time, so that messages of later imports find their place between the others.
+fn add_archived(
+    rows: &mut Tx<'_, '_>,
+    user: &BareJid,
+    row: &ArchiveRow,
+    position: u16,
+    xml: &[u8],
+) -> Result<Imported, Fault> {
+    let first = FIRST_IMPORTED | row.stamp.as_millis().min((FIRST_IMPORTED >> ORDER_BITS) - 2) << ORDER_BITS;
+    let mut number = first + u64::from(position);
+    while rows.get(&ARCHIVES.numbered(user, number))?.is_some() {
+        number += 1;
+        if number - first >= 1 << ORDER_BITS {
+            return Ok(Imported::Conflict);
+        }
+    }
+    let key = text_key(row.id);
+    let text = BodyHead { retracted: false, owners: vec![(user.clone(), number)] }.join(&key, xml)?;
+    rows.put_bytes(key, text);
+    rows.put_bytes(contact_index_key(user, &row.with, number), "");
+    rows.put(ARCHIVES.numbered(user, number), row)?;
+    Scope::of(rows, |rows| {
+        if let Some(totals) = rows.head(user)? {
+            totals.archived += 1;
+            totals.archived_bytes += u64::from(row.size);
+        }
+        Ok(Imported::Added)
+    })
+}
+
+/// What an import finds at the address of an account or a room.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImportState {
+    /// Nothing.
+    Free,
+    /// One that an import has created, or has added data to.
+    Imported,
+    /// One that was created in another way.
+    Other,
+    /// Nothing, because an imported one was deleted.
+    Deleted,
+}
+
+fn account_state(rows: &impl ReadRows, user: &BareJid) -> Result<ImportState, Fault> {
+    let has = |key: Vec<u8>| rows.get(&key).map(|row| row.is_some());
+    Ok(match has(ACCOUNTS.of(user))? {
+        true if has(MARKS.of(user))? => ImportState::Imported,
+        true => ImportState::Other,
+        false if has(owner_key("account", user))? => ImportState::Deleted,
+        false => ImportState::Free,
+    })
+}
+
+/// The [`ImportState`] of an address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetImportState {
+    /// The account or the room.
+    pub owner: BareJid,
+    /// Whether it is a room.
+    pub is_room: bool,
+}
+
+impl Question for GetImportState {
+    type Answer = ImportState;
+
+    fn read(&self, rows: &Rows) -> Result<ImportState, Fault> {
+        rows.between_batches(|tree| match self.is_room {
+            true => rooms::room_state(tree, &self.owner),
+            false => account_state(tree, &self.owner),
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! Tests of imports: the order of archives, repetitions, and keys.
+
+use std::collections::BTreeSet;
+
+use althing_proto::sasl::ScramKeys;
+
+use super::*;
+use crate::conformance::messages::{JULIET, archived, id, ids, keep};
+use crate::conformance::{jid, on_every_place, with_users};
+use crate::tagged::assert_golden;
+use crate::{
+    ArchiveQuery, Command, DeleteAccount, GetArchiveEnds, GetLastNumber, Query, ReadArchive, Storage,
+    SweepMessages, SweepRules,
+};
+
+on_every_place!(
+    imported_messages_come_before_the_others_in_every_page,
+    a_deleted_account_stays_deleted_and_leaves_no_missing_keys,
+);
+
+fn at(millis: u64) -> Timestamp {
+    Timestamp::from_millis(millis)
+}
+
+async fn import(storage: &Storage, user: &str, data: impl IntoIterator<Item = ImportData>) -> Vec<Imported> {
+    let entries = data.into_iter().map(|data| ImportEntry { owner: jid(user), data }).collect();
+    storage.run(Import { entries }).await.unwrap()
+}
+
+fn account(merges: bool, recreates: bool) -> ImportData {
+    ImportData::Account { now: at(1), merges, recreates }
+}
+
+fn old(name: &str, millis: u64) -> ImportData {
+    let (id, with, xml) = (StanzaId::named(name), jid("a@b").into(), Bytes::from_static(b"<message/>"));
+    ImportData::Archived { id, stamp: at(millis), position: 0, with, outgoing: false, xml }
+}
+
+async fn imported_messages_come_before_the_others_in_every_page(storage: Storage) {
+    use Imported::{Added, Conflict, Known};
+    with_users(&storage).await;
+    keep(&storage, 1..=2).await;
+    assert_eq!(import(&storage, JULIET, [account(false, false), old("b", 0)]).await, [Conflict, Conflict]);
+    assert_eq!(import(&storage, JULIET, [account(true, false), old("c", 5)]).await, [Known, Added]);
+    keep(&storage, [3]).await;
+    assert_eq!(
+        import(&storage, JULIET, [old("a", 0), old("b", 0), old("c", 5)]).await,
+        [Added, Added, Known]
+    );
+    let user = jid(JULIET);
+    assert_eq!(storage.ask(GetLastNumber { user: user.clone() }).await.unwrap(), 3);
+
+    let names = ["a", "b", "c"].map(StanzaId::named);
+    let all = [names.map(|id| id.in_archive_of(&user)).to_vec(), ids(1..=3)].concat();
+    let asked = [names.to_vec(), ids(1..=3)].concat();
+    let page = async |query| {
+        let page = storage.ask(ReadArchive { user: user.clone(), query }).await.unwrap().unwrap();
+        (page.messages.iter().map(|message| message.id).collect::<Vec<_>>(), page.complete)
+    };
+    for (index, id) in asked.into_iter().enumerate() {
+        let two = ArchiveQuery { limit: 2, ..ArchiveQuery::default() };
+        let after = page(ArchiveQuery { after: vec![id], ..two.clone() }).await;
+        assert_eq!(after, (all[index + 1..(index + 3).min(6)].to_vec(), index >= 3));
+        let before = page(ArchiveQuery { before: vec![id], backwards: true, ..two }).await;
+        assert_eq!(before, (all[index.saturating_sub(2)..index].to_vec(), index <= 2));
+    }
+    let by_time = ArchiveQuery { start: Some(at(5)), end: Some(at(5)), limit: 9, ..ArchiveQuery::default() };
+    assert_eq!(page(by_time).await.0.first(), Some(&all[2]));
+    let ends = storage.ask(GetArchiveEnds { user: user.clone() }).await.unwrap().unwrap();
+    assert_eq!((ends.first.0, ends.last.0), (all[0], id(3)));
+
+    let rules = SweepRules { now: at(0), archive_before: Some(at(1)), archive_bytes: None };
+    assert_eq!(storage.run(SweepMessages { user, rules, limit: 9 }).await.unwrap().archive, 2);
+    assert_eq!(BTreeSet::from_iter(archived(&storage, JULIET).await), all[2..].iter().copied().collect());
+}
+
+async fn a_deleted_account_stays_deleted_and_leaves_no_missing_keys(storage: Storage) {
+    let sha1 = ScramKeys { iterations: 1, salt: vec![1], stored_key: vec![2; 20], server_key: vec![3; 20] };
+    let keys = ImportData::Keys(Box::new(Credentials { sha1, ..Credentials::default() }));
+    let missing =
+        async || storage.ask(GetMissingKeys { domains: vec!["b".into(), "c".into()] }).await.unwrap();
+    assert_eq!(import(&storage, "a@b", [account(false, false), keys.clone()]).await, [Imported::Added; 2]);
+    assert_eq!(missing().await, [[false, true, true], [false; 3]]);
+    assert!(storage.run(DeleteAccount { user: jid("a@b") }).await.unwrap());
+    assert_eq!(missing().await, [[false; 3]; 2]);
+    assert_eq!(import(&storage, "a@b", [account(true, false), keys.clone()]).await, [Imported::Conflict; 2]);
+    assert_eq!(import(&storage, "a@b", [account(false, true), keys]).await, [Imported::Added; 2]);
+}
+
+#[test]
+fn golden_bytes() {
+    let entries = [account(true, false), ImportData::Blocked(jid("c").into())];
+    let entries = entries.map(|data| ImportEntry { owner: jid("a@b"), data }).into();
+    assert_golden!(Command, [("015402036140620001010003614062060163", Command::Import(Import { entries }))]);
+    let state = Query::GetImportState(GetImportState { owner: jid("a@b"), is_room: true });
+    assert_golden!(Query, [("01540361406201", state)]);
+}

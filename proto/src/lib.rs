@@ -19,10 +19,12 @@
 //! | [`entropy`] | unpredictable bytes, derived from a seed                 |                   |
 //! | [`time`]    | timestamps and their text form                           | XEP-0082          |
 //! | [`vcard`]   | names in a vCard, and the hash of the avatar             | XEP-0054, XEP-0153 |
+//! | [`foreign`] | the files of other servers, for `althing import`         | XEP-0227          |
 //! | [`ns`]      | XML namespaces                                           |                   |
 
 pub mod disco;
 pub mod entropy;
+pub mod foreign;
 pub mod form;
 pub mod jid;
 pub mod muc;

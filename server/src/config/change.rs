@@ -11,6 +11,8 @@ const FIXED_SECTIONS: &[&str] = &["node", "listen", "cluster", "storage", "http"
 /// Single keys of the same kind.
 const FIXED_KEYS: &[&str] = &[
     "xmpp.domains",
+    "acme.enabled",
+    "acme.listen",
     "upload.directory",
     "components.listen",
     "federation.enabled",
@@ -83,6 +85,8 @@ impl Config {
         config.http = self.http.clone();
         config.runtime = self.runtime.clone();
         config.xmpp.domains.clone_from(&self.xmpp.domains);
+        config.acme.enabled = self.acme.enabled;
+        config.acme.listen.clone_from(&self.acme.listen);
         config.upload.directory.clone_from(&self.upload.directory);
         config.components.listen.clone_from(&self.components.listen);
         config.components.listen_tls.clone_from(&self.components.listen_tls);

@@ -77,7 +77,7 @@ impl Config {
     pub(super) fn check_components(&self, found: &mut Vec<Finding>) {
         const KEY: &str = "components.external";
         let components = &self.components;
-        if !components.listen_tls.is_empty() && (self.tls.certificate.is_none() || self.tls.key.is_none()) {
+        if !components.listen_tls.is_empty() && !self.has_certificate() {
             found.push(finding(
                 "components.listen_tls",
                 "has an address, but tls.certificate or tls.key is not set",

@@ -27,7 +27,7 @@ section! {
         /// be empty.
         web: Vec<SocketAddr> = Vec::new();
         /// Addresses or networks (`10.0.0.0/8`) of load balancers that use the PROXY protocol, version 1 or 2. Their
-        /// connections to `c2s`, `c2s_tls`, `web`, `web_tls` and the ports of `[federation]` must begin with its header, which
+        /// connections to `c2s`, `c2s_tls`, `web`, `web_tls` and the ports of `[federation]` and `[acme]` must begin with its header, which
         /// has the client's address. Everybody in these networks can claim any address.
         proxy_protocol: Vec<String> = Vec::new();
         /// Metrics and health checks over HTTP, without TLS and without a login. Everybody who can reach the address can
@@ -61,7 +61,7 @@ section! {
     /// The certificate for clients. It must contain all domains of this node.
     Tls = "tls" {
         /// PEM file with the certificate, followed by the chain to the certificate authority. Required if a listener uses
-        /// TLS.
+        /// TLS, unless `acme.enabled` is true.
         certificate: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.crt\"";
         /// PEM file with the private key of the certificate. Only the user that runs the server should be able to read it.
         key: Option<PathBuf> = None, example "\"/etc/althing/tls/tls.key\"";

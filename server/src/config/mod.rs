@@ -5,6 +5,7 @@
 //! definitions; [`reference`] makes the reference page and the example file from them.
 
 mod access;
+mod acme;
 mod change;
 mod cluster;
 mod components;
@@ -38,6 +39,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 pub use access::{Auth, MECHANISMS, Registration, Search};
+pub use acme::{Acme, dns_name};
 pub use change::{Change, needs_restart};
 pub(crate) use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
@@ -77,6 +79,8 @@ pub struct Config {
     pub listen: Listen,
     /// Section `[tls]`.
     pub tls: Tls,
+    /// Section `[acme]`.
+    pub acme: Acme,
     /// Section `[web]`.
     pub web: Web,
     /// Section `[upload]`.
@@ -145,6 +149,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Contact>(),
     info::<Listen>(),
     info::<Tls>(),
+    info::<Acme>(),
     info::<Web>(),
     info::<Upload>(),
     info::<Cluster>(),
@@ -280,6 +285,7 @@ impl Config {
         let paths = [
             &mut tls.certificate,
             &mut tls.key,
+            &mut self.acme.ca,
             &mut self.federation.ca,
             &mut cluster.ca,
             &mut cluster.ca_key,

@@ -54,6 +54,7 @@ impl Config {
         self.check_admins(&mut found);
         self.check_contact(&mut found);
         self.check_tls(&mut found);
+        self.check_acme(&mut found);
         self.check_auth(&mut found);
         self.check_web(&mut found);
         super::network::check("listen.proxy_protocol", &self.listen.proxy_protocol, &mut found);
@@ -157,7 +158,9 @@ impl Config {
 
     fn check_tls(&self, found: &mut Vec<Finding>) {
         let (listen, tls) = (&self.listen, &self.tls);
-        let needed_by = if !listen.c2s_tls.is_empty() {
+        let needed_by = if self.acme.enabled {
+            None
+        } else if !listen.c2s_tls.is_empty() {
             Some("listen.c2s_tls has an address")
         } else if !listen.web_tls.is_empty() {
             Some("listen.web_tls has an address")
@@ -177,7 +180,11 @@ impl Config {
                 continue;
             }
             if let Some(reason) = needed_by {
-                found.push(finding(key, format!("is not set, but {reason}"), "path of a PEM file"));
+                found.push(finding(
+                    key,
+                    format!("is not set, but {reason}"),
+                    "path of a PEM file, or acme.enabled = true",
+                ));
             } else if other.is_some() {
                 found.push(finding(key, "is not set, but its other half is", "both or neither"));
             }

@@ -17,6 +17,7 @@ impl Config {
         self.warn_about_listeners(&mut found);
         self.warn_about_upload(&mut found);
         self.warn_about_invitations(&mut found);
+        self.warn_about_acme(&mut found);
         for service in &self.services.external {
             warn_about_service(service, &mut found);
         }
@@ -95,7 +96,7 @@ impl Config {
 }
 
 /// The host of a URL, without the brackets of an IPv6 address, and the text of its port.
-fn host_and_port(url: &str) -> (&str, Option<&str>) {
+pub(super) fn host_and_port(url: &str) -> (&str, Option<&str>) {
     let authority = url.split('/').nth(2).unwrap_or_default();
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !authority.ends_with(']') => (host, Some(port)),

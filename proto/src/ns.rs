@@ -72,6 +72,12 @@ pub const STATS: &str = "http://jabber.org/protocol/stats";
 pub const REGISTER: &str = "jabber:iq:register";
 /// XEP-0077 §8: the stream feature of in-band registration.
 pub const REGISTER_FEATURE: &str = "http://jabber.org/features/iq-register";
+/// XEP-0379: the token of an invitation.
+pub const PARS: &str = "urn:xmpp:pars:0";
+/// XEP-0445 §3: the stream feature of registration with a token.
+pub const REGISTER_TOKEN_FEATURE: &str = "urn:xmpp:ibr-token:0";
+/// The name of this feature before XEP-0445. Conversations and its forks look for it.
+pub const INVITE_FEATURE: &str = "urn:xmpp:invite";
 /// XEP-0092: software version. (XEP-0082 has no namespace.)
 pub const VERSION: &str = "jabber:iq:version";
 /// XEP-0199: ping.

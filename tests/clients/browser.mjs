@@ -37,8 +37,11 @@ export class Browser {
   /** Everything that the page has sent by WebSocket. */
   sent = [];
 
-  /** Starts it. Of all certificates that no authority has signed, it trusts the one in the file `certificate`. */
-  static async start({ address, webTls, certificate }) {
+  /**
+   * Starts it. Of all certificates that no authority has signed, it trusts the one in the file `certificate`. `device` has
+   * options of Playwright, such as the size of the screen.
+   */
+  static async start({ address, webTls, certificate }, device = {}) {
     const browser = new Browser();
     const key = new X509Certificate(readFileSync(certificate)).publicKey.export({ type: "spki", format: "der" });
     const pin = createHash("sha256").update(key).digest("base64");
@@ -46,6 +49,7 @@ export class Browser {
       executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
       headless: true,
       viewport: { width: 1200, height: 800 },
+      ...device,
       args: [
         "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
         "--disable-component-update", "--disable-sync", `--ignore-certificate-errors-spki-list=${pin}`,
@@ -57,6 +61,10 @@ export class Browser {
       ],
     });
     return browser;
+  }
+
+  newPage() {
+    return this.#context.newPage();
   }
 
   /** Opens Converse and logs in by its form. */

@@ -7,6 +7,7 @@ mod contacts;
 mod dialing;
 mod events;
 mod incoming;
+mod invitations;
 mod nemesis;
 mod operation;
 mod outbox;

@@ -94,6 +94,9 @@ admins = [\"admin@localhost\"]
 [messages]
 hosts = [{ domain = \"quick.localhost\", durability = \"memory\" }]
 
+[invitations]
+enabled = true
+
 [contact]
 abuse = [\"mailto:abuse@example.org\", \"xmpp:admin@localhost\"]
 support = [\"https://example.org/help\"]

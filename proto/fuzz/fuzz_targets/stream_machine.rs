@@ -52,6 +52,7 @@ fn config() -> StreamConfig {
         missing_keys: Vec::new(),
         anonymous: Vec::new(),
         registration: true,
+        invitations: true,
         limits_before: Limits::BEFORE_LOGIN,
         limits_after: Limits::AFTER_LOGIN,
         idle: Some(Duration::from_secs(180)),

@@ -27,6 +27,8 @@ pub struct StreamConfig {
     pub anonymous: Vec<DomainPart>,
     /// Whether in-band registration (XEP-0077) is offered before login.
     pub registration: bool,
+    /// Whether registration with the token of an invitation (XEP-0445) is offered before login.
+    pub invitations: bool,
     /// Limits for XML before the login.
     pub limits_before: Limits,
     /// Limits for XML after the login.

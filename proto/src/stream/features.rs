@@ -88,8 +88,12 @@ pub(super) fn before_login(
         }
         features.append_child(types);
     }
-    if config.registration && may_log_in(config, tls) {
+    if (config.registration || config.invitations) && may_log_in(config, tls) {
         features.append_child(Element::bare("register", ns::REGISTER_FEATURE));
+    }
+    if config.invitations && may_log_in(config, tls) {
+        features.append_child(Element::bare("register", ns::REGISTER_TOKEN_FEATURE));
+        features.append_child(Element::bare("register", ns::INVITE_FEATURE));
     }
     // The time limit for the login is not an idle time, so it is not announced.
     features.append_child(limits(config.limits_before.stanza_bytes, None));

@@ -56,17 +56,18 @@ impl StreamMachine {
         self.state = State::TlsHandshake;
     }
 
-    /// Whether an element is an IQ of XEP-0077 to this server that can be answered now.
+    /// Whether an element is an IQ of XEP-0077 or XEP-0445 to this server that can be answered now.
     fn is_registration(&self, element: &Element) -> bool {
         let for_us = |to: &str| {
             BareJid::new(to)
                 .is_ok_and(|to| self.domain.as_ref().is_some_and(|domain| to.as_str() == domain.as_str()))
         };
-        self.config.registration
+        let is_preauth = self.config.invitations && element.has_child("preauth", ns::PARS);
+        (self.config.registration || self.config.invitations)
             && may_log_in(&self.config, self.tls.as_ref())
             && element.is("iq", ns::CLIENT)
             && matches!(element.attr("type"), Some("get" | "set"))
-            && element.has_child("query", ns::REGISTER)
+            && (is_preauth || element.has_child("query", ns::REGISTER))
             && element.attr("to").is_none_or(for_us)
     }
 
@@ -75,7 +76,10 @@ impl StreamMachine {
             out.send(reply);
             self.state = State::Login;
             // Only the first answer grants the long time, so that a client cannot stay forever. Each later answer
-            // grants the time for a login.
+            // grants the time for a login. A client that needs an invitation and has none gets no more time.
+            if !self.config.registration && self.requests == 1 && reply.attr("type") == Some("error") {
+                return;
+            }
             let is_first = self.requests == 1;
             let time = if is_first { self.config.registration_timeout } else { self.config.login_timeout };
             self.login_deadline = self.login_deadline.max(now.after(time));

@@ -33,6 +33,7 @@ pub(crate) fn config() -> StreamConfig {
         missing_keys: Vec::new(),
         anonymous: Vec::new(),
         registration: false,
+        invitations: false,
         limits_before: Limits::BEFORE_LOGIN,
         limits_after: Limits::AFTER_LOGIN,
         idle: Some(Duration::from_secs(180)),

@@ -97,7 +97,7 @@ fn login_bar(standing: &Standing) -> Option<Bar> {
 
 /// Derives keys on the blocking pool, because PBKDF2 takes milliseconds. As many derivations run at the same time as there are
 /// cores.
-async fn derive(node: &Arc<NodeContext>, password: Secret) -> Result<Credentials, CreateError> {
+pub(crate) async fn derive(node: &Arc<NodeContext>, password: Secret) -> Result<Credentials, CreateError> {
     let salt = node.random::<16>().ok_or(CreateError::Unavailable)?;
     let iterations = node.config().auth.scram_iterations;
     let derived = on_blocking_pool(node, move || Credentials::derive(password.expose(), iterations, salt));

@@ -12,6 +12,7 @@ mod cluster;
 mod console;
 mod dev;
 mod door;
+mod invite;
 mod log_level;
 mod moving;
 pub mod queues;
@@ -68,6 +69,8 @@ enum Command {
     /// Make, change, list and delete accounts, through the running node; in the store of a single node that is down
     #[command(subcommand)]
     User(user::UserCommand),
+    /// Print a link and a QR code with which one person creates an account; list and revoke invitations
+    Invite(invite::InviteArgs),
     /// Show the cluster or change its members, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -200,6 +203,7 @@ impl Cli {
             Command::Check(args) => check::check(&args)?,
             Command::CheckConfig(args) => return check_config::check_config(&args),
             Command::User(command) => user::user(&command)?,
+            Command::Invite(args) => invite::invite(args)?,
             Command::Cluster(command) => return cluster::cluster(&command),
             Command::Drain(args) => cluster::drain(&args)?,
             Command::Route(args) => return route::route(&args),

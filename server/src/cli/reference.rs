@@ -55,6 +55,8 @@ const CORE: &[(&str, &str, &str)] = &[
         "Publish-Subscribe: the service of each domain, and the nodes of accounts",
         "server/src/modules/pubsub",
     ),
+    ("XEP-0379", "Pre-Authenticated Roster Subscription", "server/src/modules/invitations/subscription.rs"),
+    ("XEP-0445", "Pre-Authenticated In-Band Registration", "server/src/modules/invitations/registration.rs"),
     ("RFC 5802", "SCRAM-SHA-1, with and without -PLUS", "proto/src/sasl/server.rs"),
     ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/src/net/tls.rs"),
     ("RFC 6120", "XMPP: Core", "proto/src/stream/machine.rs"),

@@ -111,6 +111,8 @@ Refused = "refused",
         WebSocket = "websocket",
         /// The request for host-meta (XEP-0156) was answered.
         HostMeta = "host_meta",
+        /// A request for the page of an invitation was answered.
+        Invitation = "invitation",
         /// Refused, because `web.allowed_origins` does not contain the origin of the web page.
         Origin = "origin",
         /// Refused for another reason, such as an unknown path or method.

@@ -8,7 +8,7 @@ pub(crate) use archive::preferences::{
 pub(crate) use archive::results::archived_id;
 pub use disco::{Capabilities, Offered, info};
 pub(crate) use privacy::rules::{item as write_privacy_rule, list as read_privacy_list};
-pub use register::{anonymous, before_login, remove_account};
+pub use register::{anonymous, before_login, new_address, remove_account};
 pub use statistics::{
     MAX_OVER_NODES as FIGURES_NOT_ADDED, by_node as figures_by_node, of_node as figures_of_node,
 };
@@ -44,6 +44,7 @@ modules! {
     receipts,
     push,
     register,
+    pub invitations,
     private,
     pub pubsub,
     pub rooms,

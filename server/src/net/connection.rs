@@ -68,6 +68,8 @@ struct Connection {
     port: Option<u16>,
     /// The user whose login is in progress.
     claimant: LoginUser,
+    /// The invitation that the client has presented for a registration.
+    preauth: Option<Box<modules::invitations::Preauth>>,
     began: Instant,
     outbox: Rc<Outbox>,
     /// Set once a resource is bound.
@@ -150,6 +152,7 @@ impl Connection {
             peer,
             port,
             claimant: LoginUser::default(),
+            preauth: None,
             began,
             outbox,
             session: None,
@@ -279,7 +282,15 @@ impl Connection {
                 }
                 Action::PreLogin(element) => {
                     let domain = self.machine.domain().cloned();
-                    let answer = modules::before_login(&self.node, element, domain, self.peer).await;
+                    // Boxed, because the future is large and few connections need it.
+                    let answer = Box::pin(modules::before_login(
+                        &self.node,
+                        element,
+                        domain,
+                        self.peer,
+                        &mut self.preauth,
+                    ))
+                    .await;
                     self.machine.handle(Input::PreLoginReply(answer), self.node.now(), &mut more);
                 }
                 Action::Element(element) => self.early.push_back(element),

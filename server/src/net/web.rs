@@ -31,7 +31,7 @@ use tracing::debug;
 use super::connection::close;
 use crate::core::context::NodeContext;
 use crate::metrics::WebAnswer;
-use crate::modules::upload;
+use crate::modules::{invitations, upload};
 use crate::runtime::connections::ByAddress;
 use crate::runtime::web_body;
 use crate::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
@@ -207,6 +207,10 @@ impl Exchange {
         let client = request::client(&self.node.config(), request.headers(), peer, proxied);
         let response = match request.uri().path().split('/').nth(1) {
             Some("upload") => upload::answer(&self.node, client.address, &self.send_budget, request).await,
+            Some("invite") => {
+                let response = Box::pin(invitations::answer(&self.node, client.address, request)).await;
+                self.finish(Answer { kind: WebAnswer::Invitation, response }, client)
+            }
             _ => self.finish(self.answer(&request, client, is_first), client),
         };
         Ok(response.map(|body| TrackedBody { body, _request: open }))

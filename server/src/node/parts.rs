@@ -184,6 +184,7 @@ pub(super) fn stream_config(
         missing_keys: Vec::new(),
         anonymous: prepared(&config.auth.anonymous_hosts).context("auth.anonymous_hosts")?,
         registration: config.registration.enabled,
+        invitations: config.invitations.enabled,
         limits_before: Limits { stanza_bytes: limits.stanza_bytes_before_login, ..limits_after },
         limits_after,
         idle: limits.client_ping(),

@@ -1,4 +1,4 @@
-//! Deletes expired messages, and the rest of partly deleted accounts. In a cluster, the first node that is up does this for all nodes.
+//! Deletes expired messages and invitations, and the rest of partly deleted accounts. In a cluster, the first node that is up does this for all nodes.
 //!
 //! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
 //! expired messages. It pauses after each step, so it uses only a small part of the store's capacity. If a round is interrupted
@@ -15,6 +15,7 @@ use althing_proto::time::Timestamp;
 use crate::core::context::NodeContext;
 use crate::core::stream_records;
 use crate::metrics::Dropped;
+use crate::modules::invitations;
 use crate::storage::{FindDue, StorageError, SweepRules, Swept};
 
 /// Delay between two rounds.
@@ -30,6 +31,9 @@ pub(super) async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
         sleep(ROUND_INTERVAL).await;
         if is_responsible(&node) {
             finish_deletions(&node).await;
+            if let Err(error) = invitations::delete_old(&node, now()).await {
+                tracing::warn!(%error, "deleting old invitations was cut off: it will be tried again");
+            }
         }
         match round(&node, now()).await {
             Ok(Swept { inbox: 0, archive: 0, .. }) => {}

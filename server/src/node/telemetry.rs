@@ -170,6 +170,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("group", "text", "Raft group: `routes` or `store`."),
     ("id", "text", "Id of the stanza, which its sender has chosen."),
     ("incarnation", "number", "Number that grows each time the node starts or loses its lease."),
+    ("invitation", "text", "Id of an invitation, as in `althing invite list`. It does not reveal the link."),
     ("jid", "JID", "Full JID of the session or component, or bare JID of the account."),
     ("kind", "text", "`message`, `presence` or `iq`."),
     (

@@ -12,6 +12,7 @@ pub(crate) mod archive;
 pub(crate) mod documents;
 pub(crate) mod imports;
 pub(crate) mod inbox;
+pub(crate) mod invitations;
 pub(crate) mod logins;
 pub(crate) mod logouts;
 pub(crate) mod messages;
@@ -185,6 +186,8 @@ concerns! {
     outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
     imports since 4 { 340 Import, 341 CompleteKeys } { 340 GetImportState, 341 GetMissingKeys }
+    invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
+        { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

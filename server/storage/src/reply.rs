@@ -86,6 +86,8 @@ tagged! {
         270 RoomSent(Option<Vec<crate::RoomCopiesStored>>), since 4;
         /// The result of each entry of an import.
         340 Imported(Vec<crate::Imported>), since 4;
+        /// The change of the inviter's roster, or the reason why an invitation was not created or used.
+        310 Invitation(Result<Box<Option<Changed>>, crate::InvitationRefusal>), since 4;
     }
 }
 
@@ -154,6 +156,7 @@ macro_rules! boxed_outcomes {
 boxed_outcomes! {
     Roster(Changed, RosterError),
     Privacy(PrivacyChanged, PrivacyError),
+    Invitation(Option<Changed>, crate::InvitationRefusal),
 }
 
 /// A change without a result.

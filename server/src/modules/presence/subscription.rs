@@ -10,6 +10,7 @@ use althing_proto::stanza::{PresenceType, Stanza, StanzaCondition, StanzaError};
 
 use crate::core::effect::{Audience, Effect, UserEvent};
 use crate::core::pipeline::{Outcome, Packet, View, refusal};
+use crate::modules::invitations;
 use crate::modules::pubsub::last_items_for;
 use crate::modules::roster::{
     changed_effects, notify_then, roster_error, storage_failed, subscription_stanza,
@@ -97,6 +98,11 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
             // §8.5.1: no answer, so that nobody can find out which accounts exist.
             Ok(None) => return Vec::new(),
             Err(error) => return storage_failed(&packet, &error),
+        }
+        if kind == SubscriptionKind::Subscribe
+            && let Some(effects) = invitations::subscription::approve(&node, &owner, &contact, &stanza).await
+        {
+            return effects;
         }
         let request = (kind == SubscriptionKind::Subscribe).then(|| stanza.to_standalone());
         let change =

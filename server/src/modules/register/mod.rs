@@ -23,6 +23,7 @@ use althing_proto::sasl::Secret;
 use althing_proto::stanza::{IqType, Kind, ParseError, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 
+use super::invitations::{self, Preauth, registration as invited};
 use super::{Feature, Module, Spec};
 use crate::auth::anonymous::is_anonymous;
 use crate::auth::{CreateError, create_account};
@@ -127,16 +128,18 @@ impl Limiter {
 }
 
 /// Answers an IQ that a client has sent to `domain` before login (§3.1). The stream machine passes on only requests,
-/// and only while registration is enabled. The answer has no addresses, because the client has none yet.
+/// and only while registration or invitations are enabled. The answer has no addresses, because the client has none yet.
+/// `preauth` is the invitation that the client has presented on this connection (XEP-0445).
 pub async fn before_login(
     node: &Arc<NodeContext>,
     element: Element,
     domain: Option<DomainPart>,
     peer: IpAddr,
+    preauth: &mut Option<Box<Preauth>>,
 ) -> Element {
     let answer = match Stanza::parse(element) {
         Ok(stanza) => {
-            let answer = answer(node, &stanza, domain, peer).await;
+            let answer = answer(node, &stanza, domain, peer, preauth).await;
             answer.unwrap_or_else(|| stanza.result(None))
         }
         Err(ParseError::Answer(answer, _)) => *answer,
@@ -150,19 +153,37 @@ async fn answer(
     stanza: &Stanza,
     domain: Option<DomainPart>,
     peer: IpAddr,
+    preauth: &mut Option<Box<Preauth>>,
 ) -> Option<Stanza> {
-    let query = stanza.payload().filter(|query| query.is("query", ns::REGISTER));
-    let (Some(query), Some(domain)) = (query, domain) else {
+    let (Some(query), Some(domain)) = (stanza.payload(), domain) else {
         return stanza.error(StanzaCondition::NotAuthorized);
     };
-    if stanza.kind() == Kind::Iq(IqType::Get) {
+    let is_get = stanza.kind() == Kind::Iq(IqType::Get);
+    if query.is("preauth", ns::PARS) && !is_get {
+        return match invited::present(node, query.attr("token").unwrap_or_default(), &domain).await {
+            Ok(presented) => {
+                *preauth = Some(Box::new(presented));
+                Some(stanza.result(None))
+            }
+            Err(error) => {
+                node.metrics.registration(Registration::Refused);
+                stanza.error(invited::stanza_error(&error))
+            }
+        };
+    }
+    if !query.is("query", ns::REGISTER) {
+        return stanza.error(StanzaCondition::NotAuthorized);
+    }
+    if preauth.is_none() && !node.config().registration.enabled {
+        node.metrics.registration(Registration::Refused);
+        let text = "an account on this server needs an invitation";
+        return stanza.error(StanzaError::new(StanzaCondition::NotAllowed, text));
+    }
+    if is_get {
         return Some(stanza.result(Some(form())));
     }
-    let (answer, counted) = match register(node, query, &domain, peer).await {
-        Ok(user) => {
-            tracing::info!(jid = %user, %peer, "account registered in band");
-            (Some(stanza.result(None)), Registration::Created)
-        }
+    let (answer, counted) = match register(node, query, &domain, peer, preauth.as_deref().copied()).await {
+        Ok(()) => (Some(stanza.result(None)), Registration::Created),
         Err((error, counted)) => {
             node.metrics.stanza_error(error.condition);
             (stanza.error(error), counted)
@@ -181,12 +202,25 @@ fn form() -> Element {
         .build()
 }
 
+/// Returns the address of a new account with this user name.
+///
+/// # Errors
+/// The reason why no account can have the name.
+pub fn new_address(name: &str, domain: &DomainRef) -> Result<BareJid, &'static str> {
+    let local = NodePart::new(name).map_err(|_| "no user can have that name")?;
+    if !escaping::may_be_registered(local.as_str()) {
+        return Err("no name begins or ends with a space");
+    }
+    Ok(BareJid::from_parts(Some(&local), domain))
+}
+
 async fn register(
     node: &Arc<NodeContext>,
     query: &Element,
     domain: &DomainRef,
     peer: IpAddr,
-) -> Result<BareJid, (StanzaError, Registration)> {
+    preauth: Option<Preauth>,
+) -> Result<(), (StanzaError, Registration)> {
     let refused = |condition, text: &str| (StanzaError::new(condition, text), Registration::Refused);
     // §4: a form takes precedence over the plain fields.
     let form = Form::find(query)
@@ -206,24 +240,32 @@ async fn register(
     let (Some(username), Some(password)) = (field("username"), field("password")) else {
         return Err(refused(StanzaCondition::NotAcceptable, "username and password are needed"));
     };
-    let local = NodePart::new(&username)
-        .map_err(|_| refused(StanzaCondition::JidMalformed, "no user can have that name"))?;
-    if !escaping::may_be_registered(local.as_str()) {
-        return Err(refused(StanzaCondition::JidMalformed, "no name begins or ends with a space"));
+    let user = new_address(&username, domain).map_err(|text| refused(StanzaCondition::JidMalformed, text))?;
+    if let Some(preauth) = preauth {
+        // The rate limit does not apply: a family that is invited has one network address.
+        let registered = invited::register(node, preauth, &user, Secret::new(password), peer).await;
+        return registered.map_err(|error| (invited::stanza_error(&error), invited::counted_as(&error)));
     }
     if !node.state::<Limiter>().admit(node, peer) {
         let text = "too many registrations from this address: wait";
         let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
         return Err((error, Registration::RateLimited));
     }
-    let user = BareJid::from_parts(Some(&local), domain);
     if node.is_admin(&user) || is_anonymous(&user) {
         // An account with the name of an administrator would have administrator rights. This check comes after the rate limit,
         // and the error is the same as for any existing account. So nobody can find out the names of administrators by trying.
         return Err((StanzaCondition::Conflict.into(), Registration::Conflict));
     }
-    match create_account(node, &user, Secret::new(password)).await {
-        Ok(()) => Ok(user),
+    let created = match invitations::is_reserved(node, &user).await {
+        Ok(false) => create_account(node, &user, Secret::new(password)).await,
+        Ok(true) => Err(CreateError::Exists),
+        Err(error) => Err(error.into()),
+    };
+    match created {
+        Ok(()) => {
+            tracing::info!(jid = %user, %peer, "account registered in band");
+            Ok(())
+        }
         Err(CreateError::Exists) => Err((StanzaCondition::Conflict.into(), Registration::Conflict)),
         Err(error @ CreateError::Password(_)) => {
             Err(refused(StanzaCondition::NotAcceptable, &error.to_string()))
@@ -249,7 +291,7 @@ mod tests {
         );
         let domain = DomainPart::new("localhost").unwrap().into_owned();
         let peer = Ipv4Addr::LOCALHOST.into();
-        let answer = before_login(node, xml.parse().unwrap(), Some(domain), peer).await;
+        let answer = before_login(node, xml.parse().unwrap(), Some(domain), peer, &mut None).await;
         Stanza::parse(answer).unwrap().error_condition()
     }
 

@@ -221,6 +221,10 @@ impl NodeAdmin {
             Request::Announce { text, user, domain } => {
                 sessions::announce(&self.context, &text, (user, domain)).await?
             }
+            Request::Invitations { invitations } => {
+                let answer = Box::pin(super::invitations::perform(&self.context, invitations)).await?;
+                Answer::Invitations { invitations: Box::new(answer) }
+            }
             Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
             Request::Servers { domain } => {
                 Answer::Servers(Box::pin(super::servers::report(&self.context, domain.as_deref())).await?)

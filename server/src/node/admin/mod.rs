@@ -5,6 +5,7 @@ pub mod client;
 pub mod domain_check;
 pub mod health;
 pub mod http;
+pub mod invitations;
 pub mod line;
 pub mod members;
 pub mod moving;

@@ -238,6 +238,12 @@ pub enum Request {
         /// Only to this domain.
         domain: Option<String>,
     },
+    /// Creates, lists or revokes invitations: [`Answer::Invitations`].
+    #[serde(rename = "invitations.1")]
+    Invitations {
+        /// What to do.
+        invitations: super::invitations::InvitationRequest,
+    },
     /// Returns the statistics of all nodes: [`Answer::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics,
@@ -373,6 +379,12 @@ pub enum Answer {
     /// To [`Request::RoomShow`].
     #[serde(rename = "room.1")]
     Room(Box<RoomDetails>),
+    /// To [`Request::Invitations`].
+    #[serde(rename = "invitations.1")]
+    Invitations {
+        /// The result.
+        invitations: Box<super::invitations::InvitationAnswer>,
+    },
     /// To [`Request::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics(StatisticsReport),

@@ -56,6 +56,7 @@
 //!   the record of a stream that has ended since.
 //! - `BeginRestore`, `RestoreRows` and `FinishRestore` have the same effect again. They are refused if another restore
 //!   has begun.
+//! - `CreateInvitation` writes the same invitation again. `RegisterInvitee` and `ApproveInvitee` find that it is used.
 //! - `MakeStreamSecret` finds the secret.
 //! - `IssueToken` stores the same token again.
 //! - `UseToken` finds that the count was used and returns `false`. The device has to log in by other means.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{ACCOUNTS, BEING_DELETED, DELETIONS, DISABLED, DeleteAccount};
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::documents;
+use crate::concerns::invitations::end_invitation;
 use crate::concerns::keyspaces;
 use crate::concerns::pubsub::{DeletePubsubNode, NODES, memberships};
 use crate::concerns::rooms;
@@ -199,7 +200,9 @@ fn end_tie(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fa
         rosters::end_with(rows, user, &item)?;
         return Ok(true);
     }
-    Ok(memberships::end_with(rows, user, key)? || rooms::end_membership(rows, user, key)?)
+    Ok(end_invitation(rows, key)?
+        || memberships::end_with(rows, user, key)?
+        || rooms::end_membership(rows, user, key)?)
 }
 
 /// Up to `limit` keys of rows that are deleted with the account.

@@ -1,0 +1,204 @@
+//! `althing invite`: creates, lists and revokes invitations, through a running node.
+
+use std::io::IsTerminal;
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+use qrcode::render::unicode::Dense1x2;
+use qrcode::{EcLevel, QrCode};
+
+use super::console::{Format, say, say_next};
+use super::table::table;
+use super::{NodeDoor, OTHER_ANSWER};
+use crate::modules::invitations::{Token, id_of};
+use crate::node::admin::AdminClient;
+use crate::node::admin::invitations::{
+    InvitationAnswer, InvitationOptions, InvitationRequest, ListedInvitation, NewInvitation,
+};
+use crate::node::admin::protocol::{Answer, Request};
+
+/// Sets black on white, with colors that the theme of a terminal does not change.
+const BLACK_ON_WHITE: &str = "\x1b[38;5;16;48;5;231m";
+const RESET_COLORS: &str = "\x1b[0m";
+
+/// Arguments of `althing invite`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct InviteArgs {
+    #[command(subcommand)]
+    command: Option<InviteCommand>,
+    /// Reserve this name or address for the new account; without it the person chooses a name
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Make the new user and this account contacts of each other: user@domain
+    #[arg(long, value_name = "JID")]
+    contact: Option<String>,
+    /// Add the new user to this shared roster group; can be repeated
+    #[arg(long = "group", value_name = "GROUP")]
+    groups: Vec<String>,
+    /// The domain of the new account; without it that of --user or --contact, or the first of xmpp.domains
+    #[arg(long)]
+    domain: Option<String>,
+    /// How long the invitation is valid, such as 30m, 12h or 14d; without it invitations.valid_days
+    #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
+    valid_for: Option<u64>,
+    #[command(flatten)]
+    door: NodeDoor,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Subcommand)]
+enum InviteCommand {
+    /// List the open invitations of the operator and of users
+    List {
+        /// Also those that are used or have expired; they are kept for 30 days after they expire
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        door: NodeDoor,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Make an invitation invalid, and release its name
+    Revoke {
+        /// Its id, as in the list, or its link
+        invitation: String,
+        #[command(flatten)]
+        door: NodeDoor,
+        #[command(flatten)]
+        format: Format,
+    },
+}
+
+pub(super) fn invite(args: InviteArgs) -> anyhow::Result<()> {
+    let InviteArgs { command, user, contact, groups, domain, valid_for, door, format } = args;
+    actix_rt::System::new().block_on(async {
+        match command {
+            None => {
+                create(&door, format, InvitationOptions { user, domain, contact, groups, valid_s: valid_for })
+                    .await
+            }
+            Some(InviteCommand::List { all, door, format }) => list(&door, format, all).await,
+            Some(InviteCommand::Revoke { invitation, door, format }) => {
+                revoke(&door, format, invitation).await
+            }
+        }
+    })
+}
+
+async fn ask(node: &mut AdminClient, invitations: InvitationRequest) -> anyhow::Result<InvitationAnswer> {
+    match node.ask(&Request::Invitations { invitations }).await? {
+        Answer::Invitations { invitations } => Ok(*invitations),
+        _ => bail!(OTHER_ANSWER),
+    }
+}
+
+async fn create(door: &NodeDoor, format: Format, options: InvitationOptions) -> anyhow::Result<()> {
+    let answer = ask(&mut door.connect().await?, InvitationRequest::Create(options)).await?;
+    let InvitationAnswer::Created(new) = answer else { bail!(OTHER_ANSWER) };
+    format.print(&new, || describe(&new))
+}
+
+fn describe(NewInvitation { url, uri, invitation }: &NewInvitation) -> String {
+    let link = url.as_ref().unwrap_or(uri);
+    let mut text = qr_code(link).unwrap_or_default();
+    text += &format!("\nSend this link to one person, or let them scan the code:\n\n  {link}\n\n");
+    text += &match &invitation.user {
+        Some(user) => format!("It creates the account {user}"),
+        None => format!("It creates one account on {}", invitation.domain),
+    };
+    text += &format!(", and is valid until {} UTC.\n", minute(&invitation.expires));
+    if let Some(contact) = &invitation.contact {
+        text += &format!("The new user and {contact} become contacts.\n");
+    }
+    if !invitation.groups.is_empty() {
+        text += &format!("The new user joins {}.\n", invitation.groups.join(", "));
+    }
+    if url.is_none() {
+        text += "It opens only on a device with an XMPP client. For a web page, set invitations.url or listen.web_tls.\n";
+    }
+    text + &format!("To revoke it: althing invite revoke {}", invitation.id)
+}
+
+/// Draws a QR code with block characters. `None` if the text is too long for one.
+fn qr_code(text: &str) -> Option<String> {
+    // A screen has no dirt, and the lowest level of error correction needs the fewest lines.
+    let code = QrCode::with_error_correction_level(text, EcLevel::L).ok()?;
+    let mut image = code.render::<Dense1x2>();
+    if std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()) {
+        return Some(
+            image.build().lines().map(|line| format!("{BLACK_ON_WHITE}{line}{RESET_COLORS}\n")).collect(),
+        );
+    }
+    // Most terminals show light text on a dark background.
+    Some(image.dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build() + "\n")
+}
+
+async fn list(door: &NodeDoor, format: Format, all: bool) -> anyhow::Result<()> {
+    let (mut node, mut found, mut after) = (door.connect().await?, Vec::new(), None);
+    loop {
+        let answer = ask(&mut node, InvitationRequest::List { after }).await?;
+        let InvitationAnswer::Page { invitations, next } = answer else { bail!(OTHER_ANSWER) };
+        found.extend(invitations.into_iter().filter(|invitation| all || invitation.state == "open"));
+        after = next;
+        if after.is_none() {
+            break;
+        }
+    }
+    found.sort_by(|one, other| one.created.cmp(&other.created));
+    if format.json {
+        return found.iter().try_for_each(|invitation| say_next(serde_json::to_string(invitation)?));
+    }
+    if found.is_empty() {
+        return Ok(say(if all { "no invitations" } else { "no open invitations" })?);
+    }
+    let head = ["ID", "STATE", "EXPIRES (UTC)", "BY", "FOR", "CONTACT", "GROUPS"];
+    Ok(say(table(&head, found.into_iter().map(row)).trim_end())?)
+}
+
+fn row(invitation: ListedInvitation) -> Vec<String> {
+    let ListedInvitation {
+        id,
+        state,
+        creates_account,
+        domain,
+        user,
+        creator,
+        contact,
+        groups,
+        expires,
+        used_by,
+        ..
+    } = invitation;
+    let anybody = if creates_account { format!("*@{domain}") } else { "a contact".to_owned() };
+    vec![
+        id,
+        state,
+        minute(&expires),
+        creator.unwrap_or_else(|| "operator".to_owned()),
+        used_by.or(user).unwrap_or(anybody),
+        contact.unwrap_or_else(|| "-".to_owned()),
+        if groups.is_empty() { "-".to_owned() } else { groups.join(", ") },
+    ]
+}
+
+async fn revoke(door: &NodeDoor, format: Format, invitation: String) -> anyhow::Result<()> {
+    let id = Token::in_link(&invitation).map_or(invitation, |token| id_of(&token.hash()));
+    let answer = ask(&mut door.connect().await?, InvitationRequest::Revoke { id }).await?;
+    let InvitationAnswer::Revoked(revoked) = answer else { bail!(OTHER_ANSWER) };
+    let revoked = ListedInvitation { state: "revoked".to_owned(), ..revoked };
+    format.print(&revoked, || format!("revoked {}", revoked.id))
+}
+
+/// The date, hour and minute of a time in the form of XEP-0082.
+fn minute(time: &str) -> String {
+    time.get(.."2000-01-01T00:00".len()).unwrap_or(time).replace('T', " ")
+}
+
+fn parse_seconds(text: &str) -> Result<u64, &'static str> {
+    let in_unit =
+        |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
+    let units = [('s', 1), ('m', 60), ('h', 60 * 60), ('d', 24 * 60 * 60)];
+    units.into_iter().find_map(in_unit).ok_or("write a number with s, m, h or d, such as 12h")
+}

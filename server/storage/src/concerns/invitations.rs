@@ -1,0 +1,684 @@
+//! Invitations (XEP-0401). The store has only the hash of a token, so a backup contains no usable link.
+//!
+//! One change marks an invitation as used, creates the account and changes the rosters. So an invitation is used once,
+//! whatever the nodes do, and a refused attempt does not use it.
+
+use althing_cluster::disk::Room;
+use althing_proto::jid::BareJid;
+use althing_proto::roster::Direction::{self, Inbound, Outbound};
+use althing_proto::roster::SubscriptionKind::{self, Subscribe, Subscribed};
+use althing_proto::roster::{RosterChange, RosterItem, Subscription, SubscriptionEvent};
+use althing_proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::accounts::{ACCOUNTS, Account, CreateAccount, DISABLED};
+use super::rosters::{ChangeRoster, Changed, RosterLimits, item_key};
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::keyspace::{Keyspace, push_user};
+use crate::{Query, Storage, StorageError};
+
+/// `#` `i` hash: the [`Invitation`]. `#` `n` user: the [`Reservation`] of a name.
+const INVITATIONS: Keyspace = Keyspace::of_nobody(b'#');
+/// `$` inviter hash: the time until which the invitation counts towards the limit of the inviter, if it does.
+const BY_INVITER: Keyspace = Keyspace::of_users(b'$');
+pub(crate) const ROWS: &[Keyspace] = &[INVITATIONS, BY_INVITER];
+
+const INVITATION_PREFIX: [u8; 2] = [INVITATIONS.kind(), b'i'];
+
+/// Maximum number of invitations on a page.
+const INVITATIONS_PER_PAGE: usize = 100;
+
+/// Maximum size of the names of an invitation's groups, in bytes.
+const MAX_GROUPS_BYTES: usize = 4 * 1024;
+
+/// The changes of a roster item that let the contact see the owner's presence, and ask for the contact's (RFC 6121 §3.1).
+const APPROVE_AND_ASK: &[(Direction, SubscriptionKind)] =
+    &[(Outbound, Subscribe), (Inbound, Subscribe), (Outbound, Subscribed)];
+
+/// The changes of a roster item that lead from any state to the subscription `both`.
+const MUTUAL: &[(Direction, SubscriptionKind)] =
+    &[(Outbound, Subscribe), (Inbound, Subscribed), (Inbound, Subscribe), (Outbound, Subscribed)];
+
+/// The SHA-256 hash of the token of an invitation.
+pub type InvitationHash = [u8; 32];
+
+/// The change of the inviter's roster, if there is one; or the reason why nothing was done.
+pub type InvitationOutcome = Result<Option<Changed>, InvitationRefusal>;
+
+/// What an invitation permits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InvitationPurpose {
+    /// To subscribe to the inviter (XEP-0379).
+    Contact,
+    /// To create an account (XEP-0445).
+    Account,
+    /// One of both, as the invitee chooses.
+    ContactOrAccount,
+}
+
+/// An invitation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The hash of its token.
+    pub hash: InvitationHash,
+    /// What it permits.
+    pub purpose: InvitationPurpose,
+    /// The domain of the new account, as an address.
+    pub domain: BareJid,
+    /// The user who has created it; `None` for the operator.
+    pub creator: Option<BareJid>,
+    /// The user whose contact the invitee becomes.
+    pub contact: Option<BareJid>,
+    /// The address of the new account, unless the invitee chooses it.
+    pub user: Option<BareJid>,
+    /// The shared roster groups of the new account.
+    pub groups: Vec<String>,
+    /// The time of creation.
+    pub created: Timestamp,
+    /// The time at which it expires.
+    pub expires: Timestamp,
+    /// The user who has used it.
+    pub used_by: Option<BareJid>,
+}
+
+/// Why an invitation was not created or used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum InvitationRefusal {
+    /// There is no such invitation, or its inviter is disabled.
+    #[error("the invitation is not valid")]
+    Unknown,
+    /// The invitation has expired.
+    #[error("the invitation has expired")]
+    Expired,
+    /// The invitation was used.
+    #[error("the invitation was already used")]
+    Used,
+    /// The invitation has another purpose, domain or inviter, or the two users are contacts already.
+    #[error("the invitation cannot be used for this")]
+    Unsuitable,
+    /// The invitation prescribes another name.
+    #[error("the invitation is for another user name")]
+    OtherName,
+    /// An account or another invitation has the name.
+    #[error("this user name is taken")]
+    NameTaken,
+    /// The creator has reached the limit.
+    #[error("too many invitations: wait until older ones expire")]
+    TooMany,
+    /// The inviter cannot have another contact.
+    #[error("the roster of the inviter is full")]
+    RosterFull,
+}
+
+impl Invitation {
+    /// The user with whose account the invitation is deleted.
+    #[must_use]
+    pub fn inviter(&self) -> Option<&BareJid> {
+        self.creator.as_ref().or(self.contact.as_ref())
+    }
+
+    /// Checks that the invitation can still be used at `now`.
+    ///
+    /// # Errors
+    /// It was used, or has expired.
+    pub fn check_open(&self, now: Timestamp) -> Result<(), InvitationRefusal> {
+        match self.used_by {
+            Some(_) => Err(InvitationRefusal::Used),
+            None if self.expires <= now => Err(InvitationRefusal::Expired),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the invitation permits the account `user` at `now`.
+    ///
+    /// # Errors
+    /// The reason why it does not.
+    pub fn check_account(&self, user: &BareJid, now: Timestamp) -> Result<(), InvitationRefusal> {
+        self.check_open(now)?;
+        if self.purpose == InvitationPurpose::Contact || user.domain().as_str() != self.domain.as_str() {
+            return Err(InvitationRefusal::Unsuitable);
+        }
+        match &self.user {
+            Some(prescribed) if prescribed != user => Err(InvitationRefusal::OtherName),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the invitation permits a subscription to `inviter` at `now`.
+    ///
+    /// # Errors
+    /// The reason why it does not.
+    pub fn check_subscription(&self, inviter: &BareJid, now: Timestamp) -> Result<(), InvitationRefusal> {
+        self.check_open(now)?;
+        if self.purpose == InvitationPurpose::Account || self.contact.as_ref() != Some(inviter) {
+            return Err(InvitationRefusal::Unsuitable);
+        }
+        Ok(())
+    }
+}
+
+/// The invitation that has a name for itself (XEP-0401 §6.2).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Reservation {
+    hash: InvitationHash,
+    expires: Timestamp,
+}
+
+fn invitation_key(hash: &[u8]) -> Vec<u8> {
+    [&INVITATION_PREFIX[..], hash].concat()
+}
+
+fn reservation_key(user: &BareJid) -> Vec<u8> {
+    let mut key = vec![INVITATIONS.kind(), b'n'];
+    push_user(&mut key, user);
+    key
+}
+
+fn inviter_key(inviter: &BareJid, hash: &InvitationHash) -> Vec<u8> {
+    [BY_INVITER.of(inviter), hash.to_vec()].concat()
+}
+
+/// The invitation with this hash, unless its inviter is disabled or being deleted.
+fn find(
+    hash: &InvitationHash,
+    get: impl Fn(&[u8]) -> Result<Option<bytes::Bytes>, Fault>,
+) -> Result<Option<Invitation>, Fault> {
+    let key = invitation_key(hash);
+    let Some(value) = get(&key)? else { return Ok(None) };
+    let invitation: Invitation = decode(&key, &value)?;
+    if let Some(inviter) = invitation.inviter()
+        && (get(&ACCOUNTS.of(inviter))?.is_none() || get(&DISABLED.of(inviter))?.is_some())
+    {
+        return Ok(None);
+    }
+    Ok(Some(invitation))
+}
+
+/// Whether an account, or another invitation than that with `hash`, has the name of `user`.
+fn is_taken(rows: &Tx<'_, '_>, user: &BareJid, hash: &InvitationHash, now: Timestamp) -> Result<bool, Fault> {
+    let reservation: Option<Reservation> = rows.read(&reservation_key(user))?;
+    Ok(rows.has_account(user)? || reservation.is_some_and(|other| other.hash != *hash && other.expires > now))
+}
+
+/// Ends the reservation of the invitation, if it has one.
+fn release_name(rows: &mut Tx<'_, '_>, invitation: &Invitation) -> Result<(), Fault> {
+    if let Some(key) = invitation.user.as_ref().map(reservation_key)
+        && rows.read::<Reservation>(&key)?.is_some_and(|found| found.hash == invitation.hash)
+    {
+        rows.remove(key);
+    }
+    Ok(())
+}
+
+fn mark_used(rows: &mut Tx<'_, '_>, invitation: Invitation, user: BareJid) -> Result<(), Fault> {
+    release_name(rows, &invitation)?;
+    rows.put(invitation_key(&invitation.hash), &Invitation { used_by: Some(user), ..invitation })
+}
+
+/// Deletes an invitation. Returns whether it existed.
+fn delete(rows: &mut Tx<'_, '_>, hash: &[u8]) -> Result<bool, Fault> {
+    let key = invitation_key(hash);
+    let Some(invitation) = rows.read::<Invitation>(&key)? else { return Ok(false) };
+    release_name(rows, &invitation)?;
+    if let Some(inviter) = invitation.inviter() {
+        rows.remove(inviter_key(inviter, &invitation.hash));
+    }
+    rows.remove(key);
+    Ok(true)
+}
+
+/// Deletes the invitation that a row of a deleted account refers to. Returns whether the row is of this kind.
+pub(crate) fn end_invitation(rows: &mut Tx<'_, '_>, key: &[u8]) -> Result<bool, Fault> {
+    let hash: Option<&InvitationHash> = key.last_chunk().filter(|_| BY_INVITER.has(key));
+    Ok(hash.map(|hash| delete(rows, hash)).transpose()?.is_some())
+}
+
+/// Changes the owner's item for `contact` as these subscription stanzas would. `None` if the roster is full. Nothing has
+/// changed then, because only the first step can add an item.
+fn change_roster(
+    rows: &mut Tx<'_, '_>,
+    owner: &BareJid,
+    contact: &BareJid,
+    steps: &[(Direction, SubscriptionKind)],
+    limits: RosterLimits,
+) -> Result<Option<Changed>, Refusal> {
+    let mut last: Option<Changed> = None;
+    for &(direction, kind) in steps {
+        let change = RosterChange::Subscription(SubscriptionEvent { direction, kind, request: None });
+        let step = ChangeRoster { owner: owner.clone(), contact: contact.clone(), change, limits };
+        let Ok(mut changed) = step.apply(rows)? else { return Ok(None) };
+        changed.outcome.push |= last.is_some_and(|last| last.outcome.push);
+        last = Some(changed);
+    }
+    Ok(last)
+}
+
+/// Stores a new invitation, and reserves its name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateInvitation {
+    /// The invitation.
+    pub invitation: Box<Invitation>,
+    /// Maximum number of the inviter's invitations that have not expired, used or not. `None`: this one does not count.
+    pub limit: Option<u32>,
+}
+
+impl Change for CreateInvitation {
+    type Outcome = InvitationOutcome;
+
+    fn check(&self) -> Result<(), StorageError> {
+        let size = self.invitation.groups.iter().map(|group| group.len() + 1).sum();
+        within("list of words", size, MAX_GROUPS_BYTES)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<InvitationOutcome, Refusal> {
+        let CreateInvitation { invitation, limit } = self;
+        let Invitation { hash, created, expires, .. } = *invitation;
+        if let Some(user) = &invitation.user
+            && is_taken(rows, user, &hash, created)?
+        {
+            return Ok(Err(InvitationRefusal::NameTaken));
+        }
+        if let Some(inviter) = invitation.inviter() {
+            rows.need_account(inviter)?;
+            if let Some(limit) = limit {
+                let mut count = 0;
+                for (key, value) in rows.rows(&BY_INVITER.of(inviter))? {
+                    let until: Option<Timestamp> = decode(&key, &value)?;
+                    count += u32::from(until.is_some_and(|until| until > created));
+                }
+                if count >= limit {
+                    return Ok(Err(InvitationRefusal::TooMany));
+                }
+            }
+            rows.put(inviter_key(inviter, &hash), &limit.map(|_| expires))?;
+        }
+        if let Some(user) = &invitation.user {
+            rows.put(reservation_key(user), &Reservation { hash, expires })?;
+        }
+        rows.put(invitation_key(&hash), &invitation)?;
+        Ok(Ok(None))
+    }
+}
+
+/// Uses an invitation to create an account. The new user and the contact of the invitation subscribe to each other, unless
+/// the roster of the contact is full.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterInvitee {
+    /// The hash of the token.
+    pub hash: InvitationHash,
+    /// The time at which the client has presented the token. A later expiry does not count (XEP-0445 §4).
+    pub presented: Timestamp,
+    /// The new user.
+    pub user: BareJid,
+    /// The account.
+    pub account: Account,
+    /// The limits for rosters.
+    pub limits: RosterLimits,
+}
+
+impl Change for RegisterInvitee {
+    type Outcome = InvitationOutcome;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<InvitationOutcome, Refusal> {
+        let RegisterInvitee { hash, presented, user, account, limits } = self;
+        let Some(invitation) = find(&hash, |key| rows.get(key))? else {
+            return Ok(Err(InvitationRefusal::Unknown));
+        };
+        if let Err(refusal) = invitation.check_account(&user, presented) {
+            return Ok(Err(refusal));
+        }
+        if is_taken(rows, &user, &hash, account.created)? {
+            return Ok(Err(InvitationRefusal::NameTaken));
+        }
+        CreateAccount { user: user.clone(), account }.apply(rows)?;
+        let mut changed = None;
+        if let Some(contact) = &invitation.contact {
+            changed = change_roster(rows, contact, &user, MUTUAL, limits)?;
+            if changed.is_some() {
+                change_roster(rows, &user, contact, MUTUAL, limits)?;
+            }
+        }
+        mark_used(rows, invitation, user)?;
+        Ok(Ok(changed))
+    }
+}
+
+/// Uses an invitation for a subscription request: the inviter approves it, and asks the invitee in return (XEP-0379 §3.5).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApproveInvitee {
+    /// The hash of the token.
+    pub hash: InvitationHash,
+    /// The receiver of the request.
+    pub inviter: BareJid,
+    /// The sender of the request.
+    pub invitee: BareJid,
+    /// The current time.
+    pub now: Timestamp,
+    /// The limits for rosters.
+    pub limits: RosterLimits,
+}
+
+impl Change for ApproveInvitee {
+    type Outcome = InvitationOutcome;
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<InvitationOutcome, Refusal> {
+        let ApproveInvitee { hash, inviter, invitee, now, limits } = self;
+        let Some(invitation) = find(&hash, |key| rows.get(key))? else {
+            return Ok(Err(InvitationRefusal::Unknown));
+        };
+        if let Err(refusal) = invitation.check_subscription(&inviter, now) {
+            return Ok(Err(refusal));
+        }
+        let item: Option<RosterItem> = rows.read(&item_key(&inviter, &invitee))?;
+        if inviter == invitee || item.is_some_and(|item| item.subscription == Subscription::Both) {
+            return Ok(Err(InvitationRefusal::Unsuitable));
+        }
+        let Some(changed) = change_roster(rows, &inviter, &invitee, APPROVE_AND_ASK, limits)? else {
+            return Ok(Err(InvitationRefusal::RosterFull));
+        };
+        mark_used(rows, invitation, invitee)?;
+        Ok(Ok(Some(changed)))
+    }
+}
+
+/// Deletes an invitation. Returns `false` if there is none with this hash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteInvitation {
+    /// The hash of the token.
+    pub hash: InvitationHash,
+}
+
+impl Change for DeleteInvitation {
+    type Outcome = bool;
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        Ok(delete(rows, &self.hash)?)
+    }
+}
+
+/// An invitation, even if it was used or has expired. `None` if its inviter is disabled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetInvitation {
+    /// The hash of the token.
+    pub hash: InvitationHash,
+}
+
+impl Question for GetInvitation {
+    type Answer = Option<Box<Invitation>>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        Ok(find(&self.hash, |key| rows.get(key))?.map(Box::new))
+    }
+}
+
+/// Invitations in the order of their hashes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListInvitations {
+    /// The first bytes of the hashes; empty for all.
+    pub prefix: Vec<u8>,
+    /// The last hash of the previous page.
+    pub after: Option<InvitationHash>,
+    /// Maximum number of invitations.
+    pub limit: u64,
+}
+
+impl Question for ListInvitations {
+    type Answer = Page<Invitation>;
+
+    fn read(&self, rows: &Rows) -> Result<Page<Invitation>, Fault> {
+        let (prefix, after) = (invitation_key(&self.prefix), self.after.map(|hash| invitation_key(&hash)));
+        Page::read(self.limit, INVITATIONS_PER_PAGE, |limit| {
+            rows.scan(&prefix, after.as_deref(), limit, |key, value| decode(&key, &value))
+        })
+    }
+}
+
+impl Paged for ListInvitations {
+    type Row = Invitation;
+
+    fn after(self, last: Option<&Invitation>, limit: u64) -> Self {
+        ListInvitations { after: last.map(|last| last.hash).or(self.after), limit, ..self }
+    }
+
+    fn limit(&self) -> u64 {
+        self.limit
+    }
+}
+
+/// Whether an invitation has reserved the name of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IsNameReserved {
+    /// The user.
+    pub user: BareJid,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+impl Question for IsNameReserved {
+    type Answer = bool;
+
+    fn read(&self, rows: &Rows) -> Result<bool, Fault> {
+        let reservation: Option<Reservation> = rows.read(&reservation_key(&self.user))?;
+        Ok(reservation.is_some_and(|reservation| reservation.expires > self.now))
+    }
+}
+
+impl Storage {
+    /// Whether all nodes run a release that stores invitations.
+    #[must_use]
+    pub fn has_invitations(&self) -> bool {
+        self.engine.has_version(Query::from(GetInvitation { hash: [0; 32] }).since())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use InvitationRefusal::{Expired, NameTaken, OtherName, RosterFull, TooMany, Unknown, Unsuitable, Used};
+
+    use super::*;
+    use crate::conformance::{account, jid, on_every_place, with_users};
+    use crate::tagged::assert_golden;
+    use crate::{Answer, Command, DeleteAccount, GetAccount, GetRosterItem, Reply, SetDisabled};
+
+    const JULIET: &str = "juliet@example.com";
+    const NEW: &str = "new@example.com";
+    const FULL: RosterLimits = RosterLimits { items: 0, requests: 0 };
+
+    fn at(millis: u64) -> Timestamp {
+        Timestamp::from_millis(millis)
+    }
+
+    /// An invitation of Juliet that is valid until 100.
+    fn invitation(seed: u8) -> Invitation {
+        Invitation {
+            hash: [seed; 32],
+            purpose: InvitationPurpose::ContactOrAccount,
+            domain: jid("example.com"),
+            creator: Some(jid(JULIET)),
+            contact: Some(jid(JULIET)),
+            user: None,
+            groups: Vec::new(),
+            created: at(0),
+            expires: at(100),
+            used_by: None,
+        }
+    }
+
+    async fn create(
+        storage: &Storage,
+        invitation: Invitation,
+        limit: Option<u32>,
+    ) -> Option<InvitationRefusal> {
+        storage.run(CreateInvitation { invitation: Box::new(invitation), limit }).await.unwrap().err()
+    }
+
+    fn registration(seed: u8, user: &str, presented: u64) -> RegisterInvitee {
+        let (user, limits) = (jid(user), RosterLimits::default());
+        RegisterInvitee { hash: [seed; 32], presented: at(presented), user, account: account(9), limits }
+    }
+
+    async fn register(storage: &Storage, seed: u8, user: &str, presented: u64) -> Option<InvitationRefusal> {
+        storage.run(registration(seed, user, presented)).await.unwrap().err()
+    }
+
+    fn approval(seed: u8, inviter: &str, invitee: &str) -> ApproveInvitee {
+        let (inviter, invitee, limits) = (jid(inviter), jid(invitee), RosterLimits::default());
+        ApproveInvitee { hash: [seed; 32], inviter, invitee, now: at(1), limits }
+    }
+
+    async fn item(storage: &Storage, owner: &str, contact: &str) -> Option<(Subscription, bool)> {
+        let item = storage.ask(GetRosterItem { owner: jid(owner), contact: jid(contact) }).await.unwrap();
+        item.map(|item| (item.subscription, item.ask))
+    }
+
+    async fn is_reserved(storage: &Storage, now: u64) -> bool {
+        storage.ask(IsNameReserved { user: jid(NEW), now: at(now) }).await.unwrap()
+    }
+
+    on_every_place!(
+        an_invitation_creates_one_account,
+        an_invitation_approves_one_request,
+        a_full_roster_does_not_prevent_the_account,
+        a_name_is_reserved,
+        the_invitations_of_a_user_are_bounded_and_end_with_the_account,
+    );
+
+    async fn an_invitation_creates_one_account(storage: Storage) {
+        with_users(&storage).await;
+        assert_eq!(create(&storage, invitation(1), None).await, None);
+        assert_eq!(register(&storage, 2, NEW, 1).await, Some(Unknown));
+        assert_eq!(register(&storage, 1, NEW, 100).await, Some(Expired));
+        assert_eq!(register(&storage, 1, "new@example.net", 1).await, Some(Unsuitable));
+        assert_eq!(register(&storage, 1, "romeo@example.com", 1).await, Some(NameTaken));
+        assert_eq!(register(&storage, 1, NEW, 99).await, None);
+        assert_eq!(item(&storage, JULIET, NEW).await, Some((Subscription::Both, false)));
+        assert_eq!(item(&storage, NEW, JULIET).await, Some((Subscription::Both, false)));
+        assert_eq!(register(&storage, 1, "second@example.com", 1).await, Some(Used));
+        assert_eq!(storage.ask(GetAccount { user: jid("second@example.com") }).await, Ok(None));
+        create(&storage, Invitation { purpose: InvitationPurpose::Contact, ..invitation(2) }, None).await;
+        assert_eq!(register(&storage, 2, "second@example.com", 1).await, Some(Unsuitable));
+    }
+
+    async fn an_invitation_approves_one_request(storage: Storage) {
+        with_users(&storage).await;
+        create(&storage, invitation(1), None).await;
+        create(&storage, Invitation { purpose: InvitationPurpose::Account, ..invitation(2) }, None).await;
+        for (request, refusal) in [
+            (approval(1, "romeo@example.com", "a@b"), Some(Unsuitable)),
+            (approval(2, JULIET, "a@b"), Some(Unsuitable)),
+            (ApproveInvitee { limits: FULL, ..approval(1, JULIET, "a@b") }, Some(RosterFull)),
+            (approval(1, JULIET, "a@b"), None),
+            (approval(1, JULIET, "c@b"), Some(Used)),
+        ] {
+            assert_eq!(storage.run(request).await.unwrap().err(), refusal);
+        }
+        assert_eq!(item(&storage, JULIET, "a@b").await, Some((Subscription::From, true)));
+        assert_eq!(item(&storage, JULIET, "c@b").await, None);
+    }
+
+    async fn a_full_roster_does_not_prevent_the_account(storage: Storage) {
+        with_users(&storage).await;
+        create(&storage, invitation(1), None).await;
+        assert_eq!(
+            storage.run(RegisterInvitee { limits: FULL, ..registration(1, NEW, 1) }).await,
+            Ok(Ok(None))
+        );
+        assert!(storage.ask(GetAccount { user: jid(NEW) }).await.unwrap().is_some());
+        assert_eq!(item(&storage, NEW, JULIET).await, None);
+    }
+
+    async fn a_name_is_reserved(storage: Storage) {
+        with_users(&storage).await;
+        let named = |seed| Invitation { user: Some(jid(NEW)), ..invitation(seed) };
+        assert_eq!(create(&storage, named(1), None).await, None);
+        assert_eq!(create(&storage, named(2), None).await, Some(NameTaken));
+        assert!(is_reserved(&storage, 99).await && !is_reserved(&storage, 100).await);
+        create(&storage, invitation(3), None).await;
+        assert_eq!(register(&storage, 3, NEW, 1).await, Some(NameTaken));
+        assert_eq!(register(&storage, 1, "other@example.com", 1).await, Some(OtherName));
+        let later = Invitation { created: at(100), expires: at(200), ..named(4) };
+        assert_eq!(create(&storage, later, None).await, None);
+        assert_eq!(storage.run(DeleteInvitation { hash: [1; 32] }).await, Ok(true));
+        assert!(is_reserved(&storage, 150).await, "the reservation is that of the later invitation");
+        assert_eq!(storage.run(DeleteInvitation { hash: [4; 32] }).await, Ok(true));
+        assert!(!is_reserved(&storage, 150).await);
+    }
+
+    async fn the_invitations_of_a_user_are_bounded_and_end_with_the_account(storage: Storage) {
+        with_users(&storage).await;
+        create(&storage, Invitation { user: Some(jid(NEW)), ..invitation(1) }, None).await;
+        assert_eq!(create(&storage, invitation(2), Some(1)).await, None);
+        assert_eq!(register(&storage, 2, "used@example.com", 1).await, None);
+        assert_eq!(create(&storage, invitation(3), Some(1)).await, Some(TooMany));
+        assert_eq!(create(&storage, Invitation { created: at(100), ..invitation(3) }, Some(1)).await, None);
+        storage.run(SetDisabled { user: jid(JULIET), since: Some(at(1)) }).await.unwrap();
+        assert_eq!(register(&storage, 1, NEW, 1).await, Some(Unknown));
+        let all = ListInvitations { prefix: Vec::new(), after: None, limit: 9 };
+        assert_eq!(storage.list(all.clone()).await.unwrap().len(), 3);
+        storage.run(DeleteAccount { user: jid(JULIET) }).await.unwrap();
+        assert_eq!(storage.list(all).await, Ok(Vec::new()));
+        assert!(!is_reserved(&storage, 1).await);
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let hex = |text: &str| -> &'static str {
+            let invitation = "HASH020164 01036a4064 01036a4064 00 010167 00 64 00";
+            let keys = "fb0010010101020103";
+            let text = text.replace("INVITATION", invitation).replace("KEYS", keys);
+            text.replace("HASH", &"01".repeat(32)).replace(' ', "").leak()
+        };
+        let (hash, user, limits) = ([1; 32], || jid("j@d"), RosterLimits { items: 9, requests: 8 });
+        let (domain, groups) = (jid("d"), vec!["g".to_owned()]);
+        let invitation = Box::new(Invitation {
+            domain,
+            creator: Some(user()),
+            contact: Some(user()),
+            groups,
+            ..invitation(1)
+        });
+        let keys = || althing_proto::sasl::ScramKeys {
+            iterations: 4096,
+            salt: vec![1],
+            stored_key: vec![2],
+            server_key: vec![3],
+        };
+        let credentials = althing_proto::sasl::Credentials { sha1: keys(), sha256: keys(), sha512: keys() };
+        let account = Account { credentials, created: at(5) };
+        let commands: [(&str, Command); 4] = [
+            (
+                hex("0136 INVITATION 0107"),
+                CreateInvitation { invitation: invitation.clone(), limit: Some(7) }.into(),
+            ),
+            (
+                hex("0137 HASH 04 036a4064 KEYS KEYS KEYS 05 0908"),
+                RegisterInvitee { hash, presented: at(4), user: user(), account, limits }.into(),
+            ),
+            (
+                hex("0138 HASH 036a4064 036a4064 04 0908"),
+                ApproveInvitee { hash, inviter: user(), invitee: user(), now: at(4), limits }.into(),
+            ),
+            (hex("0139 HASH"), DeleteInvitation { hash }.into()),
+        ];
+        assert_golden!(Command, commands);
+        let queries: [(&str, Query); 3] = [
+            (hex("0136 HASH"), GetInvitation { hash }.into()),
+            (
+                hex("0137 0102 01HASH 03"),
+                ListInvitations { prefix: vec![2], after: Some(hash), limit: 3 }.into(),
+            ),
+            (hex("0138 036a4064 04"), IsNameReserved { user: user(), now: at(4) }.into()),
+        ];
+        assert_golden!(Query, queries);
+        assert_golden!(Answer, [(hex("0136 01 INVITATION"), Answer::GetInvitation(Some(invitation)))]);
+        let replies = [
+            ("01360000", Reply::Invitation(Ok(Box::new(None)))),
+            ("01360107", Reply::Invitation(Err(RosterFull))),
+        ];
+        assert_golden!(Reply, replies);
+    }
+}

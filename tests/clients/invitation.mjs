@@ -1,0 +1,110 @@
+// An invitation in Chromium, as a phone and as a desktop. zbarimg reads the QR codes of the terminal and of the page.
+// Usage: node invitation.mjs ALTHING NODE USER PASSWORD   (NODE is JSON, see `describe` in `run`)
+// SCREENSHOTS names a folder that keeps the pictures.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { Browser } from "./browser.mjs";
+import { DOMAIN, XmppJs } from "./person.mjs";
+
+const [althing, described, user, password] = process.argv.slice(2);
+const node = JSON.parse(described);
+const temporary = mkdtempSync(join(tmpdir(), "althing-invitation-"));
+const picture = (name) => join(process.env.SCREENSHOTS ?? temporary, `${name}.png`);
+const run = (program, ...words) => execFileSync(program, words, { encoding: "utf8" });
+const decode = (name) => run("zbarimg", "--quiet", "--raw", "--nodbus", picture(name)).trim();
+const phone = (userAgent, width) => ({ userAgent, viewport: { width, height: 780 }, deviceScaleFactor: 2, isMobile: true });
+
+function fail(error) {
+  console.error(`invitation: ${error.stack ?? error}`);
+  process.exit(1);
+}
+
+/** Opens `url` on a device and calls `visit`. The page must load nothing else, keep its CSP, and fit the screen. */
+async function open(url, device, visit) {
+  const browser = await Browser.start(node, device);
+  try {
+    const page = await browser.newPage();
+    const problems = [];
+    page.on("request", (request) => request.url() === url || problems.push(request.url()));
+    page.on("console", (message) => message.text().includes("Content Security") && problems.push(message.text()));
+    await page.goto(url);
+    await visit(page, async (name) => {
+      await page.screenshot({ path: picture(name), fullPage: true });
+      assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= page.viewportSize().width, name);
+    });
+    assert.deepEqual(problems, []);
+  } finally {
+    await browser.end();
+  }
+}
+
+try {
+  const printed = run(althing, "invite", "--config", node.config, "--contact", `${user}@${DOMAIN}`);
+  const [url] = printed.match(/https:\S+/);
+
+  await open(url, {}, async (page, shoot) => {
+    await shoot("desktop");
+    assert.equal(decode("desktop"), url);
+    await page.emulateMedia({ colorScheme: "dark" });
+    await shoot("desktop-dark");
+    assert.equal(decode("desktop-dark"), url);
+    // A terminal with light text: each character is two squares.
+    await page.goto("about:blank");
+    await page.evaluate((text) => {
+      const canvas = Object.assign(document.createElement("canvas"), { width: 800, height: 700 });
+      const pen = document.body.appendChild(canvas).getContext("2d");
+      pen.fillRect(0, 0, 800, 700);
+      pen.fillStyle = "white";
+      text.split("\n").forEach((line, y) =>
+        [...line].forEach((character, x) => {
+          if ("█▀".includes(character)) pen.fillRect(x * 8, y * 16, 8, 8);
+          if ("█▄".includes(character)) pen.fillRect(x * 8, y * 16 + 8, 8, 8);
+        }),
+      );
+    }, printed);
+    await shoot("terminal");
+    assert.equal(decode("terminal"), url);
+  });
+
+  await open(url, { ...phone("Mozilla/5.0 (iPhone)", 320), colorScheme: "dark" }, async (page, shoot) => {
+    await shoot("iphone-dark");
+    assert.ok(await page.getByRole("link", { name: "App Store" }).isVisible());
+  });
+
+  await open(url, phone("Mozilla/5.0 (Linux; Android 15)", 390), async (page, shoot) => {
+    await shoot("android");
+    assert.ok(await page.getByRole("link", { name: "F-Droid" }).isVisible());
+    const link = await page.getByRole("link", { name: "Open in the app" }).getAttribute("href");
+    assert.equal(link, `xmpp:${DOMAIN}?register;preauth=${url.split("/").pop()}`);
+    await page.getByText("Sign up here").click();
+    await shoot("form");
+    for (const [name, title, shot] of [[user, "Please try again", "taken"], ["invitee", "Your account is ready", "ready"]]) {
+      await page.getByLabel("User name").fill(name);
+      await page.getByLabel("Password").fill("a long password");
+      await page.getByRole("button", { name: "Create account" }).click();
+      await page.getByRole("heading", { name: title }).waitFor();
+      await shoot(shot);
+    }
+    await page.goto(url);
+    await page.getByRole("heading", { name: "already used" }).waitFor();
+    await shoot("used");
+  });
+
+  const service = `xmpp://${node.address}:${node.c2s}`;
+  const inviter = new XmppJs(service, user, password, fail);
+  const invitee = new XmppJs(service, "invitee", "a long password", fail);
+  await inviter.arrive();
+  await invitee.arrive();
+  await inviter.presence(invitee.jid, undefined);
+  await invitee.leave();
+  await inviter.leave();
+  rmSync(temporary, { recursive: true });
+  console.log("invitation: the QR codes, the page and its form are fine");
+  process.exit(0);
+} catch (error) {
+  fail(error);
+}

@@ -66,8 +66,8 @@ fn problems(file: &str, error: &anyhow::Error) -> Vec<Problem> {
 fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     let config = Config::load(file)?;
     let mut warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
-    if config.tls.certificate.is_some() {
-        let context = TlsContext::load(&config.tls)?;
+    crate::node::acme::check_files(&config)?;
+    if let Some(context) = TlsContext::of(&config, std::sync::Arc::default())? {
         if !context.is_valid(crate::runtime::clock::now()) {
             anyhow::bail!(
                 "the certificate is valid from {} to {}, not now",

@@ -102,7 +102,7 @@ enum Command {
     Import(moving::ImportArgs),
     /// Write all accounts, or one, with their data to a file in the format of XEP-0227
     Export(moving::ExportArgs),
-    /// Make certificates
+    /// Show, renew and make certificates
     #[command(subcommand)]
     Cert(cert::CertCommand),
     /// Print a reference: every configuration key, metric, log field or specification
@@ -218,7 +218,7 @@ impl Cli {
             Command::Restore(args) => restore::restore(&args)?,
             Command::Import(args) => return moving::import(&args),
             Command::Export(args) => moving::export(&args)?,
-            Command::Cert(command) => cert::cert(&command)?,
+            Command::Cert(command) => return cert::cert(&command),
             Command::Reference { what } => say(what.text().trim_end())?,
             Command::Completion { shell } => say(completion(shell).trim_end())?,
         }

@@ -57,6 +57,8 @@ labels! {
         Server = "s2s",
         /// `federation.listen_tls`: other servers over direct TLS.
         ServerTls = "s2s_tls",
+        /// `acme.listen`: requests of a certificate authority.
+        Acme = "acme",
     }
     /// An event on a stream from another server.
     pub IncomingEvent {
@@ -113,6 +115,8 @@ Refused = "refused",
         HostMeta = "host_meta",
         /// A request for the page of an invitation was answered.
         Invitation = "invitation",
+        /// A certificate authority has got the answer to its challenge.
+        AcmeChallenge = "acme_challenge",
         /// Refused, because `web.allowed_origins` does not contain the origin of the web page.
         Origin = "origin",
         /// Refused for another reason, such as an unknown path or method.
@@ -144,6 +148,15 @@ Refused = "refused",
         Success = "success",
         /// The new configuration was refused, and nothing has changed.
         Failure = "failure",
+    }
+    /// The result of an attempt to get a certificate by ACME.
+    pub AcmeOrder {
+        /// The certificate is in the store.
+        Issued = "issued",
+        /// The authority has refused the request, or could not verify the name.
+        Refused = "refused",
+        /// The authority could not be reached, has failed, or has demanded a pause.
+        Failed = "failed",
     }
     /// The result of a TLS handshake.
     pub Handshake {

@@ -3,6 +3,7 @@
 //! Each node has its own registry, so several nodes can run in one process. Counters are fields, so they are found without a
 //! lookup. A new metric needs a row in [`METRICS`] and a field here.
 
+mod acme;
 mod cluster;
 mod files;
 mod incoming;
@@ -28,13 +29,14 @@ use althing_proto::stanza::{Kind, StanzaCondition};
 use althing_proto::stream::error::StreamCondition;
 use althing_proto::time::Timestamp;
 
+pub use acme::AcmeMetrics;
 pub use cluster::{ClusterCollector, ClusterMetrics};
 pub use files::FileMetrics;
 pub use incoming::IncomingMetrics;
 pub use labels::{
-    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent, Listener,
-    Login, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult,
-    WebAnswer,
+    AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
+    Listener, Login, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp,
+    StoreResult, WebAnswer,
 };
 use labels::{Counters, Counters2, Gauges, Label, Name};
 use module::Modules;
@@ -85,6 +87,8 @@ pub struct NodeMetrics {
     pub turns: ThrottleMetrics,
     /// Metrics of uploaded files.
     pub files: FileMetrics,
+    /// Metrics of certificates that the server orders itself.
+    pub acme: AcmeMetrics,
     /// Metrics of chat rooms.
     pub rooms: RoomMetrics,
     /// Metrics of streams to and from other servers.
@@ -168,6 +172,7 @@ impl NodeMetrics {
             streams: StreamMetrics::new(&make)?,
             turns: ThrottleMetrics::new(&make)?,
             files: FileMetrics::new(&make)?,
+            acme: AcmeMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
             servers: ServerMetrics::new(&make)?,
             incoming: IncomingMetrics::new(&make)?,

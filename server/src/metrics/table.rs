@@ -1,9 +1,9 @@
 //! A table of all metrics of a node. They are registered from it, and the reference page is generated from it.
 
 use super::labels::{
-    Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent, Listener,
-    Login, Name, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp, StoreResult,
-    WebAnswer,
+    AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
+    Listener, Login, Name, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp,
+    StoreResult, WebAnswer,
 };
 
 /// The type of a metric.
@@ -182,6 +182,17 @@ pub const METRICS: &[Metric] = &[
         "althing_tls_certificate_expiry_timestamp_seconds",
         &[],
         "Time at which the TLS certificate for clients expires, in seconds since 1970.",
+    ),
+    counter("althing_acme_orders_total", &["result"], "Attempts of this node to get a certificate by ACME."),
+    gauge(
+        "althing_acme_names_missing",
+        &[],
+        "Names for which this node has no certificate by ACME, or an expired one.",
+    ),
+    gauge(
+        "althing_acme_names_failing",
+        &[],
+        "Names that need a new certificate by ACME, and whose last attempt has failed.",
     ),
     counter("althing_logins_total", &["mechanism", "result"], "Completed SASL logins, successful or not."),
     histogram(
@@ -479,6 +490,7 @@ const VALUES: &[(&str, &str, Values)] = &[
     ("althing_push_total", "outcome", Pushed::VALUES),
     ("althing_reports_total", "report", Report::VALUES),
     ("althing_tls_handshakes_total", "result", Handshake::VALUES),
+    ("althing_acme_orders_total", "result", AcmeOrder::VALUES),
     ("althing_logins_total", "result", Login::VALUES),
     ("althing_registrations_total", "result", Registration::VALUES),
     ("althing_stanzas_total", "direction", Direction::VALUES),

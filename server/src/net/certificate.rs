@@ -21,6 +21,8 @@ const SRV_NAME: &str = "1.3.6.1.5.5.7.8.7";
 /// RFC 6120 §13.7.1.4: `id-on-xmppAddr`.
 const XMPP_ADDRESS: &str = "1.3.6.1.5.5.7.8.5";
 
+const DAMAGED_PEM: &str = "is not PEM: its BEGIN and END lines, or the text between them, are damaged";
+
 /// Why a certificate cannot be used. The text contains the name of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -85,14 +87,26 @@ impl FilesHash {
 /// # Errors
 /// A file cannot be read or has the wrong content, or the key belongs to another certificate.
 pub(crate) fn read_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
-    let chain = read_chain(certificate)?;
-    let private = read_key(key)?;
+    certified(read_chain(certificate)?, &read_key(key)?, certificate, key)
+}
+
+/// As [`read_pair`], for a text that has the key and the chain. `origin` stands for it in errors.
+pub(crate) fn parse_pair(pem: &[u8], origin: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
+    certified(parse_chain(pem, origin)?, &parse_key(pem, origin)?, origin, origin)
+}
+
+fn certified(
+    chain: Vec<CertificateDer<'static>>,
+    private: &PrivateKeyDer<'_>,
+    certificate: &Path,
+    key: &Path,
+) -> Result<Arc<CertifiedKey>, TlsError> {
     let mismatch = |reason: String| TlsError::Mismatch {
         certificate: certificate.to_owned(),
         key: key.to_owned(),
         reason,
     };
-    let signing = rustls::crypto::ring::sign::any_supported_type(&private)
+    let signing = rustls::crypto::ring::sign::any_supported_type(private)
         .map_err(|error| mismatch(error.to_string()))?;
     let certified = CertifiedKey::new(chain, signing);
     match certified.keys_match() {
@@ -117,10 +131,15 @@ pub(crate) fn read_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedK
 
 /// Reads all certificates of a PEM file, in their order. There is at least one.
 pub(crate) fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    parse_chain(&read(path)?, path)
+}
+
+fn parse_chain(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let content = |what: String| TlsError::Content { path: path.to_owned(), what };
-    let chain = CertificateDer::pem_slice_iter(&read(path)?)
+    let chain = CertificateDer::pem_slice_iter(pem)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| content(format!("is not PEM: {error}")))?;
+        // The text of the error would quote a line, and the file may have the key too.
+        .map_err(|_| content(DAMAGED_PEM.to_owned()))?;
     let leaf = chain.first().ok_or_else(|| content("holds no certificate".to_owned()))?;
     let parsed = parse(leaf).map_err(content)?;
     if parsed.version() != X509Version::V3 {
@@ -134,9 +153,12 @@ pub(crate) fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, Tl
 
 /// Reads the private key of a PEM file. No error contains a part of the file.
 pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let pem = read(path)?;
+    parse_key(&read(path)?, path)
+}
+
+fn parse_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let has = |text: &[u8]| pem.windows(text.len()).any(|window| window == text);
-    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|error| {
         let what = match error {
             // PKCS #8 (RFC 7468 §11), and the older form of OpenSSL.
             _ if has(b"BEGIN ENCRYPTED PRIVATE KEY") || has(b"Proc-Type: 4,ENCRYPTED") => {
@@ -146,7 +168,7 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> 
             }
             rustls_pki_types::pem::Error::NoItemsFound => "holds no private key".to_owned(),
             // The text of the error would quote a line, which may contain the key.
-            _ => "is not PEM: its BEGIN and END lines, or the text between them, are damaged".to_owned(),
+            _ => DAMAGED_PEM.to_owned(),
         };
         TlsError::Content { path: path.to_owned(), what }
     })

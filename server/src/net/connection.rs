@@ -99,7 +99,7 @@ impl Connection {
         let patience = Duration::from_secs(limits.login_timeout_s);
         let mut port = Some(source.port());
         let (mut socket, tls) = match listener {
-            Listener::C2s | Listener::Web | Listener::Component | Listener::Server => {
+            Listener::C2s | Listener::Web | Listener::Component | Listener::Server | Listener::Acme => {
                 (Socket::Plain(tcp), None)
             }
             Listener::C2sTls | Listener::WebTls | Listener::ComponentTls | Listener::ServerTls => {

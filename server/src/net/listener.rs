@@ -12,7 +12,7 @@ use tracing::warn;
 
 use althing_cluster::descriptors::Connection;
 
-use super::{component, connection, proxy_protocol, servers};
+use super::{acme, component, connection, proxy_protocol, servers};
 use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::metrics::{Listener, Rejection};
@@ -114,7 +114,8 @@ fn has_proxy_header(config: &Config, peer: IpAddr, kind: Listener) -> bool {
         | Listener::Web
         | Listener::WebTls
         | Listener::Server
-        | Listener::ServerTls => config.listen.expects_proxy_header(peer),
+        | Listener::ServerTls
+        | Listener::Acme => config.listen.expects_proxy_header(peer),
         Listener::Component | Listener::ComponentTls => false,
     }
 }
@@ -136,7 +137,7 @@ fn most_by_address(config: &Config, peer: IpAddr, kind: Listener) -> usize {
 fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, Rejection> {
     let config = node.config();
     let (connections, most) = match kind {
-        Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls => {
+        Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls | Listener::Acme => {
             (&node.connections, config.limits.connections)
         }
         Listener::Server | Listener::ServerTls => {
@@ -221,6 +222,7 @@ fn hand_over(
                 Listener::Component | Listener::ComponentTls => {
                     Box::pin(component::serve(node, tcp, peer.ip(), kind)).await;
                 }
+                Listener::Acme => Box::pin(acme::serve(node, tcp, peer.ip())).await,
                 Listener::Server | Listener::ServerTls => {
                     Box::pin(servers::incoming::serve(node, tcp, peer, kind)).await;
                 }

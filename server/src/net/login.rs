@@ -63,7 +63,7 @@ pub async fn accept_tls(
         | Listener::ComponentTls
         | Listener::Server
         | Listener::ServerTls => &context.starttls,
-        Listener::Web | Listener::WebTls => &context.web,
+        Listener::Web | Listener::WebTls | Listener::Acme => &context.web,
     };
     let began = Instant::now();
     let accepted = timeout(patience, TlsAcceptor::from(Arc::clone(config)).accept(tcp)).await;

@@ -1,5 +1,6 @@
 //! The sockets for clients, components and browsers.
 
+pub mod acme;
 pub mod certificate;
 pub mod component;
 pub mod connection;
@@ -8,7 +9,7 @@ pub mod login;
 mod proxy_protocol;
 pub mod resume;
 pub mod servers;
-mod sni;
+pub mod sni;
 pub mod tls;
 pub(crate) mod trust;
 pub mod web;

@@ -12,9 +12,11 @@ use x509_parser::signature_algorithm::SignatureAlgorithm;
 use althing_proto::time::Timestamp;
 
 use super::certificate::{FilesHash, TlsError};
-use super::sni::Certificates;
+use super::sni::{Certificates, Files, IssuedCertificates, Source};
+use super::web::a_label;
 use crate::config::{Config, Tls, TlsVersion};
 use crate::core::context::NodeContext;
+use crate::runtime::clock;
 
 /// XEP-0368 §5: the application protocol of direct TLS.
 pub const ALPN_CLIENT: &[u8] = b"xmpp-client";
@@ -37,14 +39,46 @@ pub struct TlsContext {
     pub starttls: Arc<ServerConfig>,
     /// For HTTPS: ALPN `h2` and `http/1.1`.
     pub web: Arc<ServerConfig>,
-    /// When `tls.certificate` begins to be valid.
+    /// When the default certificate begins to be valid. Without ACME, this is `tls.certificate`.
     pub not_before: Timestamp,
-    /// When `tls.certificate` expires.
+    /// When the default certificate expires.
     pub not_after: Timestamp,
     /// The files, as they were just before they were read.
     pub(crate) files: FilesHash,
     /// All certificates.
     pub(crate) certificates: Arc<Certificates>,
+    inputs: Inputs,
+}
+
+/// What a [`TlsContext`] is made from.
+#[derive(Debug, Clone)]
+struct Inputs {
+    files: Files,
+    hash: FilesHash,
+    min_version: TlsVersion,
+    issued: Arc<IssuedCertificates>,
+    /// `None` without ACME.
+    acme: Option<AcmeNames>,
+}
+
+/// The names of a node with ACME, in A-labels.
+#[derive(Debug, Clone)]
+struct AcmeNames {
+    domains: Vec<String>,
+    ordered: Vec<String>,
+}
+
+impl Inputs {
+    fn load(tls: &Tls) -> Result<Self, TlsError> {
+        let hash = TlsContext::hash_files(tls);
+        Ok(Inputs {
+            files: Files::load(tls)?,
+            hash,
+            min_version: tls.min_version,
+            issued: Arc::default(),
+            acme: None,
+        })
+    }
 }
 
 impl TlsContext {
@@ -57,16 +91,46 @@ impl TlsContext {
     ///
     /// A file is not configured, is missing or has no certificate or key, or the key belongs to another certificate.
     pub fn load(tls: &Tls) -> Result<Self, TlsError> {
-        let files = TlsContext::hash_files(tls);
-        let certificates = Arc::new(Certificates::load(tls)?);
+        TlsContext::new(Inputs::load(tls)?)
+    }
+
+    /// As [`TlsContext::load`], with the certificates that ACME has `issued`. `None` if the node has no certificate.
+    pub(crate) fn of(config: &Config, issued: Arc<IssuedCertificates>) -> Result<Option<Self>, TlsError> {
+        if !config.has_certificate() {
+            return Ok(None);
+        }
+        let domains = config.xmpp.domains.iter().map(|domain| a_label(domain).into_owned()).collect();
+        let acme = config.acme.enabled.then(|| AcmeNames { domains, ordered: config.acme_names() });
+        TlsContext::new(Inputs { issued, acme, ..Inputs::load(&config.tls)? }).map(Some)
+    }
+
+    /// The same with other certificates from ACME. It reads no files.
+    pub(crate) fn with_issued(&self, issued: Arc<IssuedCertificates>) -> Result<Self, TlsError> {
+        TlsContext::new(Inputs { issued, ..self.inputs.clone() })
+    }
+
+    /// The certificates from ACME.
+    pub(crate) fn issued(&self) -> &Arc<IssuedCertificates> {
+        &self.inputs.issued
+    }
+
+    fn new(inputs: Inputs) -> Result<Self, TlsError> {
+        let certificates = Arc::new(match &inputs.acme {
+            Some(acme) => {
+                Certificates::with_acme(&inputs.files, &inputs.issued, &acme.domains, clock::now())?
+            }
+            None => Certificates::of_files(&inputs.files)?,
+        });
+        let oldest = inputs.min_version;
         Ok(TlsContext {
-            direct: Arc::new(server_config(&certificates, tls.min_version, &[ALPN_CLIENT])?),
-            starttls: Arc::new(server_config(&certificates, tls.min_version, &[])?),
-            web: Arc::new(server_config(&certificates, tls.min_version, &[ALPN_HTTP2, ALPN_HTTP])?),
+            direct: Arc::new(server_config(&certificates, oldest, &[ALPN_CLIENT])?),
+            starttls: Arc::new(server_config(&certificates, oldest, &[])?),
+            web: Arc::new(server_config(&certificates, oldest, &[ALPN_HTTP2, ALPN_HTTP])?),
             not_before: certificates.default.not_before,
             not_after: certificates.default.not_after,
-            files,
+            files: inputs.hash,
             certificates,
+            inputs,
         })
     }
 
@@ -76,17 +140,36 @@ impl TlsContext {
         FilesHash::of_all(tls.certificate.iter().chain(&tls.key).chain(others))
     }
 
-    /// The domains that no certificate covers. Their clients refuse the one that they get.
+    /// The domains that no certificate covers, and for which none is ordered. Their clients refuse the one that they get.
     #[must_use]
     pub fn uncovered(&self, domains: &[String]) -> Vec<String> {
-        let is_covered = |domain: &str| self.certificates.choose(Some(domain)).covers(domain);
+        let ordered = self.inputs.acme.as_ref().map_or(&[][..], |acme| &acme.ordered);
+        let is_covered = |domain: &str| {
+            let chosen = self.certificates.choose(Some(domain));
+            (chosen.source != Source::SelfSigned && chosen.covers(domain))
+                || ordered.iter().any(|name| *name == a_label(domain))
+        };
         domains.iter().filter(|domain| !is_covered(domain)).cloned().collect()
     }
 
-    /// When the first of all certificates expires.
+    /// When the first of all certificates expires. Zero if there is only a self-signed one.
     #[must_use]
     pub fn first_expiry(&self) -> Timestamp {
-        self.certificates.others.iter().map(|other| other.not_after).fold(self.not_after, Ord::min)
+        let all = self.certificates.others.iter().chain([&self.certificates.default]);
+        let real = all.filter(|certificate| certificate.source != Source::SelfSigned);
+        real.map(|certificate| certificate.not_after).min().unwrap_or(Timestamp::from_millis(0))
+    }
+
+    /// Whether clients of the first domain get a self-signed certificate, because the authority has issued none yet.
+    #[must_use]
+    pub fn is_self_signed(&self) -> bool {
+        self.certificates.default.source == Source::SelfSigned
+    }
+
+    /// From when on the node is not ready. With ACME it stays ready, because a load balancer has to pass on the challenge.
+    #[must_use]
+    pub fn ready_until(&self) -> Timestamp {
+        if self.inputs.acme.is_some() { Timestamp::from_millis(u64::MAX) } else { self.not_after }
     }
 
     /// Defects that concern only some domains, and so do not stop the node: an entry of `tls.certificates` that is not valid at
@@ -94,11 +177,14 @@ impl TlsContext {
     #[must_use]
     pub fn warnings(&self, config: &Config, now: Timestamp) -> Vec<String> {
         let mut warnings = Vec::new();
-        for other in &self.certificates.others {
-            if !(other.not_before..=other.not_after).contains(&now) {
-                let (from, until) = (other.not_before.to_xep0082(), other.not_after.to_xep0082());
-                let path = other.path.display();
-                warnings.push(format!("tls.certificates: {path} is valid from {from} to {until}, not now"));
+        let files = &self.inputs.files;
+        let main =
+            files.main.iter().filter(|_| self.inputs.acme.is_some()).map(|main| ("tls.certificate", main));
+        for (key, file) in main.chain(files.others.iter().map(|other| ("tls.certificates", other))) {
+            if !file.is_valid(now) {
+                let (from, until) = (file.not_before.to_xep0082(), file.not_after.to_xep0082());
+                let path = file.path.display();
+                warnings.push(format!("{key}: {path} is valid from {from} to {until}, not now"));
             }
         }
         let uncovered = self.uncovered(&config.federated_services());
@@ -112,10 +198,10 @@ impl TlsContext {
         warnings
     }
 
-    /// Whether the certificate is valid at `now`.
+    /// Whether `tls.certificate` is valid at `now`, or else ACME replaces it.
     #[must_use]
     pub fn is_valid(&self, now: Timestamp) -> bool {
-        (self.not_before..=self.not_after).contains(&now)
+        self.inputs.acme.is_some() || (self.not_before..=self.not_after).contains(&now)
     }
 }
 
@@ -227,13 +313,13 @@ mod tests {
 
     use super::*;
 
-    struct Files {
+    struct TestFiles {
         _dir: tempfile::TempDir,
         tls: Tls,
         der: CertificateDer<'static>,
     }
 
-    fn files(algorithm: &'static rcgen::SignatureAlgorithm) -> Files {
+    fn files(algorithm: &'static rcgen::SignatureAlgorithm) -> TestFiles {
         let dir = tempfile::tempdir().unwrap();
         let pair = KeyPair::generate_for(algorithm).unwrap();
         let certificate =
@@ -245,7 +331,7 @@ mod tests {
         };
         std::fs::write(dir.path().join("c.pem"), certificate.pem()).unwrap();
         std::fs::write(dir.path().join("k.pem"), pair.serialize_pem()).unwrap();
-        Files { _dir: dir, tls, der: certificate.der().clone() }
+        TestFiles { _dir: dir, tls, der: certificate.der().clone() }
     }
 
     fn handshake(
@@ -309,6 +395,35 @@ mod tests {
         let context = TlsContext::load(&files.tls).unwrap();
         let end_point = context.certificates.default.end_point.clone();
         assert_eq!(end_point.unwrap(), digest::digest(&digest::SHA384, &files.der).as_ref());
+    }
+
+    #[test]
+    fn a_certificate_from_the_authority_goes_before_a_file_until_it_expires() {
+        let issued = |name: &str, year: i32| {
+            let (key, mut params) =
+                (KeyPair::generate().unwrap(), CertificateParams::new([name.to_owned()]).unwrap());
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let pem = key.serialize_pem() + &params.self_signed(&key).unwrap().pem();
+            (name.to_owned(), crate::net::sni::Certificate::of_acme(name, &pem).unwrap())
+        };
+        let sources = |tls: &TlsContext| {
+            [None, Some("localhost"), Some("a.example")].map(|name| tls.certificates.choose(name).source)
+        };
+        let (mut config, files) = (Config::default(), files(&PKCS_ECDSA_P256_SHA256));
+        config.acme.enabled = true;
+        let bare = TlsContext::of(&config, Arc::default()).unwrap().unwrap();
+        assert_eq!(sources(&bare), [Source::SelfSigned; 3]);
+        assert_eq!(bare.first_expiry().as_millis(), 0);
+        let other = bare.with_issued(Arc::new([issued("a.example", 3000)].into())).unwrap();
+        assert_eq!(sources(&other), [Source::SelfSigned, Source::SelfSigned, Source::Acme]);
+
+        config.tls = files.tls.clone();
+        let both = TlsContext::of(&config, Arc::new([issued("localhost", 3000)].into())).unwrap().unwrap();
+        assert_eq!(sources(&both), [Source::Acme; 3]);
+        let expired = both
+            .with_issued(Arc::new([issued("localhost", 2000), issued("a.example", 3000)].into()))
+            .unwrap();
+        assert_eq!(sources(&expired), [Source::File, Source::File, Source::Acme]);
     }
 
     #[test]

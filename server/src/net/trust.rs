@@ -53,6 +53,14 @@ pub(crate) enum Trust {
     Authorities(Arc<RootCertStore>),
     /// Only this certificate, which is `tls.certificate`.
     Configured(CertificateDer<'static>),
+    /// Only the certificate with this [`fingerprint`], which a node has reported.
+    Reported(String),
+}
+
+/// The SHA-256 hash of a certificate in hexadecimal digits.
+pub(crate) fn fingerprint(certificate: &[u8]) -> String {
+    let hash = ring::digest::digest(&ring::digest::SHA256, certificate);
+    hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
 impl Trust {
@@ -88,6 +96,12 @@ impl ServerCertVerifier for Trust {
                 )?;
             }
             Trust::Configured(expected) if expected.as_ref() == leaf.as_ref() => {}
+            Trust::Reported(expected) if *expected == fingerprint(leaf) => {}
+            Trust::Reported(_) => {
+                return Err(Error::General(
+                    "the server's certificate is not the one that the node has".to_owned(),
+                ));
+            }
             Trust::Configured(_) => {
                 return Err(Error::General(
                     "the server's certificate is not the one in tls.certificate".to_owned(),

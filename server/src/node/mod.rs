@@ -1,5 +1,6 @@
 //! Builds and stops a whole node from its configuration. There is no process-wide state, so several nodes can run in one process.
 
+pub(crate) mod acme;
 pub mod admin;
 mod admins;
 pub mod backup;
@@ -122,7 +123,8 @@ impl Node {
         let mut tasks = Vec::new();
 
         warn_about_settings(&config);
-        let tls = load_tls(&config, &metrics, &health)?;
+        let copies = acme::Copies::load(&config);
+        let tls = load_tls(&config, &copies, &metrics, &health)?;
         if config.storage.backend == Backend::Embedded {
             let dir = &config.node.data_dir;
             create_private(dir)
@@ -215,6 +217,7 @@ impl Node {
         let for_servers = |addresses: &[SocketAddr]| {
             if config.federation.enabled { addresses.to_vec() } else { Vec::new() }
         };
+        let for_authority = if config.acme.enabled { config.acme.listen.clone() } else { Vec::new() };
         for (kind, key, addresses) in [
             (Listener::C2s, "listen.c2s", &listen.c2s),
             (Listener::C2sTls, "listen.c2s_tls", &listen.c2s_tls),
@@ -224,6 +227,7 @@ impl Node {
             (Listener::ComponentTls, "components.listen_tls", &context.config().components.listen_tls),
             (Listener::Server, "federation.listen", &for_servers(&config.federation.listen)),
             (Listener::ServerTls, "federation.listen_tls", &for_servers(&config.federation.listen_tls)),
+            (Listener::Acme, "acme.listen", &for_authority),
         ] {
             for address in addresses {
                 let listener = listener::bind(*address, addresses)
@@ -244,6 +248,9 @@ impl Node {
             Arc::clone(&context),
             Arc::clone(&health),
         )));
+        if config.acme.enabled {
+            tasks.push(actix_rt::spawn(acme::run(Arc::clone(&context), Arc::clone(&health), copies)));
+        }
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), crate::runtime::clock::now)));
         tasks.push(actix_rt::spawn(senders::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));

@@ -19,6 +19,7 @@ use althing_proto::stream::StreamConfig;
 use althing_proto::stream::component::ComponentConfig;
 use althing_proto::xml::limits::Limits;
 
+use super::acme::{self, Copies};
 use super::admin::Health;
 use super::backup::making::CurrentBackup;
 use super::cluster::ClusterPart;
@@ -29,6 +30,7 @@ use crate::config::{Backend, Config, External, Hidden, LEAST_SECRET};
 use crate::core::context::State;
 use crate::metrics::NodeMetrics;
 use crate::modules::{Offered, REGISTRY};
+use crate::net::acme::ChallengeReader;
 use crate::net::servers::outgoing;
 use crate::net::servers::resolve::Dns;
 use crate::net::servers::trust::Authorities;
@@ -120,13 +122,17 @@ fn open_storage(config: &Config) -> anyhow::Result<Storage> {
 
 pub(super) fn load_tls(
     config: &Config,
+    copies: &Copies,
     metrics: &NodeMetrics,
     health: &Health,
 ) -> anyhow::Result<Option<Arc<TlsContext>>> {
-    if config.tls.certificate.is_none() {
+    acme::check_files(config)?;
+    let Some(tls) = TlsContext::of(config, Arc::clone(copies.served())).context("[tls]")? else {
         return Ok(None);
+    };
+    if tls.is_self_signed() {
+        warn!("the certificate is self-signed until the authority has issued one: see `althing cert status`");
     }
-    let tls = TlsContext::load(&config.tls).context("[tls]")?;
     if !tls.is_valid(crate::runtime::clock::now()) {
         warn!(until = %tls.not_after.to_xep0082(), "the certificate is not valid now: clients will refuse it");
     }
@@ -161,7 +167,7 @@ pub(super) fn warn_uncovered_domains(tls: &TlsContext, config: &Config) -> Vec<S
 
 /// Publishes in metrics and health checks when the served certificate expires.
 pub(super) fn publish_certificate(tls: &TlsContext, metrics: &NodeMetrics, health: &Health) {
-    health.set_certificate_expiry(tls.not_after);
+    health.set_certificate_expiry(tls.ready_until());
     metrics.certificate_expires(tls.first_expiry());
 }
 
@@ -257,6 +263,7 @@ pub(super) fn add_state(
     state.add(AnonymousLogins::default());
     state.add(Offered::before_modules(stream_config(config, tls.is_some(), decoy_secret)?));
     state.add(ServedCertificate::new(tls));
+    state.add(ChallengeReader::default());
     state.add(Authorities::load(&config.federation)?);
     state.add(Dns::default());
     state.add(CurrentBackup::default());

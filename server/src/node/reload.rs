@@ -84,10 +84,9 @@ impl Reloader {
             anyhow::anyhow!("it does not go with what takes a restart:{lines}")
         })?;
         let config = change.config;
-        let tls = match &config.tls.certificate {
-            None => None,
-            Some(_) => Some(Arc::new(TlsContext::load(&config.tls).context("[tls]")?)),
-        };
+        super::acme::check_files(&config)?;
+        let issued = node.tls().map(|served| Arc::clone(served.issued())).unwrap_or_default();
+        let tls = TlsContext::of(&config, issued).context("[tls]")?.map(Arc::new);
         if let Some(tls) = &tls
             && !tls.is_valid(crate::runtime::clock::now())
         {
@@ -111,7 +110,8 @@ impl Reloader {
         self.source.log.set(filter);
         modules.into_iter().for_each(|apply| apply(node));
         node.bounds.set(&config.limits);
-        let certificate_until = tls.as_ref().map(|tls| tls.not_after.to_xep0082());
+        let certificate_until =
+            tls.as_ref().filter(|tls| !tls.is_self_signed()).map(|tls| tls.not_after.to_xep0082());
         let mut uncovered = Vec::new();
         if let Some(tls) = &tls {
             publish_certificate(tls, &node.metrics, &self.health);

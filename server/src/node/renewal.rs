@@ -30,7 +30,7 @@ pub(super) async fn follow_client_certificate(node: Arc<NodeContext>, health: Ar
         if !files.should_load(TlsContext::hash_files(&config.tls), served.files, false) {
             return;
         }
-        match load_for_clients(&config) {
+        match load_for_clients(&config, &served) {
             Ok(tls) if node.state::<ServedCertificate>().replace(&served, Arc::clone(&tls)) => {
                 publish_certificate(&tls, &node.metrics, &health);
                 info!(until = %tls.not_after.to_xep0082(), "certificate for clients replaced");
@@ -47,8 +47,9 @@ pub(super) async fn follow_client_certificate(node: Arc<NodeContext>, health: Ar
     .await;
 }
 
-fn load_for_clients(config: &Config) -> anyhow::Result<Arc<TlsContext>> {
-    let tls = TlsContext::load(&config.tls).context("[tls]")?;
+fn load_for_clients(config: &Config, served: &TlsContext) -> anyhow::Result<Arc<TlsContext>> {
+    let tls = TlsContext::of(config, Arc::clone(served.issued())).context("[tls]")?;
+    let tls = tls.context("tls.certificate is not set")?;
     let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
     ensure!(tls.is_valid(clock::now()), "[tls]: the certificate is valid from {from} to {until}, not now");
     Ok(Arc::new(tls))

@@ -7,6 +7,7 @@
 //! version. A change or query that is newer than its concern has a `since` of its own.
 
 pub(crate) mod accounts;
+pub(crate) mod acme;
 pub(crate) mod announcements;
 pub(crate) mod archive;
 pub(crate) mod documents;
@@ -188,6 +189,7 @@ concerns! {
     imports since 4 { 340 Import, 341 CompleteKeys } { 340 GetImportState, 341 GetMissingKeys }
     invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
         { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
+    acme since 4 { 300 SwapAcmeRow } { 300 GetAcmeRow, 301 ListAcmeVersions }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -26,12 +26,21 @@ pub(crate) struct Keyspace {
     pub(crate) restored: Restored,
     /// Whether the rows refer to sessions, and `restored` removes these references.
     pub(crate) has_sessions: bool,
+    /// Whether the rows have private keys of the server, which no backup may contain.
+    pub(crate) has_private_keys: bool,
 }
 
 impl Keyspace {
     /// Rows of users that are deleted with the account. A backup restores them unchanged.
     pub(crate) const fn of_users(kind: u8) -> Self {
-        Keyspace { kind, of_users: true, goes_with_account: true, restored: as_it_is, has_sessions: false }
+        Keyspace {
+            kind,
+            of_users: true,
+            goes_with_account: true,
+            restored: as_it_is,
+            has_sessions: false,
+            has_private_keys: false,
+        }
     }
 
     /// Rows of users that the concern itself deletes with the account, together with the rows that refer to them.
@@ -52,6 +61,11 @@ impl Keyspace {
     /// Marks rows that contain bind indexes. When a single server becomes a cluster, they are converted as in a restore.
     pub(crate) const fn with_sessions(self) -> Self {
         Keyspace { has_sessions: true, ..self }
+    }
+
+    /// Marks rows that backups leave out, because they have private keys of the server.
+    pub(crate) const fn with_private_keys(self) -> Self {
+        Keyspace { has_private_keys: true, ..self }
     }
 
     /// The first byte of the keys.

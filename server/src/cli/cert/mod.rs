@@ -1,13 +1,24 @@
-//! `althing cert`: certificates for development and for the links of a cluster.
+//! `althing cert`: the certificates of a running node, and new ones for development and for the links of a cluster.
 
 mod authority;
 pub(super) mod cluster;
 pub(super) mod dev;
+mod status;
+
+use std::process::ExitCode;
 
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum CertCommand {
+    /// Show the certificates for clients, when they are renewed, and why an order fails
+    ///
+    /// The exit code is 1 if a name has no valid certificate.
+    Status(status::StatusArgs),
+    /// Try the orders that have failed again now (ACME), and wait for the result
+    ///
+    /// The exit code is 1 if an order fails again.
+    Renew(status::RenewArgs),
     /// Make a development CA and a server certificate (ECDSA P-256) for DOMAIN, localhost and loopback addresses
     ///
     /// An existing CA is kept. The server certificate is kept as long as it covers the domains and is valid
@@ -21,9 +32,11 @@ pub(super) enum CertCommand {
     Cluster(cluster::CertClusterArgs),
 }
 
-pub(super) fn cert(command: &CertCommand) -> anyhow::Result<()> {
+pub(super) fn cert(command: &CertCommand) -> anyhow::Result<ExitCode> {
     match command {
-        CertCommand::Dev(args) => dev::run(args),
-        CertCommand::Cluster(args) => cluster::run(args),
+        CertCommand::Status(args) => status::status(args),
+        CertCommand::Renew(args) => status::renew(args),
+        CertCommand::Dev(args) => dev::run(args).map(|()| ExitCode::SUCCESS),
+        CertCommand::Cluster(args) => cluster::run(args).map(|()| ExitCode::SUCCESS),
     }
 }

@@ -146,6 +146,9 @@ impl<'a> Check<'a> {
         let reason = status.waiting_for.as_deref().unwrap_or("a leader");
         ensure!(status.settled(), "{} does not serve: it waits for {reason}", status.node.name);
         self.show("node", &format!("{} serves", status.node.name))?;
+        if self.config.acme.enabled {
+            self.tls = Some(reported_connector(&mut node, &self.domain).await?);
+        }
         self.may_have_account = true;
         let request = Request::UserAdd { jid: self.jid(), password: Secret::new(self.password.expose()) };
         node.ask(&request).await.context("the account cannot be created")?;
@@ -231,7 +234,9 @@ fn random_text() -> anyhow::Result<String> {
 
 /// A connector that accepts only `tls.certificate`, if that is set. Fails if clients would refuse its dates or names.
 fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnector>> {
-    let Some(path) = &config.tls.certificate else { return Ok(None) };
+    let Some(path) = config.tls.certificate.as_ref().filter(|_| !config.acme.enabled) else {
+        return Ok(None);
+    };
     let leaf = read_chain(path)
         .context("tls.certificate")?
         .into_iter()
@@ -248,6 +253,16 @@ fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnecto
     let missing = uncovered(&parsed, &[domain.to_owned()]);
     ensure!(missing.is_empty(), super::reload::uncovered_text(&missing));
     Ok(Some(Arc::new(Trust::Configured(leaf.clone()).into_client()?.with_no_client_auth()).into()))
+}
+
+/// With ACME, only the node knows its certificate. Fails if clients would refuse it.
+async fn reported_connector(node: &mut AdminClient, domain: &str) -> anyhow::Result<TlsConnector> {
+    let Answer::Certificates(report) = node.ask(&Request::Certificates).await? else { bail!(OTHER_ANSWER) };
+    let name = crate::net::web::a_label(domain);
+    let served = report.names.into_iter().find(|served| served.name == name && served.valid);
+    let missing = || format!("{domain} has no valid certificate: `althing cert status` says why");
+    let hash = served.and_then(|served| served.sha256).with_context(missing)?;
+    Ok(Arc::new(Trust::Reported(hash).into_client()?.with_no_client_auth()).into())
 }
 
 /// PURE: the first port for clients, on `host` or on this machine.

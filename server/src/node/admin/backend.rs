@@ -226,6 +226,10 @@ impl NodeAdmin {
                 Answer::Invitations { invitations: Box::new(answer) }
             }
             Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
+            Request::Certificates => Answer::Certificates(super::certificates::report(&self.context).await),
+            Request::RenewCertificates { name } => {
+                Answer::Certificates(super::certificates::renew(&self.context, name.as_deref()).await?)
+            }
             Request::Servers { domain } => {
                 Answer::Servers(Box::pin(super::servers::report(&self.context, domain.as_deref())).await?)
             }

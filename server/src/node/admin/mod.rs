@@ -1,6 +1,7 @@
 //! The administration interfaces: metrics and health checks over HTTP, and requests over a Unix socket or mutual TLS.
 
 pub mod backend;
+pub mod certificates;
 pub mod client;
 pub mod domain_check;
 pub mod health;

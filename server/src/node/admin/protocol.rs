@@ -283,6 +283,15 @@ pub enum Request {
         #[serde(with = "base64")]
         query: Bytes,
     },
+    /// Returns the certificates for clients: [`Answer::Certificates`].
+    #[serde(rename = "certificates.1")]
+    Certificates,
+    /// Has certificates ordered by ACME without delay: [`Answer::Certificates`].
+    #[serde(rename = "renew_certificates.1")]
+    RenewCertificates {
+        /// Only this name, also if it has a certificate.
+        name: Option<String>,
+    },
     /// Returns the log filter of the node, or replaces it until the node restarts or reloads: [`Answer::LogFilter`].
     #[serde(rename = "log_filter.1")]
     LogFilter {
@@ -419,6 +428,9 @@ pub enum Answer {
         #[serde(with = "base64")]
         answer: Bytes,
     },
+    /// To [`Request::Certificates`] and [`Request::RenewCertificates`].
+    #[serde(rename = "certificates.1")]
+    Certificates(super::certificates::CertificatesReport),
     /// To [`Request::LogFilter`].
     #[serde(rename = "log_filter.1")]
     LogFilter {

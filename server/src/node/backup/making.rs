@@ -13,7 +13,7 @@ use althing_cluster::store_log::RowReader;
 
 use super::file::Head;
 use crate::core::context::NodeContext;
-use crate::storage::embedded::backup::FORMAT;
+use crate::storage::embedded::backup::{FORMAT, without_private_keys};
 use crate::storage::{Engine, StorageError};
 
 /// Timeout after which a backup is abandoned. While it is read, the store has to keep the old values of all changed rows.
@@ -102,6 +102,16 @@ async fn has_room(engine: &Engine) -> Result<(), StorageError> {
     }
 }
 
+/// The next rows that belong into a backup.
+async fn next_rows(reader: &mut Box<dyn RowReader>) -> Part {
+    while let Some(rows) = reader.next().await.map_err(|error| error.to_string())? {
+        if let Some(rows) = without_private_keys(&rows)? {
+            return Ok(Some(rows));
+        }
+    }
+    Ok(None)
+}
+
 /// Answers requests until all rows are read or the client has gone.
 async fn read(
     mut reader: Box<dyn RowReader>,
@@ -110,7 +120,7 @@ async fn read(
 ) {
     while let Ok(Some(answer)) = timeout(PATIENCE, asked.recv()).await {
         let part = match has_room(&engine).await {
-            Ok(()) => reader.next().await.map_err(|error| error.to_string()),
+            Ok(()) => next_rows(&mut reader).await,
             Err(full) => Err(full.to_string()),
         };
         let last = !matches!(part, Ok(Some(_)));

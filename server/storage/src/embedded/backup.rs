@@ -131,6 +131,27 @@ pub fn split_rows(bytes: &[u8]) -> Result<SplitRows, String> {
     Ok(SplitRows { parts, accounts, rows: all })
 }
 
+/// The rows of a snapshot that belong into a backup: all but those with private keys of the server. `None` if none is left.
+///
+/// # Errors
+/// A description of what is wrong with the rows.
+pub fn without_private_keys(bytes: &Bytes) -> Result<Option<Bytes>, String> {
+    let private: Vec<&Keyspace> = keyspaces().filter(|kind| kind.has_private_keys).collect();
+    let is_private = |key: &[u8]| private.iter().any(|kind| kind.has(key));
+    let rows = chunk::rows(bytes).ok_or("the rows are cut off")?;
+    if !rows.iter().any(|(key, _)| is_private(key)) {
+        return Ok(Some(bytes.clone()));
+    }
+    let mut kept = Chunk::default();
+    for (key, value) in rows.into_iter().filter(|(key, _)| !is_private(key)) {
+        // A part of a chunk always fits into another.
+        if !matches!(kept.push(key, value), Ok(true)) {
+            return Err("a row is too large".to_owned());
+        }
+    }
+    Ok(kept.into_bytes())
+}
+
 impl Change for BeginRestore {
     type Outcome = bool;
 

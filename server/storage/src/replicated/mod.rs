@@ -62,6 +62,7 @@
 //! - `UseToken` finds that the count was used and returns `false`. The device has to log in by other means.
 //! - `Import` finds its marks. `CompleteKeys` finds other keys and returns `false`.
 //! - `DropTokens` finds no tokens.
+//! - `SwapAcmeRow` finds its own version and returns `true`.
 //! - `CommitRoom` and `CreateOrEndRoom` find another revision and return `false`.
 //!
 //! [`PrivacyError::UnknownList`]: althing_proto::privacy::PrivacyError::UnknownList

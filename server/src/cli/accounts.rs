@@ -6,6 +6,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 
+use super::node_user::as_node_user;
 use crate::config::{Backend, Config};
 use crate::node::admin::account_address;
 use crate::node::identity::ensure_alone;
@@ -41,13 +42,16 @@ impl Accounts {
             cache_bytes: config.storage.cache_bytes(),
             ..EmbeddedOptions::default()
         };
-        let storage =
-            Storage::open_embedded(&config.node.data_dir, options).map_err(|error| match error {
+        let dir = &config.node.data_dir;
+        // The threads of the store are started here, so all its files belong to that user.
+        let storage = as_node_user(dir, || {
+            Storage::open_embedded(dir, options).map_err(|error| match error {
                 StorageError::Locked { .. } => anyhow::Error::new(error).context(
                     "a running node has the store open, but does not answer on its admin socket; stop it first",
                 ),
                 other => other.into(),
-            })?;
+            })
+        })?;
         Ok(Accounts {
             storage,
             domains: config.xmpp.domains.clone(),

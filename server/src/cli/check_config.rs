@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
 
 use super::ConfigFile;
 use super::cert::cluster;
 use super::console::Format;
+use super::node_user::NodeUser;
 use super::reload::uncovered_text;
 use crate::config::{Config, ConfigError, Problem};
 use crate::modules::REGISTRY;
@@ -38,7 +40,11 @@ struct Report {
 pub(super) fn check_config(args: &CheckConfigArgs) -> anyhow::Result<ExitCode> {
     let file = args.config.path.display().to_string();
     let (problems, warnings) = match check(&args.config.path) {
-        Ok(warnings) => (Vec::new(), warnings),
+        Ok(mut warnings) => {
+            // Only a warning, since root may run the node.
+            warnings.extend(check_as_node_user(&args.config.path).err().map(|error| format!("{error:#}")));
+            (Vec::new(), warnings)
+        }
         Err(error) if args.format.json => (problems(&file, &error), Vec::new()),
         Err(error) => return Err(error),
     };
@@ -62,8 +68,19 @@ fn problems(file: &str, error: &anyhow::Error) -> Vec<Problem> {
     }
 }
 
+/// Root can read all files, so it repeats [`check`] as the owner of the data directory.
+pub(super) fn check_as_node_user(file: &Path) -> anyhow::Result<()> {
+    let Some(user) = NodeUser::of_data_dir(&Config::data_dir(file)?) else { return Ok(()) };
+    user.run(|| check(file).map(drop)).with_context(|| {
+        format!(
+            "{user}, who owns the data directory, cannot read a file; give its group access with chgrp and chmod, \
+             also to the directories above it"
+        )
+    })
+}
+
 /// Loads the configuration with its certificates and secrets, as a node does. Returns warnings.
-fn check(file: &Path) -> anyhow::Result<Vec<String>> {
+pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     let config = Config::load(file)?;
     let mut warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
     crate::node::acme::check_files(&config)?;

@@ -12,9 +12,12 @@ mod cluster;
 mod console;
 mod dev;
 mod door;
+mod init;
 mod invite;
 mod log_level;
+mod man;
 mod moving;
+mod node_user;
 pub mod queues;
 mod reference;
 mod reload;
@@ -58,6 +61,8 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Set up a new server: write its configuration, create the administrator, and print the DNS records and ports
+    Init(init::InitArgs),
     /// Run one node until SIGINT or SIGTERM
     Run(run::RunArgs),
     /// Run a development server on loopback: certificates, configuration and data are made when missing
@@ -115,6 +120,8 @@ enum Command {
         /// The shell
         shell: Shell,
     },
+    /// Write the manual pages of althing and its commands
+    Man(man::ManArgs),
 }
 
 /// The option that names the configuration.
@@ -198,6 +205,7 @@ impl Cli {
 
     fn perform(self) -> anyhow::Result<ExitCode> {
         match self.command {
+            Command::Init(args) => init::init(&args)?,
             Command::Run(args) => run::run(&args)?,
             Command::Dev(args) => return dev::dev(&args),
             Command::Check(args) => check::check(&args)?,
@@ -221,6 +229,7 @@ impl Cli {
             Command::Cert(command) => return cert::cert(&command),
             Command::Reference { what } => say(what.text().trim_end())?,
             Command::Completion { shell } => say(completion(shell).trim_end())?,
+            Command::Man(args) => man::man(&args)?,
         }
         Ok(ExitCode::SUCCESS)
     }

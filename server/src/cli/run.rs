@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use tracing::warn;
+use sd_notify::NotifyState;
+use tracing::{info, warn};
 
 use althing_cluster::descriptors;
 
 use super::ConfigFile;
+use super::node_user::NodeUser;
 use super::signals::{EndSignals, end_at_second_interrupt, hang_ups, parent_gone};
 use crate::config::Config;
 use crate::node::{Node, Source, telemetry};
@@ -32,7 +34,16 @@ pub(super) struct RunArgs {
 /// Runs the node until SIGINT, SIGTERM or the end of its parent, then stops it in order.
 pub(super) fn run(args: &RunArgs) -> anyhow::Result<()> {
     let config = Config::load(&args.config.path)?;
+    // The service could not open files that root leaves in its data directory.
+    let service = NodeUser::of_data_dir(&config.node.data_dir).filter(NodeUser::is_service);
+    if let Some(user) = &service {
+        user.switch_process()
+            .with_context(|| format!("the data belongs to {user}, but root cannot act as this user"))?;
+    }
     let log = telemetry::init(&config.log)?;
+    if service.is_some() {
+        info!("the node runs as the user althing, who owns the data directory");
+    }
     end_at_second_interrupt().context("signals cannot be caught")?;
     if let Err(error) = descriptors::raise_limit() {
         warn!(%error, "the limit of open files cannot be raised");
@@ -83,6 +94,9 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
         }
     };
     let node = Node::start_from(config, Some(source)).await.context("the node did not start")?;
+    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
+        warn!(%error, "systemd cannot be told that the node has started");
+    }
     let mut failure = None;
     let reload = async {
         // Several signals that arrive together cause one reload.

@@ -45,7 +45,7 @@ pub(super) fn read_file(file: &Path) -> Result<String, ConfigError> {
         let what = match error.kind() {
             ErrorKind::NotFound => {
                 "does not exist: name the configuration with --config FILE or the variable \
-                 ALTHING_CONFIG, or write one; `althing reference single` prints an example"
+                 ALTHING_CONFIG, or write one with `althing init DOMAIN`; `althing reference single` prints an example"
                     .to_owned()
             }
             _ => format!("cannot be read: {error}"),

@@ -17,6 +17,8 @@ use rustls_pki_types::pem::PemObject;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+use crate::cli::node_user::share;
+
 pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Validity of a CA's certificate in days.
 pub(super) const CA_DAYS: u32 = 3650;
@@ -140,6 +142,7 @@ fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let attempt = || -> std::io::Result<()> {
         let _ = fs::remove_file(&fresh);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&fresh)?;
+        share(&file, &fresh)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&fresh, path)

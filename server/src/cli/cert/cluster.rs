@@ -1,6 +1,5 @@
 //! `althing cert cluster`: creates the CA of a cluster, and a certificate for each node.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -11,6 +10,7 @@ use time::OffsetDateTime;
 use super::authority;
 use super::authority::{Authority, Purpose, Signer};
 use crate::cli::console::say;
+use crate::cli::node_user::create_shared_dir;
 use crate::config::{Config, is_cluster_name};
 use crate::node::cluster::NodeCertificate;
 
@@ -76,7 +76,7 @@ pub(in crate::cli) fn ensure(dir: &Path, names: &[String]) -> anyhow::Result<Vec
             );
         }
     }
-    fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+    create_shared_dir(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     let now = OffsetDateTime::now_utc();
     let authority = Authority::in_dir(dir, "Althing cluster CA");
     let (signer, renewed) = match authority.load(now) {
@@ -144,6 +144,7 @@ fn ensure_node(
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use rustls_pki_types::CertificateDer;

@@ -1,6 +1,5 @@
 //! `althing cert dev`: creates a development CA, and a server certificate signed by it.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +11,7 @@ use time::OffsetDateTime;
 use super::authority;
 use super::authority::{Authority, Purpose};
 use crate::cli::console::say;
+use crate::cli::node_user::create_shared_dir;
 
 /// Validity of the server certificate in days. Clients refuse more than 398.
 const SERVER_DAYS: u32 = 397;
@@ -51,7 +51,7 @@ pub(super) fn run(args: &CertDevArgs) -> anyhow::Result<()> {
 /// Creates the files that are missing or expire soon. A CA that cannot sign any more is replaced, because the clients of a
 /// development server can be given the new one.
 pub(in crate::cli) fn ensure(dir: &Path, domains: &[String]) -> anyhow::Result<DevCertificates> {
-    fs::create_dir_all(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+    create_shared_dir(dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     let authority = authority(dir);
     let files = DevCertificates {
         ca: authority.certificate.clone(),
@@ -112,6 +112,7 @@ fn names(domains: &[String]) -> anyhow::Result<Vec<SanType>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;

@@ -4,6 +4,6 @@ pub mod dial;
 pub mod incoming;
 pub mod outgoing;
 pub mod resolve;
-mod targets;
+pub(crate) mod targets;
 pub mod trust;
 mod writer;

@@ -74,7 +74,7 @@ fn alternate(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 
 /// Whether `address` is on the internet. Strangers choose the addresses in their DNS records, and must not direct the server to
 /// services of its own host or network.
-fn is_public(address: IpAddr) -> bool {
+pub(crate) fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => is_public_v4(address),
         IpAddr::V6(address) => is_public_v6(address),

@@ -1,0 +1,203 @@
+//! `althing init`: sets up a new server: its configuration, its data directory and its administrator.
+
+mod next_steps;
+mod plan;
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+
+use althing_proto::sasl::Secret;
+
+use super::console::say;
+use super::door::AccountAccess;
+use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
+use super::user::read_password;
+use super::{ConfigFile, check_config};
+use crate::config::Config;
+use plan::Plan;
+
+/// Maximum length of the answer to a question, in bytes.
+const ANSWER_BYTES: u64 = 100;
+
+/// Arguments of `althing init`.
+#[derive(Debug, Args)]
+pub(super) struct InitArgs {
+    /// The domain in the addresses of the users: example.org for alice@example.org
+    domain: String,
+    /// User name of the administrator
+    #[arg(long, value_name = "NAME", default_value = "admin")]
+    admin: String,
+    /// Read the administrator's password from the first line of standard input instead of asking for it
+    #[arg(long)]
+    password_stdin: bool,
+    /// Accept the terms of the certificate authority instead of being asked
+    #[arg(long, conflicts_with = "certificate")]
+    accept_terms: bool,
+    /// Mail address at which the certificate authority can reach you
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "certificate")]
+    email: Option<String>,
+    /// Order certificates from this ACME directory instead of Let's Encrypt
+    #[arg(long, value_name = "URL", conflicts_with = "certificate")]
+    acme_directory: Option<String>,
+    /// Use this PEM file with a certificate and its chain instead of ordering one
+    #[arg(long, value_name = "FILE", requires = "key")]
+    certificate: Option<PathBuf>,
+    /// PEM file with the private key of --certificate
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    key: Option<PathBuf>,
+    /// Directory for the data [default: /var/lib/althing]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Replace an existing configuration, and keep a copy of it. Accounts and data stay
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    config: ConfigFile,
+}
+
+/// The configuration gets its name last, so the command can be repeated after any failure.
+pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
+    let file = &args.config.path;
+    let plan = Plan::new(args)?;
+    let exists = fs::symlink_metadata(file).is_ok();
+    ensure!(!file.is_dir(), "{} is a directory; --config names the file", file.display());
+    ensure!(
+        args.replace || !exists,
+        "{} exists. Edit it, or use --replace, which keeps a copy of it",
+        file.display()
+    );
+    let draft = Draft::write(file, &plan.configuration()).with_context(|| {
+        format!(
+            "{} cannot be written: run the command as root, or use --config and --data-dir",
+            file.display()
+        )
+    })?;
+    let config = Config::load(&draft.path).context("these options give no usable configuration")?;
+    let data_dir = &config.node.data_dir;
+    create_data_dir(data_dir).with_context(|| {
+        format!("{} cannot be made: run the command as root, or use --data-dir", data_dir.display())
+    })?;
+    let warnings = check_config::check(&draft.path)?;
+    check_config::check_as_node_user(&draft.path)?;
+    if config.acme.enabled && !args.accept_terms {
+        ask_for_terms(&config.acme.directory)?;
+    }
+    let is_new = add_administrator(&config, &plan.admin, args.password_stdin)?;
+
+    if exists {
+        say(format_args!("{}: the former configuration", keep_copy(file)?.display()))?;
+    }
+    fs::rename(&draft.path, file).with_context(|| format!("{} cannot be written", file.display()))?;
+    say(format_args!("{}: written", file.display()))?;
+    let account = if is_new { "made" } else { "exists already and keeps its password" };
+    say(format_args!("{}: {account}; this is the administrator", plan.admin))?;
+    for warning in warnings {
+        say(format_args!("warning: {warning}"))?;
+    }
+    Ok(say(next_steps::text(&plan, &config, file, exists))?)
+}
+
+/// A configuration under a temporary name. Dropping it removes the file.
+struct Draft {
+    path: PathBuf,
+}
+
+impl Draft {
+    fn write(file: &Path, text: &str) -> io::Result<Self> {
+        let dir = directory_of(file);
+        match NodeUser::of_service().filter(|_| !dir.exists()) {
+            Some(service) => {
+                create_shared_dir(directory_of(dir))?;
+                service.permit_reading(&create_dir(dir, 0o750)?)?;
+            }
+            None => create_shared_dir(dir)?,
+        }
+        let draft = Draft { path: with_suffix(file, ".draft") };
+        // Ctrl-C at a question leaves one. If it cannot be removed, it cannot be created either.
+        let _ = fs::remove_file(&draft.path);
+        // It has no secrets, and the user of the node may be in none of root's groups.
+        let mut out = OpenOptions::new().write(true).create_new(true).mode(0o644).open(&draft.path)?;
+        share(&out, &draft.path)?;
+        out.write_all(text.as_bytes())?;
+        out.sync_all()?;
+        Ok(draft)
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // After a success, it has another name.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
+    let mut name = file.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Gives the file a second name that no other file has, and returns it.
+fn keep_copy(file: &Path) -> anyhow::Result<PathBuf> {
+    let mut names = (1..=u16::MAX).map(|number| with_suffix(file, &format!(".old{number}")));
+    let copy = names.find(|name| fs::symlink_metadata(name).is_err()).context("there are too many copies")?;
+    fs::hard_link(file, &copy).with_context(|| format!("{} cannot be written", copy.display()))?;
+    Ok(copy)
+}
+
+/// A new data directory belongs to the service, if there is one.
+fn create_data_dir(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    create_shared_dir(directory_of(dir))?;
+    let created = create_dir(dir, 0o700)?;
+    share(&created, dir)?;
+    match NodeUser::of_service() {
+        // The service may be unable to reach the place. Then root runs the node, or the owner of the parent directory.
+        Some(service) if service.run(|| Ok(fs::metadata(dir)?)).is_ok() => service.take(&created),
+        _ => Ok(()),
+    }
+}
+
+/// RFC 8555 §7.3: a person has to agree to the terms.
+fn ask_for_terms(directory: &str) -> anyhow::Result<()> {
+    let terms = match directory.contains(".letsencrypt.org/") {
+        true => "the terms of Let's Encrypt (https://letsencrypt.org/repository/)".to_owned(),
+        false => format!("the terms of the authority at {directory}"),
+    };
+    let otherwise = "or give your own certificate with --certificate and --key";
+    if !io::stdin().is_terminal() {
+        bail!("to get a certificate, accept {terms} with --accept-terms, {otherwise}");
+    }
+    write!(io::stderr(), "The server gets its certificate by itself. Do you accept {terms}? [y/N] ")?;
+    let mut answer = String::new();
+    io::stdin().lock().take(ANSWER_BYTES).read_line(&mut answer).context("the answer cannot be read")?;
+    let is_accepted = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
+    ensure!(is_accepted, "no configuration is written: accept the terms, {otherwise}");
+    Ok(())
+}
+
+/// Returns `false` if the account exists. It is not changed then, and no password is asked for.
+fn add_administrator(config: &Config, admin: &str, from_stdin: bool) -> anyhow::Result<bool> {
+    actix_rt::System::new().block_on(async {
+        let mut accounts = AccountAccess::by(config).await?;
+        let outcome = async {
+            if !accounts.usage(admin).await?.is_empty() {
+                return Ok(false);
+            }
+            if !from_stdin && io::stdin().is_terminal() {
+                writeln!(io::stderr(), "Choose a password for the administrator, {admin}.")?;
+            }
+            accounts.add(admin, Secret::new(read_password(from_stdin)?)).await
+        };
+        let outcome = outcome.await;
+        accounts.close().await?;
+        outcome
+    })
+}

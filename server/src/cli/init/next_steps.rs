@@ -1,0 +1,115 @@
+//! What the operator has to do after `althing init`: DNS records, ports and commands.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use super::plan::Plan;
+use crate::cli::DEFAULT_CONFIG;
+use crate::cli::node_user::NodeUser;
+use crate::config::Config;
+use crate::net::servers::targets::is_public;
+
+/// The instructions for the server with the configuration `config` in `file`, which may have replaced another one.
+pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool) -> String {
+    // Without the addresses, the records have placeholders.
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let addresses: Vec<IpAddr> =
+        interfaces.iter().map(if_addrs::Interface::ip).filter(|ip| is_public(*ip)).collect();
+    let name = &plan.dns_name;
+    format!(
+        "\n1. Add these DNS records:\n\n{}\n   These are optional. With them, clients and servers connect faster:\n\n{}\n\
+         2. Open these TCP ports in the firewall:\n\n{}\n\
+         3. Start the server, check it, and invite somebody:\n\n{}",
+        columns(&address_records(name, &addresses)),
+        columns(&service_records(name, config)),
+        columns(&ports(config)),
+        commands(config, file, is_replaced).map(|command| format!("     {command}")).join("\n"),
+    )
+}
+
+/// Lines of two columns, indented.
+fn columns(rows: &[[String; 2]]) -> String {
+    let width = rows.iter().map(|[first, _]| first.len()).max().unwrap_or_default();
+    rows.iter().map(|[first, second]| format!("     {first:width$}  {second}\n")).collect()
+}
+
+fn address_records(name: &str, addresses: &[IpAddr]) -> Vec<[String; 2]> {
+    let first = |is_wanted: fn(&IpAddr) -> bool| addresses.iter().copied().find(is_wanted);
+    let v4 = first(IpAddr::is_ipv4)
+        .map_or("(the public IPv4 address of this machine)".to_owned(), |ip| ip.to_string());
+    let mut records = vec![[format!("{name}."), format!("A      {v4}")]];
+    records.extend(first(IpAddr::is_ipv6).map(|ip| [format!("{name}."), format!("AAAA   {ip}")]));
+    records.extend(
+        ["conference", "pubsub"].map(|service| [format!("{service}.{name}."), format!("CNAME  {name}.")]),
+    );
+    records
+}
+
+/// RFC 6120 §3.2.1 and XEP-0368 §3. Direct TLS has the better priority, since it saves round trips.
+fn service_records(name: &str, config: &Config) -> Vec<[String; 2]> {
+    let services = [
+        ("_xmpps-client", 0, &config.listen.c2s_tls),
+        ("_xmpp-client", 5, &config.listen.c2s),
+        ("_xmpps-server", 0, &config.federation.listen_tls),
+        ("_xmpp-server", 5, &config.federation.listen),
+    ];
+    let record = |(service, priority, addresses): (&str, u16, &Vec<SocketAddr>)| {
+        Some([
+            format!("{service}._tcp.{name}."),
+            format!("SRV  {priority} 0 {} {name}.", addresses.first()?.port()),
+        ])
+    };
+    services.into_iter().filter_map(record).collect()
+}
+
+fn ports(config: &Config) -> Vec<[String; 2]> {
+    let Config { acme, listen, federation, .. } = config;
+    let purposes = [
+        (acme.listen.iter().filter(|_| acme.enabled).collect::<Vec<_>>(), "the certificate authority"),
+        (listen.web_tls.iter().collect(), "pictures and files, invitations, web clients"),
+        (listen.c2s.iter().chain(&listen.c2s_tls).collect(), "clients"),
+        (federation.listen.iter().chain(&federation.listen_tls).collect(), "other servers"),
+    ];
+    let row = |(addresses, purpose): (Vec<&SocketAddr>, &str)| {
+        let ports: Vec<String> = addresses.iter().map(|address| address.port().to_string()).collect();
+        (!ports.is_empty()).then(|| [ports.join(", "), purpose.to_owned()])
+    };
+    purposes.into_iter().filter_map(row).collect()
+}
+
+/// The systemd unit reads the default file, and can write to the default data directory only.
+fn commands(config: &Config, file: &Path, is_replaced: bool) -> [String; 3] {
+    let is_default = file == Path::new(DEFAULT_CONFIG);
+    let option = if is_default { String::new() } else { format!(" --config {}", shell_word(file)) };
+    let has_unit = is_default
+        && config.node.data_dir == Config::default().node.data_dir
+        && NodeUser::of_service().is_some()
+        && sd_notify::booted().unwrap_or(false);
+    let start = match (has_unit, is_replaced) {
+        (true, false) => "systemctl enable --now althing".to_owned(),
+        (true, true) => "systemctl restart althing".to_owned(),
+        (false, _) => format!("althing run{option}"),
+    };
+    [start, format!("althing check{option}"), format!("althing invite{option}")]
+}
+
+fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+        true => text.into_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_records_have_the_first_address_of_each_kind() {
+        let addresses = ["2001:db8::1", "192.0.2.1", "192.0.2.2"].map(|text| text.parse().unwrap());
+        let records = address_records("example.org", &addresses);
+        assert_eq!([&records[0][1], &records[1][1]], ["A      192.0.2.1", "AAAA   2001:db8::1"]);
+        assert!(!columns(&address_records("example.org", &[])).contains("AAAA"));
+    }
+}

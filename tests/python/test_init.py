@@ -1,0 +1,118 @@
+"""`althing init`, and the files that commands of root leave. tests/package follows the manual with the package."""
+
+import os
+import pathlib
+import shutil
+import subprocess
+import tempfile
+import tomllib
+
+import pytest
+
+from node import START_S, Node, binary
+from person import Person
+
+# Nothing listens there, and no test starts a node with it.
+ACME = ["--accept-terms", "--acme-directory", "https://localhost:1/dir"]
+NOBODY = 65534
+
+
+def althing(*words, password="secret", **options):
+    command = [binary(), *map(str, words)]
+    return subprocess.run(command, input=password, text=True, capture_output=True, timeout=START_S, **options)
+
+
+def init(directory, *words, **options):
+    places = ["--config", directory / "althing.toml", "--data-dir", directory / "data"]
+    return althing("init", "--password-stdin", *places, *words, **options)
+
+
+def test_the_administrator_logs_in_and_nothing_is_replaced_in_silence(tmp_path, play, monkeypatch):
+    node = Node(tmp_path)
+    file, own = tmp_path / "althing.toml", ["--certificate", node.certificate, "--key", "certs/server.key"]
+    former = file.read_text()
+    refused = init(tmp_path, "localhost", *own, cwd=tmp_path)
+    assert refused.returncode == 1 and "--replace" in refused.stderr and file.read_text() == former
+
+    made = init(tmp_path, "LocalHost", "--admin", "Kim", "--replace", *own, cwd=tmp_path)
+    assert "kim@localhost: made" in made.stdout, made.stderr
+    assert "certificate authority" not in made.stdout and f"althing run --config {file}" in made.stdout
+    again = init(tmp_path, "localhost", "--admin", "kim", "--replace", *own, cwd=tmp_path, password="another")
+    assert "keeps its password" in again.stdout
+    assert (tmp_path / "althing.toml.old1").read_text() == former and (tmp_path / "althing.toml.old2").exists()
+
+    ports = {"LISTEN__C2S": 5222, "LISTEN__C2S_TLS": 5223, "LISTEN__WEB_TLS": 5281, "LISTEN__HTTP": 5280}
+    for key, port in {**ports, "FEDERATION__LISTEN": 5269, "FEDERATION__LISTEN_TLS": 5270}.items():
+        monkeypatch.setenv(f"ALTHING__{key}", f"{node.address}:{port}")
+
+    async def look():
+        kim = await Person(node, ("kim@localhost", "secret")).arrive()
+        items = await kim.plugin["xep_0030"].get_items(jid="localhost")
+        await kim.leave()
+        return {str(item[0]) for item in items["disco_items"]["items"]}
+
+    node.start()
+    try:
+        assert play(look()) >= {"conference.localhost", "upload.localhost"}
+    finally:
+        node.end()
+
+
+def test_it_prints_records_and_ports_for_the_name_in_dns(tmp_path):
+    made = init(tmp_path, "München.example.", "--email", "kim@example.org", *ACME)
+    lines = [" ".join(line.split()) for line in made.stdout.splitlines()]
+    assert "conference.xn--mnchen-3ya.example. CNAME xn--mnchen-3ya.example." in lines, made.stderr
+    assert "80 the certificate authority" in lines and "5222, 5223 clients" in lines
+    config = tomllib.loads((tmp_path / "althing.toml").read_text())
+    assert config["xmpp"] == {"domains": ["münchen.example"], "admins": ["admin@münchen.example"]}
+    assert config["acme"]["email"] == "kim@example.org" and config["invitations"]["enabled"]
+    assert althing("check-config", "--config", tmp_path / "althing.toml").stdout.endswith("can be used\n")
+
+
+def test_a_mistake_leaves_no_configuration(tmp_path):
+    domains = ["https://a.example", "kim@a.example", "a.example:5222", "127.0.0.1", "[::1]", 'a".example', "*.example", ""]
+    for words, password, reason in [
+        *(([domain, *ACME], "secret", "is not a domain") for domain in domains),
+        (["localhost", *ACME], "secret", "no authority issues"),
+        (["a.example", *ACME[1:]], "secret", "--accept-terms"),
+        (["a.example", *ACME, "--admin", "kim@b.example"], "secret", "--admin cannot be used"),
+        (["a.example", "--certificate", "none.pem", "--key", "none.key"], "secret", "none.pem"),
+        (["a.example", *ACME], "", "the password cannot be used"),
+    ]:
+        refused = init(tmp_path, *words, password=password)
+        assert refused.returncode == 1 and reason in refused.stderr, (words, refused.stderr)
+        assert not list(tmp_path.glob("althing.toml*"))
+    assert init(tmp_path, "a.example", *ACME).returncode == 0
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("engine", ["fjall", "sled"])
+def test_commands_of_root_leave_files_for_the_owner_of_the_directory(engine, monkeypatch):
+    monkeypatch.setenv("ALTHING__STORAGE__ENGINE", engine)
+    # Other users cannot enter pytest's directories.
+    with tempfile.TemporaryDirectory() as name:
+        home = pathlib.Path(name)
+        (home / "data").mkdir()
+        for directory in (home, home / "data"):
+            os.chown(directory, NOBODY, NOBODY)
+        key, config = home / "tls/dev/server.key", ["--config", home / "althing.toml"]
+        own = ["--certificate", key.with_suffix(".pem"), "--key", key]
+        assert althing("cert", "dev", "--dir", key.parent).returncode == 0
+
+        os.chown(key, 0, 0)
+        refused = init(home, "localhost", *own)
+        assert refused.returncode == 1 and "chgrp" in refused.stderr and str(key) in refused.stderr
+        shutil.rmtree(home / "tls")
+        assert althing("cert", "dev", "--dir", key.parent).returncode == 0
+        assert init(home, "localhost", *own).returncode == 0
+        assert althing("user", "add", "--password-stdin", "kim@localhost", *config).returncode == 0
+        assert [path for path in home.rglob("*") if path.stat().st_uid != NOBODY] == []
+
+        os.chown(key, 0, 0)
+        assert f"{key}" in althing("check-config", *config).stdout
+
+
+def test_each_command_has_a_manual_page(tmp_path):
+    assert althing("man", tmp_path / "man1").returncode == 0
+    assert "althing\\-init(1)" in (tmp_path / "man1/althing.1").read_text()
+    assert "password\\-stdin" in (tmp_path / "man1/althing-user-add.1").read_text()

@@ -42,7 +42,7 @@ mod tests {
             "off",
             "3",
             "info,actix_server=warn",
-            "info,althing_server::router=debug,",
+            "info,althing_server::routing=debug,",
             "althing_server",
             "info,openraft",
             "warn,[session]=trace",

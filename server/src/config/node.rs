@@ -102,7 +102,7 @@ section! {
     /// The log, written to standard error.
     Log = "log" {
         /// A log level (`error`, `warn`, `info`, `debug`, `trace`), followed by other levels for some modules, separated by
-        /// commas: `info,althing_server::router=debug`.
+        /// commas: `info,althing_server::routing=debug`.
         filter: String = "info,actix_server=warn".to_owned();
         /// `human`: readable lines. `json`: one JSON object per line, with the fields that log-fields.md describes.
         format: LogFormat = LogFormat::Human;

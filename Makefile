@@ -1,5 +1,4 @@
-# The doors of this repository. `make verify` never writes; `make fix` may.
-# Recipes that a fresh machine needs: a Rust toolchain, and python3 with venv for `make test`.
+# `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-cluster test-federation verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation tidy clients ops image image-test kubernetes-test references third-party
@@ -24,24 +23,24 @@ SHELL_SCRIPTS = $(shell git grep -lE '^\#!.*(bash|/sh)')
 # Tables between marks in pages that are written by hand.
 TABLES := xeps:docs/specifications.md
 
-help: ## list these doors
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help: ## list these commands
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-run: first-build ## build, then run three nodes as one server with the accounts alice and bob; Ctrl-C stops them
+run: first-build ## run a development cluster with the accounts alice and bob
 	$(CARGO) build -p althing-server --bin althing
 	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
 
-test: first-build $(ALTHING) $(VENV)/.installed ## run the tests of every day: Rust, wire scripts on one node and on three, slixmpp
+test: first-build $(ALTHING) $(VENV)/.installed ## run the usual tests: Rust, wire scripts and slixmpp
 	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
 
-test-cluster: $(ALTHING) ## run the tests that need root, minutes, or a machine with nothing else to do
+test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, an idle machine)
 	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis SEED=13 SECONDS=60'
 
-test-federation: $(ALTHING) ## run the tests in which servers that federate crash; they take minutes
+test-federation: $(ALTHING) ## test federation while nodes crash (several minutes)
 	@tests/steps federation='$(CARGO) test --workspace --no-fail-fast --test federation -- ::slow_ --test-threads 1'
 
-verify: ## check format, lints, the tidy rules, and dependencies when cargo-deny is installed
+verify: ## check format, lints, project rules and dependencies; changes nothing
 	$(CARGO) fmt --all --check
 	rustfmt --check $(MODULES)
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
@@ -52,15 +51,16 @@ verify: ## check format, lints, the tidy rules, and dependencies when cargo-deny
 		echo "skipped: cargo-deny is not installed (cargo install --locked cargo-deny)"; \
 	fi
 
-scripts: $(VENV)/.lint ## check the scripts: ruff, mypy, shellcheck
+scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and shellcheck
 	$(VENV)/bin/ruff check tests
 	$(VENV)/bin/ruff format --check tests
 	MYPYPATH=tests/python $(VENV)/bin/mypy $(TOOLS)
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/interop
+	MYPYPATH=tests/python $(VENV)/bin/mypy tests/package
 	$(VENV)/bin/mypy tests/kubernetes
 	shellcheck $(SHELL_SCRIPTS)
 
-fix: ## format, apply lint suggestions, write the reference pages anew
+fix: ## format the code, apply lint suggestions and regenerate the reference pages
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	rustfmt $(MODULES)
@@ -79,7 +79,7 @@ references: $(ALTHING)
 	done
 
 # What is linked into the binary on Linux. The text above the table is written by hand.
-third-party: ## write the list of libraries in deploy/THIRD-PARTY.md anew
+third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md
 	@sed '/^|---/q' deploy/THIRD-PARTY.md > deploy/THIRD-PARTY.md.new
 	@$(CARGO) tree --locked -p althing-server -e normal --target x86_64-unknown-linux-gnu --no-dedupe \
 		--prefix none --format '| {p} | {l} | {r} |' | sed 's/ (proc-macro)//' | grep -v '^| althing-' | LC_ALL=C sort -u \
@@ -89,13 +89,13 @@ third-party: ## write the list of libraries in deploy/THIRD-PARTY.md anew
 wire: $(ALTHING) ## run the wire scripts only
 	$(CARGO) test --workspace --test wire
 
-tidy: ## let the house read itself
+tidy: ## check layers, file sizes and paths in the docs
 	$(CARGO) test -q --workspace --test tidy
 
-rows: ## list the behaviours that are owed, each with the tests that name it
+rows: ## list the required behaviours and the tests of each
 	$(CARGO) test -q --workspace --test rows -- --nocapture
 
-fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
+fuzz: ## fuzz each parser for SECONDS (default 60); needs nightly Rust
 	@command -v cargo-fuzz >/dev/null || $(CARGO) install --locked cargo-fuzz
 	@for target in $(FUZZ_TARGETS); do \
 		echo "== $$target for $(SECONDS) s"; \
@@ -104,21 +104,21 @@ fuzz: ## fuzz each target for SECONDS (default 60); needs the nightly toolchain
 			-max_total_time=$(SECONDS) -max_len=65536) || exit 1; \
 	done
 
-nemesis: $(ALTHING) ## clients on five nodes under faults and changes of members that SEED chooses, for SECONDS (default 60); then all they saw is checked
+nemesis: $(ALTHING) ## test message delivery while nodes fail; SEED (default 1), SECONDS (default 60)
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test nemesis
 
-nemesis-federation: $(ALTHING) ## the same for users of two clusters that federate, while nodes are killed, paused and stopped
+nemesis-federation: $(ALTHING) ## run that fault test between two clusters that federate
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test federation -- nemesis:: --nocapture
 
 # Optimized, because seven debug builds are too many for a small machine.
-journey: ## the same clients while one server grows to seven nodes and shrinks to one again
+journey: ## test message delivery while a server grows to seven nodes and shrinks to one
 	$(CARGO) build --release -p althing-server --bin althing
 	@ALTHING_BIN=$(CURDIR)/target/release/althing ALTHING_NEMESIS_SCENE=journey $(CARGO) test -q --workspace --test nemesis
 
-# Each must be found by what it breaks, in one of three runs: the faults do not always strike at the right moment.
+# Each bug, with the violation that must reveal it in one of three runs: the timing of the faults varies.
 NEMESIS_FAULTS := ack-before-commit:wrong_count drain-deletes:lost handled-not-committed:wrong_count
 
-nemesis-proof: ## make mistakes on purpose, in a build of its own, and see that `make nemesis` finds each
+nemesis-proof: ## check that the fault test finds deliberate bugs
 	$(CARGO) build -p althing-server --bin althing --features faults
 	@mkdir -p target/faults
 	cp $(ALTHING) target/faults/althing
@@ -139,24 +139,34 @@ bench: ## run the benchmarks
 	$(CARGO) build --release -p althing-server
 	$(CARGO) bench -p althing-tests --bench scaling
 
-bench-federation: $(VENV)/.installed ## compare the processor time of a message between two Althings and two Prosodys (root)
+bench-federation: $(VENV)/.installed ## compare the CPU time of a federated message with that of Prosody (root)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/interop/bench.py
 
-clients: $(ALTHING) $(VENV)/.installed ## drive profanity, xmpp.js, Strophe.js, Converse (in Chromium) and biboumi against a fresh node, and Converse against three; federate with Prosody and ejabberd; installs them when missing
+clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
 	tests/clients/run
 
-ops: $(VENV)/.ops ## check deploy/ and k8s/: manifests, alerts, dashboard, compose file; installs what is missing
+ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q
 
-image: ## build the runtime image althing:dev around a static binary (profile dist)
+.PHONY: deb dist package-test
+deb: ## build a Debian package in target/dist; BINARY=FILE packs an existing program
+	deploy/package/build deb
+
+dist: ## build a tarball with a static program in target/dist; BINARY=FILE as above
+	deploy/package/build tar
+
+package-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## follow docs/install.md with the package on an empty Debian system (root)
+	PYTHONPATH=tests/python $(VENV)/bin/python tests/package/run.py
+
+image: ## build the container image althing:dev
 	deploy/image/build
 
-image-test: $(VENV)/.ops ## build the image, run three containers as a cluster, let two clients talk (root, Docker)
+image-test: $(VENV)/.ops ## test the image as a cluster of three containers (root, Docker)
 	tests/ops/tools image
 	$(VENV)/bin/python tests/image/run.py
 
-kubernetes-test: $(VENV)/.ops ## install, scale, restart and restore the chart on the cluster of kubectl while clients chat; STEPS selects steps
+kubernetes-test: $(VENV)/.ops ## test the Helm chart on kubectl's current cluster; STEPS selects steps
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python tests/kubernetes/run.py $(STEPS)
 
 # On two cores. Later builds take seconds.
@@ -170,7 +180,7 @@ first-build:
 $(ALTHING):
 	$(CARGO) build --workspace --bin althing --test tidy
 
-# Made anew when the pins change.
+# Installed again when the pinned versions change.
 $(VENV)/.installed: tests/python/requirements.txt
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { \
 		echo "python3 with venv is needed: apt-get install python3-venv"; exit 1; }

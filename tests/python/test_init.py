@@ -70,7 +70,16 @@ def test_it_prints_records_and_ports_for_the_name_in_dns(tmp_path):
 
 
 def test_a_mistake_leaves_no_configuration(tmp_path):
-    domains = ["https://a.example", "kim@a.example", "a.example:5222", "127.0.0.1", "[::1]", 'a".example', "*.example", ""]
+    domains = [
+        "https://a.example",
+        "kim@a.example",
+        "a.example:5222",
+        "127.0.0.1",
+        "[::1]",
+        'a".example',
+        "*.example",
+        "",
+    ]
     for words, password, reason in [
         *(([domain, *ACME], "secret", "is not a domain") for domain in domains),
         (["localhost", *ACME], "secret", "no authority issues"),

@@ -1,0 +1,100 @@
+"""The administrator and an invited friend, who know only what install.md and the invitation tell them."""
+
+import asyncio
+import html
+import pathlib
+import re
+import tempfile
+import urllib.parse
+import urllib.request
+from xml.etree import ElementTree
+
+import slixmpp
+
+from machine import WAIT_S, run, until
+from node import ROOT
+
+PICTURE = ROOT / "docs/images/invitation.png"
+
+
+def download(url: str) -> bytes:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=WAIT_S) as answer:
+        return bytes(answer.read())
+
+
+class Client(slixmpp.ClientXMPP):
+    """Finds the server by DNS and verifies its certificate. With a token, it first creates its account (XEP-0445)."""
+
+    def __init__(self, jid: str, password: str, token: str | None = None) -> None:
+        super().__init__(jid, password)
+        self.token = token
+        self.bodies: asyncio.Queue[str] = asyncio.Queue()
+        self.add_event_handler("message", lambda message: self.bodies.put_nowait(message["body"]))
+        if token:
+            self.register_plugin("xep_0077")
+            self.add_event_handler("register", self._register)
+
+    async def _register(self, _form: object) -> None:
+        await self.make_iq_set(ElementTree.Element("{urn:xmpp:pars:0}preauth", token=self.token or "")).send()
+        request = self.make_iq_set()
+        request["register"]["username"], request["register"]["password"] = self.boundjid.user, self.password
+        await request.send()
+
+    async def log_in(self) -> "Client":
+        self.connect()
+        await self.wait_until("session_start", WAIT_S)
+        await self.get_roster()
+        self.send_presence()
+        return self
+
+
+def send_picture(jid: str, password: str, receiver: str) -> None:
+    """Logs in with profanity, and sends a file as its user does."""
+    with tempfile.TemporaryDirectory() as directory:
+        tmux = ["tmux", "-S", pathlib.Path(directory, "tmux"), "-f", "/dev/null"]
+        command = f"env XDG_CONFIG_HOME={directory} XDG_DATA_HOME={directory} TERM=screen profanity"
+        run(*tmux, "new-session", "-d", "-x", 200, "-y", 50, command)
+
+        def see(text: str) -> None:
+            until(f"profanity shows {text}", lambda: text in run(*tmux, "capture-pane", "-pJ"))
+
+        try:
+            see("Welcome to Profanity")
+            for line, answer in (
+                (f"/connect {jid}", "Enter password:"),
+                (password, "logged in successfully"),
+                (f"/msg {receiver} Here is a picture", "me: Here is a picture"),
+                (f"/sendfile {PICTURE}", "me: https://"),
+            ):
+                run(*tmux, "send-keys", "-l", "--", line)
+                run(*tmux, "send-keys", "Enter")
+                see(answer)
+        except AssertionError:
+            print(run(*tmux, "capture-pane", "-pJ"))
+            raise
+        finally:
+            run(*tmux, "kill-server")
+
+
+async def join_and_send_picture(link: str, admin: str, password: str) -> str:
+    """A friend opens the link, creates an account, and sends the administrator a picture. Returns its URL."""
+    uri = re.search(r'href="(xmpp:[^"]+)"', download(link).decode())
+    assert uri, "the page has no link for a client"
+    token = re.search(r"[?;]preauth=([^;]+)", html.unescape(uri[1]))
+    assert token, uri[1]
+    friend = f"friend@{slixmpp.JID(admin).domain}"
+    receiver = await Client(admin, password).log_in()
+    joined = await Client(friend, "a friend's password", urllib.parse.unquote(token[1])).log_in()
+    while joined.client_roster[admin]["subscription"] != "both":
+        await joined.get_roster()
+    await joined.disconnect()
+    await asyncio.to_thread(send_picture, friend, "a friend's password", admin)
+    while not (url := await receiver.bodies.get()).startswith("https://"):
+        pass
+    await receiver.disconnect()
+    assert download(url) == PICTURE.read_bytes()
+    return url
+
+
+async def log_in(jid: str, password: str) -> None:
+    await (await Client(jid, password).log_in()).disconnect()

@@ -17,7 +17,7 @@
 x-node: &node
   image: ${ALTHING_IMAGE:-althing:dev}
   restart: unless-stopped
-  # Longer than the node needs for its farewell, so that nothing is killed half way.
+  # Longer than the node needs to stop in order.
   stop_grace_period: 60s
   read_only: true
   user: "10001:10001"

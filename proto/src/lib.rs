@@ -20,6 +20,7 @@
 //! | [`time`]    | timestamps and their text form                           | XEP-0082          |
 //! | [`vcard`]   | names in a vCard, and the hash of the avatar             | XEP-0054, XEP-0153 |
 //! | [`foreign`] | the files of other servers, for `althing import`         | XEP-0227          |
+//! | [`stun`]    | STUN and TURN messages, for `althing check`              | RFC 8489, 8656    |
 //! | [`ns`]      | XML namespaces                                           |                   |
 
 pub mod disco;
@@ -37,6 +38,7 @@ pub mod sasl;
 pub mod stanza;
 pub mod stanza_id;
 pub mod stream;
+pub mod stun;
 pub mod time;
 pub mod vcard;
 pub mod xml;

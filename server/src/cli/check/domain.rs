@@ -4,8 +4,8 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use super::console::{Format, say};
-use super::{NodeDoor, OTHER_ANSWER};
+use crate::cli::console::{Format, say};
+use crate::cli::{NodeDoor, OTHER_ANSWER};
 use crate::node::admin::domain_check::{Part, Step, Verdict};
 use crate::node::admin::protocol::{Answer, Request};
 

@@ -1,5 +1,9 @@
 //! `althing check`: tests whether users can upload and download files (XEP-0363), on the way that their clients take.
 
+mod chat;
+mod client;
+mod domain;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,12 +17,12 @@ use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use hyper::{Request as HttpRequest, Response, StatusCode};
 use serde::Serialize;
 
-use super::check_chat::{ChatArgs, check_chat};
-use super::check_domain::{DomainArgs, check_domain};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
 use crate::node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
 use crate::runtime::http_client::{HttpClient, HttpError, RequestBody, empty};
+use chat::{ChatArgs, check_chat};
+use domain::{DomainArgs, check_domain};
 
 /// The timeout for each step.
 const TIMEOUT: Duration = Duration::from_secs(20);

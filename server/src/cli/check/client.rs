@@ -16,7 +16,7 @@ use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::writer::write_attr_value;
 
-use super::random_text;
+use super::chat::random_text;
 use crate::config::Listen;
 use crate::net::web::a_label;
 use crate::node::admin::client::Transport;

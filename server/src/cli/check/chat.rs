@@ -1,7 +1,5 @@
 //! `althing check chat`: tests with a temporary account whether users can log in and exchange messages.
 
-mod client;
-
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +11,11 @@ use tokio_rustls::TlsConnector;
 
 use althing_proto::sasl::Secret;
 
-use super::backup::{note, number};
-use super::console::say;
-use super::signals::{EndSignals, end_at_second_interrupt};
-use super::{NodeDoor, OTHER_ANSWER, host_and_port};
+use super::client::{Client, Target};
+use crate::cli::backup::{note, number};
+use crate::cli::console::say;
+use crate::cli::signals::{EndSignals, end_at_second_interrupt};
+use crate::cli::{NodeDoor, OTHER_ANSWER, host_and_port};
 use crate::config::{Config, Listen};
 use crate::net::certificate::{parse, read_chain, uncovered, validity};
 use crate::net::trust::Trust;
@@ -24,7 +23,6 @@ use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::{Answer, Request};
 use crate::node::admin::remote::RemoteServer;
 use crate::runtime::clock;
-use client::{Client, Target};
 
 /// Timeout for each step of a client.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -228,7 +226,7 @@ async fn limited<T>(step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Re
 }
 
 /// 128 random bits as hexadecimal digits.
-fn random_text() -> anyhow::Result<String> {
+pub(super) fn random_text() -> anyhow::Result<String> {
     Ok(format!("{:016x}{:016x}", number()?, number()?))
 }
 
@@ -251,7 +249,7 @@ fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnecto
         until.to_xep0082()
     );
     let missing = uncovered(&parsed, &[domain.to_owned()]);
-    ensure!(missing.is_empty(), super::reload::uncovered_text(&missing));
+    ensure!(missing.is_empty(), crate::cli::reload::uncovered_text(&missing));
     Ok(Some(Arc::new(Trust::Configured(leaf.clone()).into_client()?.with_no_client_auth()).into()))
 }
 

@@ -43,10 +43,10 @@ impl Store {
         };
         let query: Query = question.into();
         let request = Request::StoreQuery { query: query.encode()? };
-        let Answer::StoreAnswer { answer } = self.runner.block_on(node.ask(&request))? else {
+        let Answer::StoreAnswer { bytes } = self.runner.block_on(node.ask(&request))? else {
             bail!(OTHER_ANSWER)
         };
-        Q::answer(storage::Answer::decode(&answer)?).context(OTHER_ANSWER)
+        Q::answer(storage::Answer::decode(&bytes)?).context(OTHER_ANSWER)
     }
 
     /// All rows of a query that is answered page by page.

@@ -82,7 +82,7 @@ fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
 pub(super) async fn read(node: &NodeContext, query: &[u8]) -> anyhow::Result<Answer> {
     let query = Query::decode(query).context("the command is of another release than the node")?;
     check_version(node, query.since())?;
-    Ok(Answer::StoreAnswer { answer: node.storage.backend.ask(query).await?.encode()? })
+    Ok(Answer::StoreAnswer { bytes: node.storage.backend.ask(query).await?.encode()? })
 }
 
 /// Makes an encoded [`Import`](crate::storage::Import). It can be repeated, even if its result is unknown.

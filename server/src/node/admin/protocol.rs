@@ -426,7 +426,7 @@ pub enum Answer {
     StoreAnswer {
         /// The answer, as the store encodes it.
         #[serde(with = "base64")]
-        answer: Bytes,
+        bytes: Bytes,
     },
     /// To [`Request::Certificates`] and [`Request::RenewCertificates`].
     #[serde(rename = "certificates.1")]

@@ -491,6 +491,10 @@ cluster_tasks! {
         first_bind: BindIndex,
     } -> (), since 4, InOrder;
 
+    /// Makes the node read the bans from the store and end the sessions of banned addresses. The reply is their number, or the
+    /// error of the store.
+    135 ReloadBans {} -> Result<u64, String>, since 4, Aside;
+
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.
     100 AskRoom {

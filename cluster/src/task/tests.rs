@@ -25,6 +25,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
             TakeStream { jid: jid(), owner, token: xml(), handled: 300 }.into(),
         ),
         ("0009", NodeStats {}.into()),
+        ("0087", ReloadBans {}.into()),
         ("000b043c612f3e", ReadStore { query: xml() }.into()),
         ("000c043c612f3e", WriteStore { command: xml() }.into()),
         (
@@ -182,6 +183,7 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("0067043c612f3e", TaskReply::ListServerLinks(Bytes::from_static(b"<a/>"))),
         ("006a", TaskReply::FlushServerStreams(())),
         ("006e", TaskReply::ReportReachability(())),
+        ("00870007", TaskReply::ReloadBans(Ok(7))),
         ("006f", TaskReply::CheckAnnouncement(())),
         ("0065", TaskReply::PublishRoomEvents(())),
         ("0008", TaskReply::AnswerIq(())),

@@ -9,6 +9,7 @@ use althing_proto::sasl::Credentials;
 use super::node_user::as_node_user;
 use crate::config::{Backend, Config};
 use crate::node::admin::account_address;
+use crate::node::admin::users::{UserDetails, describe};
 use crate::node::identity::ensure_alone;
 use crate::runtime::clock;
 use crate::storage::{
@@ -110,6 +111,12 @@ impl Accounts {
     /// Returns how much data the store has for the account. Empty if the account does not exist.
     pub(super) async fn usage(&self, jid: &str) -> anyhow::Result<Vec<Usage>> {
         Ok(self.storage.ask(MeasureAccount { user: self.check(jid)? }).await?)
+    }
+
+    /// Describes those of the accounts that exist.
+    pub(super) async fn details(&self, jids: &[String]) -> anyhow::Result<Vec<UserDetails>> {
+        let users = jids.iter().map(|jid| self.check(jid)).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(describe(&self.storage, users, |_| 0).await?)
     }
 
     /// Calls `each` for all accounts of all domains, or only for disabled ones.

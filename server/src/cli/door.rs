@@ -9,8 +9,9 @@ use althing_proto::sasl::Secret;
 use super::accounts::Accounts;
 use super::{ConfigFile, OTHER_ANSWER, ServerOption};
 use crate::config::Config;
-use crate::node::admin::protocol::{Answer, DataUsage, Request};
+use crate::node::admin::protocol::{Answer, DataUsage, Reached, Request};
 use crate::node::admin::remote::RemoteServer;
+use crate::node::admin::users::UserDetails;
 use crate::node::admin::{AdminClient, account_address};
 use crate::storage::PurgedSender;
 
@@ -171,6 +172,30 @@ impl AccountAccess {
                 Answer::UserUsage { usage } => Ok(usage),
                 _ => bail!(OTHER_ANSWER),
             },
+        }
+    }
+
+    /// Describes those of the accounts that exist. There are at most as many addresses as one answer has accounts.
+    pub(super) async fn details(&mut self, jids: &[String]) -> anyhow::Result<Vec<UserDetails>> {
+        match &mut self.way {
+            AccountSource::Store(accounts) => accounts.details(jids).await,
+            AccountSource::Node(node) => match node.ask(&Request::UserDetails { jids: jids.to_vec() }).await?
+            {
+                Answer::UserDetails { users } => Ok(users),
+                _ => bail!(OTHER_ANSWER),
+            },
+        }
+    }
+
+    /// Ends all sessions of the account. Their clients get `reason`.
+    pub(super) async fn end_sessions(&mut self, jid: &str, reason: &str) -> anyhow::Result<Reached> {
+        let AccountSource::Node(node) = &mut self.way else {
+            return Ok(Reached { sessions: 0, unanswered: 0 });
+        };
+        match node.ask(&Request::SessionKick { jid: jid.to_owned(), reason: Some(reason.to_owned()) }).await?
+        {
+            Answer::Reached(reached) => Ok(reached),
+            _ => bail!(OTHER_ANSWER),
         }
     }
 

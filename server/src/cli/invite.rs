@@ -196,7 +196,7 @@ fn minute(time: &str) -> String {
     time.get(.."2000-01-01T00:00".len()).unwrap_or(time).replace('T', " ")
 }
 
-fn parse_seconds(text: &str) -> Result<u64, &'static str> {
+pub(super) fn parse_seconds(text: &str) -> Result<u64, &'static str> {
     let in_unit =
         |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
     let units = [('s', 1), ('m', 60), ('h', 60 * 60), ('d', 24 * 60 * 60)];

@@ -3,6 +3,7 @@
 mod accounts;
 mod announce;
 mod backup;
+mod ban;
 mod cert;
 mod check;
 mod check_config;
@@ -10,6 +11,7 @@ mod cluster;
 mod console;
 mod dev;
 mod door;
+mod group;
 mod init;
 mod invite;
 mod log_level;
@@ -74,6 +76,12 @@ enum Command {
     User(user::UserCommand),
     /// Print a link and a QR code with which one person creates an account; list and revoke invitations
     Invite(invite::InviteArgs),
+    /// Manage shared roster groups, whose members see each other as contacts
+    #[command(subcommand)]
+    Group(group::GroupCommand),
+    /// Refuse clients by their IP address, on all nodes
+    #[command(subcommand)]
+    Ban(ban::BanCommand),
     /// Show the cluster or change its members, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -210,6 +218,8 @@ impl Cli {
             Command::CheckConfig(args) => return check_config::check_config(&args),
             Command::User(command) => user::user(&command)?,
             Command::Invite(args) => invite::invite(args)?,
+            Command::Group(command) => group::group(command)?,
+            Command::Ban(command) => ban::ban(command)?,
             Command::Cluster(command) => return cluster::cluster(&command),
             Command::Drain(args) => cluster::drain(&args)?,
             Command::Route(args) => return route::route(&args),

@@ -9,11 +9,14 @@ use serde::Serialize;
 
 use althing_proto::sasl::Secret as Password;
 
+use super::backup::note;
 use super::console::{Format, say, say_next};
 use super::door::{AccountAccess, AccountOptions};
-use super::table::table;
+use super::session::counted;
+use super::table::{Table, table};
 use crate::config::decode_text;
-use crate::node::admin::protocol::DataUsage;
+use crate::node::admin::protocol::{DataUsage, USERS};
+use crate::node::admin::users::UserDetails;
 use crate::storage::PurgedSender;
 
 /// Time between two lines about the progress of a long command.
@@ -27,10 +30,10 @@ pub(super) enum UserCommand {
     /// Make an account
     Add(Secret),
     /// Set the password of an account
-    Passwd(Secret),
-    /// List all accounts, one per line
+    Passwd(NewPassword),
+    /// List all accounts: a table on a terminal, otherwise one address per line
     List(Which),
-    /// Show how much data an account has
+    /// Show the state of an account, and how much data it has
     Show(Shown),
     /// Delete an account with everything it owns
     Delete(Whom),
@@ -59,6 +62,9 @@ pub(super) struct Which {
     /// Only those that are disabled
     #[arg(long)]
     disabled: bool,
+    /// Also print state, last login, sessions, contacts and groups; the default on a terminal
+    #[arg(long, short)]
+    long: bool,
     #[command(flatten)]
     format: Format,
 }
@@ -90,8 +96,27 @@ pub(super) struct Shown {
 /// The output of `user show --json`.
 #[derive(Serialize)]
 struct AccountUsage<'a> {
-    jid: &'a str,
+    #[serde(flatten)]
+    account: ShownAccount<'a>,
     data: &'a [DataUsage],
+}
+
+/// An account, without details while a node of an older release runs.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ShownAccount<'a> {
+    Details(&'a UserDetails),
+    Address(Account<'a>),
+}
+
+/// Arguments of `user passwd`.
+#[derive(Debug, Args)]
+pub(super) struct NewPassword {
+    #[command(flatten)]
+    secret: Secret,
+    /// Also end the sessions of the account, so that each device needs the new password
+    #[arg(long)]
+    end_sessions: bool,
 }
 
 /// Arguments that name an account and where its password comes from.
@@ -123,43 +148,23 @@ async fn perform(command: &UserCommand) -> anyhow::Result<()> {
             }
             say(format_args!("{jid}: made"))?;
         }
-        UserCommand::Passwd(secret) => {
-            let jid = &secret.whom.jid;
-            let mut door = AccountAccess::open(&secret.whom.config).await?;
-            let outcome = match prepare(&door, secret) {
-                Ok(password) => door.set_password(jid, password).await,
-                Err(error) => Err(error),
-            };
+        UserCommand::Passwd(args) => {
+            let mut door = AccountAccess::open(&args.secret.whom.config).await?;
+            let outcome = set_password(&mut door, args).await;
             door.close().await?;
-            if !outcome? {
-                bail!("{jid}: no such account");
-            }
-            say(format_args!("{jid}: password set"))?;
+            outcome?;
         }
         UserCommand::List(which) => {
             let mut door = AccountAccess::open(&which.config).await?;
-            let outcome = door
-                .list(which.disabled, |jid| match which.format.json {
-                    true => say_next(serde_json::to_string(&Account { jid })?),
-                    false => say_next(jid),
-                })
-                .await;
+            let outcome = list(&mut door, which).await;
             door.close().await?;
             outcome?;
         }
         UserCommand::Show(shown) => {
-            let jid = &shown.whom.jid;
             let mut door = AccountAccess::open(&shown.whom.config).await?;
-            let outcome = door.usage(jid).await;
+            let outcome = show(&mut door, shown).await;
             door.close().await?;
-            let data = outcome?;
-            if data.is_empty() {
-                bail!("{jid}: no such account");
-            }
-            match shown.format.json {
-                true => say(serde_json::to_string(&AccountUsage { jid, data: &data })?)?,
-                false => say(usage_table(&data).trim_end())?,
-            }
+            outcome?;
         }
         UserCommand::Delete(whom) => {
             let mut door = AccountAccess::open(&whom.config).await?;
@@ -175,6 +180,95 @@ async fn perform(command: &UserCommand) -> anyhow::Result<()> {
         UserCommand::PurgeSent(sender) => purge_sent(sender).await?,
     }
     Ok(())
+}
+
+async fn set_password(door: &mut AccountAccess, args: &NewPassword) -> anyhow::Result<()> {
+    let (jid, password) = (&args.secret.whom.jid, prepare(door, &args.secret)?);
+    if !door.set_password(jid, password).await? {
+        bail!("{jid}: no such account");
+    }
+    say(format_args!("{jid}: password set"))?;
+    if args.end_sessions {
+        let ended = door.end_sessions(jid, "the password was changed").await?;
+        say(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
+        if ended.unanswered > 0 {
+            bail!(
+                "the nodes of {} sessions do not answer; repeat `althing session kick {jid}`",
+                ended.unanswered
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn list(door: &mut AccountAccess, which: &Which) -> anyhow::Result<()> {
+    let is_json = which.format.json;
+    // Without details while a node of an older release runs, unless they are requested.
+    let is_long =
+        which.long || !is_json && std::io::stdout().is_terminal() && door.details(&[]).await.is_ok();
+    if !is_long {
+        let print = |jid: &str| match is_json {
+            true => say_next(serde_json::to_string(&Account { jid })?),
+            false => say_next(jid),
+        };
+        return door.list(which.disabled, print).await;
+    }
+    let mut jids = Vec::new();
+    let collect = |jid: &str| {
+        jids.push(jid.to_owned());
+        Ok(())
+    };
+    door.list(which.disabled, collect).await?;
+    let mut table = Table::new(&["USER", "STATE", "LAST LOGIN", "SESSIONS", "CONTACTS", "GROUPS"]);
+    for some in jids.chunks(USERS) {
+        let users = door.details(some).await?;
+        if is_json {
+            for user in &users {
+                say_next(serde_json::to_string(user)?)?;
+            }
+        } else if !users.is_empty() {
+            say_next(table.part(users.iter().map(cells)).trim_end())?;
+        }
+    }
+    Ok(())
+}
+
+/// Address, state, last login, sessions, contacts and groups.
+fn cells(user: &UserDetails) -> Vec<String> {
+    vec![
+        user.jid.clone(),
+        (if user.disabled { "disabled" } else { "enabled" }).to_owned(),
+        user.last_login.clone().unwrap_or_else(|| "-".to_owned()),
+        user.sessions.to_string(),
+        user.contacts.to_string(),
+        if user.groups.is_empty() { "-".to_owned() } else { user.groups.join(", ") },
+    ]
+}
+
+async fn show(door: &mut AccountAccess, shown: &Shown) -> anyhow::Result<()> {
+    let jid = &shown.whom.jid;
+    let data = door.usage(jid).await?;
+    if data.is_empty() {
+        bail!("{jid}: no such account");
+    }
+    let details = match door.details(std::slice::from_ref(jid)).await {
+        Ok(mut details) => details.pop(),
+        Err(error) => {
+            note(format_args!("the state of the account is not known: {error:#}"));
+            None
+        }
+    };
+    let account = details.as_ref().map_or(ShownAccount::Address(Account { jid }), ShownAccount::Details);
+    shown.format.print(&AccountUsage { account, data: &data }, || match &details {
+        Some(user) => format!("{}\n{}", details_table(user), usage_table(&data)),
+        None => usage_table(&data),
+    })
+}
+
+fn details_table(user: &UserDetails) -> String {
+    let labels = ["account:", "state:", "last login:", "sessions:", "contacts:", "groups:", "created:"];
+    let values = cells(user).into_iter().chain([user.created.clone()]);
+    table(&[], labels.into_iter().zip(values).map(|(label, value)| vec![label.to_owned(), value]))
 }
 
 fn usage_table(data: &[DataUsage]) -> String {

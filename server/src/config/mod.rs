@@ -53,6 +53,7 @@ pub use limits::Limits;
 pub use listen::{CertificateFiles, Http, Listen, Tls, TlsVersion};
 pub(crate) use log_filter::directives as log_directives;
 pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Offline, Push, Receipts};
+pub(crate) use network::Network;
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
 pub use pubsub::{Creators, Pubsub};
 pub use rooms::Rooms;

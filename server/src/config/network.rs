@@ -1,6 +1,7 @@
-//! Lists of IP addresses and networks in the configuration.
+//! IP addresses and networks, in lists of the configuration and in bans.
 
-use std::net::IpAddr;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::validate::{Finding, finding};
 
@@ -23,14 +24,14 @@ pub(super) fn check(key: &'static str, networks: &[String], found: &mut Vec<Find
 
 /// Addresses that begin with the same bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Network {
+pub(crate) struct Network {
     address: IpAddr,
     prefix: u8,
 }
 
 impl Network {
     /// `192.0.2.1`, `10.0.0.0/8`, `2001:db8::/32`.
-    pub(super) fn parse(text: &str) -> Option<Network> {
+    pub(crate) fn parse(text: &str) -> Option<Network> {
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix.parse().ok()?)),
             None => (text, None),
@@ -41,12 +42,40 @@ impl Network {
         (prefix <= most).then_some(Network { address, prefix })
     }
 
-    fn has(self, other: IpAddr) -> bool {
+    /// The same network without the bits after the prefix, and as IPv4 if it is mapped to IPv6.
+    pub(crate) fn to_canonical(self) -> Network {
+        let (address, prefix) = match (self.address.to_canonical(), self.prefix.checked_sub(96)) {
+            (IpAddr::V4(mapped), Some(prefix)) => (IpAddr::V4(mapped), prefix),
+            _ => (self.address, self.prefix),
+        };
+        let bits = u32::from(prefix);
+        let address = match address {
+            IpAddr::V4(own) => {
+                IpAddr::V4(Ipv4Addr::from(u32::from(own) & !u32::MAX.checked_shr(bits).unwrap_or(0)))
+            }
+            IpAddr::V6(own) => {
+                IpAddr::V6(Ipv6Addr::from(u128::from(own) & !u128::MAX.checked_shr(bits).unwrap_or(0)))
+            }
+        };
+        Network { address, prefix }
+    }
+
+    /// Whether `other` is in the network.
+    pub(crate) fn has(self, other: IpAddr) -> bool {
         let differing = match (self.address, other) {
             (IpAddr::V4(own), IpAddr::V4(other)) => (u32::from(own) ^ u32::from(other)).leading_zeros(),
             (IpAddr::V6(own), IpAddr::V6(other)) => (u128::from(own) ^ u128::from(other)).leading_zeros(),
             _ => return false,
         };
         differing >= u32::from(self.prefix)
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.address, self.prefix) {
+            (IpAddr::V4(_), 32) | (IpAddr::V6(_), 128) => write!(f, "{}", self.address),
+            (address, prefix) => write!(f, "{address}/{prefix}"),
+        }
     }
 }

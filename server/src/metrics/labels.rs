@@ -87,6 +87,8 @@ labels! {
         PerIpLimit = "per_ip_limit",
         /// A connection from a network of `listen.proxy_protocol` did not begin with a valid header in time.
         ProxyHeader = "proxy_header",
+        /// The address of the client is banned.
+        Banned = "banned",
     }
     /// The result of storing a message.
     pub StoreResult {

@@ -88,7 +88,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_connections_rejected_total",
         &["reason"],
-        "Connections that were closed immediately, because a limit was reached or a PROXY header was missing.",
+        "Connections that were closed immediately, because a limit was reached, a PROXY header was missing or the address is banned.",
     ),
     counter("althing_web_requests_total", &["answer"], "Requests to `listen.web` and `listen.web_tls`."),
     counter("althing_file_requests_total", &["answer"], "HTTP requests for uploaded files (XEP-0363)."),

@@ -14,6 +14,8 @@ pub use statistics::{
 };
 pub(crate) use vcard::document as vcard_document;
 
+pub(crate) mod groups;
+
 /// Declares each module with `mod`, and adds it to [`REGISTRY`].
 macro_rules! modules {
     ($($visibility:vis $name:ident,)*) => {

@@ -195,7 +195,8 @@ pub(super) fn changed_effects(owner: &BareJid, contact: &BareJid, changed: &Chan
     vec![Effect::Notify { account: owner.clone(), event: event(contact, changed) }]
 }
 
-fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
+/// Returns the event that tells the owner's sessions of a change.
+pub(super) fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
     let item = changed.outcome.item.as_ref();
     let push = changed.outcome.push.then(|| push(contact, item, changed.version));
     UserEvent::Roster(RosterChanged {

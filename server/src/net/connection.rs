@@ -44,6 +44,7 @@ use crate::core::session_handle::{ClientConnection, EndReason, Progress, Session
 use crate::metrics::{Direction, Listener};
 use crate::runtime::connections::ByAddress;
 use crate::runtime::throttle::BurstThrottle;
+use crate::session::bans;
 use crate::session::outbox::{Entry, Outbox};
 use crate::{auth, modules, routing};
 
@@ -166,6 +167,10 @@ impl Connection {
         drop(first);
         match connection.session.take() {
             Some(session) if result.is_ok() && connection.machine.is_established() => {
+                // The ban may have begun during the login.
+                if connection.node.is_banned(connection.peer) {
+                    Box::pin(session.end(bans::end_reason())).await;
+                }
                 connection.run_session(session).await;
                 Ok(())
             }

@@ -133,6 +133,13 @@ fn most_by_address(config: &Config, peer: IpAddr, kind: Listener) -> usize {
     }
 }
 
+/// Whether a ban refuses a connection from `peer`. Behind a trusted HTTP proxy, each request is checked instead.
+fn is_banned(node: &NodeContext, peer: IpAddr, kind: Listener) -> bool {
+    matches!(kind, Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls)
+        && node.is_banned(peer)
+        && !(kind == Listener::Web && node.config().web.trusts(peer))
+}
+
 /// Checks a connection against the limits of its listener, and counts it.
 fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, Rejection> {
     let config = node.config();
@@ -150,6 +157,7 @@ fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, R
     };
     match has_proxy_header(&config, peer, kind) {
         true => connections.admit_without_address(most),
+        false if is_banned(node, peer, kind) => Err(Rejection::Banned),
         false => connections.admit(peer, most, most_by_address(&config, peer, kind)),
     }
 }
@@ -172,7 +180,10 @@ impl ConnectionGuard {
         // Boxed, so that it uses no memory afterwards.
         let client = Box::pin(proxy_protocol::client(&self.node, tcp, peer, self.kind)).await?;
         let most = most_by_address(&self.node.config(), client.ip(), self.kind);
-        let counted = self.admitted.count_for(client.ip(), most);
+        let counted = match is_banned(&self.node, client.ip(), self.kind) {
+            true => Err(Rejection::Banned),
+            false => self.admitted.count_for(client.ip(), most),
+        };
         counted.map_err(|rejection| self.node.metrics.connection_rejected(rejection)).ok()?;
         Some(client)
     }

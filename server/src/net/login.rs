@@ -26,8 +26,8 @@ use crate::core::effect::{Effect, SessionChange};
 use crate::core::session_handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};
 use crate::metrics::{BindRefused, Handshake, Listener};
 use crate::session::actor::Session;
-use crate::session::ending;
 use crate::session::outbox::Outbox;
+use crate::session::{ending, last_logins};
 
 /// How long a replaced session may take to end before the new bind is answered anyway. Its route is already removed, so no stanza
 /// reaches it.
@@ -112,6 +112,9 @@ pub fn ended(
     failure: Option<SaslCondition>,
 ) {
     node.metrics.login(mechanism, failure);
+    if let (LoginUser::Account(user), None) = (who, failure) {
+        last_logins::record(node, user);
+    }
     let mechanism = mechanism.map(Mechanism::name);
     let jid = match who {
         LoginUser::Account(jid) => Some(jid.as_str()),

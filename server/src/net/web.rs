@@ -30,7 +30,7 @@ use tracing::debug;
 
 use super::connection::close;
 use crate::core::context::NodeContext;
-use crate::metrics::WebAnswer;
+use crate::metrics::{Rejection, WebAnswer};
 use crate::modules::{invitations, upload};
 use crate::runtime::connections::ByAddress;
 use crate::runtime::web_body;
@@ -206,6 +206,10 @@ impl Exchange {
         let Accepted { peer, proxied, .. } = self.accepted;
         let client = request::client(&self.node.config(), request.headers(), peer, proxied);
         let response = match request.uri().path().split('/').nth(1) {
+            _ if self.node.is_banned(client.address) => {
+                self.node.metrics.connection_rejected(Rejection::Banned);
+                self.finish(Answer::forbidden(), client)
+            }
             Some("upload") => upload::answer(&self.node, client.address, &self.send_budget, request).await,
             Some("invite") => {
                 let response = Box::pin(invitations::answer(&self.node, client.address, request)).await;

@@ -50,7 +50,7 @@ use crate::modules::{REGISTRY, anonymous, rooms, upload};
 use crate::net::listener;
 use crate::routing::servers::senders;
 use crate::runtime::workers::Workers;
-use crate::session::{handoff, node_loss};
+use crate::session::{bans, handoff, last_logins, node_loss};
 use crate::storage::StorageError;
 use admin::members::Members;
 use admin::port::AdminPort;
@@ -212,7 +212,12 @@ impl Node {
         let awaits_init = part.as_ref().is_some_and(|part| part.cluster.was_single_server());
         if awaits_init || tokio::time::timeout(MAX_SECRET_WAIT, &mut learning).await.is_err() {
             tasks.push(actix_rt::spawn(learning));
+        } else {
+            // If this fails, the next read ends the sessions that banned addresses have begun meanwhile.
+            let _in_time = tokio::time::timeout(MAX_SECRET_WAIT, Box::pin(bans::try_reload(&context))).await;
         }
+        tasks.push(actix_rt::spawn(bans::follow(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(last_logins::run(Arc::clone(&context))));
         let mut listeners = Vec::new();
         let for_servers = |addresses: &[SocketAddr]| {
             if config.federation.enabled { addresses.to_vec() } else { Vec::new() }

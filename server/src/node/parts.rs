@@ -43,7 +43,9 @@ use crate::routing::servers::senders::Senders;
 use crate::routing::servers::sending::PairQueues;
 use crate::routing::servers::strangers::Strangers;
 use crate::session::admission::Admission;
+use crate::session::bans::Bans;
 use crate::session::inbox_checks::InboxChecks;
+use crate::session::last_logins::LastLogins;
 use crate::session::logouts::Logouts;
 use crate::session::node_loss::NodeLossWatch;
 use crate::storage::{EmbeddedOptions, Storage};
@@ -260,6 +262,8 @@ pub(super) fn add_state(
     state.add(InboxChecks::default());
     let limits = &config.limits;
     state.add(Admission::new(limits.binds_at_once, limits.binds_waiting, metrics.turns.binds_waiting()));
+    state.add(Bans::default());
+    state.add(LastLogins::default());
     state.add(AnonymousLogins::default());
     state.add(Offered::before_modules(stream_config(config, tls.is_some(), decoy_secret)?));
     state.add(ServedCertificate::new(tls));

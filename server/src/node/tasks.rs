@@ -326,6 +326,10 @@ impl NodeExecutor {
                 crate::session::announcements::check(node, &task);
                 TaskReply::CheckAnnouncement(())
             }
+            ClusterTask::ReloadBans(_) => {
+                let ended = Box::pin(crate::session::bans::reload(node)).await;
+                TaskReply::ReloadBans(ended.map_err(|error| error.to_string()))
+            }
             ClusterTask::ProbeSessions(task) => {
                 TaskReply::ProbeSessions(probes::answer(node, source.node, &task))
             }

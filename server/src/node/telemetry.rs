@@ -151,8 +151,14 @@ impl<W: Write> Write for EscapedJson<W> {
 /// Fields of log events and spans: name, kind, meaning. A name has the same meaning in the whole log.
 pub const FIELDS: &[(&str, &str, &str)] = &[
     ("address", "address:port", "Address on which the node listens."),
+    ("affiliation", "text", "New affiliation of a user with a room."),
     ("answer", "text", "Answer to an HTTP request, with the values of `althing_web_requests_total`."),
     ("applied", "number", "Index in the Raft log of the route table."),
+    (
+        "by",
+        "text",
+        "Who has made a request: the user of the system at the admin socket, the IP address at the admin port, or the JID that runs an ad-hoc command.",
+    ),
     ("bytes", "number", "Size of the stanza that is written, or of the part of a snapshot that is done."),
     ("change", "text", "Change of the members of a Raft group, or of a room."),
     ("changed", "list", "Configuration keys whose value has changed."),
@@ -189,6 +195,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
         "Number of messages that are still in the store: received by clients, or waiting for other servers.",
     ),
     ("module", "text", "Module that has handled or refused the stanza."),
+    ("network", "text", "Banned IP address or network."),
     ("node", "text", "Value of `node.name`."),
     ("others", "number", "Number of sessions that the account already has."),
     (
@@ -200,7 +207,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("peer", "IP address", "Address of the client or component."),
     ("possible", "number", "Number of connections that the limit of open files permits."),
     ("reader", "file:line", "Place in the source code that found damaged XML."),
-    ("reason", "text", "Reason for an end, a refusal or a discarded stanza."),
+    ("reason", "text", "Reason for an end, a refusal, a ban or a discarded stanza."),
     (
         "receivers",
         "number",
@@ -208,6 +215,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ),
     ("restart", "list", "Configuration keys whose new value is used after a restart."),
     ("retry", "time", "Time of the next attempt."),
+    ("roster_group", "text", "Name of a shared roster group."),
     ("rule", "text", "Action that RFC 6121 §8.5 demands, as a row of `server/src/rules/delivery_rules.rs`."),
     ("sessions", "number", "Number of sessions."),
     ("stop", "text", "Step of a stanza on its way through the server, see below."),
@@ -216,7 +224,8 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("total", "number", "Size of a snapshot in bytes."),
     ("tries", "number", "Number of failed attempts to deliver the stanza to another node."),
     ("uncovered", "list", "Domains of `xmpp.domains` that the certificate does not contain."),
-    ("until", "time", "Time at which the certificate expires."),
+    ("until", "time", "Time at which the certificate or the ban expires."),
+    ("user", "text", "JID or nickname of the user whom the change of a room concerns."),
     ("url", "text", "URL of the account or the order at the certificate authority."),
     ("via", "text", "Name of the node through which this node joins the cluster."),
     ("voters", "number", "Number of members with a vote."),

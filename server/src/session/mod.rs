@@ -3,9 +3,11 @@
 pub mod actor;
 pub mod admission;
 pub mod announcements;
+pub mod bans;
 pub mod ending;
 pub mod handoff;
 pub mod inbox_checks;
+pub mod last_logins;
 pub mod logouts;
 pub mod node_loss;
 pub mod outbox;

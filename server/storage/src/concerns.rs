@@ -8,9 +8,12 @@
 
 pub(crate) mod accounts;
 pub(crate) mod acme;
+pub(crate) mod activity;
 pub(crate) mod announcements;
 pub(crate) mod archive;
+pub(crate) mod bans;
 pub(crate) mod documents;
+pub(crate) mod groups;
 pub(crate) mod imports;
 pub(crate) mod inbox;
 pub(crate) mod invitations;
@@ -190,6 +193,10 @@ concerns! {
     invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
         { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
     acme since 4 { 300 SwapAcmeRow } { 300 GetAcmeRow, 301 ListAcmeVersions }
+    groups since 4 { 320 CreateGroup, 321 DeleteGroup, 322 ChangeGroupMember, 323 UpdateGroupRosters }
+        { 320 ListGroups, 321 GetGroupMembers }
+    bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
+    activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

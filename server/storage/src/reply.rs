@@ -80,6 +80,10 @@ tagged! {
         130 NotRestored(RestoreRefusal), since 1;
         /// The rows of the outboxes with the unavailable presence of a session.
         250 Withdrawn(Vec<crate::Withdrawal>), since 4;
+        /// The outcome of a change of the members of a shared roster group.
+        322 GroupMember(crate::GroupMemberOutcome), since 4;
+        /// The roster items that a shared roster group has changed.
+        323 GroupRosters(crate::GroupRostersUpdated), since 4;
         /// The outcome of a change of pubsub items.
         176 ItemsChanged(ItemsChanged), since 4;
         /// The outcome of a step of a room for each outbox; `None` if the room has another revision.
@@ -130,6 +134,8 @@ outcomes! {
     Secret([u8; 32]),
     Indexes(Vec<u32>),
     Withdrawn(Vec<crate::Withdrawal>),
+    GroupMember(crate::GroupMemberOutcome),
+    GroupRosters(crate::GroupRostersUpdated),
     ItemsChanged(ItemsChanged),
     Imported(Vec<crate::Imported>),
     RoomSent(Option<Vec<crate::RoomCopiesStored>>),

@@ -30,6 +30,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
         if sessions == 0 && silent > 0 {
             return Err(StanzaError::new(StanzaCondition::InternalServerError, "no node has answered"));
         }
+        tracing::info!(sessions, "announcement sent by an administrator");
         let step = Step::done().note(NoteKind::Info, format!("sent to {sessions} sessions"));
         Ok(match silent {
             0 => step,

@@ -7,6 +7,7 @@ mod sessions;
 use std::sync::Arc;
 
 use minidom::Element;
+use tracing::Instrument;
 
 use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::form::{Answers, Form, FormKind};
@@ -201,7 +202,8 @@ async fn run(asked: &Stanza, stage: PendingStage) -> Effects {
     let (node, asker, answers) = (Arc::clone(&call.node), call.asker.clone(), call.answers.clone());
     let keep = |waiting| node.state::<CommandSessions>().put(session.clone(), &asker, waiting, node.now());
     let told = |step: &Step| asked.result(Some(answer(command.node(), &session, answers.len(), step)));
-    let done = match command.next(call).await {
+    let span = tracing::info_span!("request", by = %asker);
+    let done = match command.next(call).instrument(span).await {
         Ok(step) => {
             if let Step::Ask { form, last } = &step {
                 let (asked, answers) = (form.clone(), answers.clone());

@@ -9,6 +9,7 @@ use althing_proto::jid::BareJid;
 
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
+use crate::modules::groups;
 use crate::modules::pubsub::remove_user;
 use crate::modules::rooms;
 use crate::modules::roster::subscription_stanza;
@@ -54,6 +55,9 @@ pub(super) fn sessions_end(user: &BareJid) -> Effect {
 pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
     if node.storage.ask(GetAccount { user: user.clone() }).await?.is_none() {
         return Ok(false);
+    }
+    if let Err(error) = Box::pin(groups::leave_all(node, user)).await {
+        tracing::warn!(jid = %user, %error, "not all members of a removed user's groups could be told");
     }
     let mut items = node.storage.ask(LoadRoster { owner: user.clone() }).await?.items;
     // Connected contacts come first, because the others have no client to notify.

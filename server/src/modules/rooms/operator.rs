@@ -294,6 +294,12 @@ pub async fn change(node: &Arc<NodeContext>, room: &BareJid, change: &Change) ->
     }
     let encoded = wire::encode(change).map_err(|error| error.to_string())?;
     requests::ask(node, room, Request::Operator(encoded.into())).await?;
-    tracing::info!(jid = %room, change = change.result(), "room changed by an operator");
+    let (user, affiliation) = match change {
+        Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
+        Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),
+        Change::Kick { nick, .. } => (Some(nick.as_str()), None),
+        Change::Configure(_) | Change::Destroy { .. } => (None, None),
+    };
+    tracing::info!(jid = %room, change = change.result(), user, affiliation, "room changed by an operator");
     Ok(())
 }

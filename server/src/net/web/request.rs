@@ -46,6 +46,10 @@ impl Answer {
         refusal(WebAnswer::Refused, StatusCode::SERVICE_UNAVAILABLE, &[])
     }
 
+    pub(crate) fn forbidden() -> Answer {
+        refusal(WebAnswer::Refused, StatusCode::FORBIDDEN, &[])
+    }
+
     pub(crate) fn not_found() -> Answer {
         refusal(WebAnswer::Refused, StatusCode::NOT_FOUND, &[])
     }

@@ -116,6 +116,7 @@ impl NodeAdmin {
                 let single =
                     "this node runs as a single server: restart it with cluster.enabled = true first";
                 self.members.cluster.as_ref().context(single)?.init().await?;
+                tracing::info!("cluster founded by an operator");
                 Answer::Done { changed: true }
             }
             Request::Reload => {
@@ -137,7 +138,11 @@ impl NodeAdmin {
             }
             Request::UserSetPassword { jid, password } => {
                 let user = self.account(&jid)?;
-                Answer::Done { changed: set_password(&self.context, &user, password).await? }
+                let changed = set_password(&self.context, &user, password).await?;
+                if changed {
+                    tracing::info!(jid = %user, "password changed by an operator");
+                }
+                Answer::Done { changed }
             }
             Request::UserDelete { jid } => Answer::Done { changed: self.delete(&self.account(&jid)?).await? },
             Request::UserSetDisabled { jid, disabled } => {
@@ -162,7 +167,9 @@ impl NodeAdmin {
                 Answer::Purged { messages, accounts, next }
             }
             Request::BackupBegin { id } => {
-                Answer::BackupBegun { head: self.backups.begin(&self.context, id).await? }
+                let head = self.backups.begin(&self.context, id).await?;
+                tracing::info!("backup begun by an operator");
+                Answer::BackupBegun { head }
             }
             Request::BackupRows { id } => {
                 let rows = self.backups.next(&self.context, id).await?;
@@ -224,6 +231,19 @@ impl NodeAdmin {
             Request::Invitations { invitations } => {
                 let answer = Box::pin(super::invitations::perform(&self.context, invitations)).await?;
                 Answer::Invitations { invitations: Box::new(answer) }
+            }
+            Request::UserDetails { jids } => {
+                let users = jids.iter().map(|jid| self.account(jid)).collect::<anyhow::Result<Vec<_>>>()?;
+                let sessions = |user: &BareJid| self.context.routes.locate_account(user).len();
+                Answer::UserDetails {
+                    users: super::users::describe(&self.context.storage, users, sessions).await?,
+                }
+            }
+            Request::Group { action } => {
+                Answer::Group { result: Box::pin(super::groups::answer(&self.context, action)).await? }
+            }
+            Request::Ban { action } => {
+                Answer::Ban { result: Box::pin(super::bans::answer(&self.context, action)).await? }
             }
             Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
             Request::Certificates => Answer::Certificates(super::certificates::report(&self.context).await),

@@ -26,12 +26,20 @@ impl Members {
     pub(super) async fn remove(&self, id: &str) -> anyhow::Result<Answer> {
         let node =
             u64::from_str_radix(id, 16).with_context(|| format!("\"{id}\" is not the id of a node"))?;
-        self.change(Petition::Remove(node.into())).await
+        let answer = self.change(Petition::Remove(node.into())).await?;
+        if matches!(answer, Answer::Progress { waiting_for: None }) {
+            tracing::info!(member = id, "member of the cluster removed by an operator");
+        }
+        Ok(answer)
     }
 
     /// Sets the number of replicas.
     pub(super) async fn set_replicas(&self, replicas: u8) -> anyhow::Result<Answer> {
-        self.change(Petition::Replicas(replicas)).await
+        let answer = self.change(Petition::Replicas(replicas)).await?;
+        if matches!(answer, Answer::Progress { waiting_for: None }) {
+            tracing::info!(voters = replicas, "number of replicas set by an operator");
+        }
+        Ok(answer)
     }
 
     /// Asks for the permission to stop, and begins to drain the node when it has it.
@@ -53,6 +61,7 @@ impl Members {
                 Verdict::NoLeader(_) if node.lease.standing() == Standing::Lost => self.drain.begin(false),
                 other => return progress(other),
             }
+            tracing::info!("drain begun by an operator");
         }
         let waiting_for = match (self.drain.stage(), node.sessions.all().len()) {
             (DrainStage::Drained, _) => None,

@@ -1,15 +1,18 @@
 //! The administration interfaces: metrics and health checks over HTTP, and requests over a Unix socket or mutual TLS.
 
 pub mod backend;
+pub mod bans;
 pub mod certificates;
 pub mod client;
 pub mod domain_check;
+pub mod groups;
 pub mod health;
 pub mod http;
 pub mod invitations;
 pub mod line;
 pub mod members;
 pub mod moving;
+mod operator;
 pub(crate) mod port;
 pub mod probe;
 pub mod protocol;
@@ -19,6 +22,7 @@ pub mod servers;
 pub mod sessions;
 pub mod socket;
 pub mod status;
+pub mod users;
 
 pub use backend::{AdminBackend, NodeAdmin, account_address};
 pub use client::AdminClient;

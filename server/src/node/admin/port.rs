@@ -8,7 +8,7 @@ use anyhow::Context;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, info, warn};
+use tracing::{Instrument, debug, info, info_span, warn};
 
 use super::backend::AdminBackend;
 use super::socket::serve_connection;
@@ -97,6 +97,6 @@ impl Service {
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .inspect_err(|_| self.metrics.handshake(Handshake::Failed, 0.0))?;
         info!(%peer, "operator connected to the admin port");
-        serve_connection(stream, &*self.backend).await
+        serve_connection(stream, &*self.backend).instrument(info_span!("request", by = %peer)).await
     }
 }

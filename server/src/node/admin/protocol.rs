@@ -244,6 +244,24 @@ pub enum Request {
         /// What to do.
         invitations: super::invitations::InvitationRequest,
     },
+    /// Describes accounts, at most [`USERS`]: [`Answer::UserDetails`].
+    #[serde(rename = "user_details.1")]
+    UserDetails {
+        /// Their addresses.
+        jids: Vec<String>,
+    },
+    /// Changes or describes shared roster groups: [`Answer::Group`].
+    #[serde(rename = "group.1")]
+    Group {
+        /// What to do.
+        action: super::groups::GroupRequest,
+    },
+    /// Changes or lists bans: [`Answer::Ban`].
+    #[serde(rename = "ban.1")]
+    Ban {
+        /// What to do.
+        action: super::bans::BanRequest,
+    },
     /// Returns the statistics of all nodes: [`Answer::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics,
@@ -393,6 +411,24 @@ pub enum Answer {
     Invitations {
         /// The result.
         invitations: Box<super::invitations::InvitationAnswer>,
+    },
+    /// To [`Request::UserDetails`].
+    #[serde(rename = "user_details.1")]
+    UserDetails {
+        /// Those of the accounts that exist.
+        users: Vec<super::users::UserDetails>,
+    },
+    /// To [`Request::Group`].
+    #[serde(rename = "group.1")]
+    Group {
+        /// The result.
+        result: super::groups::GroupAnswer,
+    },
+    /// To [`Request::Ban`].
+    #[serde(rename = "ban.1")]
+    Ban {
+        /// The result.
+        result: super::bans::BanAnswer,
     },
     /// To [`Request::Statistics`].
     #[serde(rename = "statistics.1")]

@@ -18,11 +18,12 @@ use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::{Instrument, info_span};
 
 use super::backend::AdminBackend;
 use super::client::Transport;
-use super::line;
 use super::protocol::{Answer, REQUEST_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
+use super::{line, operator};
 
 /// Maximum number of connections at the same time.
 const CONNECTIONS: usize = 16;
@@ -101,7 +102,10 @@ async fn accept(listener: UnixListener, backend: Arc<dyn AdminBackend>) {
                 let backend = Arc::clone(&backend);
                 connections.spawn(async move {
                     let _permit = permit;
-                    if let Err(error) = serve_connection(stream, &*backend).await {
+                    let by = operator::name(&stream).await;
+                    let serving =
+                        serve_connection(stream, &*backend).instrument(info_span!("request", by = %by));
+                    if let Err(error) = serving.await {
                         tracing::debug!(%error, "a connection to the admin socket ended");
                     }
                 });

@@ -7,12 +7,13 @@ use althing_cluster::disk::Room;
 use althing_cluster::wire;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{
-    Direction, RosterChange, RosterError, RosterItem, RosterOutcome, SubscriptionEvent, apply,
+    Direction, PresenceChange, RosterChange, RosterError, RosterItem, RosterOutcome, SubscriptionEvent, apply,
 };
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account};
+use super::groups;
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, number_in, push_user, user};
 
@@ -135,6 +136,7 @@ impl Change for ChangeRoster {
         };
         let (old, new) = ((head, before.as_ref()), (new_head, outcome.item.as_ref()));
         put_item(rows, &owner, &contact, old, new)?;
+        groups::note_roster_change(rows, &owner, &contact, &outcome)?;
         Ok(Ok(Changed { version: new_head.version, outcome }))
     }
 }
@@ -186,6 +188,55 @@ pub(crate) fn add_item(
         put_item(rows, owner, &item.jid, (old, None), (new, Some(item)))?;
     }
     Ok(existing)
+}
+
+/// Whether `contact` is in the roster of `owner`, or can be added.
+pub(crate) fn has_room(
+    rows: &Tx<'_, '_>,
+    owner: &BareJid,
+    contact: &BareJid,
+    limits: RosterLimits,
+) -> Result<bool, Fault> {
+    let Some(head) = head(rows, owner)? else { return Ok(false) };
+    Ok(head.items < limits.items
+        || rows.read::<RosterItem>(&item_key(owner, contact))?.is_some_and(|item| item.listed))
+}
+
+/// Replaces an item with what `change` makes of it, without a stanza and without limits. Returns `None` if it stays the same.
+pub(crate) fn replace_item(
+    rows: &mut Tx<'_, '_>,
+    owner: &BareJid,
+    contact: &BareJid,
+    change: impl FnOnce(Option<RosterItem>) -> Option<RosterItem>,
+) -> Result<Option<Changed>, Fault> {
+    let Some(old_head) = head(rows, owner)? else { return Ok(None) };
+    let before: Option<RosterItem> = rows.read(&item_key(owner, contact))?;
+    let item = change(before.clone());
+    if item == before {
+        return Ok(None);
+    }
+    let ((old_items, old_requests), (items, requests)) = (count(before.as_ref()), count(item.as_ref()));
+    let head = RosterHead {
+        version: old_head.version + 1,
+        items: (old_head.items + items).saturating_sub(old_items),
+        requests: (old_head.requests + requests).saturating_sub(old_requests),
+    };
+    put_item(rows, owner, contact, (old_head, before.as_ref()), (head, item.as_ref()))?;
+    let [old, new] =
+        [&before, &item].map(|item| item.as_ref().map(|item| item.subscription).unwrap_or_default());
+    let presence = PresenceChange {
+        contact_gained: new.is_from() && !old.is_from(),
+        contact_lost: old.is_from() && !new.is_from(),
+        owner_gained: new.is_to() && !old.is_to(),
+        owner_lost: old.is_to() && !new.is_to(),
+    };
+    let outcome = RosterOutcome { item, push: true, route: false, reply: None, cancel: Vec::new(), presence };
+    Ok(Some(Changed { version: head.version, outcome }))
+}
+
+/// The number of contacts that the owner sees in the roster.
+pub(crate) fn count_contacts(rows: &Rows, owner: &BareJid) -> Result<u32, Fault> {
+    Ok(rows.read::<RosterHead>(&ROSTERS.of(owner))?.map_or(0, |head| head.items))
 }
 
 /// Ends the subscriptions between `user` and the contact of `item` in the contact's roster, if the contact has an

@@ -34,7 +34,8 @@
 //! - `PutPrivate` and `PutPrivateWithQuota` write the same value again.
 //! - `PutPart` writes the same part again, if the upload is still in progress.
 //! - `SealDocument` finds that its upload is the current document, or that another upload has cancelled it.
-//! - `NoteLogouts` stores the same logouts again.
+//! - `NoteLogouts`, `NoteLogins` and `PutBan` store the same rows again.
+//! - `ChangeGroupMember` begins with the first roster again. `UpdateGroupRosters` makes the next step.
 //! - `DeletePrivate` finds no row and returns `false`.
 //! - `StoreMessage` finds the message by its id and returns the same numbers. If all owners have deleted the message
 //!   since, it is stored and delivered again.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{ACCOUNTS, BEING_DELETED, DELETIONS, DISABLED, DeleteAccount};
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::documents;
+use crate::concerns::groups;
 use crate::concerns::invitations::end_invitation;
 use crate::concerns::keyspaces;
 use crate::concerns::pubsub::{DeletePubsubNode, NODES, memberships};
@@ -87,7 +88,7 @@ impl Change for ContinueDeletion {
 /// Deletes some of the roster items, memberships and uploads of a user. Returns whether there may be more.
 fn end_ties(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
     let mut ended = 0;
-    for kind in [&ROSTERS, &rooms::MEMBERSHIPS, &memberships::MEMBERSHIPS, &UPLOADS] {
+    for kind in [&ROSTERS, &groups::MEMBERSHIPS, &rooms::MEMBERSHIPS, &memberships::MEMBERSHIPS, &UPLOADS] {
         let prefix = kind.of(user);
         // The head of a roster has the prefix as its key, and stays.
         for key in rows.keys(&prefix, CONTACTS_PER_BATCH + 2)?.into_iter().filter(|key| *key != prefix) {
@@ -201,6 +202,7 @@ fn end_tie(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fa
         return Ok(true);
     }
     Ok(end_invitation(rows, key)?
+        || groups::end_with(rows, user, key)?
         || memberships::end_with(rows, user, key)?
         || rooms::end_membership(rows, user, key)?)
 }

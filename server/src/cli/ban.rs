@@ -1,0 +1,107 @@
+//! `althing ban`: refuses clients by their IP address, on all nodes.
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+
+use super::backup::note;
+use super::console::{Format, say, say_next};
+use super::invite::parse_seconds;
+use super::session::counted;
+use super::table::table;
+use super::{NodeDoor, OTHER_ANSWER};
+use crate::node::admin::bans::{BanAnswer, BanRequest, ListedBan};
+use crate::node::admin::protocol::{Answer, Request};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BanCommand {
+    /// End the sessions of an IP address or a network, and refuse its clients
+    Add(AddArgs),
+    /// Let an address or a network connect again
+    Remove(NetworkArgs),
+    /// List the bans
+    List(ListArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NetworkArgs {
+    /// An IP address, or a network such as 192.0.2.0/24 or 2001:db8::/64
+    address: String,
+    #[command(flatten)]
+    door: NodeDoor,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct AddArgs {
+    #[command(flatten)]
+    network: NetworkArgs,
+    /// How long the ban lasts, such as 30m, 12h or 7d; without it, until it is removed
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
+    duration_s: Option<u64>,
+    /// A note for the list and the log; clients do not see it
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    door: NodeDoor,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub(super) fn ban(command: BanCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        match command {
+            BanCommand::Add(args) => add(args).await,
+            BanCommand::Remove(args) => remove(args).await,
+            BanCommand::List(args) => list(args).await,
+        }
+    })
+}
+
+async fn ask(door: &NodeDoor, action: BanRequest) -> anyhow::Result<BanAnswer> {
+    match door.connect().await?.ask(&Request::Ban { action }).await? {
+        Answer::Ban { result } => Ok(result),
+        _ => bail!(OTHER_ANSWER),
+    }
+}
+
+async fn add(AddArgs { network, duration_s, reason }: AddArgs) -> anyhow::Result<()> {
+    let request = BanRequest::Add { network: network.address, duration_s, reason };
+    let BanAnswer::Added { ban, reached } = ask(&network.door, request).await? else { bail!(OTHER_ANSWER) };
+    let until = ban.until.map(|until| format!(" until {until}")).unwrap_or_default();
+    say(format_args!("{}: banned{until}; {} ended", ban.network, counted(reached.sessions)))?;
+    note_unanswered(reached.unanswered);
+    Ok(())
+}
+
+async fn remove(NetworkArgs { address, door }: NetworkArgs) -> anyhow::Result<()> {
+    let BanAnswer::Removed { network, unanswered } =
+        ask(&door, BanRequest::Remove { network: address }).await?
+    else {
+        bail!(OTHER_ANSWER)
+    };
+    say(format_args!("{network}: ban removed"))?;
+    note_unanswered(unanswered);
+    Ok(())
+}
+
+fn note_unanswered(nodes: usize) {
+    if nodes > 0 {
+        note(format_args!(
+            "{nodes} nodes have not answered; they apply the change when they next read the bans"
+        ));
+    }
+}
+
+async fn list(ListArgs { door, format }: ListArgs) -> anyhow::Result<()> {
+    let BanAnswer::Bans { bans } = ask(&door, BanRequest::List).await? else { bail!(OTHER_ANSWER) };
+    if format.json {
+        return bans.iter().try_for_each(|ban| say_next(serde_json::to_string(ban)?));
+    }
+    let row = |ListedBan { network, since, until, reason }: ListedBan| {
+        vec![network, since, until.unwrap_or_else(|| "-".to_owned()), reason.unwrap_or_default()]
+    };
+    say_next(table(&["ADDRESS", "SINCE", "UNTIL", "REASON"], bans.into_iter().map(row)).trim_end())
+}

@@ -1,0 +1,187 @@
+//! `althing group`: manages shared roster groups, whose members have each other as contacts.
+
+use anyhow::{Context, bail, ensure};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use super::backup::{Progress, note};
+use super::console::{Format, say, say_next};
+use super::table::{Table, table};
+use super::{NodeDoor, OTHER_ANSWER};
+use crate::node::admin::AdminClient;
+use crate::node::admin::groups::{GroupAnswer, GroupRequest, ListedMember};
+use crate::node::admin::protocol::{Answer, Request};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum GroupCommand {
+    /// Create a group without members
+    Create(GroupArgs),
+    /// Remove all members of a group, and delete it
+    Delete(GroupArgs),
+    /// Add users to a group: they and the other members become contacts
+    Add(MemberArgs),
+    /// Remove users from a group; the contacts that they have added themselves stay
+    Remove(MemberArgs),
+    /// List the groups
+    List(ListArgs),
+    /// List the members of a group
+    Show(ShowArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct GroupArgs {
+    /// Name of the group, as users see it in their contact lists
+    group: String,
+    #[command(flatten)]
+    door: NodeDoor,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct MemberArgs {
+    #[command(flatten)]
+    of: GroupArgs,
+    /// Addresses of accounts: user@domain
+    #[arg(required = true, value_name = "USER")]
+    users: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    door: NodeDoor,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ShowArgs {
+    #[command(flatten)]
+    of: GroupArgs,
+    #[command(flatten)]
+    format: Format,
+}
+
+/// The output of `group show --json`.
+#[derive(Serialize)]
+struct ShownGroup<'a> {
+    name: &'a str,
+    members: &'a [ListedMember],
+}
+
+pub(super) fn group(command: GroupCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        match command {
+            GroupCommand::Create(args) => create(args).await,
+            GroupCommand::Delete(args) => delete(args).await,
+            GroupCommand::Add(args) => set_members(args, true).await,
+            GroupCommand::Remove(args) => set_members(args, false).await,
+            GroupCommand::List(args) => list(args).await,
+            GroupCommand::Show(args) => show(args).await,
+        }
+    })
+}
+
+async fn ask(node: &mut AdminClient, action: GroupRequest) -> anyhow::Result<GroupAnswer> {
+    match node.ask(&Request::Group { action }).await? {
+        Answer::Group { result } => Ok(result),
+        _ => bail!(OTHER_ANSWER),
+    }
+}
+
+async fn members(node: &mut AdminClient, group: &str) -> anyhow::Result<Vec<ListedMember>> {
+    match ask(node, GroupRequest::Show { group: group.to_owned() }).await? {
+        GroupAnswer::Members { members } => Ok(members),
+        _ => bail!(OTHER_ANSWER),
+    }
+}
+
+async fn create(GroupArgs { group, door }: GroupArgs) -> anyhow::Result<()> {
+    let answer = ask(&mut door.connect().await?, GroupRequest::Create { group: group.clone() }).await?;
+    let GroupAnswer::Done { changed } = answer else { bail!(OTHER_ANSWER) };
+    Ok(say(format_args!("{group}: {}", if changed { "created" } else { "exists already" }))?)
+}
+
+async fn delete(GroupArgs { group, door }: GroupArgs) -> anyhow::Result<()> {
+    let (mut node, mut progress) = (door.connect().await?, Progress::default());
+    // Somebody may add a member meanwhile.
+    loop {
+        let members = members(&mut node, &group).await?;
+        let all = members.len();
+        for (done, member) in members.into_iter().enumerate() {
+            progress.tell(|| format!("{done} of {all} members removed"));
+            let remove = GroupRequest::SetMember { group: group.clone(), jid: member.jid, is_member: false };
+            ask(&mut node, remove).await.context("the group is not deleted yet; repeat the command")?;
+        }
+        let answer = ask(&mut node, GroupRequest::Delete { group: group.clone() }).await?;
+        if answer == (GroupAnswer::Done { changed: true }) {
+            drop(progress);
+            return Ok(say(format_args!("{group}: deleted"))?);
+        }
+    }
+}
+
+/// Continues after a user that fails, so that one typing error does not stop a long list.
+async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
+    let MemberArgs { of: GroupArgs { group, door }, users } = args;
+    let (mut node, mut failed) = (door.connect().await?, 0);
+    // Reports a missing group once.
+    members(&mut node, &group).await?;
+    for jid in &users {
+        let request = GroupRequest::SetMember { group: group.clone(), jid: jid.clone(), is_member };
+        let (changed, skipped) = match ask(&mut node, request).await {
+            Ok(GroupAnswer::Member { changed, skipped }) => (changed, skipped),
+            Ok(_) => bail!(OTHER_ANSWER),
+            Err(error) => {
+                note(format_args!("{jid}: {error:#}"));
+                failed += 1;
+                // After a timeout, the answer could still arrive on the old connection.
+                node = door.connect().await?;
+                continue;
+            }
+        };
+        let result = match (is_member, changed) {
+            (true, true) => "added to",
+            (true, false) => "is already in",
+            (false, true) => "removed from",
+            (false, false) => "is not in",
+        };
+        say(format_args!("{jid}: {result} {group}"))?;
+        if skipped > 0 {
+            note(format_args!(
+                "{jid}: {skipped} members have not become contacts, because a roster is full; raise limits.roster_items \
+                 and repeat the command"
+            ));
+            failed += 1;
+        }
+    }
+    ensure!(failed == 0, "the change is incomplete for {failed} of {} users", users.len());
+    Ok(())
+}
+
+async fn list(ListArgs { door, format }: ListArgs) -> anyhow::Result<()> {
+    let (mut node, mut table, mut after) = (door.connect().await?, Table::new(&["GROUP", "MEMBERS"]), None);
+    loop {
+        let GroupAnswer::Groups { groups, more } = ask(&mut node, GroupRequest::List { after }).await? else {
+            bail!(OTHER_ANSWER);
+        };
+        if format.json {
+            for group in &groups {
+                say_next(serde_json::to_string(group)?)?;
+            }
+        } else {
+            let rows = groups.iter().map(|group| vec![group.name.clone(), group.members.to_string()]);
+            say_next(table.part(rows).trim_end())?;
+        }
+        after = groups.into_iter().next_back().map(|group| group.name);
+        if !more || after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+async fn show(ShowArgs { of, format }: ShowArgs) -> anyhow::Result<()> {
+    let members = members(&mut of.door.connect().await?, &of.group).await?;
+    format.print(&ShownGroup { name: &of.group, members: &members }, || {
+        table(&["USER", "STATE"], members.iter().map(|member| vec![member.jid.clone(), member.state.clone()]))
+    })
+}

@@ -1,0 +1,34 @@
+//! Names the operator of a connection to the admin socket, for the log.
+
+use tokio::fs::read_to_string;
+use tokio::net::UnixStream;
+
+/// The name of the user of the system who has connected. After `sudo`, it is the user who has logged in, if Linux knows them.
+pub(super) async fn name(stream: &UnixStream) -> String {
+    let Ok(peer) = stream.peer_cred() else { return "unknown".to_owned() };
+    let login = match peer.pid() {
+        Some(pid) => read_to_string(format!("/proc/{pid}/loginuid")).await.unwrap_or_default(),
+        None => String::new(),
+    };
+    // A process that no login has started has the largest number.
+    let uid = login.trim().parse::<u32>().ok().filter(|uid| *uid != u32::MAX).unwrap_or(peer.uid());
+    name_in(&read_to_string("/etc/passwd").await.unwrap_or_default(), uid)
+}
+
+/// PURE: the name of `uid` in a file with the format of passwd(5), or else the number.
+fn name_in(passwd: &str, uid: u32) -> String {
+    let number = uid.to_string();
+    let line = passwd.lines().find(|line| line.split(':').nth(2) == Some(number.as_str()));
+    line.and_then(|line| line.split(':').next()).map_or_else(|| format!("uid {uid}"), str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_without_a_name_has_a_number() {
+        let passwd = "root:x:0:0::/root:/bin/sh\nalice:x:1000:7::/home/alice:/bin/sh\n";
+        assert_eq!([0, 1000, 7].map(|uid| name_in(passwd, uid)), ["root", "alice", "uid 7"]);
+    }
+}

@@ -1,0 +1,608 @@
+//! Shared roster groups: the members of a group are in each other's rosters, with subscriptions in both directions.
+//!
+//! They are ordinary roster items. For each, a [`Grant`] records what the groups have added, so that only this is removed.
+//! The rosters are changed in steps, both items of two members in the same step. The row of a member says how far they are.
+
+use std::ops::Bound::{Excluded, Included};
+
+use althing_cluster::disk::Room;
+use althing_proto::jid::BareJid;
+use althing_proto::roster::{MAX_GROUPS, RosterItem, RosterOutcome, Subscription};
+use serde::{Deserialize, Serialize};
+
+use super::rosters::{self, Changed, RosterLimits};
+use crate::StorageError;
+use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::keyspace::{Keyspace, push_user};
+
+/// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`].
+const GROUPS: Keyspace = Keyspace::of_nobody(b'%');
+/// `&` user 0 name: the name of a group of the user. `&` user 1 contact: the [`Grant`].
+pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'&');
+pub(crate) const ROWS: &[Keyspace] = &[GROUPS, MEMBERSHIPS];
+
+/// Maximum number of members of a group. The number of roster items grows with its square.
+pub const MAX_GROUP_MEMBERS: usize = 500;
+/// Maximum number of groups of a user.
+pub const MAX_GROUPS_OF_USER: usize = 32;
+/// Maximum length of the name of a group, in bytes.
+pub const MAX_GROUP_NAME_BYTES: usize = 128;
+
+/// Maximum number of other members whose rosters one [`UpdateGroupRosters`] changes.
+const MEMBERS_PER_STEP: usize = 20;
+/// Maximum number of groups on a page.
+const GROUPS_PER_PAGE: usize = 1_000;
+
+fn group_key(name: &str) -> Vec<u8> {
+    [&[GROUPS.kind(), 0], name.as_bytes()].concat()
+}
+
+fn members_prefix(name: &str) -> Vec<u8> {
+    [&[GROUPS.kind(), 1], name.as_bytes(), &[0]].concat()
+}
+
+fn member_key(name: &str, user: &BareJid) -> Vec<u8> {
+    let mut key = members_prefix(name);
+    push_user(&mut key, user);
+    key
+}
+
+fn membership_key(user: &BareJid, name: &str) -> Vec<u8> {
+    [MEMBERSHIPS.of(user).as_slice(), &[0], name.as_bytes()].concat()
+}
+
+fn grant_key(owner: &BareJid, contact: &BareJid) -> Vec<u8> {
+    let mut key = MEMBERSHIPS.of(owner);
+    key.push(1);
+    push_user(&mut key, contact);
+    key
+}
+
+/// A group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// The name, which is also the group in the rosters.
+    pub name: String,
+    /// Number of members, including those that are leaving.
+    pub members: u32,
+}
+
+/// A member of a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupMember {
+    /// The user.
+    pub user: BareJid,
+    /// Whether the user is removed as soon as the rosters are updated.
+    pub is_leaving: bool,
+    /// Whether all rosters are updated.
+    pub is_complete: bool,
+    /// The last member whose roster is updated, until all are.
+    after: Option<BareJid>,
+}
+
+/// What groups have added to the roster item for a contact.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Grant {
+    contact: BareJid,
+    /// The groups that the owner shares with the contact.
+    shared: Vec<String>,
+    /// Those of them that were added to the groups of the item.
+    labels: Vec<String>,
+    /// Whether the item itself was added.
+    item: bool,
+    /// Whether the owner's subscription to the contact was added.
+    to: bool,
+    /// Whether the contact's subscription to the owner was added.
+    from: bool,
+}
+
+impl Grant {
+    fn empty(contact: &BareJid) -> Self {
+        let contact = contact.clone();
+        Grant { contact, shared: Vec::new(), labels: Vec::new(), item: false, to: false, from: false }
+    }
+
+    /// Adds to `item` what the group `name` gives.
+    fn give(&mut self, name: &str, item: Option<RosterItem>) -> RosterItem {
+        self.item |= !item.as_ref().is_some_and(|item| item.listed);
+        let mut item = item.unwrap_or_else(|| RosterItem::new(self.contact.clone()));
+        self.to |= !item.subscription.is_to();
+        self.from |= !item.subscription.is_from();
+        add_name(&mut self.shared, name);
+        if item.groups.len() < MAX_GROUPS && add_name(&mut item.groups, name) {
+            add_name(&mut self.labels, name);
+        }
+        RosterItem { subscription: Subscription::Both, ask: false, pending_in: None, listed: true, ..item }
+    }
+
+    /// Removes from `item` what only the group `name` has given. An item stays if its owner has added anything to it.
+    fn take(&mut self, name: &str, item: Option<RosterItem>) -> Option<RosterItem> {
+        remove_name(&mut self.shared, name);
+        let has_label = remove_name(&mut self.labels, name);
+        let mut item = item?;
+        if has_label {
+            remove_name(&mut item.groups, name);
+        }
+        if !self.shared.is_empty() {
+            return Some(item);
+        }
+        let now = item.subscription;
+        item.subscription = Subscription::new(now.is_to() && !self.to, now.is_from() && !self.from);
+        let is_unused = self.item && item == RosterItem::new(item.jid.clone());
+        (!is_unused).then_some(item)
+    }
+}
+
+/// Returns whether the name is new.
+fn add_name(names: &mut Vec<String>, name: &str) -> bool {
+    let is_new = !names.iter().any(|known| known == name);
+    if is_new {
+        names.push(name.to_owned());
+    }
+    is_new
+}
+
+/// Returns whether the name was in the list.
+fn remove_name(names: &mut Vec<String>, name: &str) -> bool {
+    let before = names.len();
+    names.retain(|known| known != name);
+    names.len() < before
+}
+
+/// Creates a group without members. Returns `false` if it exists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateGroup {
+    /// The name: at most [`MAX_GROUP_NAME_BYTES`], without NUL.
+    pub name: String,
+}
+
+impl Change for CreateGroup {
+    type Outcome = bool;
+
+    fn check(&self) -> Result<(), StorageError> {
+        within("name", self.name.len(), MAX_GROUP_NAME_BYTES)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let key = group_key(&self.name);
+        let is_new = rows.get(&key)?.is_none();
+        if is_new {
+            rows.put(key, &Group { name: self.name, members: 0 })?;
+        }
+        Ok(is_new)
+    }
+}
+
+/// Deletes a group. Returns `false` if it has members, and stays.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteGroup {
+    /// The name.
+    pub name: String,
+}
+
+impl Change for DeleteGroup {
+    type Outcome = bool;
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        let key = group_key(&self.name);
+        if rows.read::<Group>(&key)?.is_some_and(|group| group.members > 0) {
+            return Ok(false);
+        }
+        rows.take(key)?;
+        Ok(true)
+    }
+}
+
+/// Adds a member or begins its removal. [`UpdateGroupRosters`] follows. A repetition begins with the first roster again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeGroupMember {
+    /// The name of the group.
+    pub name: String,
+    /// The user.
+    pub user: BareJid,
+    /// Whether the user is to be a member.
+    pub is_member: bool,
+}
+
+/// The result of [`ChangeGroupMember`]. New variants are added at the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupMemberOutcome {
+    /// The user is added, or is leaving.
+    Changed,
+    /// The user was a member already, or was none.
+    Unchanged,
+    /// There is no such group.
+    NoGroup,
+    /// The group has [`MAX_GROUP_MEMBERS`].
+    GroupFull,
+    /// The user has [`MAX_GROUPS_OF_USER`].
+    TooManyGroups,
+}
+
+impl Change for ChangeGroupMember {
+    type Outcome = GroupMemberOutcome;
+
+    fn room(&self) -> Room {
+        if self.is_member { Room::Enough } else { Room::Routes }
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupMemberOutcome, Refusal> {
+        let ChangeGroupMember { name, user, is_member } = self;
+        let Some(mut group) = rows.read::<Group>(&group_key(&name))? else {
+            return Ok(GroupMemberOutcome::NoGroup);
+        };
+        let key = member_key(&name, &user);
+        let outcome = match rows.read::<GroupMember>(&key)? {
+            None if !is_member => return Ok(GroupMemberOutcome::Unchanged),
+            Some(member) if is_member && !member.is_leaving => GroupMemberOutcome::Unchanged,
+            Some(_) => GroupMemberOutcome::Changed,
+            None => {
+                rows.need_account(&user)?;
+                if group.members as usize >= MAX_GROUP_MEMBERS {
+                    return Ok(GroupMemberOutcome::GroupFull);
+                }
+                if rows.keys(&membership_key(&user, ""), MAX_GROUPS_OF_USER)?.len() >= MAX_GROUPS_OF_USER {
+                    return Ok(GroupMemberOutcome::TooManyGroups);
+                }
+                group.members += 1;
+                rows.put(group_key(&name), &group)?;
+                rows.put(membership_key(&user, &name), &name)?;
+                GroupMemberOutcome::Changed
+            }
+        };
+        rows.put(key, &GroupMember { user, is_leaving: !is_member, is_complete: false, after: None })?;
+        Ok(outcome)
+    }
+}
+
+/// The next step after [`ChangeGroupMember`]: updates the items between the user and some other members. The last step
+/// removes a member that is leaving. A step after the last one does nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateGroupRosters {
+    /// The name of the group.
+    pub name: String,
+    /// The user.
+    pub user: BareJid,
+    /// The limits that are configured on the node that sends the command.
+    pub limits: RosterLimits,
+}
+
+/// The result of [`UpdateGroupRosters`].
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct GroupRostersUpdated {
+    /// The changes of the user's roster, each with its contact.
+    pub own: Vec<(BareJid, Changed)>,
+    /// The changes of the items for the user, each with the owner of the roster.
+    pub others: Vec<(BareJid, Changed)>,
+    /// Number of members that were left out, because their roster or that of the user is full.
+    pub skipped: u32,
+    /// Whether another step is needed.
+    pub more: bool,
+}
+
+impl Change for UpdateGroupRosters {
+    type Outcome = GroupRostersUpdated;
+
+    fn room(&self) -> Room {
+        Room::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupRostersUpdated, Refusal> {
+        let UpdateGroupRosters { name, user, limits } = self;
+        let (key, mut updated) = (member_key(&name, &user), GroupRostersUpdated::default());
+        let Some(member) = rows.read::<GroupMember>(&key)?.filter(|member| !member.is_complete) else {
+            return Ok(updated);
+        };
+        let others = next_members(rows, &name, member.after.as_ref())?;
+        for other in others.iter().filter(|other| other.user != user) {
+            let (contact, is_shared) = (&other.user, !member.is_leaving && !other.is_leaving);
+            if is_shared
+                && !(rosters::has_room(rows, &user, contact, limits)?
+                    && rosters::has_room(rows, contact, &user, limits)?)
+            {
+                updated.skipped += 1;
+                continue;
+            }
+            let own = update_item(rows, &name, &user, contact, is_shared)?;
+            updated.own.extend(own.map(|changed| (contact.clone(), changed)));
+            let theirs = update_item(rows, &name, contact, &user, is_shared)?;
+            updated.others.extend(theirs.map(|changed| (contact.clone(), changed)));
+        }
+        updated.more = others.len() == MEMBERS_PER_STEP;
+        if member.is_leaving && !updated.more {
+            remove_member(rows, &name, &user)?;
+        } else {
+            let after = others.last().filter(|_| updated.more).map(|last| last.user.clone());
+            rows.put(key, &GroupMember { is_complete: !updated.more, after, ..member })?;
+        }
+        Ok(updated)
+    }
+}
+
+fn next_members(rows: &Tx<'_, '_>, name: &str, after: Option<&BareJid>) -> Result<Vec<GroupMember>, Fault> {
+    let (prefix, after) = (members_prefix(name), after.map(|after| member_key(name, after)));
+    let start = after.as_deref().map_or(Included(prefix.as_slice()), Excluded);
+    let found = rows.scan(&prefix, start).take(MEMBERS_PER_STEP);
+    found.map(|row| row.and_then(|(key, value)| decode(&key, &value))).collect()
+}
+
+/// Gives or takes the share of one group in the item of `owner` for `contact`.
+fn update_item(
+    rows: &mut Tx<'_, '_>,
+    name: &str,
+    owner: &BareJid,
+    contact: &BareJid,
+    is_shared: bool,
+) -> Result<Option<Changed>, Fault> {
+    let key = grant_key(owner, contact);
+    let before: Option<Grant> = rows.read(&key)?;
+    if before.is_none() && !is_shared {
+        return Ok(None);
+    }
+    let mut grant = before.clone().unwrap_or_else(|| Grant::empty(contact));
+    let changed = rosters::replace_item(rows, owner, contact, |item| match is_shared {
+        true => Some(grant.give(name, item)),
+        false => grant.take(name, item),
+    })?;
+    if grant.shared.is_empty() {
+        rows.remove(key);
+    } else if before.as_ref() != Some(&grant) {
+        rows.put(key, &grant)?;
+    }
+    Ok(changed)
+}
+
+fn remove_member(rows: &mut Tx<'_, '_>, name: &str, user: &BareJid) -> Result<(), Fault> {
+    rows.remove(membership_key(user, name));
+    if rows.take(member_key(name, user))?
+        && let Some(group) = rows.read::<Group>(&group_key(name))?
+    {
+        rows.put(group_key(name), &Group { members: group.members.saturating_sub(1), ..group })?;
+    }
+    Ok(())
+}
+
+/// Records that users have ended something that a group gave. If they begin it again, it is their own.
+pub(crate) fn note_roster_change(
+    rows: &mut Tx<'_, '_>,
+    owner: &BareJid,
+    contact: &BareJid,
+    outcome: &RosterOutcome,
+) -> Result<(), Fault> {
+    let (is_removed, presence) = (outcome.push && outcome.item.is_none(), outcome.presence);
+    if !is_removed && !presence.owner_lost && !presence.contact_lost {
+        return Ok(());
+    }
+    let key = grant_key(owner, contact);
+    let Some(mut grant) = rows.read::<Grant>(&key)? else { return Ok(()) };
+    grant.to &= !presence.owner_lost;
+    grant.from &= !presence.contact_lost;
+    if is_removed {
+        grant.item = false;
+        grant.labels.clear();
+    }
+    rows.put(key, &grant)
+}
+
+/// Changes the rows of others that belong to the row `key` of a deleted user. Returns whether the row is of this concern.
+pub(crate) fn end_with(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
+    if !MEMBERSHIPS.has(key) {
+        return Ok(false);
+    }
+    if key.starts_with(&membership_key(user, "")) {
+        if let Some(name) = rows.read::<String>(key)? {
+            remove_member(rows, &name, user)?;
+        }
+    } else if let Some(grant) = rows.read::<Grant>(key)? {
+        for name in &grant.shared {
+            update_item(rows, name, &grant.contact, user, false)?;
+        }
+    }
+    Ok(true)
+}
+
+/// The names of the groups of a user.
+pub(crate) fn groups_of(rows: &Rows, user: &BareJid) -> Result<Vec<String>, Fault> {
+    rows.scan(&membership_key(user, ""), None, MAX_GROUPS_OF_USER, |key, value| decode(&key, &value))
+}
+
+/// The groups, sorted by name (bytewise).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListGroups {
+    /// The last group of the previous page; `None` for the first page.
+    pub after: Option<String>,
+    /// Maximum number of groups.
+    pub limit: u64,
+}
+
+impl Question for ListGroups {
+    type Answer = Page<Group>;
+
+    fn read(&self, rows: &Rows) -> Result<Page<Group>, Fault> {
+        let after = self.after.as_deref().map(group_key);
+        Page::read(self.limit, GROUPS_PER_PAGE, |limit| {
+            rows.scan(&group_key(""), after.as_deref(), limit, |key, value| decode(&key, &value))
+        })
+    }
+}
+
+impl Paged for ListGroups {
+    type Row = Group;
+
+    fn after(self, last: Option<&Group>, limit: u64) -> Self {
+        ListGroups { after: last.map(|group| group.name.clone()).or(self.after), limit }
+    }
+
+    fn limit(&self) -> u64 {
+        self.limit
+    }
+}
+
+/// The members of a group, sorted by domain and local part; `None` if there is no such group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetGroupMembers {
+    /// The name of the group.
+    pub name: String,
+}
+
+impl Question for GetGroupMembers {
+    type Answer = Option<Vec<GroupMember>>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        if rows.get(&group_key(&self.name))?.is_none() {
+            return Ok(None);
+        }
+        rows.scan(&members_prefix(&self.name), None, usize::MAX, |key, value| decode(&key, &value)).map(Some)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::roster::RosterChange;
+
+    use super::*;
+    use crate::conformance::{account, jid, on_every_place};
+    use crate::tagged::assert_golden;
+    use crate::{
+        Answer, ChangeRoster, Command, CreateAccount, DeleteAccount, LoadRoster, MeasureAccount, Query,
+        Reply, Storage,
+    };
+
+    on_every_place!(
+        a_group_takes_only_what_it_gave,
+        an_interrupted_change_is_completed,
+        a_deleted_account_leaves,
+        a_full_roster_is_left_out,
+    );
+
+    fn user(number: usize) -> BareJid {
+        jid(&format!("u{number:02}@example.com"))
+    }
+
+    async fn prepare(storage: &Storage, users: usize) {
+        for number in 0..users {
+            assert!(storage.run(CreateAccount { user: user(number), account: account(1) }).await.unwrap());
+        }
+        for name in ["A", "AB"] {
+            assert!(storage.run(CreateGroup { name: name.to_owned() }).await.unwrap());
+        }
+    }
+
+    async fn begin(storage: &Storage, name: &str, number: usize, is_member: bool) -> UpdateGroupRosters {
+        storage
+            .run(ChangeGroupMember { name: name.to_owned(), user: user(number), is_member })
+            .await
+            .unwrap();
+        UpdateGroupRosters { name: name.to_owned(), user: user(number), limits: RosterLimits::default() }
+    }
+
+    async fn set(storage: &Storage, name: &str, number: usize, is_member: bool) {
+        let step = begin(storage, name, number, is_member).await;
+        while storage.run(step.clone()).await.unwrap().more {}
+    }
+
+    async fn edit(storage: &Storage, owner: usize, contact: usize, change: RosterChange) {
+        let (owner, contact, limits) = (user(owner), user(contact), RosterLimits::default());
+        storage.run(ChangeRoster { owner, contact, change, limits }).await.unwrap().unwrap();
+    }
+
+    async fn roster(storage: &Storage, number: usize) -> Vec<String> {
+        let items = storage.ask(LoadRoster { owner: user(number) }).await.unwrap().items;
+        let text = |item: &RosterItem| {
+            format!("{} {} {}", &item.jid.as_str()[..3], item.subscription.as_str(), item.groups.join(","))
+        };
+        items.iter().map(text).collect()
+    }
+
+    async fn a_group_takes_only_what_it_gave(storage: Storage) {
+        prepare(&storage, 3).await;
+        edit(&storage, 0, 1, RosterChange::Set { name: None, groups: vec!["A".to_owned()] }).await;
+        for (name, number) in [("A", 0), ("A", 1), ("A", 2), ("AB", 0), ("AB", 2)] {
+            set(&storage, name, number, true).await;
+        }
+        assert_eq!(roster(&storage, 0).await, ["u01 both A", "u02 both A,AB"]);
+        set(&storage, "A", 0, false).await;
+        assert_eq!(roster(&storage, 0).await, ["u01 none A", "u02 both AB"]);
+        assert_eq!(roster(&storage, 1).await, ["u02 both A"]);
+
+        edit(&storage, 2, 0, RosterChange::Remove).await;
+        edit(&storage, 2, 0, RosterChange::Set { name: None, groups: Vec::new() }).await;
+        set(&storage, "AB", 0, false).await;
+        assert_eq!(roster(&storage, 0).await, ["u01 none A"]);
+        assert_eq!(roster(&storage, 2).await, ["u00 none ", "u01 both A"]);
+        assert_eq!(storage.run(DeleteGroup { name: "A".to_owned() }).await, Ok(false));
+    }
+
+    async fn an_interrupted_change_is_completed(storage: Storage) {
+        const LAST: usize = MEMBERS_PER_STEP + 2;
+        prepare(&storage, LAST + 1).await;
+        for number in 0..=LAST {
+            set(&storage, "A", number, true).await;
+        }
+        assert_eq!(roster(&storage, 0).await.len(), LAST);
+        let step = begin(&storage, "A", 0, false).await;
+        assert!(storage.run(step).await.unwrap().more);
+        assert_eq!(roster(&storage, 0).await.len(), 3);
+        set(&storage, "A", LAST, false).await;
+        set(&storage, "A", 0, false).await;
+        assert_eq!((roster(&storage, 0).await.len(), roster(&storage, LAST).await.len()), (0, 0));
+        let groups = storage.list(ListGroups { after: None, limit: u64::MAX }).await.unwrap();
+        assert_eq!(groups.iter().map(|group| group.members as usize).collect::<Vec<_>>(), [LAST - 1, 0]);
+    }
+
+    async fn a_deleted_account_leaves(storage: Storage) {
+        prepare(&storage, 3).await;
+        for (name, number) in [("A", 0), ("A", 1), ("A", 2), ("AB", 0), ("AB", 2)] {
+            set(&storage, name, number, true).await;
+        }
+        assert_eq!(storage.run(DeleteAccount { user: user(0) }).await, Ok(true));
+        assert_eq!(storage.delete_account(&user(1), account(1).created).await, Ok(true));
+        assert_eq!(roster(&storage, 2).await.len(), 0);
+        let members = storage.ask(GetGroupMembers { name: "A".to_owned() }).await.unwrap().unwrap();
+        assert_eq!(members.into_iter().map(|member| member.user).collect::<Vec<_>>(), [user(2)]);
+        let usage = storage.ask(MeasureAccount { user: user(2) }).await.unwrap();
+        assert_eq!(usage.iter().find(|usage| usage.concern == "groups").map(|usage| usage.rows), Some(2));
+    }
+
+    async fn a_full_roster_is_left_out(storage: Storage) {
+        prepare(&storage, 3).await;
+        edit(&storage, 0, 2, RosterChange::Set { name: None, groups: Vec::new() }).await;
+        set(&storage, "A", 0, true).await;
+        let limits = RosterLimits { items: 1, requests: 1 };
+        let step = UpdateGroupRosters { limits, ..begin(&storage, "A", 1, true).await };
+        let expected = GroupRostersUpdated { skipped: 1, ..GroupRostersUpdated::default() };
+        assert_eq!(storage.run(step).await, Ok(expected));
+        set(&storage, "A", 1, true).await;
+        assert_eq!(roster(&storage, 1).await, ["u00 both A"]);
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let (name, user) = (|| "g".to_owned(), || jid("j@d"));
+        let limits = RosterLimits { items: 9, requests: 8 };
+        let commands: [(&str, Command); 4] = [
+            ("01400167", CreateGroup { name: name() }.into()),
+            ("01410167", DeleteGroup { name: name() }.into()),
+            ("01420167036a406401", ChangeGroupMember { name: name(), user: user(), is_member: true }.into()),
+            ("01430167036a40640908", UpdateGroupRosters { name: name(), user: user(), limits }.into()),
+        ];
+        assert_golden!(Command, commands);
+        let queries: [(&str, Query); 2] = [
+            ("01400009", ListGroups { after: None, limit: 9 }.into()),
+            ("01410167", GetGroupMembers { name: name() }.into()),
+        ];
+        assert_golden!(Query, queries);
+        let member = GroupMember { user: user(), is_leaving: false, is_complete: true, after: None };
+        assert_golden!(Answer, [("01410101036a4064000100", Answer::GetGroupMembers(Some(vec![member])))]);
+        let updated = GroupRostersUpdated { skipped: 2, more: true, ..GroupRostersUpdated::default() };
+        let replies = [
+            ("014202", Reply::GroupMember(GroupMemberOutcome::NoGroup)),
+            ("014300000201", Reply::GroupRosters(updated)),
+        ];
+        assert_golden!(Reply, replies);
+    }
+}

@@ -226,7 +226,7 @@ class Machine:
         file.write_bytes(content)
 
     def attempt(self, command: str, answers: dict[str, str] | None = None) -> tuple[int, str]:
-        """Types a command as root in /srv, and an answer after each prompt. Returns the exit code and what the terminal shows."""
+        """Types a command as root in /srv, and answers its prompts. Returns the exit code and the output."""
         variables = {
             "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin",
             "TERM": "dumb",

@@ -275,6 +275,7 @@ def test_the_operator_reserves_lists_and_revokes(cluster):
         (["--user", "a b"], "no user can have that name"),
         (["--domain", "example.org"], "not a domain of this server"),
         (["--contact", f"nobody@{DOMAIN}"], "has no account"),
+        (["--group", "Nobody"], "althing group create"),
         (["--valid-for", "0s"], "1s to 365d"),
         (["revoke", "0000000000"], "no such invitation"),
     ]:
@@ -295,6 +296,24 @@ def test_the_operator_reserves_lists_and_revokes(cluster):
     assert fetch(second, other["token"]).status == 404
     althing(second, "invite", "revoke", reserved["id"])
     assert invited(first, invite(first)["token"]).register("wanted") == "result"
+
+
+def test_an_invitee_joins_a_group(cluster, play):
+    first, second, third = cluster.nodes
+    member, new = add_user(first, "member"), fresh("new")
+    althing(first, "group", "create", "Team")
+    althing(first, "group", "add", "Team", member[0])
+
+    async def story():
+        colleague = await Person(first, member).arrive()
+        assert invited(second, invite(first, "--group", "Team")["token"]).register(*new) == "result"
+        invitee = await Person(third, new).arrive()
+        assert (await invitee.contact(member[0], "both"))["groups"] == ["Team"]
+        await colleague.presence_from(new[0])
+        await invitee.leave()
+        await colleague.leave()
+
+    play(story())
 
 
 def test_an_invitation_expires(cluster):

@@ -13,6 +13,7 @@ use crate::auth::anonymous::is_anonymous;
 use crate::auth::{CreateError, derive};
 use crate::core::context::NodeContext;
 use crate::metrics::Registration;
+use crate::modules::groups;
 use crate::modules::roster::changed_effects;
 use crate::routing;
 use crate::storage::{
@@ -83,7 +84,7 @@ async fn is_taken(
         || (!is_prescribed && is_reserved(node, user).await?))
 }
 
-/// Stores the account, and notifies the inviter (XEP-0401 §5.5).
+/// Stores the account, notifies the inviter (XEP-0401 §5.5), and adds the user to the groups.
 async fn commit(
     node: &Arc<NodeContext>,
     change: RegisterInvitee,
@@ -101,6 +102,12 @@ async fn commit(
             tracing::warn!(jid = %contact, "invitee not added to a full roster: limits.roster_items")
         }
         (None, _) => {}
+    }
+    for roster_group in &invitation.groups {
+        // The account exists, so the registration has succeeded. `althing group add` completes the rest.
+        if let Err(error) = groups::add_member(node, roster_group, &user, false).await {
+            tracing::warn!(jid = %user, roster_group, %error, "invitee not added to a group");
+        }
     }
     Ok(())
 }

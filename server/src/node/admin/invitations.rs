@@ -10,6 +10,7 @@ use althing_proto::jid::BareJid;
 use super::backend::{account_address, served_domain};
 use crate::auth::anonymous::is_anonymous;
 use crate::core::context::NodeContext;
+use crate::modules::groups::{GroupError, has_group};
 use crate::modules::invitations::{Created, Draft, ID_BYTES, InvitationError, create, id_of};
 use crate::modules::new_address;
 use crate::storage::{
@@ -138,6 +139,9 @@ async fn invite(node: &NodeContext, options: InvitationOptions) -> anyhow::Resul
         let standing = node.storage.ask(GetStanding { user: contact.clone() }).await?;
         let standing = standing.with_context(|| format!("{contact} has no account"))?;
         ensure!(standing.disabled.is_none(), "the account {contact} is disabled");
+    }
+    for group in &draft.groups {
+        ensure!(has_group(node, group).await?, GroupError::NoGroup(group.clone()));
     }
     let user = draft.user.clone();
     let Created { invitation, links } = match (create(node, draft).await, user) {

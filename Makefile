@@ -146,6 +146,10 @@ bench-federation: $(VENV)/.installed ## compare the CPU time of a federated mess
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
 	tests/clients/run
 
+.PHONY: test-acme
+test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pebble (apt-get install pebble)
+	PYTHONPATH=tests/python $(VENV)/bin/python -m pytest tests/acme -q
+
 ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q
 

@@ -20,6 +20,7 @@ import tempfile
 import textwrap
 import time
 from collections.abc import Iterator
+from typing import Self
 
 from node import SECRET, binary
 
@@ -153,7 +154,7 @@ class Lab:
 
     @classmethod
     @contextlib.contextmanager
-    def open(cls, mode: str) -> Iterator["Lab"]:
+    def open(cls, mode: str) -> Iterator[Self]:
         """A lab with certificates and DNS. At the end its servers are killed."""
         with tempfile.TemporaryDirectory(prefix="althing-interop-") as directory:
             # The peers run as the users of their packages.

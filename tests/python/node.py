@@ -48,21 +48,21 @@ def free_address():
 class Node:
     """One node in `directory`, where its data survives restarts. With `cluster` it is one of several: see `Cluster`."""
 
-    def __init__(self, directory, name="node-0", address=None, cluster=""):
+    def __init__(self, directory, name="node-0", address=None, cluster="", domain=DOMAIN):
         self.directory = pathlib.Path(directory)
         self.directory.mkdir(exist_ok=True)
         self.address, self.c2s, self.c2s_tls, self.http = address or free_address(), 5222, 5223, 5280
         self.web_tls, self.components = 5281, 5347
         self.process = None
         certificates = self.directory / "certs"
-        command = [binary(), "cert", "dev", "--dir", str(certificates), "--domain", DOMAIN]
+        command = [binary(), "cert", "dev", "--dir", str(certificates), "--domain", domain]
         subprocess.run(command, check=True, capture_output=True, timeout=START_S)
         self.authority = str(certificates / "ca.pem")
         self.certificate = str(certificates / "server.pem")
         (self.directory / "althing.toml").write_text(
             f"""
             [xmpp]
-            domains = ["{DOMAIN}"]
+            domains = ["{domain}"]
             [node]
             name = "{name}"
             data_dir = "{self.directory / "data"}"

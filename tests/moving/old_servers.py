@@ -1,0 +1,117 @@
+"""Debian's Prosody and ejabberd as the servers that users move away from, and the commands of docs/moving.md."""
+
+import pathlib
+import shutil
+import subprocess
+import time
+
+from lab import HOSTS, POLL_S, START_S, Lab, Server, is_listening
+
+COMMAND_S = 120
+
+
+class OldLab(Lab):
+    """Starts one old server. Its data is below `directory`."""
+
+    def _until_listening(self, domain: str, process: subprocess.Popen[bytes]) -> Server:
+        deadline = time.monotonic() + START_S
+        while not is_listening(HOSTS[domain][0], 5222):
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"{domain} does not serve\n{self.log_ends()}")
+            time.sleep(POLL_S)
+        return self._server(domain, [process])
+
+    def old_prosody(self, storage: str) -> Server:
+        """Starts Prosody with the storage `internal` or `sql`, and the modules of Debian's configuration."""
+        domain = "prosody.test"
+        modules = "roster saslauth tls disco ping register blocklist pep private bookmarks vcard4 vcard_legacy mam"
+        config = f"""
+            data_path = "{self.directory / domain}/data"
+            certificates = "{self.certificates}"
+            log = {{ {self.level} = "*stdout" }}
+            interfaces = {{ "{HOSTS[domain][0]}" }}
+            modules_enabled = {{ {", ".join(map(repr, modules.split()))} }}
+            authentication = "internal_hashed"
+            allow_registration = true
+            storage = "{storage}"
+            sql = {{ driver = "SQLite3", database = "prosody.sqlite" }}
+            VirtualHost "{domain}"
+            Component "conference.{domain}" "muc"
+            modules_enabled = {{ "muc_mam" }}
+            """
+        start = f"mkdir data && exec prosody -F --config {self._write(f'{domain}.lua', config)}"
+        return self._until_listening(domain, self._spawn(domain, ["sh", "-c", start], "prosody"))
+
+    def stop_prosody(self) -> pathlib.Path:
+        """Stops Prosody in order, and returns its data directory."""
+        self.processes["prosody.test"].terminate()
+        self.processes["prosody.test"].wait(COMMAND_S)
+        return self.directory / "prosody.test/data"
+
+    def prosody_xep0227(self) -> pathlib.Path:
+        """Converts the files of the stopped Prosody with prosody-migrator, and returns the folder of the result."""
+        output = self._folder("xep0227", "prosody")
+        config = f"""
+            input {{
+                hosts = {{ ["prosody.test"] = {{
+                    "accounts", "roster", "vcard", "private", "archive-archive", "pep-pubsub",
+                }} }};
+                type = "internal";
+                path = "{self.directory}/prosody.test/data";
+            }}
+            output {{ type = "xep0227"; }}
+            """
+        # The migrator writes XEP-0227 into the data directory that it is compiled with.
+        mounted = f"mount --bind {output} /var/lib/prosody && prosody-migrator --config=$0"
+        self._run("unshare", "--mount", "sh", "-c", mounted, str(self._write("migrator.lua", config)))
+        return output
+
+    def old_ejabberd(self) -> Server:
+        """Starts ejabberd with Mnesia and hashed passwords, as Debian configures it."""
+        domain = "ejabberd.test"
+        config = f"""
+            hosts: [{domain}]
+            loglevel: {self.level}
+            acme: {{auto: false}}
+            certfiles: [{self.certificates / domain}.crt, {self.certificates / domain}.key]
+            registration_timeout: infinity
+            auth_password_format: scram
+            listen:
+              - {{ip: {HOSTS[domain][0]}, port: 5222, module: ejabberd_c2s, starttls_required: true}}
+            modules:
+              mod_mam: {{default: always}}
+              mod_muc: {{default_room_options: {{mam: true}}}}
+              mod_pubsub:
+                plugins: [flat, pep]
+                force_node_config: {{"storage:bookmarks": {{access_model: whitelist}}}}
+            """
+        modules = "blocking caps disco last offline ping privacy private register roster vcard".split()
+        config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
+        self._write("ejabberd.yml", config)
+        self._write("ejabberdctl.cfg", "ERL_OPTIONS='+S 1 +sbwt none +sbwtdcpu none +sbwtdio none'")
+        shutil.copy("/etc/ejabberd/inetrc", self.directory)
+        return self._until_listening(domain, self._spawn(domain, self._ejabberdctl("foreground-quiet"), "ejabberd"))
+
+    def ejabberd_exports(self) -> tuple[pathlib.Path, pathlib.Path]:
+        """Returns the file of `ejabberdctl dump` and the folder of `ejabberdctl export_piefxis`."""
+        dump, folder = self._folder("dump", "ejabberd") / "ejabberd.dump", self._folder("piefxis", "ejabberd")
+        for words in (["dump", str(dump)], ["export_piefxis", str(folder)], ["stop"]):
+            self._run(*self._ejabberdctl(*words), user="ejabberd")
+        self.processes["ejabberd.test"].wait(COMMAND_S)
+        return dump, folder
+
+    def _ejabberdctl(self, *words: str) -> list[str]:
+        home = str(self.directory / "ejabberd.test")
+        places = ["--config-dir", str(self.directory), "--spool", home, "--logs", home]
+        return ["env", f"HOME={home}", "/usr/sbin/ejabberdctl", *places, *words]
+
+    def _folder(self, name: str, user: str) -> pathlib.Path:
+        (self.directory / name).mkdir()
+        shutil.chown(self.directory / name, user, user)
+        return self.directory / name
+
+    def _run(self, *command: str, user: str | None = None) -> None:
+        done = subprocess.run(
+            command, user=user, group=user, cwd=self.directory, capture_output=True, text=True, timeout=COMMAND_S
+        )
+        assert done.returncode == 0, f"{command}:\n{done.stdout}{done.stderr}"

@@ -69,7 +69,7 @@ enum Command {
     Dev(dev::DevArgs),
     /// Say whether a configuration can be used, and if not, everything that is wrong with it
     CheckConfig(check_config::CheckConfigArgs),
-    /// Test whether users can upload and download files, with `chat` whether they can chat, or with `domain` another server
+    /// Test DNS, certificates, login, web clients, file upload, calls and other servers, and say what to do about defects
     Check(check::CheckArgs),
     /// Make, change, list and delete accounts, through the running node; in the store of a single node that is down
     #[command(subcommand)]

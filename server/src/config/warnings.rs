@@ -41,6 +41,16 @@ impl Config {
             let what = "applies to listen.web only, which has no address";
             found.push(finding("web.trusted_proxies", what, "an address in listen.web for the proxy"));
         }
+        let is_behind_proxy =
+            !listen.web.is_empty() && listen.web_tls.is_empty() && web.websocket_url.is_some();
+        if is_behind_proxy && web.trusted_proxies.is_empty() && !self.auth.allow_plaintext {
+            let what = "is empty, so web clients that come through a proxy to listen.web cannot log in";
+            found.push(finding(
+                "web.trusted_proxies",
+                what,
+                "the address of the proxy, such as \"127.0.0.1\"",
+            ));
+        }
         if components.listen.is_empty() && components.listen_tls.is_empty() && !components.external.is_empty()
         {
             let what = "is set, but no component can connect to this node";
@@ -161,7 +171,8 @@ mod tests {
     }
 
     const WEB: &str = "listen.web_tls = ['[::]:5281']\n";
-    const PROXIED: &str = "listen.web = ['127.0.0.1:5282']\nweb.websocket_url = 'wss://a.example/ws'\n";
+    const PROXIED: &str = "listen.web = ['127.0.0.1:5282']\nweb.websocket_url = 'wss://a.example/ws'\n\
+                           web.trusted_proxies = ['127.0.0.1']\n";
 
     fn bucket(url: &str) -> String {
         format!("upload = {{ bucket_url = '{url}', bucket_key_id = 'a', bucket_secret_file = 'f' }}")
@@ -198,6 +209,8 @@ mod tests {
 
     #[test]
     fn settings_without_their_listener_are_named() {
+        let untrusted = PROXIED.replace("['127.0.0.1']", "[]");
+        assert_one(&format!("{untrusted}upload.enabled = false"), "cannot log in");
         assert_one("web.allowed_origins = ['*']", "web.allowed_origins: is set");
         assert_one(&format!("{WEB}web.trusted_proxies = ['10.0.0.1']"), "applies to listen.web only");
         assert_one(&format!("{WEB}{}", component("irc.localhost")), "no component can connect");

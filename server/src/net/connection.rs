@@ -115,6 +115,7 @@ impl Connection {
                 let accepted = Accepted {
                     peer,
                     proxied: listener == Listener::Web && config.web.trusts(peer),
+                    is_tls: tls.is_some(),
                     is_http2: socket.is_http2(),
                     elapsed: began.elapsed(),
                 };

@@ -55,6 +55,22 @@ pub(crate) enum Trust {
     Configured(CertificateDer<'static>),
     /// Only the certificate with this [`fingerprint`], which a node has reported.
     Reported(String),
+    /// Each certificate, so that `althing check` can say what is wrong with it. Such a connection must carry no secret.
+    Anyone,
+}
+
+/// Verifies that one of `roots` has issued `leaf` for a server, and that the chain is valid at `now`. Names are not compared.
+///
+/// # Errors
+/// The reason why a client would refuse the certificate.
+pub(crate) fn verify_chain(
+    roots: &RootCertStore,
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<(), Error> {
+    let leaf = ParsedCertificate::try_from(leaf)?;
+    verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, algorithms().all)
 }
 
 /// The SHA-256 hash of a certificate in hexadecimal digits.
@@ -85,16 +101,8 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self {
-            Trust::Authorities(roots) => {
-                let leaf = ParsedCertificate::try_from(leaf)?;
-                verify_server_cert_signed_by_trust_anchor(
-                    &leaf,
-                    roots,
-                    intermediates,
-                    now,
-                    algorithms().all,
-                )?;
-            }
+            Trust::Authorities(roots) => verify_chain(roots, leaf, intermediates, now)?,
+            Trust::Anyone => {}
             Trust::Configured(expected) if expected.as_ref() == leaf.as_ref() => {}
             Trust::Reported(expected) if *expected == fingerprint(leaf) => {}
             Trust::Reported(_) => {

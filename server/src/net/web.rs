@@ -5,6 +5,7 @@
 
 pub mod host_meta;
 mod progress;
+pub mod proxy_hints;
 pub mod request;
 
 use std::cell::Cell;
@@ -36,6 +37,7 @@ use crate::runtime::connections::ByAddress;
 use crate::runtime::web_body;
 use crate::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use progress::{Progress, Tracked, TrackedBody};
+use proxy_hints::{Mistake, ProxyHints};
 pub(crate) use request::a_label;
 use request::{Answer, Client};
 
@@ -56,6 +58,8 @@ pub(super) struct Accepted {
     pub(super) peer: IpAddr,
     /// Whether the peer is a trusted proxy.
     pub(super) proxied: bool,
+    /// Whether the socket has TLS.
+    pub(super) is_tls: bool,
     /// Whether TLS has negotiated HTTP/2.
     pub(super) is_http2: bool,
     /// The time since the connection was accepted.
@@ -231,6 +235,14 @@ impl Exchange {
     fn answer(&self, request: &Request<Incoming>, client: Client, is_first: bool) -> Answer {
         let config = self.node.config();
         let answer = request::answer(&config, request);
+        let Accepted { peer, proxied, is_tls, .. } = self.accepted;
+        let may_log_in = client.secured || config.auth.allow_plaintext;
+        if !is_tls
+            && let Some(mistake) =
+                Mistake::of(request.headers(), answer.response.status(), proxied, may_log_in)
+        {
+            self.node.state::<ProxyHints>().report(mistake, peer);
+        }
         if answer.response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return answer;
         }
@@ -274,6 +286,7 @@ mod tests {
         let accepted = Accepted {
             peer: [192, 0, 2, 7].into(),
             proxied: false,
+            is_tls: false,
             is_http2: false,
             elapsed: Duration::ZERO,
         };

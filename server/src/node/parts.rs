@@ -35,6 +35,7 @@ use crate::net::servers::outgoing;
 use crate::net::servers::resolve::Dns;
 use crate::net::servers::trust::Authorities;
 use crate::net::tls::{ServedCertificate, TlsContext};
+use crate::net::web::proxy_hints::ProxyHints;
 use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
 use crate::routing::servers::incoming::IncomingStreams;
@@ -270,6 +271,7 @@ pub(super) fn add_state(
     state.add(ChallengeReader::default());
     state.add(Authorities::load(&config.federation)?);
     state.add(Dns::default());
+    state.add(ProxyHints::default());
     state.add(CurrentBackup::default());
     state.add(PairQueues::default());
     state.add(Senders::default());

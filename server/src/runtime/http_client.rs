@@ -76,7 +76,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 #[derive(Clone)]
 pub struct HttpClient {
     tls: Arc<ClientConfig>,
-    has_authorities: bool,
+    authorities: Arc<RootCertStore>,
 }
 
 impl std::fmt::Debug for HttpClient {
@@ -105,15 +105,27 @@ impl HttpClient {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(io::Error::other)?;
-        let has_authorities = !roots.is_empty();
-        let tls = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
-        Ok(HttpClient { tls, has_authorities })
+        let authorities = Arc::new(roots);
+        let tls = Arc::new(builder.with_root_certificates(Arc::clone(&authorities)).with_no_client_auth());
+        Ok(HttpClient { tls, authorities })
     }
 
     /// Whether the client trusts any certificate authority. Otherwise, no request over TLS succeeds.
     #[must_use]
     pub fn has_authorities(&self) -> bool {
-        self.has_authorities
+        !self.authorities.is_empty()
+    }
+
+    /// The certificate authorities that the client trusts.
+    #[must_use]
+    pub fn authorities(&self) -> &RootCertStore {
+        &self.authorities
+    }
+
+    /// A connector that trusts these authorities.
+    #[must_use]
+    pub fn connector(&self) -> TlsConnector {
+        TlsConnector::from(Arc::clone(&self.tls))
     }
 
     /// Sends a request to the host in its URL, and returns when the head of the answer has arrived.
@@ -145,14 +157,14 @@ impl HttpClient {
         let socket = socket.map_err(|error| HttpError::Connect { to: to.clone(), error })?;
         let stream: Box<dyn Stream> = if url.scheme_str() == Some("https") {
             let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
-            let stream = TlsConnector::from(Arc::clone(&self.tls)).connect(name, socket).await;
+            let stream = self.connector().connect(name, socket).await;
             Box::new(stream.map_err(|error| HttpError::Tls { to, error })?)
         } else {
             Box::new(socket)
         };
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         // Ends with the request. An error is an error of the answer too.
-        tokio::spawn(async move { drop(connection.await) });
+        tokio::spawn(async move { drop(connection.with_upgrades().await) });
         let named = HeaderValue::from_str(authority.as_str()).map_err(|_| wrong())?;
         request.headers_mut().insert(HOST, named);
         let path = url.path_and_query().map_or("/", |path| path.as_str());

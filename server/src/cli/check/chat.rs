@@ -9,6 +9,7 @@ use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
+use althing_proto::ns;
 use althing_proto::sasl::Secret;
 
 use super::client::{Client, Target};
@@ -17,6 +18,7 @@ use crate::cli::console::say;
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
 use crate::cli::{NodeDoor, OTHER_ANSWER, host_and_port};
 use crate::config::{Config, Listen};
+use crate::modules::upload::CHECK_USER_PREFIX;
 use crate::net::certificate::{parse, read_chain, uncovered, validity};
 use crate::net::trust::Trust;
 use crate::node::admin::AdminClient;
@@ -86,7 +88,7 @@ impl<'a> Check<'a> {
             tls: connector(&config, &domain)?,
             config,
             domain,
-            user: format!("althing-check-{:016x}", number()?),
+            user: temporary_user()?,
             password: Secret::new(random_text()?),
             may_have_account: false,
             shown: Vec::new(),
@@ -164,20 +166,17 @@ impl<'a> Check<'a> {
                 .to_string(),
         };
         let is_direct_tls = is_direct_tls(listen, &address);
-        let target = Target { address, domain: self.domain.clone(), tls: self.tls.clone(), is_direct_tls };
+        let target = Target {
+            address,
+            domain: self.domain.clone(),
+            content: ns::CLIENT,
+            tls: self.tls.clone(),
+            is_direct_tls,
+        };
         let (mut sender, _) = self.open_session(&target).await?;
         let (mut receiver, to) = self.open_session(&target).await?;
-        let (body, began) = (random_text()?, Instant::now());
-        let exchange = async {
-            sender.send_message(&to, &body).await?;
-            tokio::select! {
-                arrived = receiver.receive_message(&body) => arrived,
-                // The sender gets the error if the server refuses the message.
-                Err(error) = sender.receive_message(&body) => Err(error),
-            }
-        };
-        limited(exchange).await.context("the message does not arrive")?;
-        self.show("message", &format!("arrived after {} ms", began.elapsed().as_millis()))?;
+        let time = Box::pin(exchange(&mut sender, &mut receiver, &to)).await?;
+        self.show("message", &format!("arrived after {} ms", time.as_millis()))?;
         // The deletion of the account ends the sessions anyway.
         let _closed = tokio::join!(limited(sender.close()), limited(receiver.close()));
         Ok(())
@@ -220,7 +219,32 @@ impl<'a> Check<'a> {
     }
 }
 
-async fn limited<T>(step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+/// Sends a message to `receiver`, whose full JID is `to`. Returns the time until it has arrived.
+pub(super) async fn exchange(
+    sender: &mut Client,
+    receiver: &mut Client,
+    to: &str,
+) -> anyhow::Result<Duration> {
+    let (body, began) = (random_text()?, Instant::now());
+    let exchange = async {
+        sender.send_message(to, &body).await?;
+        tokio::select! {
+            arrived = receiver.receive_message(&body) => arrived,
+            // The sender gets the error if the server refuses the message.
+            Err(error) = sender.receive_message(&body) => Err(error),
+        }
+    };
+    limited(exchange).await.context("the message does not arrive")?;
+    Ok(began.elapsed())
+}
+
+/// A random name for a temporary account.
+pub(super) fn temporary_user() -> anyhow::Result<String> {
+    Ok(format!("{CHECK_USER_PREFIX}{:016x}", number()?))
+}
+
+/// Runs a step of a client, with a timeout.
+pub(super) async fn limited<T>(step: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let late = |_| Err(anyhow!("no answer in {} s", STEP_TIMEOUT.as_secs()));
     timeout(STEP_TIMEOUT, step).await.unwrap_or_else(late)
 }

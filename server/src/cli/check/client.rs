@@ -4,7 +4,7 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use minidom::Element;
-use rustls_pki_types::ServerName;
+use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -26,24 +26,33 @@ pub(super) struct Target {
     /// `host:port`.
     pub(super) address: String,
     pub(super) domain: String,
+    /// The namespace of the stream: that of clients, or of servers (RFC 6120 §4.8.2).
+    pub(super) content: &'static str,
     /// `None` for a server without a certificate.
     pub(super) tls: Option<TlsConnector>,
     /// Whether the port begins with TLS (XEP-0368) instead of STARTTLS.
     pub(super) is_direct_tls: bool,
 }
 
+/// No TCP connection was made.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(super) struct NoConnection(std::io::Error);
+
 /// A stream to the server. No method has a timeout of its own.
 pub(super) struct Client {
     socket: BufReader<Box<dyn Transport>>,
     reader: StreamReader,
     domain: String,
+    content: &'static str,
+    certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Client {
     /// Connects and negotiates TLS. In a network of `listen.proxy_protocol`, a node expects a header from this machine. A load
     /// balancer in between adds its own, and then the second attempt, without a header, succeeds.
     pub(super) async fn connect(target: &Target, listen: &Listen) -> anyhow::Result<Self> {
-        let mut tcp = TcpStream::connect(&target.address).await?;
+        let mut tcp = TcpStream::connect(&target.address).await.map_err(NoConnection)?;
         if !listen.expects_proxy_header(tcp.local_addr()?.ip()) {
             return Client::negotiate(tcp, target).await;
         }
@@ -58,7 +67,7 @@ impl Client {
 
     async fn negotiate(tcp: TcpStream, target: &Target) -> anyhow::Result<Self> {
         tcp.set_nodelay(true)?;
-        let mut client = Client::over(tcp, &target.domain);
+        let mut client = Client::over(tcp, target);
         let Some(tls) = &target.tls else { return Ok(client) };
         if !target.is_direct_tls {
             ensure!(client.open_stream().await?.has_child("starttls", ns::TLS), "STARTTLS is not offered");
@@ -67,12 +76,24 @@ impl Client {
         }
         let name = ServerName::try_from(a_label(&target.domain).trim_matches(['[', ']']).to_owned())?;
         let stream = Box::pin(tls.connect(name, client.socket.into_inner())).await.context("TLS")?;
-        Ok(Client::over(stream, &target.domain))
+        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        Ok(Client { certificates, ..Client::over(stream, target) })
     }
 
-    fn over(transport: impl Transport + 'static, domain: &str) -> Self {
+    fn over(transport: impl Transport + 'static, target: &Target) -> Self {
         let reader = StreamReader::new(Limits::AFTER_LOGIN);
-        Client { socket: BufReader::new(Box::new(transport)), reader, domain: domain.to_owned() }
+        Client {
+            socket: BufReader::new(Box::new(transport)),
+            reader,
+            domain: target.domain.clone(),
+            content: target.content,
+            certificates: Vec::new(),
+        }
+    }
+
+    /// The certificate of the server with its chain. Empty without TLS.
+    pub(super) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.certificates
     }
 
     /// Authenticates and binds a resource. Returns the full JID.
@@ -115,6 +136,18 @@ impl Client {
         Ok(())
     }
 
+    /// Sends the server a request with an empty element, and returns the element of this name in the result.
+    pub(super) async fn ask_server(&mut self, name: &str, namespace: &str) -> anyhow::Result<Element> {
+        let to = escaped(&self.domain);
+        self.send(&format!("<iq type='get' id='check' to='{to}'><{name} xmlns='{namespace}'/></iq>")).await?;
+        loop {
+            let answer = self.element().await?;
+            if answer.attr("id") == Some("check") {
+                return answer.get_child(name, namespace).cloned().context("the result is empty");
+            }
+        }
+    }
+
     /// Ends the stream, and waits until the server has ended its own.
     pub(super) async fn close(mut self) -> anyhow::Result<()> {
         self.send("</stream:stream>").await?;
@@ -123,11 +156,11 @@ impl Client {
     }
 
     /// Begins a new stream, and returns its features.
-    async fn open_stream(&mut self) -> anyhow::Result<Element> {
+    pub(super) async fn open_stream(&mut self) -> anyhow::Result<Element> {
         self.reader = StreamReader::new(Limits::AFTER_LOGIN);
-        let (client, stream, to) = (ns::CLIENT, ns::STREAM, escaped(&self.domain));
+        let (content, stream, to) = (self.content, ns::STREAM, escaped(&self.domain));
         self.send(&format!(
-            "<stream:stream xmlns='{client}' xmlns:stream='{stream}' to='{to}' version='1.0'>"
+            "<stream:stream xmlns='{content}' xmlns:stream='{stream}' to='{to}' version='1.0'>"
         ))
         .await?;
         self.expect("features").await
@@ -184,7 +217,8 @@ impl Client {
     }
 }
 
-fn escaped(value: &str) -> String {
+/// The text of an attribute.
+pub(super) fn escaped(value: &str) -> String {
     let mut out = Vec::new();
     write_attr_value(value, &mut out);
     String::from_utf8_lossy(&out).into_owned()

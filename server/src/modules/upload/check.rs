@@ -21,6 +21,9 @@ const LIFETIME: Duration = Duration::from_secs(300);
 /// Number of accounts that are read to find one for the test. Anonymous users cannot upload files.
 const ACCOUNTS: usize = 50;
 
+/// The names of the temporary accounts of `althing check` begin with this.
+pub const CHECK_USER_PREFIX: &str = "althing-check-";
+
 /// A slot for a test, in the name of an account of the domain.
 ///
 /// # Errors
@@ -32,7 +35,9 @@ pub async fn test_slot(node: &Arc<NodeContext>, domain: &str, size: u64) -> Resu
     )?;
     let users = node.storage.list(ListAccounts::of(domain, None, ACCOUNTS)).await;
     let users: Vec<BareJid> = users.map_err(|error| error.to_string())?;
-    let user = users.into_iter().find(|user| !is_anonymous(user));
+    // A temporary account is the last choice: it may belong to another check, which deletes it with its files.
+    let users = users.into_iter().filter(|user| !is_anonymous(user));
+    let user = users.min_by_key(|user| user.as_str().starts_with(CHECK_USER_PREFIX));
     let user = user.ok_or("the domain has no account for the test: `althing user add` creates one")?;
     let until = node.now().after(LIFETIME).to_xep0082();
     let request = Element::builder("request", ns::UPLOAD)

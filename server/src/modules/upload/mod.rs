@@ -67,7 +67,7 @@ use crate::runtime::web_body::{NODE_SEND_BYTES, SendBudget};
 use admission::Admission;
 pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
 use bucket::Bucket;
-pub use check::test_slot;
+pub use check::{CHECK_USER_PREFIX, test_slot};
 use copies::Copies;
 pub use copies::copy_here;
 use files::Files;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hickory_resolver::TokioResolver;
+use hickory_resolver::config::ResolveHosts;
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use parking_lot::Mutex;
@@ -30,16 +31,24 @@ const CACHED_ANSWERS: u64 = 1024;
 
 /// The resolver of a node. It is created at its first use, from `/etc/resolv.conf`.
 #[derive(Default)]
-pub struct Dns(Mutex<Option<TokioResolver>>);
+pub struct Dns {
+    resolver: Mutex<Option<TokioResolver>>,
+    skips_hosts_file: bool,
+}
 
 impl Dns {
+    /// A resolver that ignores `/etc/hosts`.
+    pub(crate) fn without_hosts_file() -> Dns {
+        Dns { skips_hosts_file: true, ..Dns::default() }
+    }
+
     /// Discards the cache, and has the settings of the system read again.
     pub fn reset(&self) {
-        *self.0.lock() = None;
+        *self.resolver.lock() = None;
     }
 
     fn resolver(&self) -> Result<TokioResolver, String> {
-        let mut slot = self.0.lock();
+        let mut slot = self.resolver.lock();
         if let Some(resolver) = &*slot {
             return Ok(resolver.clone());
         }
@@ -49,6 +58,9 @@ impl Dns {
         options.timeout = options.timeout.min(ATTEMPT_TIMEOUT);
         options.negative_max_ttl = Some(MAX_NEGATIVE_TTL);
         options.cache_size = CACHED_ANSWERS;
+        if self.skips_hosts_file {
+            options.use_hosts_file = ResolveHosts::Never;
+        }
         Ok(slot.insert(builder.build().map_err(|error| error.to_string())?).clone())
     }
 
@@ -67,7 +79,16 @@ impl Dns {
 
     async fn services(&self, domain: &str, is_direct_tls: bool) -> Result<Vec<Service>, String> {
         let service = if is_direct_tls { "_xmpps-server" } else { "_xmpp-server" };
-        let lookup = self.ask(&format!("{service}._tcp.{domain}"), RecordType::SRV).await?;
+        self.service_records(&format!("{service}._tcp.{domain}"), is_direct_tls).await
+    }
+
+    /// The SRV records of `name`, such as `_xmpp-client._tcp.example.org`.
+    pub(crate) async fn service_records(
+        &self,
+        name: &str,
+        is_direct_tls: bool,
+    ) -> Result<Vec<Service>, String> {
+        let lookup = self.ask(name, RecordType::SRV).await?;
         let services = lookup.iter().flat_map(Lookup::answers).filter_map(|record| match &record.data {
             RData::SRV(srv) => Some(Service {
                 priority: srv.priority,
@@ -81,8 +102,14 @@ impl Dns {
         Ok(services.collect())
     }
 
+    /// Whether `host` is known to have a CNAME record.
+    pub(crate) async fn is_alias(&self, host: &str) -> bool {
+        let Ok(Some(lookup)) = self.ask(host, RecordType::CNAME).await else { return false };
+        lookup.answers().iter().any(|record| matches!(record.data, RData::CNAME(_)))
+    }
+
     /// Fails only if there is no address, and one of the two questions has failed.
-    async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
             return Ok(vec![address]);
         }

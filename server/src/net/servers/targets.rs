@@ -29,18 +29,18 @@ const SPECIAL_V4: &[(Ipv4Addr, u32)] = &[
 
 /// An SRV record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Service {
-    pub(super) priority: u16,
-    pub(super) weight: u16,
+pub(crate) struct Service {
+    pub(crate) priority: u16,
+    pub(crate) weight: u16,
     /// In A-labels, without the last dot. Empty for the target ".".
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) is_direct_tls: bool,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) is_direct_tls: bool,
 }
 
 /// Orders records by priority, and those of one priority by lot according to their weights (RFC 2782). Records that name no
 /// service are left out.
-pub(super) fn order(mut records: Vec<Service>, mut random: impl FnMut() -> u64) -> Vec<Service> {
+pub(crate) fn order(mut records: Vec<Service>, mut random: impl FnMut() -> u64) -> Vec<Service> {
     // A record of weight 0 has a small chance too.
     let share = |record: &Service| (u64::from(record.weight) * 100).max(1);
     records.retain(|record| !record.host.is_empty() && record.port != 0);

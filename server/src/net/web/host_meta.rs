@@ -16,7 +16,8 @@ pub(crate) fn links(config: &Config, host: &str) -> Vec<(&'static str, String)> 
     websocket_url(config, host).map(|url| (WEBSOCKET, url)).into_iter().collect()
 }
 
-fn websocket_url(config: &Config, host: &str) -> Option<String> {
+/// The URL of the WebSocket for the clients of `host`. `None` if it is not known.
+pub(crate) fn websocket_url(config: &Config, host: &str) -> Option<String> {
     if let Some(url) = &config.web.websocket_url {
         return Some(url.clone());
     }

@@ -257,6 +257,7 @@ impl NodeAdmin {
                 let check = super::domain_check::run(&self.context, &domain, from.as_deref(), part);
                 Answer::DomainCheck { steps: Box::pin(check).await? }
             }
+            Request::Setup => Answer::Setup(Box::new(super::setup::describe(&self.context))),
             Request::UploadCheck => {
                 let domains = self.context.config().xmpp.domains.clone();
                 let checks = domains.into_iter().map(|domain| self.upload_check(domain));

@@ -20,6 +20,7 @@ pub(crate) mod remote;
 pub mod restore;
 pub mod servers;
 pub mod sessions;
+pub mod setup;
 pub mod socket;
 pub mod status;
 pub mod users;

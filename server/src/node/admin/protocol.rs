@@ -271,6 +271,9 @@ pub enum Request {
         /// Only this domain of another server, and its subdomains.
         domain: Option<String>,
     },
+    /// Returns the settings that `althing check` tests: [`Answer::Setup`].
+    #[serde(rename = "setup.1")]
+    Setup,
     /// Returns slots with which `althing check` uploads test files: [`Answer::UploadChecks`].
     #[serde(rename = "upload_check.1")]
     UploadCheck,
@@ -442,6 +445,9 @@ pub enum Answer {
         /// The steps of the part.
         steps: Vec<super::domain_check::Step>,
     },
+    /// To [`Request::Setup`].
+    #[serde(rename = "setup.1")]
+    Setup(Box<super::setup::Setup>),
     /// To [`Request::UploadCheck`].
     #[serde(rename = "upload_checks.1")]
     UploadChecks {

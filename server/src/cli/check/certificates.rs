@@ -1,0 +1,171 @@
+//! Tests the certificates that the ports of a node serve, and shows the state of their orders by ACME.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use rustls_pki_types::{CertificateDer, UnixTime};
+
+use althing_proto::time::Timestamp;
+
+use super::checklist::Context;
+use super::finding::{Finding, Verdict};
+use super::port::{Port, Protocol, reason, verdict_of};
+use crate::net::certificate::{has_xmpp_server_name, parse, uncovered, validity};
+use crate::net::trust::verify_chain;
+use crate::net::web::a_label;
+use crate::node::admin::certificates::NameReport;
+use crate::node::admin::setup::DomainSetup;
+use crate::runtime::clock;
+
+/// The remaining validity that gets a warning, unless that is more than a quarter of the whole. Renewals are due earlier.
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+
+/// The certificates of a domain and of its services.
+pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
+    if domain.sha256.is_none() {
+        return vec![Verdict::Off.of("domain", "the node has no certificate, and no TLS")];
+    }
+    let mut protocols = vec![Protocol::Client, Protocol::Web];
+    protocols.extend((!domain.is_anonymous).then_some(Protocol::Server));
+    let own = served(context, "domain", &domain.name, &protocols);
+    let services =
+        domain.services.iter().map(|service| served(context, "service", service, &[Protocol::Server]));
+    let (mut findings, services) = tokio::join!(own, join_all(services));
+    for mut finding in services.into_iter().flatten() {
+        // Many servers accept dialback instead, and users can chat without the services.
+        finding.soften();
+        findings.push(finding);
+    }
+    findings.extend(orders(context, domain));
+    findings
+}
+
+/// One finding for each certificate that the ports of `protocols` serve for `name`, and for each port that fails.
+async fn served(context: &Context, step: &'static str, name: &str, protocols: &[Protocol]) -> Vec<Finding> {
+    let ports: Vec<Port> = protocols.iter().flat_map(|protocol| Port::of_node(context, *protocol)).collect();
+    let probes = join_all(ports.iter().map(|port| Box::pin(port.probe(&context.setup, name)))).await;
+    let mut findings = Vec::new();
+    let mut chains: Vec<(Vec<CertificateDer<'static>>, Vec<String>)> = Vec::new();
+    for (port, probe) in ports.iter().zip(probes) {
+        let number = port.address.port().to_string();
+        match probe {
+            Ok(chain) => match chains.iter_mut().find(|(known, _)| *known == chain) {
+                Some((_, numbers)) if numbers.contains(&number) => {}
+                Some((_, numbers)) => numbers.push(number),
+                None => chains.push((chain, vec![number])),
+            },
+            Err(error) => {
+                let text =
+                    format!("{} for {name} fails at {}: {}", port.method(), port.address, reason(&error));
+                let cure = "Run the check on the machine of the node, and see its log.";
+                findings.push(verdict_of(&error).of(step, text).cure(cure));
+            }
+        }
+    }
+    for (chain, numbers) in chains {
+        let mut finding = judge(context, step, name, &chain, protocols == [Protocol::Server]);
+        finding.text = format!("{name} on port {}: {}", numbers.join(", "), finding.text);
+        findings.push(finding);
+    }
+    findings
+}
+
+fn day(time: Timestamp) -> String {
+    time.to_xep0082().split('T').next().unwrap_or_default().to_owned()
+}
+
+/// Tests the name, the dates and the chain, in this order.
+fn judge(
+    context: &Context,
+    step: &'static str,
+    name: &str,
+    chain: &[CertificateDer<'_>],
+    is_for_servers: bool,
+) -> Finding {
+    let Some((leaf, intermediates)) = chain.split_first() else {
+        return Verdict::Failed.of(step, "no certificate");
+    };
+    let parsed = match parse(leaf) {
+        Ok(parsed) => parsed,
+        Err(error) => return Verdict::Failed.of(step, error),
+    };
+    let is_ordered = context.certificates.as_ref().is_some_and(|report| report.directory.is_some());
+    let renewal = match is_ordered {
+        true => "`althing cert status` shows the order, and `althing cert renew` repeats it.",
+        false => "Put a new certificate into the files of [tls], or set acme.enabled = true.",
+    };
+    if !uncovered(&parsed, &[name.to_owned()]).is_empty()
+        && !(is_for_servers && has_xmpp_server_name(&parsed, name))
+    {
+        return Verdict::Failed.of(step, "the certificate does not have this name").cure(renewal);
+    }
+    let ((from, until), now) = (validity(&parsed), clock::now());
+    if now > until {
+        return Verdict::Failed.of(step, format!("expired on {}", day(until))).cure(renewal);
+    }
+    if now < from {
+        let finding = Verdict::Failed.of(step, format!("not valid before {}", from.to_xep0082()));
+        return finding.cure("Check the clock of this machine.");
+    }
+    let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
+    let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
+    let expiry = format!("valid until {}, issued by {issuer}", day(until));
+    if until.since(now) < EXPIRY_WARNING_PERIOD.min(until.since(from) / 4) {
+        return Verdict::Warning.of(step, format!("expires soon: {expiry}")).cure(renewal);
+    }
+    // Only a warning: the clients may trust an authority that this machine does not know.
+    let Err(error) = verify_chain(context.http.authorities(), leaf, intermediates, UnixTime::now()) else {
+        return Verdict::Ok.of(step, expiry);
+    };
+    if parsed.issuer().as_raw() == parsed.subject().as_raw() {
+        return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").cure(renewal);
+    }
+    let cure = match (context.http.has_authorities(), intermediates.is_empty()) {
+        (false, _) => {
+            "This machine trusts no authority: install the package ca-certificates, or use --ca FILE."
+        }
+        (true, true) => {
+            "If the authority is public, tls.certificate lacks the chain: use fullchain.pem, not cert.pem.\n\
+             If it is your own, use --ca FILE."
+        }
+        (true, false) => "Get a certificate of a public authority. For your own authority, use --ca FILE.",
+    };
+    Verdict::Warning.of(step, format!("{expiry}, but not trusted ({error})")).cure(cure)
+}
+
+/// The state of ACME for the names of `domain`. The first domain also has the names that belong to none.
+fn orders(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
+    let Some(report) = context.certificates.as_ref().filter(|report| report.directory.is_some()) else {
+        return vec![Verdict::Off.of("ACME", "acme.enabled is false, so you renew the files of [tls]")];
+    };
+    if let Some(problem) = &report.problem {
+        return vec![Verdict::Warning.of("ACME", format!("the state of the orders is not known: {problem}"))];
+    }
+    let domains = &context.setup.domains;
+    let is_own = |name: &&NameReport| {
+        let has_name = |other: &&DomainSetup| {
+            other.services.iter().chain([&other.name]).any(|own| a_label(own) == name.name.as_str())
+        };
+        domains.iter().find(has_name).or(domains.first()) == Some(domain)
+    };
+    let order = |name: &NameReport| {
+        let is_needed = !name.valid && a_label(&domain.name) == name.name.as_str();
+        let verdict = if is_needed { Verdict::Failed } else { Verdict::Warning };
+        let host = &name.name;
+        Some(match (&name.error, &name.next_order) {
+            (Some(error), _) => {
+                verdict.of("ACME", format!("{host}: {error}")).cure("Then run `althing cert renew`.")
+            }
+            (None, _) if name.ordering && name.valid => {
+                Verdict::Ok.of("ACME", format!("{host} is being renewed"))
+            }
+            (None, _) if name.ordering => verdict
+                .of("ACME", format!("the order for {host} is not complete"))
+                .cure("`althing cert renew` waits for it."),
+            (None, Some(next)) => Verdict::Ok
+                .of("ACME", format!("next order for {host} on {}", next.split('T').next().unwrap_or(next))),
+            (None, None) => return None,
+        })
+    };
+    report.names.iter().filter(is_own).filter_map(order).collect()
+}

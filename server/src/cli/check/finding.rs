@@ -1,0 +1,117 @@
+//! PURE. The result of one step of `althing check`, and its lines in the checklist.
+
+use serde::Serialize;
+
+/// The width of the column with the verdict.
+const VERDICT_WIDTH: usize = 9;
+/// The width of the column with the step.
+const STEP_WIDTH: usize = 12;
+
+/// How a step has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Verdict {
+    Ok,
+    /// The feature is not configured.
+    Off,
+    /// Some users may be affected, or all of them later.
+    Warning,
+    /// Nothing answers this machine. The internet may get an answer, for example if a router does not lead connections from
+    /// inside back to its own address. The checklist makes a warning or a failure of it.
+    Unconfirmed,
+    /// Users are affected, wherever they are.
+    Failed,
+}
+
+/// The result of a step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Finding {
+    pub(super) step: &'static str,
+    pub(super) verdict: Verdict,
+    /// What was seen.
+    pub(super) text: String,
+    /// What to do. It can have several lines.
+    pub(super) cure: Option<String>,
+}
+
+impl Verdict {
+    /// A finding with this verdict.
+    pub(super) fn of(self, step: &'static str, text: impl Into<String>) -> Finding {
+        Finding { step, verdict: self, text: text.into(), cure: None }
+    }
+}
+
+impl Finding {
+    pub(super) fn cure(self, cure: impl Into<String>) -> Finding {
+        Finding { cure: Some(cure.into()), ..self }
+    }
+
+    /// Makes a warning of a failure.
+    pub(super) fn soften(&mut self) {
+        if matches!(self.verdict, Verdict::Unconfirmed | Verdict::Failed) {
+            self.verdict = Verdict::Warning;
+        }
+    }
+
+    /// The lines in the checklist. Only problems have a word in the margin.
+    pub(super) fn lines(&self) -> String {
+        let (margin, prefix) = match self.verdict {
+            Verdict::Ok if self.text.is_empty() => ("", "ok"),
+            Verdict::Ok => ("", "ok: "),
+            Verdict::Off => ("", "off: "),
+            Verdict::Warning | Verdict::Unconfirmed => ("warning", ""),
+            Verdict::Failed => ("FAILED", ""),
+        };
+        // The text can quote another program, which must not control the terminal.
+        let (step, text) = (self.step, self.text.replace(char::is_control, " "));
+        let mut lines = format!("{margin:VERDICT_WIDTH$}{step:STEP_WIDTH$}{prefix}{text}");
+        for line in self.cure.iter().flat_map(|cure| cure.lines()) {
+            lines += &format!(
+                "\n{}{}",
+                " ".repeat(VERDICT_WIDTH + STEP_WIDTH),
+                line.replace(char::is_control, " ")
+            );
+        }
+        lines
+    }
+}
+
+/// Joins the findings for several ways to one service. Clients try each, so a broken one is only a warning if another one
+/// works.
+pub(super) fn alternatives(ways: Vec<Vec<Finding>>) -> Vec<Finding> {
+    let works =
+        |way: &Vec<Finding>| way.iter().all(|found| matches!(found.verdict, Verdict::Ok | Verdict::Warning));
+    let has_way = ways.iter().any(works);
+    let mut findings: Vec<Finding> = Vec::new();
+    for mut finding in ways.into_iter().flatten() {
+        if has_way {
+            finding.soften();
+        }
+        if !findings.contains(&finding) {
+            findings.push(finding);
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_has_its_cure_below_and_no_control_character() {
+        let finding = Verdict::Failed.of("relay", "a\x1b[2J\nb").cure("Do this:\n  that");
+        let indent = " ".repeat(21);
+        assert_eq!(
+            finding.lines(),
+            format!("FAILED   relay       a [2J b\n{indent}Do this:\n{indent}  that")
+        );
+    }
+
+    #[test]
+    fn a_broken_way_is_a_failure_only_if_no_other_works() {
+        let (good, bad) = (Verdict::Ok.of("a", ""), Verdict::Failed.of("b", ""));
+        assert_eq!(alternatives(vec![vec![good.clone()], vec![bad.clone()]])[1].verdict, Verdict::Warning);
+        assert_eq!(alternatives(vec![vec![good, bad.clone()], vec![bad]])[1].verdict, Verdict::Failed);
+    }
+}

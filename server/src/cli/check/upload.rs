@@ -1,0 +1,249 @@
+//! Tests whether users can upload and download files (XEP-0363), on the way that their clients take.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
+use hyper::{Request as HttpRequest, Response, StatusCode};
+use serde::Serialize;
+
+use super::checklist::Context;
+use super::finding::{Finding, Verdict};
+use crate::cli::OTHER_ANSWER;
+use crate::cli::console::Format;
+use crate::node::admin::AdminClient;
+use crate::node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
+use crate::node::admin::setup::{DomainSetup, Setup};
+use crate::runtime::http_client::{HttpClient, HttpError, RequestBody, empty};
+
+/// The timeout for each step.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// If nobody has refused a large file after this time, it is accepted.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What to do about a failed TLS handshake with a web address.
+pub(super) const CERTIFICATE_ADVICE: &str =
+    "The host needs a valid certificate, with its chain. For your own authority, use --ca FILE.";
+
+/// The result for one domain.
+#[derive(Debug, Serialize)]
+pub(super) struct Report {
+    domain: String,
+    /// The URL of the test file.
+    url: Option<String>,
+    steps: Vec<Step>,
+}
+
+/// A step of the test.
+#[derive(Debug, Serialize)]
+struct Step {
+    step: &'static str,
+    /// What is wrong, and what to do. `None` if the step was successful.
+    problem: Option<String>,
+}
+
+impl Report {
+    /// The report of a domain that is not tested.
+    pub(super) fn empty(domain: &str) -> Report {
+        Report { domain: domain.to_owned(), url: None, steps: Vec::new() }
+    }
+
+    /// The end of the heading.
+    pub(super) fn place(&self) -> String {
+        self.url.as_ref().map_or_else(String::new, |url| format!(", at {url}"))
+    }
+
+    /// The lines in the checklist.
+    pub(super) fn findings(&self, setup: &Setup, domain: &DomainSetup) -> Vec<Finding> {
+        let finding = if !setup.is_upload_enabled {
+            Verdict::Off.of("slot", "upload.enabled is false")
+        } else if domain.is_anonymous {
+            Verdict::Off.of("slot", "anonymous users cannot upload files")
+        } else if domain.upload_url.is_some() {
+            return self.steps.iter().map(Step::finding).collect();
+        } else if setup.web.is_empty() {
+            Verdict::Off.of("slot", "listen.web_tls and listen.web have no address")
+        } else {
+            let finding = Verdict::Unconfirmed
+                .of("slot", "users cannot upload files, since there is no address for them");
+            finding.cure("Set upload.url to the URL whose path /upload/ leads to this server, or upload.enabled = false.")
+        };
+        vec![finding]
+    }
+}
+
+impl Step {
+    fn finding(&self) -> Finding {
+        match &self.problem {
+            None => Verdict::Ok.of(self.step, ""),
+            Some(problem) => Verdict::Failed.of(self.step, problem.as_str()),
+        }
+    }
+}
+
+/// Asks the node for the slots of all domains.
+pub(super) async fn slots(node: &mut AdminClient) -> anyhow::Result<Vec<UploadCheck>> {
+    let Answer::UploadChecks { domains } = node.ask(&Request::UploadCheck).await? else {
+        bail!(OTHER_ANSWER)
+    };
+    Ok(domains)
+}
+
+/// The part of the checklist.
+pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Report {
+    match context.slots.iter().find(|slots| slots.domain == domain.name) {
+        Some(slots) => test(&context.http, slots.clone()).await,
+        None => Report::empty(&domain.name),
+    }
+}
+
+/// Tests a node that does not know the other parts. Returns an error if a step has failed.
+pub(super) async fn check_alone(
+    node: &mut AdminClient,
+    client: &HttpClient,
+    format: Format,
+) -> anyhow::Result<()> {
+    let mut is_good = true;
+    for domain in slots(node).await? {
+        let report = test(client, domain).await;
+        format.print(&report, || text(&report))?;
+        is_good &= report.steps.iter().all(|step| step.problem.is_none());
+    }
+    ensure!(is_good, "users cannot upload and download files as they should");
+    Ok(())
+}
+
+fn text(report: &Report) -> String {
+    let mut text = format!("file upload of {}{}", report.domain, report.place());
+    for Step { step, problem } in &report.steps {
+        text += &format!("\n  {step:<12}{}", problem.as_deref().unwrap_or("ok"));
+    }
+    text
+}
+
+/// Tests one domain. The test ends with the first step that fails.
+async fn test(client: &HttpClient, check: UploadCheck) -> Report {
+    let UploadCheck { domain, small, large, problem } = check;
+    let url = small.as_ref().map(|slot| slot.get.clone());
+    let mut steps = vec![Step { step: "slot", problem }];
+    if let Some(slot) = small {
+        let upload = problem_of(upload(client, &slot).await);
+        let is_uploaded = upload.is_none();
+        steps.push(Step { step: "upload", problem: upload });
+        if is_uploaded {
+            steps.push(Step { step: "download", problem: problem_of(download(client, &slot).await) });
+            if let Some(slot) = large {
+                steps.push(Step { step: "large file", problem: problem_of(announce(client, &slot).await) });
+            }
+        }
+    }
+    Report { domain, url, steps }
+}
+
+fn problem_of(result: Result<(), HttpError>) -> Option<String> {
+    let error = result.err()?;
+    let advice = match &error {
+        HttpError::Status(status) => advice(*status),
+        HttpError::Connect { .. } => {
+            "the name or the port of upload.url is wrong, or a firewall is in between"
+        }
+        HttpError::Tls { .. } => {
+            "clients refuse this certificate, unless they trust its authority (--ca FILE)"
+        }
+        _ => "",
+    };
+    Some(if advice.is_empty() { error.to_string() } else { format!("{error}: {advice}") })
+}
+
+/// PURE: the usual cause of an unexpected status.
+fn advice(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        413 => {
+            "a proxy permits smaller files only (client_max_body_size of nginx, LimitRequestBody of Apache), or \
+             upload.max_file_bytes is larger than necessary"
+        }
+        405 => "a proxy does not permit PUT, or does not send the path /upload/ to this server",
+        404 => "the path /upload/ does not lead to this server",
+        401 | 403 => {
+            "a proxy removes the header Authorization or asks for a login, or the clocks of the nodes differ"
+        }
+        411 => "a proxy removes the header Content-Length",
+        502..=504 => "the proxy does not reach this server, or this server does not answer",
+        507 => "the disk is nearly full",
+        300..=399 => "clients do not follow a redirection of an upload: set upload.url to the final address",
+        _ => "",
+    }
+}
+
+fn put(slot: &CheckedSlot, body: RequestBody) -> Result<HttpRequest<RequestBody>, HttpError> {
+    let mut request =
+        HttpRequest::put(&slot.put).header(CONTENT_TYPE, "text/plain").header(CONTENT_LENGTH, slot.size);
+    if let Some(authorization) = &slot.authorization {
+        request = request.header(AUTHORIZATION, authorization);
+    }
+    Ok(request.body(body)?)
+}
+
+/// The content of the test file.
+fn content(slot: &CheckedSlot) -> Bytes {
+    vec![b'a'; usize::try_from(slot.size).unwrap_or(0)].into()
+}
+
+async fn upload(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpError> {
+    let body = Full::new(content(slot)).map_err(|never| match never {}).boxed();
+    let answer = client.send(put(slot, body)?, TIMEOUT).await?;
+    if answer.status().is_success() { Ok(()) } else { Err(HttpError::Status(answer.status())) }
+}
+
+async fn download(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpError> {
+    let get = async |url: &str| -> Result<Response<Incoming>, HttpError> {
+        client.send(HttpRequest::get(url).body(empty())?, TIMEOUT).await
+    };
+    let mut answer = get(&slot.get).await?;
+    // Files in a bucket are at another address.
+    if answer.status().is_redirection()
+        && let Some(url) = answer.headers().get(LOCATION).and_then(|url| url.to_str().ok())
+    {
+        answer = get(url).await?;
+    }
+    if answer.status() != StatusCode::OK {
+        return Err(HttpError::Status(answer.status()));
+    }
+    let expected = content(slot);
+    let body =
+        tokio::time::timeout(TIMEOUT, Limited::new(answer.into_body(), expected.len()).collect()).await;
+    // A body that is too long or ends early is an error too.
+    let body = body.map_err(|_| HttpError::Timeout(TIMEOUT))?.map(|body| body.to_bytes());
+    if body.is_ok_and(|body| body == expected) { Ok(()) } else { Err(HttpError::Changed) }
+}
+
+/// Announces the largest file that is allowed, but sends nothing of it. A proxy that refuses it does so at once.
+async fn announce(client: &HttpClient, slot: &CheckedSlot) -> Result<(), HttpError> {
+    let body = StreamBody::new(stream::pending::<std::io::Result<Frame<Bytes>>>()).boxed();
+    match client.send(put(slot, body)?, REFUSAL_TIMEOUT).await {
+        Ok(answer) => Err(HttpError::Status(answer.status())),
+        Err(HttpError::Timeout(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_comes_with_its_usual_cause() {
+        let problem = problem_of(Err(HttpError::Status(StatusCode::PAYLOAD_TOO_LARGE))).unwrap();
+        assert!(problem.contains("413") && problem.contains("client_max_body_size"), "{problem}");
+        assert_eq!(problem_of(Ok(())), None);
+        let steps =
+            vec![Step { step: "slot", problem: None }, Step { step: "upload", problem: Some("no".into()) }];
+        let report = Report { domain: "a.example".into(), url: None, steps };
+        assert_eq!(text(&report), "file upload of a.example\n  slot        ok\n  upload      no");
+    }
+}

@@ -1,0 +1,73 @@
+//! Logs why web clients behind a proxy cannot log in. A browser shows its user no reason.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use hyper::header::{HeaderMap, SEC_WEBSOCKET_KEY};
+use parking_lot::Mutex;
+use tracing::warn;
+
+/// The time between two warnings about the same mistake. Clients reconnect in a loop.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A mistake in the settings of a proxy in front of `listen.web`, or in those for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mistake {
+    /// The peer is not in `web.trusted_proxies`, so the stream counts as one without TLS.
+    Untrusted,
+    /// A trusted proxy does not report TLS.
+    NoScheme,
+    /// The request for a WebSocket has lost its hop-by-hop fields (RFC 9110 §7.6.1), or is not HTTP/1.1.
+    NoUpgrade,
+}
+
+impl Mistake {
+    /// PURE: the mistake that shows in a request to `listen.web` with these fields, which is answered with `status`.
+    pub(super) fn of(
+        fields: &HeaderMap,
+        status: StatusCode,
+        is_trusted: bool,
+        may_log_in: bool,
+    ) -> Option<Mistake> {
+        match status {
+            StatusCode::SWITCHING_PROTOCOLS if may_log_in => None,
+            StatusCode::SWITCHING_PROTOCOLS if is_trusted => Some(Mistake::NoScheme),
+            StatusCode::SWITCHING_PROTOCOLS => Some(Mistake::Untrusted),
+            // 404 is the answer to HTTP/1.0, which is the default of nginx.
+            StatusCode::UPGRADE_REQUIRED | StatusCode::NOT_FOUND => {
+                let is_stripped = !fields.contains_key(hyper::header::UPGRADE);
+                (is_stripped && fields.contains_key(SEC_WEBSOCKET_KEY)).then_some(Mistake::NoUpgrade)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// When each mistake was logged last.
+#[derive(Default)]
+pub struct ProxyHints(Mutex<[Option<Instant>; 3]>);
+
+impl ProxyHints {
+    /// Logs the mistake with its cure, unless that was done a short time ago.
+    pub(super) fn report(&self, mistake: Mistake, peer: IpAddr) {
+        {
+            let last = &mut self.0.lock()[mistake as usize];
+            if last.is_some_and(|last| last.elapsed() < WARNING_INTERVAL) {
+                return;
+            }
+            *last = Some(Instant::now());
+        }
+        match mistake {
+            Mistake::Untrusted => {
+                warn!(%peer, "websocket without tls offers no login: if the peer is a proxy that ends tls, add it to web.trusted_proxies");
+            }
+            Mistake::NoScheme => {
+                warn!(%peer, "websocket without tls offers no login: the proxy has to end tls and send the header x-forwarded-proto: https");
+            }
+            Mistake::NoUpgrade => {
+                warn!(%peer, "websocket refused: the proxy has to use http/1.1 and pass on the headers upgrade and connection");
+            }
+        }
+    }
+}

@@ -189,7 +189,7 @@ concerns! {
     }
     outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
-    imports since 4 { 340 Import, 341 CompleteKeys } { 340 GetImportState, 341 GetMissingKeys }
+    imports since 4 { 340 Import, 341 CompleteKeys } { 340 GetImportState, 341 GetMissingKeys, 342 CheckImportMarks }
     invitations since 4 { 310 CreateInvitation, 311 RegisterInvitee, 312 ApproveInvitee, 313 DeleteInvitation }
         { 310 GetInvitation, 311 ListInvitations, 312 IsNameReserved }
     acme since 4 { 300 SwapAcmeRow } { 300 GetAcmeRow, 301 ListAcmeVersions }

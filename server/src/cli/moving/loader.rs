@@ -14,16 +14,18 @@ use althing_proto::time::Timestamp;
 
 use super::ImportArgs;
 use super::account::{Account, Context, DAY};
-use super::messages::Unusable;
+use super::messages::{Unusable, address};
 use super::model::{Origin, Record, Setting, Sink, Stopped};
 use super::report::{Kind, Report};
 use super::room::Room;
 use super::store::Store;
 use crate::cli::backup::{Progress, note};
+use crate::modules::groups::check_name;
 use crate::node::missing_keys;
 use crate::runtime::clock;
 use crate::storage::{
-    GetImportState, Import, ImportData, ImportEntry, ImportState, Imported, MAX_IMPORT_ENTRIES,
+    CheckImportMarks, GetImportState, Import, ImportData, ImportEntry, ImportState, Imported,
+    MAX_IMPORT_ENTRIES,
 };
 
 /// A batch has at most this many bytes, unless it has only one entry. This is the usual size of an entry of the log.
@@ -378,8 +380,44 @@ impl<'a> Loader<'a> {
         outdated.iter().try_for_each(|user| self.store.end_sessions(user))
     }
 
-    fn add_group(&mut self, origin: &Origin, _name: &str, _members: &[String]) -> anyhow::Result<()> {
-        self.report.skip(origin, "shared groups are not imported: create them with `althing group`");
+    /// Adds the imported accounts among `members` to a shared roster group.
+    fn add_group(&mut self, origin: &Origin, name: &str, members: &[String]) -> anyhow::Result<()> {
+        if let Err(error) = check_name(name) {
+            self.report.skip(origin, &error.to_string());
+            return Ok(());
+        }
+        for member in members {
+            let user = match address(member, "the member") {
+                Ok(user) => user.into_bare(),
+                Err(unusable) => {
+                    self.report_unusable(origin, unusable);
+                    continue;
+                }
+            };
+            if !self.args.only.is_empty() && !self.args.only.contains(&user) {
+                continue;
+            }
+            let entry = ImportEntry { owner: user.clone(), data: ImportData::GroupMember(name.to_owned()) };
+            let reason = match self.store.ask(CheckImportMarks { entry: Box::new(entry.clone()) })? {
+                Some(Imported::Known) => {
+                    self.report.count(Kind::GroupMembers, false);
+                    continue;
+                }
+                _ if !self.store.has_node() => "groups need a running server: start it and import again",
+                Some(_) if !self.args.dry_run => "this member of a group has no imported account",
+                _ if !self.args.dry_run && !self.store.add_to_group(name, &user)? => {
+                    "a roster is too full for the members of a group: raise limits.roster_items and import again"
+                }
+                _ => {
+                    if !self.args.dry_run {
+                        self.store.import(Import { entries: vec![entry] })?;
+                    }
+                    self.report.count(Kind::GroupMembers, true);
+                    continue;
+                }
+            };
+            self.report.skip_of(Some(&user), origin, reason);
+        }
         Ok(())
     }
 }

@@ -59,6 +59,7 @@ impl Kind {
             ImportData::Archived { .. } => Kind::ArchivedMessages,
             ImportData::Room(RoomData::Room { .. }) => Kind::Rooms,
             ImportData::Room(RoomData::Message { .. }) => Kind::RoomMessages,
+            ImportData::GroupMember(_) => Kind::GroupMembers,
             ImportData::Standing { .. }
             | ImportData::DefaultList(_)
             | ImportData::Subscription { .. }

@@ -8,6 +8,7 @@ use althing_proto::jid::BareJid;
 use crate::cli::OTHER_ANSWER;
 use crate::cli::door::{AccountAccess, AccountOptions, AccountSource};
 use crate::config::Config;
+use crate::node::admin::groups::{GroupAnswer, GroupRequest};
 use crate::node::admin::moving::ImportSettings;
 use crate::node::admin::protocol::{Answer, Request};
 use crate::storage::{self, Asked, Command, Import, Imported, Paged, Query};
@@ -82,6 +83,24 @@ impl Store {
         let AccountSource::Node(node) = &mut self.source else { return Ok(()) };
         let reason = Some("your data from the previous server has arrived: connect again".to_owned());
         self.runner.block_on(node.ask(&Request::SessionKick { jid: user.to_string(), reason })).map(drop)
+    }
+
+    /// Whether a running node is asked.
+    pub(super) fn has_node(&self) -> bool {
+        matches!(self.source, AccountSource::Node(_))
+    }
+
+    /// Adds a user to a shared roster group, which is created if necessary. Returns whether all members are contacts of the user
+    /// now. Only a running node can do this.
+    pub(super) fn add_to_group(&mut self, group: &str, user: &BareJid) -> anyhow::Result<bool> {
+        let AccountSource::Node(node) = &mut self.source else { bail!("the server does not run") };
+        let create = GroupRequest::Create { group: group.to_owned() };
+        self.runner.block_on(node.ask(&Request::Group { action: create }))?;
+        let add = GroupRequest::SetMember { group: group.to_owned(), jid: user.to_string(), is_member: true };
+        match self.runner.block_on(node.ask(&Request::Group { action: add }))? {
+            Answer::Group { result: GroupAnswer::Member { skipped, .. } } => Ok(skipped == 0),
+            _ => bail!(OTHER_ANSWER),
+        }
     }
 
     /// Writes all changes to the disk and closes the store, if it is open.

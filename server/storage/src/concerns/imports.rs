@@ -125,6 +125,8 @@ pub enum ImportData {
     Archived { id: StanzaId, stamp: Timestamp, position: u16, with: Jid, outgoing: bool, xml: Bytes },
     /// Data of a room.
     Room(RoomData),
+    /// Only the mark that the user was added to the shared roster group with this name.
+    GroupMember(String),
 }
 
 impl Change for Import {
@@ -177,19 +179,27 @@ impl ImportEntry {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Imported, Refusal> {
-        let ImportEntry { owner, data } = self;
-        let is_of_account = !matches!(data, ImportData::Account { .. } | ImportData::Room(_));
-        if is_of_account && rows.get(&MARKS.of(&owner))?.is_none() {
-            return Ok(Imported::Conflict);
+        let mark = self.mark_key();
+        if let Some(result) = self.result_by_marks(&*rows, mark.as_deref())? {
+            return Ok(result);
         }
-        if let Some(mark) = data.mark() {
-            let key = [MARKS.of(&owner).as_slice(), mark.as_bytes()].concat();
-            if rows.get(&key)?.is_some() {
-                return Ok(Imported::Known);
-            }
+        if let Some(key) = mark {
             rows.put_bytes(key, "");
         }
-        data.add(rows, owner)
+        self.data.add(rows, self.owner)
+    }
+
+    fn mark_key(&self) -> Option<Vec<u8>> {
+        self.data.mark().map(|mark| [MARKS.of(&self.owner).as_slice(), mark.as_bytes()].concat())
+    }
+
+    /// The result, if the account takes no imported data, or has the `mark` of this entry.
+    fn result_by_marks(&self, rows: &impl ReadRows, mark: Option<&[u8]>) -> Result<Option<Imported>, Fault> {
+        let is_of_account = !matches!(self.data, ImportData::Account { .. } | ImportData::Room(_));
+        if is_of_account && rows.get(&MARKS.of(&self.owner))?.is_none() {
+            return Ok(Some(Imported::Conflict));
+        }
+        Ok(mark.map(|key| rows.get(key)).transpose()?.flatten().map(|_| Imported::Known))
     }
 }
 
@@ -225,6 +235,7 @@ impl ImportData {
             }
             ImportData::ArchivePreferences(_) => hash("preferences", "", ""),
             ImportData::Waiting { id, .. } => Some(*id),
+            ImportData::GroupMember(group) => hash("group", group, ""),
         }
     }
 
@@ -340,6 +351,7 @@ impl ImportData {
                 )?
             }
             ImportData::Room(data) => data.add(rows, &owner)?,
+            ImportData::GroupMember(_) => Imported::Added,
         })
     }
 }
@@ -487,5 +499,20 @@ impl Question for GetImportState {
             true => rooms::room_state(tree, &self.owner),
             false => account_state(tree, &self.owner),
         })
+    }
+}
+
+/// The result that an entry would have because of the marks; `None` if it is new.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckImportMarks {
+    /// The entry.
+    pub entry: Box<ImportEntry>,
+}
+
+impl Question for CheckImportMarks {
+    type Answer = Option<Imported>;
+
+    fn read(&self, rows: &Rows) -> Result<Option<Imported>, Fault> {
+        self.entry.result_by_marks(rows.tree(), self.entry.mark_key().as_deref())
     }
 }

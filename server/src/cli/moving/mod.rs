@@ -63,7 +63,8 @@ pub(super) struct ImportArgs {
     #[command(flatten)]
     format: Format,
     /// Prosody's data directory or SQLite file, or a file or directory in the format of XEP-0227
-    path: PathBuf,
+    #[arg(value_name = "PATH")]
+    source: PathBuf,
 }
 
 fn bare_address(text: &str) -> Result<BareJid, String> {
@@ -72,14 +73,14 @@ fn bare_address(text: &str) -> Result<BareJid, String> {
 
 /// Imports a source. What was imported before an error stays, and the report is printed in any case.
 pub(super) fn import(args: &ImportArgs) -> anyhow::Result<ExitCode> {
-    let mut source = readers::open(&args.path)?;
+    let mut source = readers::open(&args.source)?;
     let store = Store::open(&args.options)?;
-    note(format!("reading {}: {}", args.path.display(), source.description()));
+    note(format!("reading {}: {}", args.source.display(), source.description()));
     let mut loader = Loader::new(store, args);
     let is_complete = source.read(&mut loader).is_ok();
     let (report, outcome) = loader.finish(is_complete);
     args.format.print(&report, || report.text())?;
     outcome.context("the import is not complete: the same command continues it")?;
-    ensure!(report.has_owners(), "nothing in {} can be imported into this server", args.path.display());
+    ensure!(report.has_owners(), "nothing in {} can be imported into this server", args.source.display());
     Ok(if report.is_broken() { ExitCode::from(EXIT_BROKEN) } else { ExitCode::SUCCESS })
 }

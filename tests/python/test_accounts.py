@@ -12,6 +12,7 @@ import socket
 import ssl
 import subprocess
 import time
+from xml.etree import ElementTree
 
 import pytest
 
@@ -19,6 +20,7 @@ from node import DOMAIN, Cluster, Node, binary
 from person import STEP_S, Person, fresh
 
 ADMIN = (f"root@{DOMAIN}", "the password of root")
+NICK = "http://jabber.org/protocol/nick"
 # Addresses on loopback from which the tests connect as a load balancer and as an HTTP proxy.
 BALANCER, PROXY, WEB = "127.200.0.1", "127.200.0.2", 5282
 
@@ -83,12 +85,22 @@ def logged(node, *parts):
 
 
 class Member(Person):
-    """A client that keeps its roster pushes."""
+    """A client that keeps its roster pushes, and the nicknames that contacts publish."""
 
     def __init__(self, node, account):
         super().__init__(node, account)
-        self.pushes = asyncio.Queue()
+        self.pushes, self.published = asyncio.Queue(), asyncio.Queue()
+        self.register_plugin("xep_0163")
+        self.add_event_handler("pubsub_publish", self.published.put_nowait)
         self.add_event_handler("roster_update", lambda iq: iq["type"] == "set" and self.pushes.put_nowait(iq))
+
+    async def arrive(self):
+        await super().arrive(online=False)
+        await self.plugin["xep_0030"].add_feature(f"{NICK}+notify")
+        await self.plugin["xep_0115"].update_caps(broadcast=False)
+        self.send_presence()
+        await self.presence_from(self.boundjid.full)
+        return self
 
     async def push(self, jid, subscription):
         """The groups in the next push for `jid` with this subscription."""
@@ -118,6 +130,9 @@ def test_members_of_a_group_see_each_other_at_once_and_keep_what_is_theirs(clust
         await bob.presence_from(a, ("subscribe",))
         bob.send_presence(pto=a, ptype="subscribed")
         await alice.presence_from(b)
+        # What a member has published reaches the others too.
+        nick = ElementTree.fromstring(f"<nick xmlns='{NICK}'>Carol</nick>")
+        await carol.plugin["xep_0060"].publish(c, NICK, payload=nick, timeout=STEP_S)
         before = [await person.stored() for person in (alice, bob, carol)]
 
         althing(first, "group", "create", team)
@@ -126,6 +141,7 @@ def test_members_of_a_group_see_each_other_at_once_and_keep_what_is_theirs(clust
         for person, other in [(alice, c), (carol, a), (bob, a)]:
             assert await person.push(other, "both") == [team]
             await person.presence_from(other)
+        assert (await asyncio.wait_for(alice.published.get(), STEP_S))["from"] == c
         dave = await Member(third, accounts[3]).arrive()
         assert await dave.stored() == {jid: ("both", [team]) for jid in (a, b, c)}
         await carol.presence_from(d)
@@ -302,12 +318,21 @@ def test_accounts_are_described_and_a_new_password_can_end_their_sessions(cluste
     assert "third one" not in first.log
 
 
-def test_the_log_names_the_administrator_of_an_ad_hoc_command(cluster):
+def test_ad_hoc_commands_name_the_administrator_in_the_log_and_know_the_last_login(cluster):
     node = cluster.nodes[1]
-    root, jid = Stream(node, "127.200.3.1").log_in(add_user(node, "", ADMIN)), add_user(node, "frank")[0]
-    begin = f"<iq type='set' id='c' to='{DOMAIN}'><command xmlns='http://jabber.org/protocol/commands'"
-    begin += " node='http://jabber.org/protocol/admin#disable-user'"
-    session = re.search(r"sessionid=(\S+?['\"])", root.exchange(f"{begin}/></iq>", "</iq>"))[1]
-    form = f"<x xmlns='jabber:x:data' type='submit'><field var='accountjids'><value>{jid}</value></field></x>"
-    root.exchange(f"{begin} sessionid={session}>{form}</command></iq>", "completed")
+    root, account = Stream(node, "127.200.3.1").log_in(add_user(node, "", ADMIN)), add_user(node, "frank")
+    jid = account[0]
+
+    def run(name):
+        begin = f"<iq type='set' id='c' to='{DOMAIN}'><command xmlns='http://jabber.org/protocol/commands'"
+        begin += f" node='http://jabber.org/protocol/admin#{name}'"
+        session = re.search(r"sessionid=(\S+?['\"])", root.exchange(f"{begin}/></iq>", "</iq>"))[1]
+        form = f"<x xmlns='jabber:x:data' type='submit'><field var='accountjids'><value>{jid}</value></field></x>"
+        return root.exchange(f"{begin} sessionid={session}>{form}</command></iq>", "</iq>")
+
+    session = Stream(cluster.nodes[0], "127.200.3.1").log_in(account)
+    run("disable-user")
+    session.expect("disabled")
     assert len(logged(node, "account disabled by an administrator", f"by={ADMIN[0]}/", jid)) == 1
+    until(lambda: (row := rows(node, "user", "show", jid)[0])["last_login"] and not row["sessions"])
+    assert re.search(r"lastlogin[^>]*><value>20", run("get-user-lastlogin"))

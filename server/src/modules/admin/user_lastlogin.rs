@@ -1,10 +1,13 @@
-//! Shows when users have logged in last (XEP-0133 §4.9). This works only for connected users, because the time of a
-//! login is not stored.
+//! Shows when users have logged in last (XEP-0133 §4.9).
 
 use althing_proto::form::{Answers, Field, Form};
+use althing_proto::jid::BareJid;
+use althing_proto::stanza::StanzaError;
+use althing_proto::time::Timestamp;
 
-use super::{Call, Step, accounts, accounts_field, form, known, result, sessions};
+use super::{Call, Step, accounts, accounts_field, failed, form, known, result, sessions};
 use crate::core::command::{NextStep, NoteKind, Simple};
+use crate::storage::{Query, SummarizeAccounts};
 
 pub(super) const COMMAND: Simple = Simple {
     node: "http://jabber.org/protocol/admin#get-user-lastlogin",
@@ -25,7 +28,8 @@ fn act(call: Call, answers: Answers) -> NextStep {
             known(&call.node, &user).await?;
             let begun =
                 sessions(&call.node, &user).await.into_iter().filter_map(|(_, info)| Some(info?.since));
-            let Some(last) = begun.max() else {
+            let begun = begun.max();
+            let Some(last) = begun.max(stored(&call, &user).await?) else {
                 away.push(format!("{user} is not online"));
                 continue;
             };
@@ -37,4 +41,14 @@ fn act(call: Call, answers: Answers) -> NextStep {
         let notes = away.into_iter().map(|text| (NoteKind::Info, text)).collect();
         Ok(Step::Done { payload, notes })
     })
+}
+
+/// The last login that the store knows. It knows none while a node of an older release runs.
+async fn stored(call: &Call, user: &BareJid) -> Result<Option<Timestamp>, StanzaError> {
+    let (storage, question) = (&call.node.storage, SummarizeAccounts { users: vec![user.clone()] });
+    if !storage.engine.has_version(Query::from(question.clone()).since()) {
+        return Ok(None);
+    }
+    let summary = storage.ask(question).await.map_err(|error| failed(&error))?.pop().flatten();
+    Ok(summary.and_then(|summary| summary.last_login))
 }

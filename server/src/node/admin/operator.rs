@@ -28,7 +28,7 @@ mod tests {
 
     #[test]
     fn a_user_without_a_name_has_a_number() {
-        let passwd = "root:x:0:0::/root:/bin/sh\nalice:x:1000:7::/home/alice:/bin/sh\n";
+        let passwd = "root:x:0:0::/:/bin/sh\nalice:x:1000:7::/:/bin/sh\n";
         assert_eq!([0, 1000, 7].map(|uid| name_in(passwd, uid)), ["root", "alice", "uid 7"]);
     }
 }

@@ -7,7 +7,6 @@ use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::roster::SubscriptionKind;
 use althing_proto::stanza::Stanza;
-use althing_proto::xml::build::ElementExt as _;
 
 use super::{InvitationError, Token, find_open, id_of};
 use crate::core::context::NodeContext;

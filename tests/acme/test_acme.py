@@ -177,7 +177,8 @@ def test_wrong_answers_of_the_authority_are_explained(lab):
 def test_a_taken_port_is_named(lab):
     server = lab.server(lab.authority(is_up=False))
     with socket.create_server((server.address, CHALLENGE_PORT)):
-        assert "acme.listen: cannot listen on" in server.run("run", code=1)
+        output = server.run("run", code=1)
+    assert "acme.listen: cannot listen on" in output and "if a web server has it" in output
 
 
 def test_a_backup_has_no_keys_and_a_restore_needs_no_order(lab, tmp_path):

@@ -235,8 +235,10 @@ impl Node {
             (Listener::Acme, "acme.listen", &for_authority),
         ] {
             for address in addresses {
-                let listener = listener::bind(*address, addresses)
-                    .with_context(|| format!("{key}: cannot listen on {address}"))?;
+                let listener = listener::bind(*address, addresses).with_context(|| {
+                    let cure = if kind == Listener::Acme { acme::LISTEN_CURE } else { "" };
+                    format!("{key}: cannot listen on {address}{cure}")
+                })?;
                 listeners.push(actix_rt::spawn(listener::accept(
                     Arc::clone(&context),
                     listener,

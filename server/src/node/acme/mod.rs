@@ -17,6 +17,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tracing::warn;
 
+use althing_cluster::node_id::NodeId;
+
 use super::admin::Health;
 use super::parts::publish_certificate;
 use crate::config::Config;
@@ -33,6 +35,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of rounds in a row that fail before this is logged. A few fail whenever a cluster starts or elects a leader.
 const QUIET_FAILURES: u32 = 5;
+
+/// The end of the error if `acme.listen` cannot be bound.
+pub(super) const LISTEN_CURE: &str = " (port 80 needs CAP_NET_BIND_SERVICE; if a web server has it, set another port here, and let \
+                                      that server forward /.well-known/acme-challenge/ to it)";
 
 /// Checks the files that `[acme]` names.
 ///
@@ -93,6 +99,11 @@ impl Keeper {
         let failing = names.iter().filter(|name| self.rows.name(name, acme).error(&authority, now).is_some());
         self.node.metrics.acme.set_failing(failing.count());
         if !self.node.lease.holds() || self.node.routes.first_up() != Some(self.node.node_id) {
+            return Ok(false);
+        }
+        // The first node changes whenever a cluster starts. Taking over from a node that works would cost a second order.
+        let is_working = |other: NodeId| other != self.node.node_id && self.node.nodes_up().contains(&other);
+        if self.rows.names().values().filter_map(|row| row.claimant(now)).any(is_working) {
             return Ok(false);
         }
         self.update_rows(&names).await?;

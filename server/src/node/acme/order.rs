@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use super::failure::{Failure, FailureKind};
 use super::rows::{RowError, Rows};
-use super::schedule::{Issued, NameRow, OpenOrder, StoredAccount};
+use super::schedule::{Claim, Issued, NameRow, OpenOrder, StoredAccount};
 use super::transport::Transport;
 use crate::config::Acme;
 use crate::core::context::NodeContext;
@@ -130,6 +130,7 @@ impl<'a> Attempt<'a> {
         };
         self.row.order = Some(open.clone());
         self.row.unfinished += 1;
+        self.row.claim = Some(Claim { node: self.node.node_id, since: self.node.now() });
         self.save().await?;
 
         self.concerns_all_names = true;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use althing_cluster::node_id::NodeId;
 use althing_proto::time::Timestamp;
 
 use super::failure::{Failure, FailureKind};
@@ -20,6 +21,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
 const FIRST_REFUSAL_DELAY: Duration = Duration::from_secs(2 * 60);
 /// Let's Encrypt suspends a name that keeps failing more often than once a day.
 const MAX_REFUSAL_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How long a node that is up keeps its attempt when another node has become the first. Most attempts take a few seconds.
+const CLAIM_PERIOD: Duration = Duration::from_secs(60);
 
 /// A stored time that is further ahead of the clock than this was written by a node with a wrong clock.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
@@ -107,6 +111,13 @@ pub(crate) struct OpenOrder {
     pub(crate) key: String,
 }
 
+/// The node that has begun an attempt, and when.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) node: NodeId,
+    pub(crate) since: Timestamp,
+}
+
 /// The state of one name.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -117,6 +128,8 @@ pub(crate) struct NameRow {
     pub(crate) order: Option<OpenOrder>,
     /// Number of attempts that have begun since the last one that has ended.
     pub(crate) unfinished: u32,
+    /// The last of these attempts.
+    pub(crate) claim: Option<Claim>,
     /// Whether an operator wants a new certificate although this one is not due.
     pub(crate) is_requested: bool,
     /// Number of refusals since the last certificate.
@@ -167,6 +180,12 @@ impl NameRow {
     pub(crate) fn error<'a>(&'a self, authority: &'a AuthorityRow, now: Timestamp) -> Option<&'a str> {
         let last = self.pause.iter().chain(&authority.pause).max_by_key(|pause| pause.since);
         last.filter(|_| self.is_due(now)).map(|pause| pause.error.as_str())
+    }
+
+    /// The node whose attempt may still be running.
+    pub(crate) fn claimant(&self, now: Timestamp) -> Option<NodeId> {
+        let claim = self.claim.as_ref().filter(|_| self.unfinished > 0)?;
+        is_within(now, claim.since, claim.since.after(CLAIM_PERIOD)).then_some(claim.node)
     }
 
     /// Records a failed attempt.

@@ -49,7 +49,7 @@ def has_certificate() -> bool:
 
 def build(machine: Machine, revision: int) -> str:
     """Builds the package, and makes it the only one in the machine's working directory."""
-    variables = [f"BINARY={binary()}", f"REVISION={revision}", f"OUTPUT={machine.directory}"]
+    variables = [f"BINARY={binary()}", f"REVISION={revision}", f"OUTPUT={machine.directory}", "COMPRESSION=none"]
     deb = pathlib.Path(run("env", *variables, ROOT / "deploy/package/build", "deb").splitlines()[-1])
     machine.do("rm -f althing_*.deb")
     machine.put(f"srv/{deb.name}", deb.read_bytes())

@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster test-federation verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help run test test-cluster test-federation test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -150,6 +150,9 @@ clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Pro
 .PHONY: test-acme
 test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pebble (apt-get install pebble)
 	PYTHONPATH=tests/python $(VENV)/bin/python -m pytest tests/acme -q
+
+test-check: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test althing check against dnsmasq, nginx and coturn (root; needs these packages)
+	PYTHONPATH=tests/python $(VENV)/bin/python -m pytest tests/check -q
 
 moving-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the import with real Prosody and ejabberd servers (root; installs them)
 	PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/moving/run.py

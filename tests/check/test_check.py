@@ -138,4 +138,5 @@ def test_the_recipe_for_coturn_passes_and_its_mistakes_are_named(machine):
     turns = 'type = "turns"\nhost = "example.org"\nport = 5349\ntransport = "tcp"\nsecret_file = "turn.secret"'
     machine.start(listen=f"[[services.external]]\n{turns}")
     assert "over TCP and TLS: accepts the credentials" in machine.check("calls")
+    assert "warning TURN" in machine.run("check")
     assert "trusted certificate" in machine.run("check", "calls", code=1)

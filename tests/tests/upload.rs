@@ -162,7 +162,7 @@ async fn a_file_is_served_by_all_nodes() {
 
 fn check(node: &TestNode) -> Output {
     let mut command = Command::new(binary().unwrap());
-    command.arg("check").env("ALTHING_CONFIG", node.setup().file()).stdin(Stdio::null());
+    command.args(["check", "upload"]).env("ALTHING_CONFIG", node.setup().file()).stdin(Stdio::null());
     command.output().unwrap()
 }
 

@@ -1,5 +1,6 @@
 //! Connects to a port as a client, a server or a browser does, to see what answers there.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,9 +123,17 @@ impl Port {
     }
 }
 
-/// Whether `error` is a wrong answer, or the absence of one.
+/// Whether `error` is a wrong answer, or one that other machines may not get.
 pub(super) fn verdict_of(error: &anyhow::Error) -> Verdict {
-    if error.is::<Elapsed>() || error.is::<NoConnection>() { Verdict::Unconfirmed } else { Verdict::Failed }
+    let is_silence = error.is::<Elapsed>() || error.is::<NoConnection>();
+    let is_unconfirmed = is_silence || error.downcast_ref::<io::Error>().is_some_and(is_unknown_authority);
+    if is_unconfirmed { Verdict::Unconfirmed } else { Verdict::Failed }
+}
+
+/// Whether a handshake has failed since this machine does not know the issuer. The clients may trust it.
+pub(super) fn is_unknown_authority(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
 }
 
 /// The text of `error`, with its causes.

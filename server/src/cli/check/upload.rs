@@ -26,10 +26,6 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// If nobody has refused a large file after this time, it is accepted.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What to do about a failed TLS handshake with a web address.
-pub(super) const CERTIFICATE_ADVICE: &str =
-    "The host needs a valid certificate, with its chain. For your own authority, use --ca FILE.";
-
 /// The result for one domain.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {

@@ -22,9 +22,8 @@ use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use super::checklist::Context;
 use super::client::escaped;
 use super::finding::{Finding, Verdict};
-use super::port::reason;
+use super::port::{is_unknown_authority, reason};
 use super::records::needs_no_record;
-use super::upload::CERTIFICATE_ADVICE;
 use crate::cli::backup::number;
 use crate::net::web::a_label;
 use crate::node::admin::setup::DomainSetup;
@@ -42,6 +41,9 @@ const FIN: u8 = 0x80;
 const MASKED: u8 = 0x80;
 const TEXT: u8 = 1;
 const CLOSE: u8 = 8;
+
+const CERTIFICATE_CURE: &str =
+    "The host needs a valid certificate, with its chain. For your own authority, use --ca FILE.";
 
 const NO_LOGIN_CURE: &str = "The node does not know that the proxy has TLS; its log says what is missing:\n\
     - the address of the proxy in web.trusted_proxies, such as [\"127.0.0.1\"]\n\
@@ -111,8 +113,10 @@ fn refused(url: &str, error: &anyhow::Error, is_configured: bool) -> Finding {
             "Start the proxy, or set web.websocket_url to the address at which clients connect.",
         ),
         Some(HttpError::Connect { .. } | HttpError::Timeout(_)) => (Verdict::Unconfirmed, SILENCE_CURE),
-        // The clients may trust an authority that this machine does not know.
-        Some(HttpError::Tls { .. }) => (Verdict::Unconfirmed, CERTIFICATE_ADVICE),
+        Some(HttpError::Tls { error, .. }) if is_unknown_authority(error) => {
+            (Verdict::Unconfirmed, CERTIFICATE_CURE)
+        }
+        Some(HttpError::Tls { .. }) => (Verdict::Failed, CERTIFICATE_CURE),
         Some(HttpError::Status(status)) if status.is_server_error() => {
             (Verdict::Failed, "The proxy does not reach listen.web, or the node accepts no more connections.")
         }

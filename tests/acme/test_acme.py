@@ -57,6 +57,8 @@ def test_each_name_gets_its_certificate_although_others_fail(lab):
     until(lambda: server.metric("althing_acme_names_failing") == 3, "three failing names")
     assert server.metric("althing_acme_names_missing") == 3
     assert server.metric('althing_acme_orders_total{result="issued"}') == 2
+    checked = server.run("check", "certificates", "--ca", str(authority.root))
+    assert "ok: next order for chat.test" in checked and "conference.chat.test: the authority cannot verify" in checked
     assert "users can log in and chat" in server.run("check", "chat")
     for path in ("/", "/metrics", "/xmpp-websocket", "/.well-known/acme-challenge/", "/.well-known/acme-challenge/x"):
         assert get(server, path) == 404

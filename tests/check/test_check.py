@@ -13,6 +13,12 @@ def srv(service, host, port):
     return f"srv-host=_{service}._tcp.example.org,{host},{port}"
 
 
+def relay(*words):
+    """The output of coturn's own client. With `-y`, its sessions send each other data through the relay."""
+    command = ["turnutils_uclient", "-c", "-n", "2", "-W", SECRET, *words]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stdout
+
+
 def test_the_records_of_the_manual_pass_and_missing_ones_are_named(machine):
     machine.start()
     expected = {part: {"ok"} for part in ("dns", "login", "websocket", "upload", "servers")}
@@ -116,9 +122,8 @@ def test_the_recipe_for_coturn_passes_and_its_mistakes_are_named(machine):
     machine.coturn(settings)
     text = machine.check("calls")
     assert text.count(f"accepts the credentials, and relays at {OWN}:") == 2 and "3 ok" in text
-    # Two clients reach each other through the relay, in spite of the denied networks.
-    talk = ["turnutils_uclient", "-y", "-c", "-n", "2", "-W", SECRET, OWN]
-    assert "tot_recv_msgs=4" in subprocess.run(talk, capture_output=True, text=True, timeout=60, check=True).stdout
+    assert "tot_recv_msgs=4" in relay("-y", OWN)
+    assert "error 403" in relay("-e", PRIVATE, OWN)
 
     machine.coturn(settings.replace(SECRET, "another"))
     text = machine.check(code=1)
@@ -131,6 +136,7 @@ def test_the_recipe_for_coturn_passes_and_its_mistakes_are_named(machine):
     assert "set external-ip" in machine.check("calls")
     machine.coturn(f"{settings}external-ip={OTHER}/{PRIVATE}", PRIVATE)
     assert f"relays at {OTHER}:" in machine.check("calls")
+    assert "tot_recv_msgs=4" in relay("-y", PRIVATE)
 
     machine.dns(*RECORDS)
     certificates = f"cert={machine.node.certificate}\npkey={machine.directory}/certs/server.key"

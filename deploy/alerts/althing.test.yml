@@ -605,10 +605,11 @@ tests:
               summary: "More than 10% of the connections to althing are replaced each second"
               runbook: deploy/alerts/README.md#althingconnectionchurn
 
-  - name: "AlthingConnectionsRejected: a full node"
+  - name: "AlthingConnectionsRejected: a full node, but not a banned client"
     interval: 1m
     input_series:
       - { series: 'althing_connections_rejected_total{job="althing",namespace="chat",instance="a",reason="limit"}', values: '0x5 0+10x60' }
+      - { series: 'althing_connections_rejected_total{job="althing",namespace="chat",instance="a",reason="banned"}', values: '0x5 0+10x60' }
     alert_rule_test:
       - { eval_time: 5m, alertname: AlthingConnectionsRejected, exp_alerts: [] }
       - eval_time: 15m

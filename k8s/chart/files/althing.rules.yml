@@ -329,7 +329,7 @@ groups:
           runbook: deploy/alerts/README.md#althingconnectionchurn
       - alert: AlthingConnectionsRejected
         expr: >-
-          rate(althing_connections_rejected_total{job!=""}[5m]) > 0
+          rate(althing_connections_rejected_total{job!="", reason!="banned"}[5m]) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -57,6 +57,8 @@ const CORE: &[(&str, &str, &str)] = &[
     ),
     ("XEP-0379", "Pre-Authenticated Roster Subscription", "server/src/modules/invitations/subscription.rs"),
     ("XEP-0445", "Pre-Authenticated In-Band Registration", "server/src/modules/invitations/registration.rs"),
+    ("XEP-0227", "Portable Import/Export Format", "server/src/cli/moving"),
+    ("RFC 8555", "ACME, with the challenge HTTP-01", "server/src/node/acme"),
     ("RFC 5802", "SCRAM-SHA-1, with and without -PLUS", "proto/src/sasl/server.rs"),
     ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/src/net/tls.rs"),
     ("RFC 6120", "XMPP: Core", "proto/src/stream/machine.rs"),

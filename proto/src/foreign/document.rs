@@ -108,13 +108,13 @@ impl<R: BufRead> Tokens<R> {
         self.take_while(|_| std::mem::take(&mut is_first))
     }
 
-    /// Takes all up to and including `end`, which has at most three bytes.
-    fn take_through(&mut self, end: &[u8]) -> io::Result<()> {
+    /// Takes all up to and including `end`, which has at most three bytes, or up to `stop`.
+    fn take_through(&mut self, end: &[u8], stop: Option<u8>) -> io::Result<()> {
         let mut last = [0; 3];
         let is_wanted = |byte| {
             let is_done = last.ends_with(end);
             last = [last[1], last[2], byte];
-            !is_done
+            !is_done && Some(byte) != stop
         };
         self.take_while(is_wanted).map(drop)
     }
@@ -139,13 +139,26 @@ impl<R: BufRead> Tokens<R> {
     fn take_markup(&mut self) -> io::Result<Kind> {
         match self.take_one()? {
             Some(b'/') => self.take_tag().map(|()| Kind::End),
-            Some(b'?') => self.take_through(b"?>").map(|()| Kind::Other),
-            Some(b'!') => match self.take_one()? {
-                Some(b'-') => self.take_through(b"-->").map(|()| Kind::Other),
-                Some(b'[') => self.take_through(b"]]>").map(|()| Kind::Text),
-                Some(b'A'..=b'Z') => self.take_tag().map(|()| Kind::Other),
-                _ => Ok(Kind::Text),
-            },
+            // With a `<` in it, it is more likely text, and would reach to the end of the file.
+            Some(b'?') => {
+                self.take_through(b"?>", Some(b'<'))?;
+                Ok(if self.bytes.ends_with(b"?>") { Kind::Other } else { Kind::Text })
+            }
+            Some(b'!') => {
+                let word: &[u8] = match self.take_one()? {
+                    Some(b'-') => b"--",
+                    Some(b'[') => b"[CDATA[",
+                    _ => b"DOCTYPE",
+                };
+                let mut expected = word.iter();
+                self.take_while(|byte| expected.next() == Some(&byte))?;
+                match self.bytes.as_slice() {
+                    b"<!--" => self.take_through(b"-->", None).map(|()| Kind::Other),
+                    b"<![CDATA[" => self.take_through(b"]]>", None).map(|()| Kind::Text),
+                    b"<!DOCTYPE" => self.take_tag().map(|()| Kind::Other),
+                    _ => Ok(Kind::Text),
+                }
+            }
             // A `<` that is not escaped.
             Some(next) if next.is_ascii() && !next.is_ascii_alphabetic() && next != b'_' => Ok(Kind::Text),
             _ => {

@@ -84,7 +84,8 @@ try {
     await shoot("form");
     for (const [name, title, shot] of [[user, "Please try again", "taken"], ["invitee", "Your account is ready", "ready"]]) {
       await page.getByLabel("User name").fill(name);
-      await page.getByLabel("Password").fill("a long password");
+      await page.getByLabel("Password", { exact: true }).fill("a long password");
+      await page.getByLabel("Repeat the password").fill("a long password");
       await page.getByRole("button", { name: "Create account" }).click();
       await page.getByRole("heading", { name: title }).waitFor();
       await shoot(shot);

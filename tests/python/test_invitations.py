@@ -352,8 +352,9 @@ def test_the_page_changes_nothing_until_its_form_is_sent(cluster, play):
     assert page.status == 422 and markup not in page.text and html.escape(markup) in page.text
     assert "password is empty" in fetch(third, token, username="web").text
     assert fetch(third, token, username=contact[0], password="secret").status == 409
+    assert "passwords differ" in fetch(third, token, username="web", password="one", repeated="two").text
     password = "a&b=c +ü"
-    page = fetch(third, token, username="Web ", password=password)
+    page = fetch(third, token, username="Web ", password=password, repeated=password)
     assert page.status == 200 and f"web@{DOMAIN}" in page.text
     page = fetch(first, token)
     assert page.status == 410 and "already used" in page.text

@@ -101,6 +101,12 @@ async fn submit(
         let problem = "choose a user name without spaces and without any of \" & ' / : < > @";
         return Ok(again(StatusCode::UNPROCESSABLE_ENTITY, problem));
     };
+    // The invitee cannot reset a mistyped password. A program that sends the form need not repeat it.
+    let repeated = field("repeated");
+    if !repeated.is_empty() && repeated != field("password") {
+        node.metrics.registration(Registration::Refused);
+        return Ok(again(StatusCode::UNPROCESSABLE_ENTITY, "the two passwords differ"));
+    }
     let registered = register(node, preauth, &user, Secret::new(field("password")), peer).await;
     node.metrics.registration(registered.as_ref().map_or_else(counted_as, |()| Registration::Created));
     match registered {

@@ -129,7 +129,7 @@ impl Landing<'_> {
                     div class="code" role="img" aria-label="QR code of this page" { (code) }
                     div {
                         h2 { "Continue on your phone" }
-                        p { "Scan this code with its camera. Or follow the steps below on this device." }
+                        p { "Scan this code with its camera, or follow the steps below on this device." }
                     }
                 }
             }
@@ -146,7 +146,7 @@ impl Landing<'_> {
                     }
                 }
             }
-            footer { "For one person, until " (date(*expires)) "." }
+            footer { "This link works once, until " (date(*expires)) "." }
         };
         document(&title, &lead, &content)
     }
@@ -154,7 +154,7 @@ impl Landing<'_> {
     /// The form alone, with what is wrong.
     pub(super) fn form_again(&self, correction: &Correction<'_>) -> Markup {
         let lead =
-            html! { "Your account on " b { (self.invitation.domain.as_str()) } " is not created yet." };
+            html! { "Your account on " b { (self.invitation.domain.as_str()) } " was not created." };
         let content = html! {
             section {
                 p class="problem" role="alert" { (correction.problem) "." }
@@ -204,6 +204,8 @@ impl Landing<'_> {
                 p class="hint" { "Your address is this name with @" (self.invitation.domain.as_str()) "." }
                 label for="password" { "Password" }
                 input id="password" name="password" type="password" required autocomplete="new-password";
+                label for="repeated" { "Repeat the password" }
+                input id="repeated" name="repeated" type="password" required autocomplete="new-password";
                 button class="button main" { "Create account" }
             }
         }

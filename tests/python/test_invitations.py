@@ -1,4 +1,4 @@
-"""Invitations (XEP-0401, XEP-0445, XEP-0379) on three nodes whose registration is closed: command, clients and web page."""
+"""Invitations (XEP-0401, XEP-0445, XEP-0379) on three nodes with closed registration: command, clients, web page."""
 
 import contextlib
 import html

@@ -153,8 +153,7 @@ impl Landing<'_> {
 
     /// The form alone, with what is wrong.
     pub(super) fn form_again(&self, correction: &Correction<'_>) -> Markup {
-        let lead =
-            html! { "Your account on " b { (self.invitation.domain.as_str()) } " was not created." };
+        let lead = html! { "Your account on " b { (self.invitation.domain.as_str()) } " was not created." };
         let content = html! {
             section {
                 p class="problem" role="alert" { (correction.problem) "." }

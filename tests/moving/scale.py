@@ -1,9 +1,10 @@
 """Measures time and memory of `althing import` and `althing export`: `scale.py 1000 10000`.
 
-Each account has SCRAM keys, 20 contacts, a vCard, a PEP item of 2 KiB and 20 archived messages. The import is interrupted once
-with `--interrupt`, and must have the same result.
+Each account has SCRAM keys, a vCard, a PEP item of 2 KiB, and as many contacts and archived messages as `--each` says.
+With `--interrupt`, a first import is killed halfway, and the result must be the same.
 """
 
+import argparse
 import os
 import pathlib
 import subprocess
@@ -16,16 +17,16 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
 from node import DOMAIN, Node, binary
 from test_moving import KEEP_ALL, PUBSUB, archived, sha1_credentials
 
-CONTACTS = MESSAGES = 20
 
-
-def write_source(path, accounts):
+def write_source(path, accounts, each):
     credentials = sha1_credentials()
-    archive = "".join(archived(f"id-{number}", f"2020-01-01T00:00:{number:02}Z") for number in range(MESSAGES))
+    archive = "".join(archived(f"id-{number}", "2020-01-01T00:00:00Z") for number in range(each))
     with open(path, "w") as out:
         out.write(f"<server-data xmlns='urn:xmpp:pie:0'><host jid='{DOMAIN}'>\n")
         for user in range(accounts):
-            contacts = (f"<item jid='user{(user + step + 1) % accounts}@{DOMAIN}' subscription='to'/>" for step in range(CONTACTS))
+            contacts = (
+                f"<item jid='user{(user + step + 1) % accounts}@{DOMAIN}' subscription='to'/>" for step in range(each)
+            )
             out.write(
                 f"<user name='user{user}'>{credentials}<query xmlns='jabber:iq:roster'>{''.join(contacts)}</query>"
                 f"<vCard xmlns='vcard-temp'><FN>User {user}</FN></vCard><pubsub xmlns='{PUBSUB}'><items node='keys'>"
@@ -49,26 +50,34 @@ def measure(node, *arguments):
 
 
 def main():
-    for accounts in (int(argument) for argument in sys.argv[1:] if argument != "--interrupt"):
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("accounts", type=int, nargs="+")
+    parser.add_argument("--each", type=int, default=20)
+    parser.add_argument("--interrupt", action="store_true")
+    options = parser.parse_args()
+    for accounts in options.accounts:
         with tempfile.TemporaryDirectory() as directory:
             node, old, new = Node(directory, cluster=KEEP_ALL), f"{directory}/old.xml", f"{directory}/new.xml"
-            write_source(old, accounts)
+            write_source(old, accounts, options.each)
             node.start()
             try:
-                if "--interrupt" in sys.argv:
+                if options.interrupt:
                     first = start(node, "import", old)
                     while node.log.count("account imported") < accounts // 2 and first.poll() is None:
                         time.sleep(0.05)
                     first.kill()
                     first.wait()
                 figures = [measure(node, "import", old), measure(node, "export", new)]
+                assert node.process
                 status = pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
+                times = pathlib.Path(f"/proc/{node.process.pid}/stat").read_text()
             finally:
                 node.end()
             with open(new) as lines:
-                assert sum(line.startswith("<result") for line in lines) == accounts * MESSAGES
+                assert sum(line.startswith("<result") for line in lines) == accounts * options.each
+            processor = sum(map(int, times.rsplit(")")[-1].split()[11:13])) / os.sysconf("SC_CLK_TCK")
             peak = int(status.split("VmHWM:")[1].split()[0]) >> 10
-            print(f"{accounts} accounts: {'; '.join(figures)}; node {peak} MiB", flush=True)
+            print(f"{accounts} accounts: {'; '.join(figures)}; node {processor:.1f} s of CPU, {peak} MiB", flush=True)
 
 
 if __name__ == "__main__":

@@ -74,7 +74,8 @@ USERS = f"""
 <list name='own'><item type='jid' value='tybalt@example.net' action='deny' order='1'/></list></query>
 <pubsub xmlns='{PUBSUB}#owner'><configure node='{BUNDLE}'><x xmlns='jabber:x:data' type='form'>
 <field var='pubsub#access_model'><value>open</value></field></x></configure></pubsub>
-<pubsub xmlns='{PUBSUB}'><items node='{BUNDLE}'><item id='current'><bundle xmlns='urn:b'>keys</bundle></item></items></pubsub>
+<pubsub xmlns='{PUBSUB}'><items node='{BUNDLE}'>
+<item id='current'><bundle xmlns='urn:b'>keys</bundle></item></items></pubsub>
 <offline-messages><message xmlns='jabber:client' type='chat' from='{ROMEO}/a' to='{JULIET}'><body>text a-4</body>
 <stanza-id xmlns='urn:xmpp:sid:0' by='{JULIET}' id='a-4'/>
 <delay xmlns='urn:xmpp:delay' from='{DOMAIN}' stamp='2020-01-02T00:00:00Z'/></message></offline-messages>
@@ -91,7 +92,9 @@ class Client:
 
     def __init__(self, node, claims=None):
         context = ssl.create_default_context(cafile=node.authority)
-        self.socket = context.wrap_socket(socket.create_connection((node.address, node.c2s_tls), 20), server_hostname=DOMAIN)
+        self.socket = context.wrap_socket(
+            socket.create_connection((node.address, node.c2s_tls), 20), server_hostname=DOMAIN
+        )
         self.others = []
         self.mechanisms = [mechanism.text for mechanism in self.open(claims).findall(".//{*}mechanism")]
 
@@ -165,7 +168,9 @@ class Client:
         return [result.get("id") for stanza in self.others for result in stanza.findall("{*}result")]
 
     def roster(self):
-        return {item.get("jid"): item for item in self.iq("get", "<query xmlns='jabber:iq:roster'/>").findall(".//{*}item")}
+        return {
+            item.get("jid"): item for item in self.iq("get", "<query xmlns='jabber:iq:roster'/>").findall(".//{*}item")
+        }
 
 
 def althing(node, *arguments, code=0, stdin=None):
@@ -256,7 +261,8 @@ def test_an_export_is_imported_unchanged_into_a_cluster(stopped, tmp_path):
         romeo.send(f"<message to='{JULIET}' type='chat' id='m'><body>new &lt;\u2764&gt;\n</body></message>")
         romeo.iq("set", "<block xmlns='urn:xmpp:blocking'><item jid='example.org'/></block>")
         romeo.iq("set", "<prefs xmlns='urn:xmpp:mam:2' default='roster'/>")
-        romeo.iq("set", f"<pubsub xmlns='{PUBSUB}'><publish node='n'><item><a xmlns='urn:a'/></item></publish></pubsub>")
+        publish = "<publish node='n'><item><a xmlns='urn:a'/></item></publish>"
+        romeo.iq("set", f"<pubsub xmlns='{PUBSUB}'>{publish}</pubsub>")
         assert len(romeo.archive()) == 1
         althing(node, "user", "disable", f"stranger@{DOMAIN}")
         althing(node, "export", first)
@@ -308,11 +314,13 @@ def test_a_room_keeps_its_rules_and_its_history(own_node, tmp_path):
     rooms = tmp_path / "prosody" / f"conference%2e{DOMAIN}"
     message = (
         'item({{ ["key"] = "{0}"; ["when"] = {1}; ["with"] = "message<groupchat"; ["name"] = "message"; ["attr"] = '
-        '{{ ["type"] = "groupchat"; ["from"] = "{2}/Romeo"; }}; {{ "text {0}"; ["name"] = "body"; ["attr"] = {{}}; }}; }});\n'
+        '{{ ["type"] = "groupchat"; ["from"] = "{2}/Romeo"; }}; '
+        '{{ "text {0}"; ["name"] = "body"; ["attr"] = {{}}; }}; }});\n'
     )
     files = {
-        rooms / "config/ball.dat": f'return {{ ["_jid"] = "{room}"; ["{ROMEO}"] = "owner"; ["_data"] = {{ ["persistent"] = true; '
-        '["members_only"] = true; ["archiving"] = true; ["subject"] = "Masks"; }; };',
+        rooms / "config/ball.dat": f'return {{ ["_jid"] = "{room}"; ["{ROMEO}"] = "owner"; '
+        '["_data"] = { ["persistent"] = true; ["members_only"] = true; ["archiving"] = true; '
+        '["subject"] = "Masks"; }; };',
         rooms / "muc_log/ball.list": "".join(message.format(name, now - 60, room) for name in IDS),
         rooms.parent / DOMAIN / "accounts/romeo.dat": f'return {{ ["password"] = "{PASSWORD}"; }};',
         rooms.parent / DOMAIN / "accounts/stranger.dat": f'return {{ ["password"] = "{PASSWORD}"; }};',
@@ -334,7 +342,8 @@ def test_a_room_keeps_its_rules_and_its_history(own_node, tmp_path):
     assert new_data(node, rooms.parent) == {}
     for index, name in enumerate(IDS):
         assert romeo.archive(f"<after>{name}</after>", room) == [*IDS[index + 1 :], new]
-    moderate = f"<moderate xmlns='urn:xmpp:message-moderate:1' id='{IDS[0]}'><retract xmlns='urn:xmpp:message-retract:1'/></moderate>"
+    retract = "<retract xmlns='urn:xmpp:message-retract:1'/>"
+    moderate = f"<moderate xmlns='urn:xmpp:message-moderate:1' id='{IDS[0]}'>{retract}</moderate>"
     assert romeo.iq("set", moderate, room).get("type") == "result"
     assert romeo.archive("<max>4</max>", room) == IDS
     assert romeo.others[-4].find(".//{*}retracted") is not None

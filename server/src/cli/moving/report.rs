@@ -208,8 +208,8 @@ impl Report {
         });
         // Writing to a `String` cannot fail.
         for (kind, Count { new, known }) in &self.imported {
-            let known = if *known == 0 { String::new() } else { format!(" ({known} were here already)") };
-            let _ = writeln!(text, "{new:>9} {}{known}", kind.name());
+            let known = if *known == 0 { String::new() } else { format!(" (already here: {known})") };
+            let _ = writeln!(text, "  {:<22}{new:>9}{known}", kind.name());
         }
         for (title, list) in [("Skipped", &self.skipped), ("Warnings", &self.warnings)] {
             if !list.is_empty() {

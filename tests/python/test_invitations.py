@@ -318,8 +318,9 @@ def test_an_invitee_joins_a_group(cluster, play):
 
 def test_an_invitation_expires(cluster):
     node = cluster.nodes[0]
+    early = Guest(node)
     invitation = invite(node, "--valid-for", "3s")
-    early = invited(node, invitation["token"])
+    assert early.present(invitation["token"]) == "result"
     deadline = time.monotonic() + STEP_S
     while (page := fetch(node, invitation["token"])).status == 200 and time.monotonic() < deadline:
         time.sleep(0.1)

@@ -10,12 +10,13 @@ import signal
 import subprocess
 import sys
 import tempfile
+import termios
 import time
 from collections.abc import Callable, Iterator
 
 from node import ROOT
 
-WAIT_S = 120
+WAIT_S = 240
 POLL_S = 0.1
 # RFC 5737. The network leads nowhere else.
 OUTSIDE, ADDRESS = "198.51.100.1", "198.51.100.2"
@@ -81,6 +82,7 @@ def enter_namespaces() -> None:
         sys.exit(0)
     prepare()
     group = pathlib.Path(mounts.split()[0], f"althing-package-{os.getpid()}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     group.mkdir()
     try:
         unshare = ["unshare", "--net", "--pid", "--cgroup", "--mount-proc", "--kill-child"]
@@ -117,11 +119,9 @@ class Machine:
                     print(machine.attempt("journalctl --no-pager -n 40 -u althing")[1])
                 raise
             finally:
-                if machine.pid:
-                    os.kill(machine.pid, signal.SIGKILL)
+                # The machine itself ends with this process, the first of its namespace.
                 for process in machine.processes.values():
-                    process.terminate()
-                    process.wait()
+                    process.kill()
 
     def _spawn(self, name: str, *words: object, **variables: str) -> None:
         with open(self.directory / f"{name}.log", "ab") as log:
@@ -245,6 +245,8 @@ class Machine:
                 shown += part
                 for prompt, answer in (answers or {}).items():
                     if shown.rstrip().endswith(prompt.encode()):
+                        if prompt.endswith(":"):
+                            until("a password is hidden", lambda: not termios.tcgetattr(terminal)[3] & termios.ECHO)
                         os.write(terminal, f"{answer}\n".encode())
         code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
         os.close(terminal)

@@ -7,7 +7,6 @@ import re
 import tempfile
 import urllib.parse
 import urllib.request
-from xml.etree import ElementTree
 
 import slixmpp
 
@@ -32,10 +31,13 @@ class Client(slixmpp.ClientXMPP):
         self.add_event_handler("message", lambda message: self.bodies.put_nowait(message["body"]))
         if token:
             self.register_plugin("xep_0077")
-            self.add_event_handler("register", self._register)
+            # The plugin would ask for the form before the token is sent.
+            self.unregister_feature("register", 50)
+            self.register_feature("register", self._register, order=50)
 
-    async def _register(self, _form: object) -> None:
-        await self.make_iq_set(ElementTree.Element("{urn:xmpp:pars:0}preauth", token=self.token or "")).send()
+    async def _register(self, _features: object) -> None:
+        # slixmpp holds back unknown requests until the login. If the token is refused, the registration fails.
+        self.send_raw(f"<iq type='set' id='token'><preauth xmlns='urn:xmpp:pars:0' token='{self.token}'/></iq>")
         request = self.make_iq_set()
         request["register"]["username"], request["register"]["password"] = self.boundjid.user, self.password
         await request.send()

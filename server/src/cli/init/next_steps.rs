@@ -19,11 +19,11 @@ pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool)
     format!(
         "\n1. Add these DNS records:\n\n{}\n   These are optional. With them, clients and servers connect faster:\n\n{}\n\
          2. Open these TCP ports in the firewall:\n\n{}\n\
-         3. Start the server, check it, and invite somebody:\n\n{}",
+         3. Start the server, check it, and invite somebody:\n\n     {}",
         columns(&address_records(name, &addresses)),
         columns(&service_records(name, config)),
         columns(&ports(config)),
-        commands(config, file, is_replaced).map(|command| format!("     {command}")).join("\n"),
+        commands(config, file, is_replaced).join("\n     "),
     )
 }
 
@@ -78,7 +78,7 @@ fn ports(config: &Config) -> Vec<[String; 2]> {
 }
 
 /// The systemd unit reads the default file, and can write to the default data directory only.
-fn commands(config: &Config, file: &Path, is_replaced: bool) -> [String; 3] {
+fn commands(config: &Config, file: &Path, is_replaced: bool) -> Vec<String> {
     let is_default = file == Path::new(DEFAULT_CONFIG);
     let option = if is_default { String::new() } else { format!(" --config {}", shell_word(file)) };
     let has_unit = is_default
@@ -90,7 +90,11 @@ fn commands(config: &Config, file: &Path, is_replaced: bool) -> [String; 3] {
         (true, true) => "systemctl restart althing".to_owned(),
         (false, _) => format!("althing run{option}"),
     };
-    [start, format!("althing check{option}"), format!("althing invite{option}")]
+    let mut commands = vec![start];
+    // It waits for the first orders.
+    commands.extend(config.acme.enabled.then(|| format!("althing cert renew{option}")));
+    commands.extend([format!("althing check{option}"), format!("althing invite{option}")]);
+    commands
 }
 
 fn shell_word(path: &Path) -> String {

@@ -144,7 +144,6 @@ def test_files_and_database_are_combined_unless_both_have_accounts(stopped, tmp_
 
 
 def test_a_dump_with_damage_and_shared_groups(tmp_path):
-    node = Node(tmp_path / "node", cluster=KEEP_ALL, domain="ejabberd.test")
     tables = "{sr_group,[{attributes,[group_host,opts]}]},{sr_user,[{attributes,[us,group_host]}]},"
     text = (DATA / "ejabberd.dump").read_text().replace("{tables,[", "{tables,[" + tables, 1)
     line = text.count("\n") + 1
@@ -153,7 +152,8 @@ def test_a_dump_with_damage_and_shared_groups(tmp_path):
         key = f'{{<<"{group}">>,<<"ejabberd.test">>}}'
         text += f"{{sr_group,{key},[{{displayed_groups,[{displayed}]}}]}}.\n"
         text += "".join(f'{{sr_user,{{<<"{name}">>,<<"ejabberd.test">>}},{key}}}.\n' for name in ("bob", "carol"))
-    report = report_of(node, write(tmp_path / "dump", text), "--dry-run", code=3)
+    with new_server(tmp_path / "node", "ejabberd.test") as node:
+        report = report_of(node, write(tmp_path / "dump", text), code=3)
     assert broken(report) == [f"dump:{line}"]
     assert (new(report)["accounts"], new(report)["group_members"]) == (4, 2)
 
@@ -199,7 +199,7 @@ def test_damaged_xml_costs_only_its_element_and_includes_stay_in_the_folder(stop
 @pytest.mark.parametrize(
     ("content", "advice"),
     [
-        (gzip.compress(b"data"), "Unpack it"),
+        (gzip.compress(b"data", mtime=0), "Unpack it"),
         (users("").encode("utf-16"), "iconv"),
         (b"<?xml version='1.0' encoding='ISO-8859-1'?><server-data/>", "iconv -f ISO-8859-1"),
         (b"<Openfire><User/></Openfire>", "with the option XEP-0227"),

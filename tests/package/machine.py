@@ -244,7 +244,7 @@ class Machine:
             while part := os.read(terminal, 65536):
                 shown += part
                 for prompt, answer in (answers or {}).items():
-                    if shown.rstrip().endswith(prompt.encode()):
+                    if shown.rstrip(b" ").endswith(prompt.encode()):
                         if prompt.endswith(":"):
                             until("a password is hidden", lambda: not termios.tcgetattr(terminal)[3] & termios.ECHO)
                         os.write(terminal, f"{answer}\n".encode())

@@ -142,8 +142,7 @@ def main() -> None:
     began = time.monotonic()
     passed = lambda what: print(f"ok: {what} ({time.monotonic() - began:.0f} s)", flush=True)
     with Machine.open() as machine:
-        run("lintian", "--allow-root", "--fail-on", "error,warning", build(machine, 1))
-        passed("lintian")
+        deb = build(machine, 1)
         picture = install(machine)
         passed("install.md, up to an invited friend's picture")
         service_is_confined_and_reloads(machine)
@@ -155,6 +154,8 @@ def main() -> None:
         if tarball := os.environ.get("ALTHING_TARBALL"):
             install_tarball(machine, pathlib.Path(tarball))
             passed("the tarball")
+        run("lintian", "--allow-root", "--fail-on", "error,warning", deb)
+        passed("lintian")
 
 
 if __name__ == "__main__":

@@ -61,7 +61,7 @@ def send_picture(jid: str, password: str, receiver: str) -> None:
             until(f"profanity shows {text}", lambda: text in run(*tmux, "capture-pane", "-pJ"))
 
         try:
-            see("Welcome to Profanity")
+            see("Type '/help'")
             for line, answer in (
                 (f"/connect {jid}", "Enter password:"),
                 (password, "logged in successfully"),

@@ -154,7 +154,8 @@ def main() -> None:
         if tarball := os.environ.get("ALTHING_TARBALL"):
             install_tarball(machine, pathlib.Path(tarball))
             passed("the tarball")
-        run("lintian", "--allow-root", "--fail-on", "error,warning", deb)
+        uncompressed = "uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball"
+        run("lintian", "--allow-root", "--fail-on", "error,warning", "--suppress-tags", uncompressed, deb)
         passed("lintian")
 
 

@@ -347,3 +347,22 @@ def test_a_room_keeps_its_rules_and_its_history(own_node, tmp_path):
     assert romeo.iq("set", moderate, room).get("type") == "result"
     assert romeo.archive("<max>4</max>", room) == IDS
     assert romeo.others[-4].find(".//{*}retracted") is not None
+
+
+def test_a_member_who_has_left_a_group_does_not_come_back(own_node, tmp_path):
+    node, path = own_node, tmp_path / "ejabberd.dump"
+    rows = ["{tables,[{passwd,[{record_name,passwd},{attributes,[us,password]}]},"]
+    rows += [" {sr_group,[{record_name,sr_group},{attributes,[group_host,opts]}]},"]
+    rows += [" {sr_user,[{record_name,sr_user},{attributes,[us,group_host]}]}]}."]
+    group = f'{{<<"Verona">>,<<"{DOMAIN}">>}}'
+    rows += [f'{{sr_group,{group},[{{displayed_groups,[<<"Verona">>]}}]}}.']
+    for name in ("romeo", "juliet"):
+        user = f'{{<<"{name}">>,<<"{DOMAIN}">>}}'
+        rows += [f'{{passwd,{user},<<"{PASSWORD}">>}}.', f"{{sr_user,{user},{group}}}."]
+    path.write_text("\n".join(rows) + "\n")
+    assert new_data(node, path)["group_members"] == 2
+    romeo = Client(node).log_in("romeo", "PLAIN")
+    assert romeo.roster()[JULIET].get("subscription") == "both"
+    althing(node, "group", "remove", "Verona", JULIET)
+    assert new_data(node, path) == {}
+    assert JULIET not in romeo.roster()

@@ -9,12 +9,11 @@ pub(crate) use archive::results::archived_id;
 pub use disco::{Capabilities, Offered, info};
 pub(crate) use privacy::rules::{item as write_privacy_rule, list as read_privacy_list};
 pub use register::{anonymous, before_login, new_address, remove_account};
+pub(crate) use roster::groups;
 pub use statistics::{
     MAX_OVER_NODES as FIGURES_NOT_ADDED, by_node as figures_by_node, of_node as figures_of_node,
 };
 pub(crate) use vcard::document as vcard_document;
-
-pub(crate) mod groups;
 
 /// Declares each module with `mod`, and adds it to [`REGISTRY`].
 macro_rules! modules {

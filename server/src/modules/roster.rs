@@ -1,5 +1,7 @@
 //! RFC 6121 §2: the roster. Answers requests for it, changes it, and creates roster pushes.
 
+pub(crate) mod groups;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -196,7 +198,7 @@ pub(super) fn changed_effects(owner: &BareJid, contact: &BareJid, changed: &Chan
 }
 
 /// Returns the event that tells the owner's sessions of a change.
-pub(super) fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
+fn event(contact: &BareJid, changed: &Changed) -> UserEvent {
     let item = changed.outcome.item.as_ref();
     let push = changed.outcome.push.then(|| push(contact, item, changed.version));
     UserEvent::Roster(RosterChanged {

@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 
 use althing_proto::jid::BareJid;
 
-use super::pubsub::last_items_for;
-use super::roster::event;
+use super::event;
 use crate::core::context::NodeContext;
 use crate::core::effect::UserEvent;
+use crate::modules::pubsub::last_items_for;
 use crate::routing;
 use crate::routing::nodes::account_events;
 use crate::storage::{
@@ -164,7 +164,7 @@ fn is_online(node: &NodeContext, user: &BareJid) -> bool {
 }
 
 /// Removes a user whose account is about to be deleted from all groups. The store would do so too, but notifies nobody.
-pub(super) async fn leave_all(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), GroupError> {
+pub(in crate::modules) async fn leave_all(node: &Arc<NodeContext>, user: &BareJid) -> Result<(), GroupError> {
     let question = SummarizeAccounts { users: vec![user.clone()] };
     if !node.storage.engine.has_version(Query::from(question.clone()).since()) {
         return Ok(());

@@ -88,7 +88,7 @@ def service_is_confined_and_reloads(machine: Machine) -> None:
     pid = main_pid(machine)
     assert machine.do(f"grep ^Uid /proc/{pid}/status").split()[1] == machine.do("id -u althing").strip()
     machine.do("apt-get install -y man-db")
-    assert "--accept-terms" in machine.do("man althing init")
+    assert "--accept-terms" in machine.do("man althing init | cat")
     assert machine.do("systemd-analyze verify althing.service") == ""
     print(machine.do(f"systemd-analyze security --threshold={MOST_EXPOSURE} althing").strip().splitlines()[-1])
     machine.do(f"echo '[nonsense]' >> {CONFIG}")

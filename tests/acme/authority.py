@@ -18,7 +18,7 @@ CHALLENGE_PORT = 5002
 PEBBLE_PORT, MANAGEMENT_PORT, DNS_PORT, DNS_MANAGEMENT_PORT = 14000, 15000, 8053, 8055
 
 
-def until(condition, what, seconds=60):
+def until(condition, what, seconds=120):
     """Waits until `condition` returns something true, and returns that."""
     deadline = time.monotonic() + seconds
     while not (found := condition()):

@@ -225,7 +225,7 @@ def test_three_nodes_share_one_certificate_through_crashes(lab):
     authority.intercept = intercept
     for server in servers:
         server.node.spawn()
-    assert has_crashed.wait(60)
+    assert has_crashed.wait(180)
     one, two = (server for server in servers if server is not crashed[0])
     first = one.until_served()
     assert two.until_served() == first

@@ -57,20 +57,27 @@ def send_picture(jid: str, password: str, receiver: str) -> None:
         command = f"env XDG_CONFIG_HOME={directory} XDG_DATA_HOME={directory} TERM=screen profanity"
         run(*tmux, "new-session", "-d", "-x", 200, "-y", 50, command)
 
-        def see(text: str) -> None:
-            until(f"profanity shows {text}", lambda: text in run(*tmux, "capture-pane", "-pJ"))
+        def shows(text: str) -> bool:
+            return text in run(*tmux, "capture-pane", "-pJ")
+
+        def enter(line: str) -> None:
+            run(*tmux, "send-keys", "-l", "--", line)
+            run(*tmux, "send-keys", "Enter")
+
+        def uploads() -> bool:
+            # profanity refuses the command until it has discovered the service, and does not show when that is.
+            enter(f"/sendfile {PICTURE}")
+            return shows("Uploading") or shows("me: https://")
 
         try:
-            see("Type '/help'")
-            for line, answer in (
-                (f"/connect {jid}", "Enter password:"),
-                (password, "logged in successfully"),
-                (f"/msg {receiver} Here is a picture", "me: Here is a picture"),
-                (f"/sendfile {PICTURE}", "me: https://"),
-            ):
-                run(*tmux, "send-keys", "-l", "--", line)
-                run(*tmux, "send-keys", "Enter")
-                see(answer)
+            until("profanity starts", lambda: shows("Type '/help'"))
+            enter(f"/connect {jid}")
+            until("profanity asks for the password", lambda: shows("Enter password:"))
+            enter(password)
+            until("profanity logs in", lambda: shows("logged in successfully"))
+            enter(f"/msg {receiver}")
+            until("profanity uploads", uploads)
+            until("profanity sends the link", lambda: shows("me: https://"))
         except AssertionError:
             print(run(*tmux, "capture-pane", "-pJ"))
             raise

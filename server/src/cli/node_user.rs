@@ -36,11 +36,14 @@ impl NodeUser {
 
     /// The user that runs the node with this data directory. `None` if that is root, or this process is not root.
     pub(super) fn of_data_dir(dir: &Path) -> Option<Self> {
-        let is_roots = |name: &&str| fs::symlink_metadata(dir.join(name)).is_ok_and(|file| file.uid() == 0);
-        if !geteuid().is_root() || FIRST_FILES.iter().any(is_roots) {
+        let files: Vec<_> =
+            FIRST_FILES.iter().filter_map(|name| fs::symlink_metadata(dir.join(name)).ok()).collect();
+        if !geteuid().is_root() || files.iter().any(|file| file.uid() == 0) {
             return None;
         }
-        let owner = fs::metadata(dir).ok().filter(|owner| owner.uid() != 0)?;
+        // A volume can belong to another user than the node that writes to it.
+        let owner =
+            files.into_iter().next().or_else(|| fs::metadata(dir).ok()).filter(|owner| owner.uid() != 0)?;
         let (uid, gid) = (owner.uid(), owner.gid());
         let user = Self::find(|user| user.uid == uid);
         let user = user.unwrap_or(NodeUser { name: uid.to_string(), uid, gid, groups: Vec::new() });
@@ -93,13 +96,17 @@ impl NodeUser {
     /// # Errors
     /// The system does not permit it.
     pub(super) fn switch_process(&self) -> io::Result<()> {
-        let ports = CapabilitySet::NET_BIND_SERVICE;
+        // Root in a container may lack it.
+        let ports = thread::capabilities(None)?.permitted & CapabilitySet::NET_BIND_SERVICE;
         thread::set_keep_capabilities(true)?;
         self.switch_thread()?;
         thread::set_capabilities(
             None,
             CapabilitySets { effective: ports, permitted: ports, inheritable: ports },
         )?;
+        if ports.is_empty() {
+            return Ok(());
+        }
         // Only ambient capabilities remain when a node starts itself again.
         Ok(thread::configure_capability_in_ambient_set(ports, true)?)
     }
@@ -163,7 +170,11 @@ pub(super) fn share(file: &File, path: &Path) -> io::Result<()> {
     }
     let dir = fs::metadata(directory_of(path))?;
     if dir.uid() != 0 {
-        return fchown(file, Some(dir.uid()), Some(dir.gid()));
+        // In some containers and on NFS, root cannot give files away. They are then as usable as its other files there.
+        return fchown(file, Some(dir.uid()), Some(dir.gid())).or_else(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput => Ok(()),
+            _ => Err(error),
+        });
     }
     NodeUser::of_service()
         .filter(|user| user.gid == dir.gid())

@@ -48,6 +48,8 @@ pub struct TlsContext {
     /// All certificates.
     pub(crate) certificates: Arc<Certificates>,
     inputs: Inputs,
+    /// When the certificates were put in order.
+    built: Timestamp,
 }
 
 /// What a [`TlsContext`] is made from.
@@ -114,11 +116,15 @@ impl TlsContext {
         &self.inputs.issued
     }
 
+    /// Whether a certificate from ACME has expired since this was made, so that a file may have to take its place.
+    pub(crate) fn has_newly_expired(&self, now: Timestamp) -> bool {
+        self.issued().values().any(|issued| issued.is_valid(self.built) && !issued.is_valid(now))
+    }
+
     fn new(inputs: Inputs) -> Result<Self, TlsError> {
+        let built = clock::now();
         let certificates = Arc::new(match &inputs.acme {
-            Some(acme) => {
-                Certificates::with_acme(&inputs.files, &inputs.issued, &acme.domains, clock::now())?
-            }
+            Some(acme) => Certificates::with_acme(&inputs.files, &inputs.issued, &acme.domains, built)?,
             None => Certificates::of_files(&inputs.files)?,
         });
         let oldest = inputs.min_version;
@@ -131,6 +137,7 @@ impl TlsContext {
             files: inputs.hash,
             certificates,
             inputs,
+            built,
         })
     }
 

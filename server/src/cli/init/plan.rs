@@ -101,6 +101,8 @@ enabled = true
 # New users join by a link of `althing invite`. Nobody else can register.
 [invitations]
 enabled = true
+# With true, all users can invite new users from their client. With false, only administrators can.
+by_users = false
 "#
         )
     }

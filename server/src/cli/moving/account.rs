@@ -170,6 +170,10 @@ impl Account {
                 return Ok(bytes);
             }
             Record::DefaultPrivacyList(name) => self.default_list = Some(name),
+            // `ejabberdctl ban_account` keeps the password, and stores only this.
+            Record::Private(element) if element.is("banned", "jabber:ejabberd:banned") => {
+                self.is_disabled = true
+            }
             Record::Private(element) => {
                 let bytes = size(&element);
                 let query =

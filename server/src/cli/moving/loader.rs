@@ -31,6 +31,10 @@ use crate::storage::{
 /// A batch has at most this many bytes, unless it has only one entry. This is the usual size of an entry of the log.
 const BATCH_BYTES: usize = 48 << 10;
 
+/// The warning for an account that is imported again.
+const EARLIER_PASSWORD: &str =
+    "the account keeps the password and the lock of its first import, also if the source has changed them";
+
 /// The account or room whose records arrive.
 struct Owner {
     jid: BareJid,
@@ -368,6 +372,9 @@ impl<'a> Loader<'a> {
                 (None, _) => {}
             }
             match data {
+                ImportData::Keys(_) if outcome == Imported::Known => {
+                    self.report.warn_of(Some(&owner), EARLIER_PASSWORD)
+                }
                 _ if outcome != Imported::Added => {}
                 ImportData::Keys(keys) => {
                     self.has_missing_keys |= !Hash::ALL.into_iter().all(|hash| keys.has(hash))

@@ -141,7 +141,7 @@ pub(super) fn waiting(
     let delay = own.last().or_else(|| element.get_child("delay", ns::DELAY));
     let stamp = stamp.or_else(|| Timestamp::from_xep0082(delay?.attr("stamp")?));
     let message = Message::read(element, user, None)?;
-    let text = message.id_text(user, stamp, same_time.count(stamp.unwrap_or(now)));
+    let text = message.id_text(user, stamp, same_time.count(stamp.unwrap_or(Timestamp::from_millis(0))));
     // It also adds an id of its own form.
     let stanza = match text.parse::<StanzaId>() {
         Ok(_) => message.stanza,

@@ -169,7 +169,12 @@ impl Report {
 
     /// Records something that the operator has to know of the current owner, whose data is imported.
     pub(super) fn warn(&mut self, warning: &str) {
-        let owner = self.owner.as_ref().map(BareJid::to_string);
+        self.warn_of(self.owner.clone().as_ref(), warning);
+    }
+
+    /// The same for another owner.
+    pub(super) fn warn_of(&mut self, owner: Option<&BareJid>, warning: &str) {
+        let owner = owner.map(BareJid::to_string);
         if let Some(owner) = owner.as_ref().filter(|_| self.is_verbose) {
             note(format!("warning: {owner}: {warning}"));
         }

@@ -61,6 +61,11 @@ impl Room {
                         "the room loses its oldest messages with the next one: raise rooms.archive_messages",
                     );
                 }
+                if self.messages == 0 && !self.rows.is_archived() {
+                    context.report.warn(
+                        "the room's archive is off: turn it on before the next message, or only the history stays",
+                    );
+                }
                 self.messages += 1;
                 return Ok(Some(ImportData::Room(self.rows.message(
                     &message.stanza,

@@ -70,8 +70,13 @@ impl ImportedNodes {
     }
 
     fn node(&mut self, name: &str) -> &mut ImportedNode {
+        let mut config = account_config(Some(name));
+        // A vCard is public by default here, but not on other servers. Only the source can make a node public.
+        if config.access == AccessModel::Open {
+            config.access = AccessModel::Presence;
+        }
         self.nodes.entry(name.to_owned()).or_insert_with(|| ImportedNode {
-            config: account_config(Some(name)),
+            config,
             has_limit: false,
             affiliations: BTreeMap::new(),
             subscriptions: BTreeMap::new(),

@@ -133,7 +133,7 @@ impl Keeper {
     /// Has new connections use the certificates of this node. If a reload is faster, the next round repeats this.
     fn serve_copies(&self) {
         let Some(old) = self.node.tls() else { return };
-        if Arc::ptr_eq(old.issued(), self.copies.served()) {
+        if Arc::ptr_eq(old.issued(), self.copies.served()) && !old.has_newly_expired(self.node.now()) {
             return;
         }
         match old.with_issued(Arc::clone(self.copies.served())).map(Arc::new) {

@@ -76,10 +76,10 @@ impl Index {
         Ok(())
     }
 
-    /// Visits the entries that have a host, in order, until `visit` fails.
+    /// Visits the entries that have a host, in order, until `visit` fails. The messages of a room follow its other data.
     pub(super) fn visit(&self, visit: impl FnMut(Entry) -> Outcome) -> Outcome {
         self.select(
-            "SELECT * FROM entries WHERE host > '' ORDER BY host, owner, part, place, rowid",
+            "SELECT * FROM entries WHERE host > '' ORDER BY host, owner, part IN ('muc_log', 'state'), part, place, rowid",
             (),
             visit,
         )

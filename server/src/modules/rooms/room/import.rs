@@ -61,6 +61,11 @@ impl ImportedRoom {
         (ImportedRoom { jid, settings, members: BTreeMap::new(), vcard: None }, unused)
     }
 
+    /// Whether the room keeps more messages than its history.
+    pub(crate) fn is_archived(&self) -> bool {
+        self.settings.options.is_archived
+    }
+
     /// Adds an affiliation. Returns the number of all.
     pub(crate) fn affiliate(
         &mut self,

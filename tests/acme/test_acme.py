@@ -232,7 +232,7 @@ def test_three_nodes_share_one_certificate_through_crashes(lab):
     assert (authority.orders, authority.issued) == (1, 1), "the successor continues the order"
 
     # This node has never seen the certificate.
-    crashed[0].node.start()
+    crashed[0].node.spawn()
     assert crashed[0].until_served() == first
     two.run("cert", "renew", "chat.test")
     second = two.served()

@@ -153,6 +153,10 @@ fn orders(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
         let verdict = if is_needed { Verdict::Failed } else { Verdict::Warning };
         let host = &name.name;
         Some(match (&name.error, &name.next_order) {
+            // A failed validation names its cure already.
+            (Some(error), _) if error.contains("althing cert renew") => {
+                verdict.of("ACME", format!("{host}: {error}"))
+            }
             (Some(error), _) => {
                 verdict.of("ACME", format!("{host}: {error}")).cure("Then run `althing cert renew`.")
             }

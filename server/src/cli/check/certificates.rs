@@ -94,9 +94,9 @@ fn judge(
         true => "`althing cert status` shows the order, and `althing cert renew` repeats it.",
         false => "Put a new certificate into the files of [tls], or set acme.enabled = true.",
     };
-    if !uncovered(&parsed, &[name.to_owned()]).is_empty()
-        && !(is_for_servers && has_xmpp_server_name(&parsed, name))
-    {
+    let is_named = uncovered(&parsed, &[name.to_owned()]).is_empty()
+        || is_for_servers && has_xmpp_server_name(&parsed, name);
+    if !is_named {
         return Verdict::Failed.of(step, "the certificate does not have this name").cure(renewal);
     }
     let ((from, until), now) = (validity(&parsed), clock::now());

@@ -211,8 +211,11 @@ async fn s13_a_room_of_another_server_works_and_passes_the_rules_of_its_receiver
     alice.ping().await.unwrap();
     bob.send(&say("unwanted")).await.unwrap();
     before(&mut bob, "unwanted").await;
-    alice.send(&say("last")).await.unwrap();
-    assert!(before(&mut alice, "last").await.iter().all(|stanza| body_of(stanza).is_none()));
+    // An error for the blocked message would reach the room before the second one, and remove her.
+    for text in ["still here", "last"] {
+        alice.send(&say(text)).await.unwrap();
+        assert!(before(&mut alice, text).await.iter().all(|stanza| body_of(stanza).is_none()));
+    }
 
     alice.close().await.unwrap();
     presence_of(&mut bob, &occupant("ally"), GONE).await;

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
 use althing_proto::privacy::Kinds;
-use althing_proto::stanza::{ErrorType, IqType, Kind, PresenceType, StanzaCondition, StanzaError};
+use althing_proto::stanza::{
+    ErrorType, IqType, Kind, MessageType, PresenceType, StanzaCondition, StanzaError,
+};
 use althing_proto::xml::Element;
 
 use crate::core::context::NodeContext;
@@ -86,13 +88,17 @@ fn answers(packet: &Packet, session: &SessionState, node: &NodeContext) -> bool 
 }
 
 /// Returns the answer to a blocked sender: the same as if the user were absent. The rules for absent users decide it,
-/// so the two answers never differ. A headline, for example, is discarded without an answer in both cases.
+/// so the two answers differ only for a room of another server. A headline, for example, is discarded without an answer in both cases.
 fn blocked(packet: &Packet, node: &NodeContext) -> Effects {
     if let Some(answer) = disco::answer_for_unknown_account(packet) {
         return vec![Effect::Route(answer)];
     }
+    let is_from_remote_room = packet.stanza.kind() == Kind::Message(MessageType::Groupchat)
+        && packet.stanza.from().is_some_and(|from| node.is_remote(from));
     let refused = match waiting_messages::rule_without_sessions(&packet.stanza) {
         _ if is_chat_state(&packet.stanza) => false,
+        // A room removes an occupant whose server answers with an error (XEP-0045 §18.1.2).
+        _ if is_from_remote_room => false,
         Rule::Bounce => true,
         // A message that would be stored for an absent user is discarded. The sender sees no difference.
         Rule::StoreForLater => !stored_messages::is_stored_offline(node, &packet.stanza),

@@ -211,3 +211,19 @@ def test_what_is_no_source_gets_advice(node, tmp_path, content, advice):
     (tmp_path / "file").write_bytes(content)
     done = run_import(node, tmp_path / "file")
     assert done.returncode == 1 and advice in done.stderr, done.stderr
+
+
+def test_a_vcard_stays_private_and_a_banned_account_stays_locked(stopped, tmp_path):
+    vcard = "<item id='current'><vcard xmlns='urn:ietf:params:xml:ns:vcard-4.0'/></item>"
+    text = (
+        "<user name='anna' password='secret-1'><pubsub xmlns='http://jabber.org/protocol/pubsub'>"
+        f"<items node='urn:xmpp:vcard4'>{vcard}</items></pubsub></user>"
+        "<user name='spammer' password='secret-2'>"
+        "<query xmlns='jabber:iq:private'><banned xmlns='jabber:ejabberd:banned'/></query></user>"
+    )
+    report_of(stopped, write(tmp_path / "users.xml", users(text)))
+    models = exported(stopped).findall(".//{jabber:x:data}field[@var='pubsub#access_model']/{jabber:x:data}value")
+    assert [model.text for model in models] == ["presence"]
+    command = [binary(), "user", "list", "--long", "--config", str(stopped.directory / "althing.toml")]
+    lines = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout.splitlines()
+    assert [line.split()[0] for line in lines if "disabled" in line] == ["spammer@prosody.test"]

@@ -35,7 +35,7 @@ const UDP: u8 = 17;
 /// The random id that a response repeats.
 pub type TransactionId = [u8; 12];
 
-/// What a client asks for.
+/// The request of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Request {
     /// The own address, as the server sees it (RFC 8489 §3).

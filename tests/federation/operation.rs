@@ -1,4 +1,4 @@
-//! What operators do with a server that federates: turning it off, backups, load balancers, IPv6, and draining nodes.
+//! Operations on a server that federates: turning it off, backups, load balancers, IPv6, and draining nodes.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

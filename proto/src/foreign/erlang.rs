@@ -6,7 +6,7 @@ use super::tree::XmlText;
 use super::{Damage, Problem};
 use crate::xml::Element;
 
-/// What begins each record.
+/// The start of each record.
 pub const ROW_START: &[u8] = b"{";
 
 /// A term of Erlang.
@@ -22,7 +22,7 @@ pub enum Term {
     Tuple(Vec<Term>),
     /// A list. A map is the list of its pairs.
     List(Vec<Term>),
-    /// What is no data of users: a float, a large integer, a process, a reference or a function.
+    /// A term that is no data of users: a float, a large integer, a process, a reference or a function.
     Other,
 }
 

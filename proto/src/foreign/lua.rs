@@ -9,9 +9,9 @@ use super::{Damage, Problem};
 use crate::ns;
 use crate::xml::Element;
 
-/// What begins the only record of a `.dat` file.
+/// The start of the only record of a `.dat` file.
 pub const VALUE_START: &[u8] = b"return";
-/// What begins each record of a `.list` file.
+/// The start of each record of a `.list` file.
 pub const ITEM_START: &[u8] = b"item(";
 
 /// A value of Lua.

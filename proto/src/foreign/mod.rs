@@ -24,7 +24,7 @@ const DEPTH: usize = 256;
 pub struct Damage {
     /// The line; the first is 1.
     pub line: u64,
-    /// What is wrong. It quotes no values, which could be passwords or messages.
+    /// The problem. It quotes no values, which could be passwords or messages.
     pub problem: String,
 }
 

@@ -28,7 +28,7 @@ pub struct Records<R> {
     /// The line and the offset of `piece`.
     line: u64,
     offset: u64,
-    /// What is read, but not yet part of a record.
+    /// Bytes that are read, but not yet part of a record.
     piece: Vec<u8>,
 }
 

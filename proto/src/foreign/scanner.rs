@@ -1,4 +1,4 @@
-//! What the parsers for Lua and Erlang share: a position in a record, and the limits of its values.
+//! The common part of the parsers for Lua and Erlang: a position in a record, and the limits of its values.
 
 use super::records::RawRecord;
 use super::{DEPTH, Damage, RECORD_VALUES, too_large};
@@ -6,7 +6,7 @@ use super::{DEPTH, Damage, RECORD_VALUES, too_large};
 pub(super) struct Scanner<'a> {
     record: &'a RawRecord,
     pub(super) rest: &'a [u8],
-    /// What begins a comment, which ends with its line.
+    /// The start of a comment, which ends with its line.
     comment: &'static [u8],
     values: usize,
 }

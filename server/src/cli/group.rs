@@ -103,7 +103,7 @@ async fn create(GroupArgs { group, door }: GroupArgs) -> anyhow::Result<()> {
 
 async fn delete(GroupArgs { group, door }: GroupArgs) -> anyhow::Result<()> {
     let (mut node, mut progress) = (door.connect().await?, Progress::default());
-    // Somebody may add a member meanwhile.
+    // Another command may add a member meanwhile.
     loop {
         let members = members(&mut node, &group).await?;
         let all = members.len();

@@ -52,7 +52,7 @@ pub struct TlsContext {
     built: Timestamp,
 }
 
-/// What a [`TlsContext`] is made from.
+/// The inputs of a [`TlsContext`].
 #[derive(Debug, Clone)]
 struct Inputs {
     files: Files,

@@ -60,7 +60,7 @@ impl Part {
     }
 }
 
-/// What the parts share.
+/// The state that the parts share.
 pub(super) struct Context {
     pub(super) setup: Setup,
     /// The address of the node, unless it runs on this machine.
@@ -196,7 +196,7 @@ async fn test(context: &Context, parts: &[Part], format: Format) -> anyhow::Resu
             }
             for mut finding in findings {
                 if finding.verdict == Verdict::Unconfirmed {
-                    // Who asks for one part wants to see it work.
+                    // An operator who asks for one part wants to see it work.
                     finding.verdict = if is_single { Verdict::Failed } else { Verdict::Warning };
                 }
                 text += &format!("\n{}", finding.lines());

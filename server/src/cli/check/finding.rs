@@ -28,9 +28,9 @@ pub(super) enum Verdict {
 pub(super) struct Finding {
     pub(super) step: &'static str,
     pub(super) verdict: Verdict,
-    /// What was seen.
+    /// The observation.
     pub(super) text: String,
-    /// What to do. It can have several lines.
+    /// The cure. It can have several lines.
     pub(super) cure: Option<String>,
 }
 

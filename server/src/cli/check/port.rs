@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for the end of a stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who uses a port.
+/// The users of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Client,

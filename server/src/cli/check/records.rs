@@ -324,7 +324,7 @@ impl Search<'_> {
         findings
     }
 
-    /// What to do if the port of `record` at `ip` does not serve the name.
+    /// The cure if the port of `record` at `ip` does not serve the name.
     fn cure_for_port(&self, record: &Service, ip: IpAddr, verdict: Verdict) -> String {
         let (setup, host, port) = (&self.context.setup, record.host.as_str(), record.port);
         if !self.listens_at(record) {

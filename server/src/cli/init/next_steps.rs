@@ -1,4 +1,4 @@
-//! What the operator has to do after `althing init`: DNS records, ports and commands.
+//! The operator's steps after `althing init`: DNS records, ports and commands.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;

@@ -11,7 +11,7 @@ use althing_proto::jid;
 use super::InitArgs;
 use crate::node::admin::account_address;
 
-/// What the new server is like.
+/// The settings of the new server.
 #[derive(Debug)]
 pub(super) struct Plan {
     /// The domain in its prepared form (RFC 7622 §3.2).

@@ -28,12 +28,12 @@ use crate::storage::{ImportData, MAX_NODE_USERS, NewDocument};
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Maximum size of what is collected for one account, in bytes.
 const MAX_COLLECTED_BYTES: usize = 128 << 20;
-/// What a record counts as, besides its XML.
+/// The size that a record counts as, besides its XML.
 const RECORD_BYTES: usize = 512;
 /// Maximum length of a salt in bytes. It has to fit into a challenge.
 const MAX_SALT_BYTES: usize = 1_024;
 
-/// What the conversion of a record depends on, and where it reports.
+/// The inputs of the conversion of a record, and its report.
 pub(super) struct Context<'a> {
     pub(super) settings: &'a ImportSettings,
     pub(super) now: Timestamp,

@@ -204,7 +204,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// What the server has at this address, or why it is skipped.
+    /// The state of this address on the server, or the reason to skip it.
     fn select(
         &mut self,
         jid: &BareJid,

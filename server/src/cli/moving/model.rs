@@ -1,4 +1,4 @@
-//! What the readers of other servers' data produce: a stream of records that is the same for all sources.
+//! The output of the readers of other servers' data: a stream of records that is the same for all sources.
 //!
 //! A reader translates the format and decides nothing else. Addresses stay text, and most data is the XML of the protocol by
 //! which a client would read it. The loader checks it, and reports what it cannot use with the origin of the record.
@@ -140,7 +140,7 @@ pub(crate) trait Sink {
 
 /// Data of another server.
 pub(crate) trait Source: Send {
-    /// What it is, for the operator: "Prosody's data directory".
+    /// The kind of source, for the operator: "Prosody's data directory".
     fn description(&self) -> String;
 
     /// Reads everything once, with memory that does not grow with the number of users or messages.

@@ -80,7 +80,7 @@ pub enum InvitationError {
 /// The settings of a new invitation. The fields are those of [`Invitation`].
 #[derive(Debug)]
 pub struct Draft {
-    /// What it permits.
+    /// Its purpose.
     pub purpose: InvitationPurpose,
     /// The domain of the new account.
     pub domain: BareJid,

@@ -94,7 +94,7 @@ pub(super) struct Landing<'a> {
 pub(super) struct Correction<'a> {
     /// The submitted user name.
     pub(super) name: &'a str,
-    /// What is wrong, in lower case.
+    /// The problem, in lower case.
     pub(super) problem: &'a str,
 }
 

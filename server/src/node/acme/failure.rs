@@ -15,7 +15,7 @@ const MAX_TEXT_CHARS: usize = 500;
 /// The pause after a rate limit, if the authority names none.
 const RATE_LIMIT_DELAY: Duration = Duration::from_secs(60 * 60);
 
-/// What a failure means for the order.
+/// The effect of a failure on the order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailureKind {
     /// The order can continue later.
@@ -30,7 +30,7 @@ pub(crate) enum FailureKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
-    /// What is wrong, and what to do.
+    /// The problem and its cure.
     pub(crate) text: String,
     /// The pause that the authority demands (RFC 8555 §6.6).
     pub(crate) retry_after: Option<Duration>,

@@ -71,7 +71,7 @@ impl Issued {
 pub(crate) struct Pause {
     since: Timestamp,
     pub(crate) until: Timestamp,
-    /// What is wrong, and what to do.
+    /// The problem and its cure.
     pub(crate) error: String,
     /// Whether the authority has demanded the pause, so that an operator cannot end it.
     is_demanded: bool,

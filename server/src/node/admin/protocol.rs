@@ -241,7 +241,7 @@ pub enum Request {
     /// Creates, lists or revokes invitations: [`Answer::Invitations`].
     #[serde(rename = "invitations.1")]
     Invitations {
-        /// What to do.
+        /// The action.
         invitations: super::invitations::InvitationRequest,
     },
     /// Describes accounts, at most [`USERS`]: [`Answer::UserDetails`].
@@ -253,13 +253,13 @@ pub enum Request {
     /// Changes or describes shared roster groups: [`Answer::Group`].
     #[serde(rename = "group.1")]
     Group {
-        /// What to do.
+        /// The action.
         action: super::groups::GroupRequest,
     },
     /// Changes or lists bans: [`Answer::Ban`].
     #[serde(rename = "ban.1")]
     Ban {
-        /// What to do.
+        /// The action.
         action: super::bans::BanRequest,
     },
     /// Returns the statistics of all nodes: [`Answer::Statistics`].

@@ -1,4 +1,4 @@
-//! What a node offers to clients and other servers, for `althing check`. The command cannot read this from the configuration
+//! The services that a node offers to clients and other servers, for `althing check`. The command cannot read this from the configuration
 //! file: the node may have other variables in its environment, or run on another machine.
 
 use std::net::{IpAddr, SocketAddr};

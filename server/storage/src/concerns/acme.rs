@@ -1,4 +1,4 @@
-//! What the nodes share for ACME (RFC 8555): the account, the open challenge, and the certificate of each name.
+//! The shared state of the nodes for ACME (RFC 8555): the account, the open challenge, and the certificate of each name.
 //!
 //! The store does not read the contents. It only has each change begin from the latest version of its row, so that a node
 //! which has lost its turn cannot undo the work of its successor.

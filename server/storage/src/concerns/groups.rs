@@ -80,7 +80,7 @@ pub struct GroupMember {
     after: Option<BareJid>,
 }
 
-/// What groups have added to the roster item for a contact.
+/// The additions of groups to the roster item for a contact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Grant {
     contact: BareJid,

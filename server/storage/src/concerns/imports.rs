@@ -459,7 +459,7 @@ fn add_archived(
     })
 }
 
-/// What an import finds at the address of an account or a room.
+/// The state that an import finds at the address of an account or a room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportState {
     /// Nothing.

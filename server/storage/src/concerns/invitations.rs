@@ -45,7 +45,7 @@ pub type InvitationHash = [u8; 32];
 /// The change of the inviter's roster, if there is one; or the reason why nothing was done.
 pub type InvitationOutcome = Result<Option<Changed>, InvitationRefusal>;
 
-/// What an invitation permits.
+/// The purpose of an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InvitationPurpose {
     /// To subscribe to the inviter (XEP-0379).
@@ -61,7 +61,7 @@ pub enum InvitationPurpose {
 pub struct Invitation {
     /// The hash of its token.
     pub hash: InvitationHash,
-    /// What it permits.
+    /// Its purpose.
     pub purpose: InvitationPurpose,
     /// The domain of the new account, as an address.
     pub domain: BareJid,

@@ -230,7 +230,7 @@ fn list(record: &RawRecord, columns: &Columns, index: &mut Index, out: &mut Outp
     })
 }
 
-/// What the rows so far have begun.
+/// The owner that the rows so far have begun.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owner {
     None,

@@ -39,7 +39,7 @@ pub(crate) fn open(path: &Path) -> Result<Box<dyn Source>, OpenError> {
     }
 }
 
-/// What to do with a file that is no source, but begins like something that operators have at hand.
+/// Advice for a file that is no source, but begins like something that operators have at hand.
 fn explain(start: &[u8]) -> String {
     let begins = |marks: &[&[u8]]| marks.iter().any(|mark| start.starts_with(mark));
     if begins(&[b"\x1F\x8B", b"PK\x03\x04", b"\xFD7zXZ", b"\x28\xB5\x2F\xFD", b"BZh"])

@@ -26,7 +26,7 @@ const ADDRESS_PARTS: &[(&str, &str)] = &[
     ("country", "CTRY"),
 ];
 
-/// What the records of one user say about the vCard.
+/// The facts about the vCard in the records of one user.
 #[derive(Default)]
 pub(super) struct Profile {
     has_vcard: bool,

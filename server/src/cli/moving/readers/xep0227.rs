@@ -31,7 +31,7 @@ const SCRAM: &str = "urn:xmpp:pie:0#scram";
 const ARCHIVE: &str = "urn:xmpp:pie:0#mam";
 /// §5.
 const XINCLUDE: &str = "http://www.w3.org/2001/XInclude";
-/// What `althing export` adds to a user.
+/// The namespace of the additions of `althing export` to a user.
 const ALTHING: &str = "urn:althing:export:0";
 /// The attributes that Prosody adds to a user.
 const PROSODY: &str = "http://prosody.im/protocol/extended-xep0227";

@@ -35,7 +35,7 @@ pub enum RoomData {
     },
 }
 
-/// What was imported of a room.
+/// The imported part of a room.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct RoomMark {
     has_all_rows: bool,

@@ -14,7 +14,7 @@ use crate::cli::moving::readers::elements::{self, Contact, from_seconds, into_cl
 use crate::cli::moving::readers::output::{Outcome, Output};
 use crate::cli::moving::readers::profile::Profile;
 
-/// What begins the name of the store with the items of a PEP node.
+/// The prefix of the name of the store with the items of a PEP node.
 const PEP_ITEMS: &str = "pep_";
 const USER_STORES: &[&str] = &[
     "account_details",

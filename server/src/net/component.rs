@@ -26,9 +26,9 @@ use althing_proto::stream::component::{
 };
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
-use super::connection;
-use super::connection::{Socket, linger};
 use super::login::accept_tls;
+use super::socket;
+use super::socket::{Socket, linger};
 use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::Effects;
@@ -57,7 +57,7 @@ pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listene
 
 async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Listener) -> io::Result<()> {
     let opened = node.now();
-    connection::prepare(&tcp, Duration::from_secs(node.config().limits.tcp_keepalive_s))?;
+    socket::prepare(&tcp, Duration::from_secs(node.config().limits.tcp_keepalive_s))?;
     let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
     let patience = Duration::from_secs(node.config().components.handshake_timeout_s);
     let socket = match listener {

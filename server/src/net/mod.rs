@@ -10,6 +10,7 @@ mod proxy_protocol;
 pub mod resume;
 pub mod servers;
 pub mod sni;
+pub mod socket;
 pub mod tls;
 pub(crate) mod trust;
 pub mod web;

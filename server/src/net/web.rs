@@ -29,7 +29,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
-use super::connection::close;
+use super::socket::close;
 use crate::core::context::NodeContext;
 use crate::metrics::{Rejection, WebAnswer};
 use crate::modules::{invitations, upload};

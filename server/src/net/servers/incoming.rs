@@ -34,7 +34,7 @@ use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::metrics::{Dropped, IncomingEvent, Listener};
-use crate::net::connection::{Socket, linger, prepare, read_with, skip_whitespace};
+use crate::net::socket::{Socket, linger, prepare, read_with, skip_whitespace};
 use crate::routing::components::attach::cut_off;
 use crate::routing::servers::incoming::{IncomingPair, IncomingStreams, Registration, flush, pace};
 use crate::routing::servers::intake::Intake;

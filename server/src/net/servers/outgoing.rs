@@ -27,7 +27,7 @@ use althing_proto::stream::server::{Authentication, Pair};
 use super::dial::{Dialed, Targets};
 use super::{trust, writer};
 use crate::core::context::NodeContext;
-use crate::net::connection;
+use crate::net::socket;
 use crate::routing::servers::link::{ConnectFailure, Connecting, FailureKind};
 
 /// Size of the read buffer in bytes. The other server sends only small elements on this stream.
@@ -122,7 +122,7 @@ impl Opened {
         };
         // The result of the stream is known, and the other server may be gone already.
         let _ = timeout(CLOSE_TIMEOUT, close).await;
-        tokio::spawn(async move { connection::linger(&mut self.socket).await });
+        tokio::spawn(async move { socket::linger(&mut self.socket).await });
     }
 }
 
@@ -308,7 +308,7 @@ impl<'a> Attempt<'a> {
         let (opening, address) = (self.opening, self.address);
         let (node, remote) = (opening.node, opening.pair.remote());
         let keepalive = Duration::from_secs(node.config().limits.tcp_keepalive_s);
-        connection::prepare(&tcp, keepalive).map_err(|error| self.explain_io(&error))?;
+        socket::prepare(&tcp, keepalive).map_err(|error| self.explain_io(&error))?;
         if !is_direct_tls {
             self.handle(OutgoingInput::Connected);
             // Without TLS, the only outcome is `StartTls`.

@@ -28,7 +28,7 @@ use super::outgoing::{Opened, READ_BYTES};
 use crate::core::context::NodeContext;
 use crate::core::own_requests::NoAnswer;
 use crate::metrics::Dropped;
-use crate::net::connection::linger;
+use crate::net::socket::linger;
 use crate::routing::servers::link::OutgoingStream;
 
 /// Maximum number of stanzas that wait for the task. At this number, the sender of the pair waits.

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::config::Limits;
-use crate::net::connection::LINGER;
+use crate::net::socket::LINGER;
 use crate::runtime::web_body::WebBody;
 
 /// Measures the progress of one connection.

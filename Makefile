@@ -33,8 +33,8 @@ run: first-build ## run a development cluster with the accounts alice and bob
 test: first-build $(ALTHING) $(VENV)/.installed ## run the usual tests: Rust, wire scripts and slixmpp
 	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
 
-test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, an idle machine)
-	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster' \
+test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, an idle machine); ONLY selects tests
+	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster -- $(ONLY)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis SEED=13 SECONDS=60'
 
 test-federation: $(ALTHING) ## test federation while nodes crash (several minutes)

@@ -229,14 +229,15 @@ async fn a_killed_server_withdraws_each_session_once_and_not_its_successor() {
     let mut stranger = south.online(0, "stranger").await.unwrap();
     befriend(&mut alice, &mut bob).await.unwrap();
     open_room(&mut bob).await;
-    let mut phone = log_in(&north, 0, "alice", "phone").await;
-    join(&mut phone, "alice").await;
-    phone.send(&format!("<presence to='{}'/>", stranger.jid())).await.unwrap();
-    presence_of(&mut stranger, phone.jid(), None).await;
     let tablet = log_in(&north, 0, "alice", "tablet").await;
     let tablet_jid = tablet.jid().to_owned();
     tablet.close().await.unwrap();
     presence_of(&mut bob, &tablet_jid, GONE).await;
+    // A crash before the tablet's row is deleted would repeat its unavailable presence. The phone's commits come after that.
+    let mut phone = log_in(&north, 0, "alice", "phone").await;
+    join(&mut phone, "alice").await;
+    phone.send(&format!("<presence to='{}'/>", stranger.jid())).await.unwrap();
+    presence_of(&mut stranger, phone.jid(), None).await;
 
     north.kill_all().unwrap();
     north.start_all().await.unwrap();

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
-mod backup_bucket;
+mod bucket;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

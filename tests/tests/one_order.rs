@@ -1,7 +1,7 @@
 //! All devices of an account and its archive have the messages in the same order. A device that requests all messages
 //! after the last one it has received gets all of them.
 //!
-//! `ALTHING_RECONNECTS=1000 cargo test -p althing-tests --test one_order` changes the number of reconnects. The default is 12.
+//! `ALTHING_RECONNECTS=1000 cargo test -p althing-tests --test server one_order` changes the number of reconnects. The default is 12.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "the whole file is a test")]
 

@@ -1,0 +1,38 @@
+//! Tests of whole servers and of small clusters, as part of `make test`.
+//!
+//! They are one program, because Cargo runs the tests of a program side by side, but programs one after another.
+
+mod anonymous;
+mod answers;
+mod backup;
+mod carbon_copies;
+mod certificates;
+mod cluster_init;
+mod cluster_kept;
+mod cluster_log;
+mod cluster_metrics;
+mod cluster_rebind;
+mod cluster_stop;
+mod cluster_version;
+mod component;
+mod crowd;
+mod disk_error;
+mod durability;
+mod hostile;
+mod kept_xml;
+mod login;
+mod mailbox;
+mod mistakes;
+mod observe;
+mod one_order;
+mod operator;
+mod ops;
+mod order;
+mod reader;
+mod reload;
+mod running;
+mod silence;
+mod socket;
+mod upload;
+mod web;
+mod websocket;

@@ -51,6 +51,7 @@ fn config() -> StreamConfig {
         mechanisms: Mechanism::ALL.to_vec(),
         missing_keys: Vec::new(),
         anonymous: Vec::new(),
+        sources: Vec::new(),
         registration: true,
         invitations: true,
         limits_before: Limits::BEFORE_LOGIN,

@@ -9,6 +9,8 @@ use ring::{digest, hmac, pbkdf2};
 pub enum Mechanism {
     /// RFC 4505: login without an account.
     Anonymous,
+    /// RFC 7628: the client sends a token, so TLS is required.
+    OAuthBearer,
     /// RFC 4616: the client sends the password itself, so TLS is required.
     Plain,
     /// RFC 5802.
@@ -43,6 +45,7 @@ impl Mechanism {
     pub const fn name(self) -> &'static str {
         match self {
             Mechanism::Anonymous => "ANONYMOUS",
+            Mechanism::OAuthBearer => "OAUTHBEARER",
             Mechanism::Plain => "PLAIN",
             Mechanism::ScramSha1 => "SCRAM-SHA-1",
             Mechanism::ScramSha256 => "SCRAM-SHA-256",
@@ -56,14 +59,17 @@ impl Mechanism {
     /// The mechanism with this name. Names are case-sensitive, since RFC 4422 §3.1 only allows capital letters.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Mechanism> {
-        Mechanism::ALL.into_iter().chain([Mechanism::Anonymous]).find(|mechanism| mechanism.name() == name)
+        Mechanism::ALL
+            .into_iter()
+            .chain([Mechanism::OAuthBearer, Mechanism::Anonymous])
+            .find(|mechanism| mechanism.name() == name)
     }
 
     /// The hash function of a SCRAM mechanism; `None` for the others.
     #[must_use]
     pub const fn hash(self) -> Option<Hash> {
         match self {
-            Mechanism::Anonymous | Mechanism::Plain => None,
+            Mechanism::Anonymous | Mechanism::OAuthBearer | Mechanism::Plain => None,
             Mechanism::ScramSha1 | Mechanism::ScramSha1Plus => Some(Hash::Sha1),
             Mechanism::ScramSha256 | Mechanism::ScramSha256Plus => Some(Hash::Sha256),
             Mechanism::ScramSha512 | Mechanism::ScramSha512Plus => Some(Hash::Sha512),

@@ -8,6 +8,7 @@
 //! | `keys`        | the keys that the store has instead of passwords           | RFC 5802 §3              |
 //! | `binding`     | channel binding                                            | RFC 5056, 5929, 9266     |
 //! | `plain`       | PLAIN                                                      | RFC 4616                 |
+//! | `oauth`       | OAUTHBEARER                                                | RFC 7628                 |
 //! | `anonymous`   | names for users without an account                         | RFC 4505                 |
 //! | `scram`       | parser for SCRAM messages                                  | RFC 5802 §5.1, §7        |
 //! | `server`      | the server side of SCRAM                                   | RFC 5802 §5              |
@@ -20,6 +21,7 @@ pub mod client;
 pub mod failure;
 pub mod keys;
 pub mod mechanism;
+pub mod oauth;
 pub mod plain;
 mod scram;
 pub mod server;

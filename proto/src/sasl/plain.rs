@@ -20,6 +20,14 @@ pub struct PlainMessage {
 /// `malformed-request` if the message violates RFC 4616 §2: it is not UTF-8, does not have two NULs, has no user name
 /// or no password, or the password is too long.
 pub fn parse(message: &[u8]) -> Result<PlainMessage, SaslFailure> {
+    parse_with_limit(message, MAX_PASSWORD_BYTES)
+}
+
+/// Parses a PLAIN message whose password can have `max_bytes` octets, such as a token.
+///
+/// # Errors
+/// As [`parse`].
+pub fn parse_with_limit(message: &[u8], max_bytes: usize) -> Result<PlainMessage, SaslFailure> {
     let malformed = |text| SaslFailure::new(SaslCondition::MalformedRequest, text);
     let text = std::str::from_utf8(message).map_err(|_| malformed("PLAIN is not UTF-8"))?;
     let mut parts = text.split('\0');
@@ -31,7 +39,7 @@ pub fn parse(message: &[u8]) -> Result<PlainMessage, SaslFailure> {
     if username.is_empty() || password.is_empty() {
         return Err(malformed("PLAIN needs a user and a password"));
     }
-    if password.len() > MAX_PASSWORD_BYTES {
+    if password.len() > max_bytes {
         return Err(malformed("the password is too long"));
     }
     Ok(PlainMessage {

@@ -120,7 +120,7 @@ pub(super) fn escape(name: &str) -> String {
     name.replace('=', "=3D").replace(',', "=2C")
 }
 
-fn unescape(name: &str) -> Result<String, Malformed> {
+pub(super) fn unescape(name: &str) -> Result<String, Malformed> {
     let mut out = String::with_capacity(name.len());
     let mut parts = name.split('=');
     out.push_str(parts.next().unwrap_or_default());

@@ -25,6 +25,8 @@ pub struct StreamConfig {
     pub missing_keys: Vec<(DomainPart, Hash)>,
     /// Domains on which clients can log in without an account (XEP-0175).
     pub anonymous: Vec<DomainPart>,
+    /// Domains whose accounts come from a source outside the server.
+    pub sources: Vec<AccountSource>,
     /// Whether in-band registration (XEP-0077) is offered before login.
     pub registration: bool,
     /// Whether registration with the token of an invitation (XEP-0445) is offered before login.
@@ -48,4 +50,29 @@ pub struct StreamConfig {
     pub decoy_secret: [u8; 32],
     /// The iteration count in the fake credentials of unknown users. It should be the count of real accounts.
     pub scram_iterations: u32,
+}
+
+impl StreamConfig {
+    /// The source of the accounts of `domain`, if it has one.
+    pub(super) fn source_of(&self, domain: Option<&DomainPart>) -> Option<&AccountSource> {
+        self.sources.iter().find(|source| Some(&source.domain) == domain)
+    }
+}
+
+/// A domain whose passwords are checked outside the server. The server has no keys for SCRAM, so it offers PLAIN.
+#[derive(Debug, Clone)]
+pub struct AccountSource {
+    /// The domain.
+    pub domain: DomainPart,
+    /// The settings for tokens, if the source takes them in place of passwords.
+    pub bearer: Option<BearerLogin>,
+}
+
+/// Settings for logins with a JSON Web Token, by OAUTHBEARER (RFC 7628) or PLAIN.
+#[derive(Debug, Clone)]
+pub struct BearerLogin {
+    /// The claim that names the user.
+    pub user_claim: String,
+    /// The URL of the issuer's OpenID configuration, for clients without a valid token.
+    pub discovery: Option<String>,
 }

@@ -44,6 +44,9 @@ pub(super) fn mechanisms(
     if offered.iter().any(has_keys) {
         offered.retain(has_keys);
     }
+    if let Some(source) = config.source_of(domain) {
+        offered = source.bearer.iter().map(|_| Mechanism::OAuthBearer).chain([Mechanism::Plain]).collect();
+    }
     offered.extend(anonymous.then_some(Mechanism::Anonymous));
     offered
 }
@@ -62,6 +65,7 @@ fn limits(max_bytes: usize, idle: Option<Duration>) -> Element {
 pub(super) fn before_login(
     config: &StreamConfig,
     tls: Option<&TlsInfo>,
+    domain: Option<&DomainPart>,
     offered: &[Mechanism],
     framing: Framing,
 ) -> Element {
@@ -88,10 +92,11 @@ pub(super) fn before_login(
         }
         features.append_child(types);
     }
-    if (config.registration || config.invitations) && may_log_in(config, tls) {
+    let may_register = may_log_in(config, tls) && config.source_of(domain).is_none();
+    if (config.registration || config.invitations) && may_register {
         features.append_child(Element::bare("register", ns::REGISTER_FEATURE));
     }
-    if config.invitations && may_log_in(config, tls) {
+    if config.invitations && may_register {
         features.append_child(Element::bare("register", ns::REGISTER_TOKEN_FEATURE));
         features.append_child(Element::bare("register", ns::INVITE_FEATURE));
     }

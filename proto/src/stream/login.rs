@@ -40,7 +40,13 @@ impl StreamMachine {
     }
 
     fn send_login_features(&self, out: &mut Output<'_>) {
-        out.send(&features::before_login(&self.config, self.tls.as_ref(), &self.offered(), out.framing()));
+        out.send(&features::before_login(
+            &self.config,
+            self.tls.as_ref(),
+            self.domain.as_ref(),
+            &self.offered(),
+            out.framing(),
+        ));
     }
 
     pub(super) fn sasl(&mut self, element: &Element, out: &mut Output<'_>) {
@@ -54,6 +60,7 @@ impl StreamMachine {
             ("response", State::ScramProof { challenge, user, known, bar }) => decode_response(element)
                 .and_then(|message| challenge.finish(&message))
                 .and_then(|server_final| self.proven(user, known, bar, &server_final, out)),
+            ("response", State::BearerRefused) => Err(SaslCondition::NotAuthorized.into()),
             ("abort", _) => Err(SaslCondition::Aborted.into()),
             ("auth", _) => Err(malformed("a login is under way")),
             ("response", _) => Err(malformed("no challenge was sent")),
@@ -101,8 +108,14 @@ impl StreamMachine {
             self.state = State::Password { user };
             return Ok(());
         }
+        if mechanism == Mechanism::OAuthBearer {
+            return self.bearer_message(message, out);
+        }
         if mechanism == Mechanism::Plain {
-            let plain = plain::parse(message)?;
+            let plain = match self.bearer_login() {
+                Some(_) => plain::parse_with_limit(message, crate::sasl::oauth::MAX_TOKEN_BYTES)?,
+                None => plain::parse(message)?,
+            };
             let user = self.account(&plain.username, plain.authzid.as_deref())?;
             out.push(Action::CheckPassword { user: user.clone(), password: plain.password });
             self.state = State::Password { user };
@@ -124,7 +137,7 @@ impl StreamMachine {
 
     /// The account with this simple user name. `authzid` must be the same account, because clients can only act as
     /// themselves (§6.3.8).
-    fn account(&self, username: &str, authzid: Option<&str>) -> Result<BareJid, SaslFailure> {
+    pub(super) fn account(&self, username: &str, authzid: Option<&str>) -> Result<BareJid, SaslFailure> {
         let domain = self.domain.as_ref().ok_or(SaslCondition::TemporaryAuthFailure)?;
         let node = NodePart::new(username).map_err(|_| SaslCondition::NotAuthorized)?;
         let user = BareJid::from_parts(Some(&node), domain);
@@ -175,6 +188,9 @@ impl StreamMachine {
             PasswordVerdict::Right => {
                 out.send(&Element::bare("success", ns::SASL));
                 return self.logged_in(user, out);
+            }
+            PasswordVerdict::Wrong if self.mechanism == Some(Mechanism::OAuthBearer) => {
+                return self.refuse_bearer(out);
             }
             PasswordVerdict::Wrong => SaslCondition::NotAuthorized,
             PasswordVerdict::Barred(bar) => bar.condition(),
@@ -239,6 +255,6 @@ fn decode_response(element: &Element) -> Result<Vec<u8>, SaslFailure> {
     decode(&element.text()).map(Option::unwrap_or_default)
 }
 
-fn send_data(name: &str, data: &[u8], out: &mut Output<'_>) {
+pub(super) fn send_data(name: &str, data: &[u8], out: &mut Output<'_>) {
     out.send(&Element::builder(name, ns::SASL).append(STANDARD.encode(data)).build());
 }

@@ -10,6 +10,7 @@
 //! | `features`  | stream features                                               | §4.3          |
 //! | `negotiate` | elements before the login: STARTTLS, registration             | §5, XEP-0077  |
 //! | `login`     | SASL                                                          | §6            |
+//! | `bearer`    | logins with a bearer token                                    | RFC 7628      |
 //! | `bind`      | resource binding                                              | §7            |
 //! | `resume`    | resumption of an earlier stream instead of a bind             | XEP-0198      |
 //! | `management`| counters for stanzas, elements of stream management           | XEP-0198      |
@@ -21,6 +22,7 @@
 //! [`component::ComponentMachine`] does the same for external components (XEP-0114), which use a different kind of stream.
 
 mod action;
+mod bearer;
 mod bind;
 pub mod component;
 mod config;
@@ -41,7 +43,7 @@ mod websocket;
 
 pub use action::Action;
 pub use bind::second_bind;
-pub use config::StreamConfig;
+pub use config::{AccountSource, BearerLogin, StreamConfig};
 pub use framing::Framing;
 pub use input::{
     Bar, BindError, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, Transport,

@@ -24,6 +24,8 @@ pub(super) enum State {
     ScramKeys { start: Box<ScramStart>, user: BareJid },
     /// A challenge was sent. The client must send its proof. `known` is false if the keys are fake.
     ScramProof { challenge: Box<ScramChallenge>, user: BareJid, known: bool, bar: Option<Bar> },
+    /// The error about a token was sent as a challenge. The client must answer, and then gets the failure.
+    BearerRefused,
     /// The machine waits for the result of a password check.
     Password { user: BareJid },
     /// The client has logged in, and the features were sent. The client must bind a resource.

@@ -32,6 +32,7 @@ pub(crate) fn config() -> StreamConfig {
         mechanisms: Mechanism::ALL.to_vec(),
         missing_keys: Vec::new(),
         anonymous: Vec::new(),
+        sources: Vec::new(),
         registration: false,
         invitations: false,
         limits_before: Limits::BEFORE_LOGIN,

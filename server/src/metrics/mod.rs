@@ -419,7 +419,10 @@ impl Maker<'_> {
     /// Creates all series of the logins at once, because a rate needs a zero before the first login.
     fn logins(&self) -> Result<IntCounterVec> {
         let vec = self.counters("althing_logins_total")?;
-        let names = Mechanism::ALL.into_iter().chain([Mechanism::Anonymous]).map(Mechanism::name);
+        let names = Mechanism::ALL
+            .into_iter()
+            .chain([Mechanism::OAuthBearer, Mechanism::Anonymous])
+            .map(Mechanism::name);
         for mechanism in names.chain([NO_MECHANISM]) {
             for result in Login::ALL {
                 // This call only creates the series.

@@ -192,6 +192,7 @@ pub(super) fn stream_config(
         mechanisms: mechanisms.collect(),
         missing_keys: Vec::new(),
         anonymous: prepared(&config.auth.anonymous_hosts).context("auth.anonymous_hosts")?,
+        sources: Vec::new(),
         registration: config.registration.enabled,
         invitations: config.invitations.enabled,
         limits_before: Limits { stanza_bytes: limits.stanza_bytes_before_login, ..limits_after },

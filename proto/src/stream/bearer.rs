@@ -1,0 +1,45 @@
+//! Logins by OAUTHBEARER (RFC 7628). The token is checked like the password of the account that it names.
+
+use super::action::{Action, Output};
+use super::config::BearerLogin;
+use super::machine::StreamMachine;
+use super::state::State;
+use crate::sasl::{SaslFailure, oauth};
+
+impl StreamMachine {
+    /// The settings for tokens, if the domain of the stream takes them.
+    pub(super) fn bearer_login(&self) -> Option<&BearerLogin> {
+        self.config.source_of(self.domain.as_ref())?.bearer.as_ref()
+    }
+
+    /// Handles the initial response (§3.1).
+    pub(super) fn bearer_message(&mut self, message: &[u8], out: &mut Output<'_>) -> Result<(), SaslFailure> {
+        let message = oauth::parse(message)?;
+        let claimed = message.token.as_ref().zip(self.bearer_login()).and_then(|(token, login)| {
+            let claims = oauth::unverified_claims(token.expose())?;
+            Some(claims.get(&login.user_claim)?.as_str()?.to_owned())
+        });
+        let (Some(token), Some(claimed)) = (message.token, claimed) else {
+            self.refuse_bearer(out);
+            return Ok(());
+        };
+        // The claim only selects the account. The check of the token compares all of it with this account.
+        let name = claimed.split_once('@').map_or(claimed.as_str(), |(name, _)| name);
+        // Some clients send their user name in place of a JID.
+        let authzid = message.authzid.map(|authzid| match &self.domain {
+            Some(domain) if !authzid.contains('@') => format!("{authzid}@{}", domain.as_str()),
+            _ => authzid,
+        });
+        let user = self.account(name, authzid.as_deref())?;
+        out.push(Action::CheckPassword { user: user.clone(), password: token });
+        self.state = State::Password { user };
+        Ok(())
+    }
+
+    /// Sends the error as a challenge. The failure follows the client's answer (§3.2.2, §3.2.3).
+    pub(super) fn refuse_bearer(&mut self, out: &mut Output<'_>) {
+        let error = oauth::error_challenge(self.bearer_login().and_then(|login| login.discovery.as_deref()));
+        super::login::send_data("challenge", &error, out);
+        self.state = State::BearerRefused;
+    }
+}

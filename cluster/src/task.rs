@@ -17,8 +17,8 @@ use crate::routes::BindIndex;
 use crate::wire::{self, WireError};
 
 pub use values::{
-    NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound, SessionInfo, StreamTaken,
-    TaskAudience, UploadCopy, UploadsFound,
+    Activation, NodeFigure, NodeNumbers, SessionDetails, SessionEnding, SessionFound, SessionInfo,
+    StreamTaken, TaskAudience, UploadCopy, UploadsFound,
 };
 
 /// How the receiving node executes a request.
@@ -490,6 +490,14 @@ cluster_tasks! {
         /// The bind index that identifies the row in the store.
         first_bind: BindIndex,
     } -> (), since 4, InOrder;
+
+    /// Activates a transfer of the proxy (XEP-0065) if the node has both of its connections.
+    155 ActivateBytestream {
+        /// The SHA-1 hash that names the bytestream.
+        hash: [u8; 20],
+        /// The account that activates it.
+        user: BareJid,
+    } -> Activation, since 4, Aside;
 
     /// Makes the node read the bans from the store and end the sessions of banned addresses. The reply is their number, or the
     /// error of the store.

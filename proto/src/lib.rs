@@ -21,6 +21,7 @@
 //! | [`vcard`]   | names in a vCard, and the hash of the avatar             | XEP-0054, XEP-0153 |
 //! | [`foreign`] | the files of other servers, for `althing import`         | XEP-0227          |
 //! | [`stun`]    | STUN and TURN messages, for `althing check`              | RFC 8489, 8656    |
+//! | [`socks5`]  | the handshake of the proxy for file transfers            | XEP-0065, RFC 1928 |
 //! | [`ns`]      | XML namespaces                                           |                   |
 
 pub mod disco;
@@ -35,6 +36,7 @@ pub mod pubsub;
 pub mod roster;
 pub mod rsm;
 pub mod sasl;
+pub mod socks5;
 pub mod stanza;
 pub mod stanza_id;
 pub mod stream;

@@ -98,6 +98,19 @@ pub struct SessionDetails {
     pub is_detached: bool,
 }
 
+/// The reply to [`ActivateBytestream`](super::ActivateBytestream).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Activation {
+    /// The node relays the data of both connections now.
+    Activated,
+    /// The node has no connection of the bytestream.
+    Unknown,
+    /// The node has only one connection of the bytestream.
+    OneParty,
+    /// The node has both connections, but the user has too many transfers.
+    TooMany,
+}
+
 /// The basic numbers of a node: the reply to [`NodeStats`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeNumbers {

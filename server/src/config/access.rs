@@ -26,6 +26,19 @@ section! {
         allow_plaintext: bool = false;
         /// Failed logins on one stream until it is closed.
         max_failures: u32 = 5, in 1..=100;
+        /// Wrong passwords that one IP address can send to a node per hour, on average. Above this rate, logins from the
+        /// address are delayed, and then refused with `temporary-auth-failure`.
+        wrong_passwords_per_ip_per_hour: u32 = 1_800, in 1..=1000000;
+        /// Wrong passwords that one IP address can send at once, before `wrong_passwords_per_ip_per_hour` applies.
+        wrong_passwords_per_ip_burst: u32 = 100, in 1..=1000000;
+        /// Wrong passwords for one account that a node accepts per hour, on average. Each address from which the account has
+        /// logged in has this rate for itself. Below 360, one device with an old password can cause refusals for the others.
+        wrong_passwords_per_account_per_hour: u32 = 360, in 1..=1000000;
+        /// Wrong passwords for one account that a node accepts at once, before `wrong_passwords_per_account_per_hour` applies.
+        wrong_passwords_per_account_burst: u32 = 20, in 1..=1000000;
+        /// Addresses or networks (`10.0.0.0/8`) to which the limit for wrong passwords per IP address does not apply, such as
+        /// a proxy that hides the addresses of its clients. The limit per account applies to them too.
+        shared_addresses: Vec<String> = vec!["127.0.0.0/8".to_owned(), "::1".to_owned()];
         /// Domains of `xmpp.domains` where everybody can log in without an account (SASL ANONYMOUS, XEP-0175). Such a user
         /// gets a random name, and cannot register, change a password or log in under this name again. When the user's last
         /// session ends, all data of the user is deleted.
@@ -34,6 +47,14 @@ section! {
         anonymous_per_ip_per_hour: u32 = 60, in 1..=1000000;
         /// Logins without an account that one IP address can make at once, before `anonymous_per_ip_per_hour` applies.
         anonymous_per_ip_burst: u32 = 20, in 1..=1000000;
+    }
+}
+
+impl Auth {
+    /// Whether `peer` is in `shared_addresses`.
+    #[must_use]
+    pub fn is_shared_address(&self, peer: std::net::IpAddr) -> bool {
+        super::network::contains(&self.shared_addresses, peer)
     }
 }
 

@@ -14,6 +14,10 @@ const FIXED_KEYS: &[&str] = &[
     "acme.enabled",
     "acme.listen",
     "upload.directory",
+    "proxy65.enabled",
+    "proxy65.listen",
+    "proxy65.host",
+    "proxy65.port",
     "components.listen",
     "federation.enabled",
     "federation.listen",
@@ -88,6 +92,10 @@ impl Config {
         config.acme.enabled = self.acme.enabled;
         config.acme.listen.clone_from(&self.acme.listen);
         config.upload.directory.clone_from(&self.upload.directory);
+        config.proxy65.enabled = self.proxy65.enabled;
+        config.proxy65.listen.clone_from(&self.proxy65.listen);
+        config.proxy65.host.clone_from(&self.proxy65.host);
+        config.proxy65.port = self.proxy65.port;
         config.components.listen.clone_from(&self.components.listen);
         config.components.listen_tls.clone_from(&self.components.listen_tls);
         config.federation.enabled = self.federation.enabled;
@@ -179,6 +187,7 @@ mod tests {
                             let now = value.and_then(Value::as_str);
                             (*words.iter().find(|word| Some(**word) != now).unwrap()).into()
                         }
+                        Kind::Number => Value::Integer(1),
                         _ => "x".into(),
                     },
                 };

@@ -170,6 +170,7 @@ impl Config {
         self.xmpp.domains.iter().any(|served| served == domain)
             || self.rooms_host(domain).is_some()
             || self.pubsub_host(domain).is_some()
+            || self.proxy65_host(domain).is_some()
             || self.service_host("upload.", domain).is_some()
             || self.components.external.iter().any(|external| external.domain == domain)
     }

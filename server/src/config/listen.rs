@@ -27,7 +27,7 @@ section! {
         /// be empty.
         web: Vec<SocketAddr> = Vec::new();
         /// Addresses or networks (`10.0.0.0/8`) of load balancers that use the PROXY protocol, version 1 or 2. Their
-        /// connections to `c2s`, `c2s_tls`, `web`, `web_tls` and the ports of `[federation]` and `[acme]` must begin with its header, which
+        /// connections to `c2s`, `c2s_tls`, `web`, `web_tls` and the ports of `[federation]`, `[acme]` and `[proxy65]` must begin with its header, which
         /// has the client's address. Everybody in these networks can claim any address.
         proxy_protocol: Vec<String> = Vec::new();
         /// Metrics and health checks over HTTP, without TLS and without a login. Everybody who can reach the address can

@@ -20,6 +20,7 @@ mod log_filter;
 mod messages;
 mod network;
 mod node;
+mod proxy65;
 mod pubsub;
 pub mod reference;
 mod rooms;
@@ -55,6 +56,7 @@ pub(crate) use log_filter::directives as log_directives;
 pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Offline, Push, Receipts};
 pub(crate) use network::Network;
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
+pub use proxy65::Proxy65;
 pub use pubsub::{Creators, Pubsub};
 pub use rooms::Rooms;
 pub use services::{ExternalService, Services};
@@ -86,6 +88,8 @@ pub struct Config {
     pub web: Web,
     /// Section `[upload]`.
     pub upload: Upload,
+    /// Section `[proxy65]`.
+    pub proxy65: Proxy65,
     /// Section `[cluster]`.
     pub cluster: Cluster,
     /// Section `[components]`.
@@ -153,6 +157,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Acme>(),
     info::<Web>(),
     info::<Upload>(),
+    info::<Proxy65>(),
     info::<Cluster>(),
     info::<Components>(),
     info::<Services>(),

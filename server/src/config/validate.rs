@@ -59,6 +59,8 @@ impl Config {
         self.check_web(&mut found);
         super::network::check("listen.proxy_protocol", &self.listen.proxy_protocol, &mut found);
         self.check_upload(&mut found);
+        self.check_proxy65(&mut found);
+        super::network::check("auth.shared_addresses", &self.auth.shared_addresses, &mut found);
         self.check_invitations(&mut found);
         self.check_limits(&mut found);
         self.check_cluster(&mut found);

@@ -16,6 +16,7 @@ impl Config {
         let mut found = Vec::new();
         self.warn_about_listeners(&mut found);
         self.warn_about_upload(&mut found);
+        self.warn_about_proxy65(&mut found);
         self.warn_about_invitations(&mut found);
         self.warn_about_acme(&mut found);
         for service in &self.services.external {

@@ -69,8 +69,7 @@ pub struct NodeContext {
     pub metrics: NodeMetrics,
     /// The numbers of open connections.
     pub connections: Arc<Connections>,
-    /// The secret from which salts for unknown users are derived. It survives restarts: a salt that changes would reveal that the
-    /// user does not exist.
+    /// A secret of this node that survives restarts. The salts of unknown users are derived from it until `stream_secret` is known.
     pub decoy_secret: [u8; 32],
     /// One permit per core, for work that occupies a core, such as PBKDF2.
     pub hashing: Semaphore,

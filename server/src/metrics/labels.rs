@@ -59,6 +59,28 @@ labels! {
         ServerTls = "s2s_tls",
         /// `acme.listen`: requests of a certificate authority.
         Acme = "acme",
+        /// `proxy65.listen`: file transfers between clients.
+        Proxy65 = "proxy65",
+    }
+    /// The result of a connection to the proxy for file transfers.
+    pub ProxyConnection {
+        /// The connection was joined with that of the other party.
+        Activated = "activated",
+        /// The handshake was not that of a bytestream, or the bytestream had two connections already.
+        Refused = "refused",
+        /// The client has closed the connection before the activation.
+        Closed = "closed",
+        /// There was no activation within `proxy65.activation_timeout_s`.
+        Timeout = "timeout",
+        /// `proxy65.waiting` or `proxy65.waiting_per_ip` was reached.
+        Limit = "limit",
+    }
+    /// What happened to a login after too many wrong passwords.
+    pub Slowed {
+        /// The client got the result after a delay.
+        Delayed = "delayed",
+        /// The delay would have been too long, so the client got `temporary-auth-failure`.
+        Refused = "refused",
     }
     /// An event on a stream from another server.
     pub IncomingEvent {

@@ -9,6 +9,7 @@ mod files;
 mod incoming;
 mod labels;
 mod module;
+mod proxy65;
 mod rooms;
 mod servers;
 mod storage;
@@ -35,12 +36,13 @@ pub use files::FileMetrics;
 pub use incoming::IncomingMetrics;
 pub use labels::{
     AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
-    Listener, Login, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp,
-    StoreResult, WebAnswer,
+    Listener, Login, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload, Report, Resumed,
+    Slowed, StoreOp, StoreResult, WebAnswer,
 };
 use labels::{Counters, Counters2, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
+pub use proxy65::ProxyMetrics;
 pub use rooms::RoomMetrics;
 pub use servers::ServerMetrics;
 pub use stored_messages::StoredMessageMetrics;
@@ -68,6 +70,7 @@ pub struct NodeMetrics {
     certificate_expiry: IntGauge,
     logins: IntCounterVec,
     session_setup_duration: Histogram,
+    logins_slowed: Counters<Slowed>,
     registrations: Counters<Registration>,
     reports: Counters<Report>,
     pushes: Counters<Pushed>,
@@ -87,6 +90,8 @@ pub struct NodeMetrics {
     pub turns: ThrottleMetrics,
     /// Metrics of uploaded files.
     pub files: FileMetrics,
+    /// Metrics of the proxy for file transfers.
+    pub proxy65: ProxyMetrics,
     /// Metrics of certificates that the server orders itself.
     pub acme: AcmeMetrics,
     /// Metrics of chat rooms.
@@ -172,6 +177,8 @@ impl NodeMetrics {
             streams: StreamMetrics::new(&make)?,
             turns: ThrottleMetrics::new(&make)?,
             files: FileMetrics::new(&make)?,
+            proxy65: ProxyMetrics::new(&make)?,
+            logins_slowed: make.by_label("althing_logins_slowed_total")?,
             acme: AcmeMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
             servers: ServerMetrics::new(&make)?,
@@ -216,6 +223,11 @@ impl NodeMetrics {
     /// Counts a connection that was closed at once, without a call of [`NodeMetrics::connection_opened`].
     pub fn connection_rejected(&self, reason: Rejection) {
         self.rejected.inc(reason);
+    }
+
+    /// Counts a login that was delayed or refused because of wrong passwords.
+    pub fn login_slowed(&self, how: Slowed) {
+        self.logins_slowed.inc(how);
     }
 
     /// Sets the fingerprint of the current configuration.

@@ -2,8 +2,8 @@
 
 use super::labels::{
     AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
-    Listener, Login, Name, OwnRequest, Pushed, Registration, Rejection, Reload, Report, Resumed, StoreOp,
-    StoreResult, WebAnswer,
+    Listener, Login, Name, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload, Report,
+    Resumed, Slowed, StoreOp, StoreResult, WebAnswer,
 };
 
 /// The type of a metric.
@@ -108,6 +108,13 @@ pub const METRICS: &[Metric] = &[
         "Uploaded files that this node of a cluster cannot copy, because no node that is up has them.",
     ),
     counter(
+        "althing_proxy65_connections_total",
+        &["result"],
+        "Connections to the proxy for file transfers (XEP-0065).",
+    ),
+    gauge("althing_proxy65_transfers", &[], "File transfers that the proxy relays now."),
+    counter("althing_proxy65_bytes_total", &[], "Bytes that the proxy has relayed."),
+    counter(
         "althing_unreadable_xml_total",
         &[],
         "Stanzas and other XML from the store or from another node that were damaged. The log names the reader.",
@@ -195,6 +202,11 @@ pub const METRICS: &[Metric] = &[
         "Names that need a new certificate by ACME, and whose last attempt has failed.",
     ),
     counter("althing_logins_total", &["mechanism", "result"], "Completed SASL logins, successful or not."),
+    counter(
+        "althing_logins_slowed_total",
+        &["action"],
+        "Logins that were delayed or refused because of too many wrong passwords.",
+    ),
     histogram(
         "althing_session_setup_duration_seconds",
         HANDLING,
@@ -492,6 +504,8 @@ const VALUES: &[(&str, &str, Values)] = &[
     ("althing_tls_handshakes_total", "result", Handshake::VALUES),
     ("althing_acme_orders_total", "result", AcmeOrder::VALUES),
     ("althing_logins_total", "result", Login::VALUES),
+    ("althing_logins_slowed_total", "action", Slowed::VALUES),
+    ("althing_proxy65_connections_total", "result", ProxyConnection::VALUES),
     ("althing_registrations_total", "result", Registration::VALUES),
     ("althing_stanzas_total", "direction", Direction::VALUES),
     ("althing_file_bytes_total", "direction", Direction::VALUES),

@@ -50,6 +50,7 @@ modules! {
     pub pubsub,
     pub rooms,
     pub upload,
+    pub proxy65,
     vcard,
     vcard4,
     vcard_avatar,

@@ -95,9 +95,12 @@ impl Connection {
         let patience = Duration::from_secs(limits.login_timeout_s);
         let mut port = Some(source.port());
         let (mut socket, tls) = match listener {
-            Listener::C2s | Listener::Web | Listener::Component | Listener::Server | Listener::Acme => {
-                (Socket::Plain(tcp), None)
-            }
+            Listener::C2s
+            | Listener::Web
+            | Listener::Component
+            | Listener::Server
+            | Listener::Acme
+            | Listener::Proxy65 => (Socket::Plain(tcp), None),
             Listener::C2sTls | Listener::WebTls | Listener::ComponentTls | Listener::ServerTls => {
                 let accepted = login::accept_tls(&node, tcp, listener, patience);
                 let (stream, info) = BurstThrottle::here(&node.metrics.turns).each(accepted).await?;

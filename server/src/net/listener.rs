@@ -12,7 +12,7 @@ use tracing::warn;
 
 use althing_cluster::descriptors::Connection;
 
-use super::{acme, component, connection, proxy_protocol, servers};
+use super::{acme, component, connection, proxy_protocol, proxy65, servers};
 use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::metrics::{Listener, Rejection};
@@ -115,6 +115,7 @@ fn has_proxy_header(config: &Config, peer: IpAddr, kind: Listener) -> bool {
         | Listener::WebTls
         | Listener::Server
         | Listener::ServerTls
+        | Listener::Proxy65
         | Listener::Acme => config.listen.expects_proxy_header(peer),
         Listener::Component | Listener::ComponentTls => false,
     }
@@ -135,7 +136,7 @@ fn most_by_address(config: &Config, peer: IpAddr, kind: Listener) -> usize {
 
 /// Whether a ban refuses a connection from `peer`. Behind a trusted HTTP proxy, each request is checked instead.
 fn is_banned(node: &NodeContext, peer: IpAddr, kind: Listener) -> bool {
-    matches!(kind, Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls)
+    matches!(kind, Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls | Listener::Proxy65)
         && node.is_banned(peer)
         && !(kind == Listener::Web && node.config().web.trusts(peer))
 }
@@ -144,9 +145,12 @@ fn is_banned(node: &NodeContext, peer: IpAddr, kind: Listener) -> bool {
 fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, Rejection> {
     let config = node.config();
     let (connections, most) = match kind {
-        Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls | Listener::Acme => {
-            (&node.connections, config.limits.connections)
-        }
+        Listener::C2s
+        | Listener::C2sTls
+        | Listener::Web
+        | Listener::WebTls
+        | Listener::Acme
+        | Listener::Proxy65 => (&node.connections, config.limits.connections),
         Listener::Server | Listener::ServerTls => {
             (&node.state::<IncomingStreams>().connections, config.federation.connections)
         }
@@ -233,6 +237,7 @@ fn hand_over(
                 Listener::Component | Listener::ComponentTls => {
                     Box::pin(component::serve(node, tcp, peer.ip(), kind)).await;
                 }
+                Listener::Proxy65 => Box::pin(proxy65::serve(node, tcp, peer.ip())).await,
                 Listener::Acme => Box::pin(acme::serve(node, tcp, peer.ip())).await,
                 Listener::Server | Listener::ServerTls => {
                     Box::pin(servers::incoming::serve(node, tcp, peer, kind)).await;

@@ -63,7 +63,7 @@ pub async fn accept_tls(
         | Listener::ComponentTls
         | Listener::Server
         | Listener::ServerTls => &context.starttls,
-        Listener::Web | Listener::WebTls | Listener::Acme => &context.web,
+        Listener::Web | Listener::WebTls | Listener::Acme | Listener::Proxy65 => &context.web,
     };
     let began = Instant::now();
     let accepted = timeout(patience, TlsAcceptor::from(Arc::clone(config)).accept(tcp)).await;
@@ -114,6 +114,7 @@ pub fn ended(
     node.metrics.login(mechanism, failure);
     if let (LoginUser::Account(user), None) = (who, failure) {
         last_logins::record(node, user);
+        crate::auth::slowdown::record_login(node, user, peer);
     }
     let mechanism = mechanism.map(Mechanism::name);
     let jid = match who {

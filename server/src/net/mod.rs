@@ -6,6 +6,7 @@ pub mod component;
 pub mod connection;
 pub mod listener;
 pub mod login;
+mod proxy65;
 mod proxy_protocol;
 pub mod resume;
 pub mod servers;

@@ -46,7 +46,7 @@ use crate::core::statistics::Statistics;
 use crate::core::stream_records;
 use crate::core::stream_records::Records;
 use crate::metrics::{Listener, NodeMetrics};
-use crate::modules::{REGISTRY, anonymous, rooms, upload};
+use crate::modules::{REGISTRY, anonymous, proxy65, rooms, upload};
 use crate::net::listener;
 use crate::routing::servers::senders;
 use crate::runtime::workers::Workers;
@@ -207,7 +207,11 @@ impl Node {
         let listen = &config.listen;
         // Before the first client, if the store answers soon: a message that a client repeats after a resumption needs the id of the
         // first attempt, which may have been on another node.
-        let mut learning = Box::pin(stream_records::learn_secret(Arc::clone(&context)));
+        let learner = Arc::clone(&context);
+        let mut learning = Box::pin(async move {
+            stream_records::learn_secret(Arc::clone(&learner)).await;
+            learner.share_salts();
+        });
         // A former single server has no store until `althing cluster init`, which needs the admin socket.
         let awaits_init = part.as_ref().is_some_and(|part| part.cluster.was_single_server());
         if awaits_init || tokio::time::timeout(MAX_SECRET_WAIT, &mut learning).await.is_err() {
@@ -223,6 +227,7 @@ impl Node {
             if config.federation.enabled { addresses.to_vec() } else { Vec::new() }
         };
         let for_authority = if config.acme.enabled { config.acme.listen.clone() } else { Vec::new() };
+        let for_transfers = if config.proxy65.enabled { config.proxy65.listen.clone() } else { Vec::new() };
         for (kind, key, addresses) in [
             (Listener::C2s, "listen.c2s", &listen.c2s),
             (Listener::C2sTls, "listen.c2s_tls", &listen.c2s_tls),
@@ -233,6 +238,7 @@ impl Node {
             (Listener::Server, "federation.listen", &for_servers(&config.federation.listen)),
             (Listener::ServerTls, "federation.listen_tls", &for_servers(&config.federation.listen_tls)),
             (Listener::Acme, "acme.listen", &for_authority),
+            (Listener::Proxy65, "proxy65.listen", &for_transfers),
         ] {
             for address in addresses {
                 let listener = listener::bind(*address, addresses).with_context(|| {
@@ -264,6 +270,7 @@ impl Node {
         tasks.push(actix_rt::spawn(crate::modules::pubsub::expiry::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(crate::session::announcements::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(proxy65::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), crate::runtime::clock::now)));
         let reloader = source
             .map(|source| Reloader::new(Arc::clone(&context), Arc::clone(&health), source))

@@ -26,6 +26,7 @@ use super::cluster::ClusterPart;
 use super::identity::ensure_alone;
 use super::tasks::NodeExecutor;
 use crate::auth::anonymous::AnonymousLogins;
+use crate::auth::slowdown::Slowdown;
 use crate::config::{Backend, Config, External, Hidden, LEAST_SECRET};
 use crate::core::context::State;
 use crate::metrics::NodeMetrics;
@@ -267,6 +268,7 @@ pub(super) fn add_state(
     state.add(Bans::default());
     state.add(LastLogins::default());
     state.add(AnonymousLogins::default());
+    state.add(Slowdown::default());
     state.add(Offered::before_modules(stream_config(config, tls.is_some(), decoy_secret)?));
     state.add(ServedCertificate::new(tls));
     state.add(ChallengeReader::default());

@@ -31,7 +31,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, UserEvent};
 use crate::core::message_entry::{Entry, Way};
 use crate::core::session_handle::{EndReason, Refused, SessionHandle};
-use crate::modules::{figures_of_node, rooms, upload};
+use crate::modules::{figures_of_node, proxy65, rooms, upload};
 use crate::net::hand_over;
 use crate::node::backup::making::CurrentBackup;
 use crate::routing::components::balance::lane_named;
@@ -249,6 +249,9 @@ impl NodeExecutor {
             }
             ClusterTask::CopyUpload(task) => {
                 TaskReply::CopyUpload(upload::copy_here(node, source.node, &task).await)
+            }
+            ClusterTask::ActivateBytestream(task) => {
+                TaskReply::ActivateBytestream(proxy65::activate_here(node, &task))
             }
             ClusterTask::FindUploads(task) => TaskReply::FindUploads(upload::find_here(node, task).await),
             ClusterTask::BeginBackup(task) => {

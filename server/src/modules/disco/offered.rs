@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use ring::hmac;
 
 use althing_proto::jid::DomainPart;
 use althing_proto::sasl::Hash;
@@ -56,6 +57,26 @@ impl NodeContext {
         });
     }
 
+    /// Makes new streams derive the salts of unknown users from the secret in the store, which all nodes share. Must be called
+    /// when that secret is known.
+    pub fn share_salts(&self) {
+        self.state::<Offered>().0.rcu(|offer| {
+            let stream =
+                StreamConfig { decoy_secret: self.salt_secret(), ..StreamConfig::clone(&offer.stream) };
+            Offer { stream: Arc::new(stream), capabilities: Arc::clone(&offer.capabilities) }
+        });
+    }
+
+    /// The secret for the salts of unknown users; that of this node until the store has answered.
+    fn salt_secret(&self) -> [u8; 32] {
+        let mut secret = self.decoy_secret;
+        if let Some(shared) = self.stream_secret.get() {
+            let key = hmac::Key::new(hmac::HMAC_SHA256, shared);
+            secret.copy_from_slice(hmac::sign(&key, b"salts of unknown users").as_ref());
+        }
+        secret
+    }
+
     /// Returns the service discovery information of the server, and its hashes (XEP-0115, XEP-0390).
     #[must_use]
     pub fn capabilities(&self) -> Arc<Capabilities> {
@@ -70,6 +91,7 @@ impl NodeContext {
         let capabilities = Capabilities::of(info(At::SERVER, &view));
         stream.features_after_login.extend(capabilities.stream_features());
         stream.missing_keys.clone_from(&self.stream_config().missing_keys);
+        stream.decoy_secret = self.salt_secret();
         let offered = Offer { stream: Arc::new(stream), capabilities: Arc::new(capabilities) };
         self.state::<Offered>().0.store(Arc::new(offered));
     }

@@ -140,7 +140,8 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
         return refuse(StatusCode::UPGRADE_REQUIRED, &[upgrade, (header::SEC_WEBSOCKET_VERSION, "13")]);
     }
     let key = fields.one(&header::SEC_WEBSOCKET_KEY);
-    let Some(key) = key.filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16)) else {
+    // RFC 6455 §4.2.1 requires 16 bytes in base64, but some clients send other keys, and the answer only needs the text.
+    let Some(key) = key.filter(|key| !key.is_empty()) else {
         return refuse(StatusCode::BAD_REQUEST, &[]);
     };
     // RFC 7395 §3.1
@@ -317,7 +318,8 @@ mod tests {
             ("Version: 13", "Version: 8", 426),
             ("Upgrade: websocket\r\n", "", 426),
             ("keep-alive, Upgrade", "keep-alive", 426),
-            ("dGhlIHNhbXBsZSBub25jZQ==", "dGhlIHNhbXBsZQ==", 400),
+            ("dGhlIHNhbXBsZSBub25jZQ==", "", 400),
+            ("Sec-WebSocket-Key", "Key", 400),
             ("GET", "POST", 405),
             ("Host: localhost:5281\r\n", "", 400),
             ("Host: localhost:5281\r\n", "Host: localhost\r\nHost: localhost\r\n", 400),

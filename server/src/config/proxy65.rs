@@ -1,0 +1,89 @@
+//! Section `[proxy65]`: the proxy for file transfers between clients (XEP-0065).
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use super::Config;
+use super::section::section;
+use super::validate::{Finding, finding};
+
+section! {
+    /// The SOCKS5 proxy `proxy.DOMAIN` of each domain (XEP-0065). It relays files between two clients that cannot reach each
+    /// other. The limits apply to each node.
+    Proxy65 = "proxy65" {
+        /// Whether the domains of `xmpp.domains` have the proxy. A component with the address `proxy.DOMAIN` replaces it. Keep
+        /// this the same on all nodes of a cluster.
+        enabled: bool = false;
+        /// Addresses for the connections of both clients. A node of a cluster with an empty list relays no files.
+        listen: Vec<SocketAddr> = vec![SocketAddr::from((Ipv6Addr::UNSPECIFIED, 7777))];
+        /// DNS name or IP address at which clients reach `listen`. In a cluster, it is required and must lead to this node only.
+        /// A single server uses the user's domain if it is not set.
+        host: Option<String> = None, like "\"node-1.example.org\"";
+        /// Port at which clients reach `listen`. If it is not set, it is that of the first address there.
+        port: Option<u16> = None, in 1..=65535, like "7777";
+        /// Connections that can wait for the activation of their transfer. Further ones are closed.
+        waiting: usize = 1_000, in 2..=1000000;
+        /// Connections from one IP address that can wait for the activation. Loopback addresses have no limit.
+        waiting_per_ip: usize = 20, in 2..=1000000;
+        /// Seconds from the connection until the activation.
+        activation_timeout_s: u64 = 60, in 1..=3600;
+        /// Seconds without data in either direction after which a transfer is ended.
+        idle_timeout_s: u64 = 300, in 2..=86400;
+        /// Transfers that one user can have activated at the same time. Further ones are refused with `resource-constraint`.
+        transfers_per_user: usize = 10, in 1..=100000;
+        /// Maximum speed of each direction of a transfer, in bytes per second. 0: no limit.
+        bytes_per_second: usize = 10_485_760, in 0..=100000000000;
+    }
+}
+
+/// The first label of the proxy's domain.
+const LABEL: &str = "proxy.";
+
+impl Config {
+    /// The domain whose proxy has the address `domain`, if it is one.
+    #[must_use]
+    pub fn proxy65_host<'a>(&self, domain: &'a str) -> Option<&'a str> {
+        self.service_host(LABEL, domain).filter(|_| self.proxy65.enabled)
+    }
+
+    /// The address of the proxy of `host`, if there is one.
+    #[must_use]
+    pub fn proxy65_service(&self, host: &str) -> Option<String> {
+        let domain = format!("{LABEL}{host}");
+        self.proxy65_host(&domain).is_some().then_some(domain)
+    }
+
+    pub(super) fn check_proxy65(&self, found: &mut Vec<Finding>) {
+        let proxy = &self.proxy65;
+        if !proxy.enabled {
+            return;
+        }
+        let is_name = |host: &str| {
+            !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        };
+        let is_host =
+            |host: &str| host.parse::<IpAddr>().map_or_else(|_| is_name(host), |ip| !ip.is_unspecified());
+        match &proxy.host {
+            Some(host) if !is_host(host) => found.push(finding(
+                "proxy65.host",
+                format!("\"{host}\" is not a host that clients can connect to"),
+                "a DNS name in ASCII or an IP address, without brackets and without a port",
+            )),
+            None if self.cluster.enabled && !proxy.listen.is_empty() => found.push(finding(
+                "proxy65.host",
+                "is not set, but both clients of a transfer must reach the same node of the cluster",
+                "a public name or address of this node only, or proxy65.listen = [] on this node",
+            )),
+            _ => {}
+        }
+        if proxy.listen.is_empty() && !self.cluster.enabled {
+            let allowed = "an address such as \"[::]:7777\", or proxy65.enabled = false";
+            found.push(finding("proxy65.listen", "is empty, so no client can connect to the proxy", allowed));
+        }
+    }
+
+    pub(super) fn warn_about_proxy65(&self, found: &mut Vec<Finding>) {
+        if !self.proxy65.enabled && self.proxy65.host.is_some() {
+            found.push(finding("proxy65.host", "is set, but the proxy is off", "proxy65.enabled = true"));
+        }
+    }
+}

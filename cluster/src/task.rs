@@ -9,6 +9,7 @@
 mod values;
 
 use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::sasl::DeviceId;
 use althing_proto::stanza_id::StanzaId;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -502,6 +503,20 @@ cluster_tasks! {
     /// Makes the node read the bans from the store and end the sessions of banned addresses. The reply is their number, or the
     /// error of the store.
     135 ReloadBans {} -> Result<u64, String>, since 4, Aside;
+
+    /// Requests those of the account's sessions on the node that belong to a device with tokens (XEP-0484).
+    140 FindDeviceSessions {
+        /// The account.
+        account: BareJid,
+    } -> Vec<(BindIndex, DeviceId)>, since 4, Aside;
+
+    /// Ends a session because the tokens of its device were revoked.
+    141 EndRevokedSession {
+        /// The full JID of the session.
+        jid: FullJid,
+        /// Its bind index.
+        owner: BindIndex,
+    } -> SessionFound, since 4, Aside;
 
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.

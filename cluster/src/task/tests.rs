@@ -26,6 +26,8 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ),
         ("0009", NodeStats {}.into()),
         ("0087", ReloadBans {}.into()),
+        ("008c036a4064", FindDeviceSessions { account: jid().to_bare() }.into()),
+        ("008d056a40642f7207", EndRevokedSession { jid: jid(), owner }.into()),
         ("000b043c612f3e", ReadStore { query: xml() }.into()),
         ("000c043c612f3e", WriteStore { command: xml() }.into()),
         (
@@ -192,6 +194,8 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("006a", TaskReply::FlushServerStreams(())),
         ("006e", TaskReply::ReportReachability(())),
         ("00870007", TaskReply::ReloadBans(Ok(7))),
+        ("008c01070101010101010101", TaskReply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
+        ("008d00", TaskReply::EndRevokedSession(SessionFound::Done)),
         ("006f", TaskReply::CheckAnnouncement(())),
         ("0065", TaskReply::PublishRoomEvents(())),
         ("0008", TaskReply::AnswerIq(())),

@@ -130,6 +130,10 @@ pub struct Credentials {
     pub sha512: ScramKeys,
 }
 
+/// Identifies one setting of a password. Each has a new salt, so the stamp differs even if the password is the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PasswordStamp(pub [u8; 16]);
+
 impl Credentials {
     /// Derives the keys of a new password. This runs PBKDF2 three times and takes milliseconds, so it must not run on
     /// an event loop.
@@ -174,6 +178,24 @@ impl Credentials {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !Hash::ALL.into_iter().any(|hash| self.has(hash))
+    }
+
+    /// The stamp of the password; `None` if there are no keys.
+    #[must_use]
+    pub fn stamp(&self) -> Option<PasswordStamp> {
+        self.stamps().next()
+    }
+
+    /// Whether these are still the credentials that had `stamp`. They may have got keys for more hash functions since.
+    #[must_use]
+    pub fn has_stamp(&self, stamp: PasswordStamp) -> bool {
+        self.stamps().any(|own| own == stamp)
+    }
+
+    fn stamps(&self) -> impl Iterator<Item = PasswordStamp> + '_ {
+        Hash::ALL.into_iter().filter(|hash| self.has(*hash)).filter_map(|hash| {
+            Hash::Sha256.digest(&self.keys(hash).stored_key).first_chunk().copied().map(PasswordStamp)
+        })
     }
 
     /// Whether the keys were derived from `password`. The comparison takes constant time. This runs PBKDF2 once and

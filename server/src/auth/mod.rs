@@ -1,12 +1,14 @@
 //! Accounts and credentials: creating, changing and checking them. Password hashing does not run on the threads of the sessions.
 
 pub mod anonymous;
+pub mod devices;
 pub mod slowdown;
+pub mod tokens;
 
 use std::sync::Arc;
 
-use althing_proto::jid::BareJid;
-use althing_proto::sasl::{Credentials, Hash, PasswordError, Secret, decoy};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::sasl::{Credentials, Hash, PasswordError, PasswordStamp, Secret, decoy};
 use althing_proto::stream::{Bar, CredentialsReply, PasswordVerdict};
 
 use crate::core::context::NodeContext;
@@ -58,15 +60,22 @@ pub async fn create_account(
 
 /// Sets a new password for `user`, for all mechanisms. Returns `false` if there is no such account.
 ///
+/// This revokes the tokens of all devices and ends their sessions, except the session `by` that makes the change.
+///
 /// # Errors
 /// [`CreateError`], except [`CreateError::Exists`].
 pub async fn set_password(
     node: &Arc<NodeContext>,
     user: &BareJid,
     password: Secret,
+    by: Option<&FullJid>,
 ) -> Result<bool, CreateError> {
     let credentials = derive(node, password).await?;
-    Ok(node.storage.run(SetCredentials { user: user.clone(), credentials }).await?)
+    let is_set = node.storage.run(SetCredentials { user: user.clone(), credentials }).await?;
+    if is_set {
+        Box::pin(devices::end_sessions(node, user, None, by)).await;
+    }
+    Ok(is_set)
 }
 
 /// Disables the account of `user`: its sessions end on all nodes, and nobody can log in until it is enabled again. Returns the
@@ -127,6 +136,8 @@ pub struct PasswordCheck {
     pub verdict: PasswordVerdict,
     /// Whether the account exists. For the log only.
     pub is_known: bool,
+    /// The stamp of the keys that the password was checked against, if the server has keys.
+    pub stamp: Option<PasswordStamp>,
 }
 
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.
@@ -135,13 +146,14 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
         Ok(standing) => standing,
         Err(error) => {
             tracing::warn!(%error, "storage could not answer: a login fails");
-            return PasswordCheck { verdict: PasswordVerdict::Unavailable, is_known: false };
+            return PasswordCheck { verdict: PasswordVerdict::Unavailable, is_known: false, stamp: None };
         }
     };
     let (secret, iterations) = (node.decoy_secret, node.config().auth.scram_iterations);
     let name = user.as_str().to_owned();
     let (bar, is_known) = (standing.as_ref().and_then(login_bar), standing.is_some());
     let stored = standing.map(|standing| standing.account.credentials).filter(|keys| !keys.is_empty());
+    let stamp = stored.as_ref().and_then(Credentials::stamp);
     let is_incomplete = |keys: &&Credentials| !Hash::ALL.into_iter().all(|hash| keys.has(hash));
     let incomplete =
         stored.as_ref().filter(is_incomplete).map(|keys| (Box::new(keys.clone()), password.clone()));
@@ -160,7 +172,7 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
     {
         tracing::warn!(jid = %user, %error, "an imported account does not get its missing keys yet");
     }
-    PasswordCheck { verdict, is_known }
+    PasswordCheck { verdict, is_known, stamp }
 }
 
 /// Gives an imported account the keys for all mechanisms. Those that it has stay, since clients may have stored keys for their salt.

@@ -10,6 +10,7 @@ mod check_config;
 mod cluster;
 mod console;
 mod dev;
+mod devices;
 mod door;
 mod group;
 mod init;

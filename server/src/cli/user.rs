@@ -29,12 +29,16 @@ const PASSWORD_LINE_BYTES: u64 = 4096;
 pub(super) enum UserCommand {
     /// Make an account
     Add(Secret),
-    /// Set the password of an account
+    /// Set the password of an account, and revoke the login tokens of its devices
     Passwd(NewPassword),
     /// List all accounts: a table on a terminal, otherwise one address per line
     List(Which),
     /// Show the state of an account, and how much data it has
     Show(Shown),
+    /// List the devices of an account that have login tokens
+    Devices(super::devices::ListArgs),
+    /// Revoke the login tokens of one device or of all, and end their sessions
+    Revoke(super::devices::RevokeArgs),
     /// Delete an account with everything it owns
     Delete(Whom),
     /// End the sessions of an account and let nobody log in, until it is enabled again
@@ -114,7 +118,7 @@ enum ShownAccount<'a> {
 pub(super) struct NewPassword {
     #[command(flatten)]
     secret: Secret,
-    /// Also end the sessions of the account, so that each device needs the new password
+    /// Also end the sessions of clients without a login token, so that each device needs the new password
     #[arg(long)]
     end_sessions: bool,
 }
@@ -175,6 +179,8 @@ async fn perform(command: &UserCommand) -> anyhow::Result<()> {
             }
             say(format_args!("{}: deleted", whom.jid))?;
         }
+        UserCommand::Devices(args) => super::devices::list(args).await?,
+        UserCommand::Revoke(args) => super::devices::revoke(args).await?,
         UserCommand::Disable(whom) => set_disabled(whom, true).await?,
         UserCommand::Enable(whom) => set_disabled(whom, false).await?,
         UserCommand::PurgeSent(sender) => purge_sent(sender).await?,

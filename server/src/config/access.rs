@@ -39,6 +39,9 @@ section! {
         /// Addresses or networks (`10.0.0.0/8`) to which the limit for wrong passwords per IP address does not apply, such as
         /// a proxy that hides the addresses of its clients. The limit per account applies to them too.
         shared_addresses: Vec<String> = vec!["127.0.0.0/8".to_owned(), "::1".to_owned()];
+        /// Seconds for which a login token (XEP-0484) is valid. A device that logs in gets a new token daily, or after half of
+        /// this time. With 0, the server issues and accepts no tokens.
+        token_lifetime_s: u64 = 2_592_000, in 0..=315360000;
         /// Domains of `xmpp.domains` where everybody can log in without an account (SASL ANONYMOUS, XEP-0175). Such a user
         /// gets a random name, and cannot register, change a password or log in under this name again. When the user's last
         /// session ends, all data of the user is deleted.

@@ -13,6 +13,7 @@ use althing_cluster::routes::BindIndex;
 use althing_cluster::wire;
 use althing_cluster::wire::WireError;
 use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::{Count, TooHigh};
@@ -198,6 +199,9 @@ pub struct TransferredSession {
     /// Stanzas from other servers that have waited behind stored messages, as standalone documents.
     #[serde(skip)]
     pub queued: Vec<Bytes>,
+    /// The device with tokens (XEP-0484) that the session belongs to.
+    #[serde(skip)]
+    pub device: Option<DeviceId>,
     /// The rest.
     pub carried: Carried,
 }
@@ -230,6 +234,7 @@ impl TransferredSession {
             rooms: Vec::new(),
             remote: Remote::default(),
             queued: Vec::new(),
+            device: None,
             carried,
         }
     }
@@ -266,8 +271,9 @@ impl TransferredSession {
         if version >= KNOWS_ROOMS {
             bytes.extend(wire::encode(&self.rooms)?);
         }
-        if version >= KNOWS_SERVERS && (self.remote != Remote::default() || !self.queued.is_empty()) {
-            bytes.extend(wire::encode(&(&self.remote, &self.queued))?);
+        let has_more = self.remote != Remote::default() || !self.queued.is_empty() || self.device.is_some();
+        if version >= KNOWS_SERVERS && has_more {
+            bytes.extend(wire::encode(&(&self.remote, &self.queued, self.device))?);
         }
         Ok(bytes.into())
     }
@@ -280,9 +286,9 @@ impl TransferredSession {
         let (handed, more) = wire::decode_first::<Self>(bytes)?;
         let (more, rooms) = if more.is_empty() { Default::default() } else { wire::decode_first(more)? };
         let (rooms, remote) = if rooms.is_empty() { Default::default() } else { wire::decode_first(rooms)? };
-        let (remote, queued): (Remote, Vec<Bytes>) =
+        let (remote, queued, device): (Remote, Vec<Bytes>, Option<DeviceId>) =
             if remote.is_empty() { Default::default() } else { wire::decode(remote)? };
-        Ok(TransferredSession { more, rooms, remote, queued, ..handed })
+        Ok(TransferredSession { more, rooms, remote, queued, device, ..handed })
     }
 }
 

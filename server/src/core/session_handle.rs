@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
+use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::StreamError;
 use althing_proto::stream::server::Pair;
@@ -65,6 +66,8 @@ pub struct ClientConnection {
     pub is_websocket: bool,
     /// Whether the connection is encrypted with TLS.
     pub is_encrypted: bool,
+    /// The device, if the client has logged in with a token or has got one (XEP-0484).
+    pub device: Option<DeviceId>,
 }
 
 /// Defines the trait of the actor behind a handle, with one method for each message that the actor accepts.
@@ -137,6 +140,8 @@ pub struct SessionHandle {
     pub since: Timestamp,
     /// The connection of the client when the session began or was resumed.
     pub connection: Option<ClientConnection>,
+    /// The device of its last connection. The session ends when this device is revoked.
+    pub device: Option<DeviceId>,
     actor: Box<dyn SessionActor>,
     pressure: Arc<Pressure>,
     shown: Arc<PublishedPresence>,
@@ -157,6 +162,8 @@ pub struct SessionStart {
     pub since: Timestamp,
     /// The connection of the client.
     pub connection: Option<ClientConnection>,
+    /// The device.
+    pub device: Option<DeviceId>,
 }
 
 impl SessionHandle {
@@ -168,13 +175,14 @@ impl SessionHandle {
         pressure: Arc<Pressure>,
         shown: Arc<PublishedPresence>,
     ) -> Self {
-        let SessionStart { jid, index, losses, since, connection } = start;
+        let SessionStart { jid, index, losses, since, connection, device } = start;
         SessionHandle {
             jid,
             index,
             losses,
             since,
             connection,
+            device,
             actor: Box::new(actor),
             pressure,
             shown,

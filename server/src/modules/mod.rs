@@ -64,6 +64,7 @@ modules! {
     multicast,
     pub commands,
     admin,
+    devices,
     statistics,
     stream_management,
     client_state,

@@ -313,6 +313,7 @@ impl Connection {
             port: self.port,
             is_websocket: self.machine.framing() == Framing::WebSocket,
             is_encrypted: self.machine.is_encrypted(),
+            device: None,
         }
     }
 

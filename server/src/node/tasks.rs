@@ -281,6 +281,12 @@ impl NodeExecutor {
                 let error = ending::with_reason(reason);
                 TaskReply::EndSessionWithReason(end(node, &jid, owner, error).await)
             }
+            ClusterTask::FindDeviceSessions(task) => TaskReply::FindDeviceSessions(
+                Box::pin(crate::auth::devices::sessions_here(node, &task.account)).await,
+            ),
+            ClusterTask::EndRevokedSession(task) => {
+                TaskReply::EndRevokedSession(end(node, &task.jid, task.owner, ending::revoked()).await)
+            }
             ClusterTask::TakeStream(task) => {
                 let to = (source.node, source.incarnation);
                 TaskReply::TakeStream(hand_over(node, to, &task).await)
@@ -386,6 +392,7 @@ fn bind_of(task: &ClusterTask) -> BindIndex {
         ClusterTask::ReplaceSession(task) => task.by,
         ClusterTask::EndSession(task) => task.owner,
         ClusterTask::EndSessionWithReason(task) => task.owner,
+        ClusterTask::EndRevokedSession(task) => task.owner,
         ClusterTask::TakeStream(task) => task.owner,
         ClusterTask::GiveStream(task) => task.owner,
         ClusterTask::NotifyMessage(task) => task.owed.iter().copied().max().unwrap_or(BindIndex(0)),

@@ -24,6 +24,7 @@ use tracing::debug;
 
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
+use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::Stanza;
 use althing_proto::time::Timestamp;
 
@@ -64,6 +65,8 @@ pub struct Session {
     shown: Arc<PublishedPresence>,
     /// How often the node had lost its lease when the session started. After another loss, the session is over.
     losses: u64,
+    /// The device with tokens (XEP-0484) that the session belongs to.
+    device: Option<DeviceId>,
     /// One permit for each running background job of the session's client. Created for the first job.
     background_jobs: Option<Arc<Semaphore>>,
     /// Stanzas that wait because a background job is processing an earlier stanza of the same sender.
@@ -113,6 +116,7 @@ impl Session {
             outbox,
             shown,
             losses,
+            device: None,
             background_jobs: None,
             sender_queues,
             received: None,
@@ -146,11 +150,12 @@ impl Session {
 
     /// Starts the actor.
     fn start_actor(
-        self,
+        mut self,
         (jid, index): (FullJid, BindIndex),
         (since, connection): (Timestamp, Option<ClientConnection>),
     ) -> Arc<SessionHandle> {
-        let start = SessionStart { jid, index, losses: self.losses, since, connection };
+        self.device = connection.map_or(self.device, |connection| connection.device);
+        let start = SessionStart { jid, index, losses: self.losses, since, connection, device: self.device };
         let (pressure, shown) = (Arc::clone(self.outbox.pressure()), Arc::clone(&self.shown));
         shown.set_last_active(since);
         let actor = Session::create(|ctx| {

@@ -34,6 +34,12 @@ pub fn with_reason(reason: String) -> StreamError {
     StreamError::new(StreamCondition::PolicyViolation, reason)
 }
 
+/// The stream error for a session whose device was revoked.
+#[must_use]
+pub fn revoked() -> StreamError {
+    StreamError::new(StreamCondition::NotAuthorized, "the login of this device was revoked")
+}
+
 /// How many sessions have ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Ended {

@@ -170,7 +170,10 @@ concerns! {
     archive since 1 { 57 SetArchivePreferences } { 54 ReadArchive, 55 GetArchiveEnds, 56 GetArchivePreferences }
     retention since 1 { 58 SweepMessages } { 57 FindDue }
     streams since 1 { 80 StoreStreamMessage, 81 ChangeStreams, 82 MakeStreamSecret } { 80 GetStream, 81 ListStreams }
-    tokens since 2 { 140 IssueToken, 141 UseToken, 142 DropTokens } { 140 GetTokens }
+    tokens since 2 {
+        140 IssueToken, 141 UseToken, 142 DropTokens, 360 GrantToken since 4, 361 RecordTokenLogin since 4,
+        362 RevokeDevices since 4,
+    } { 140 GetTokens, 360 GetTokenDevice since 4, 361 ListTokenDevices since 4 }
     numbers since 2 {} { 150 GetLastNumber, 151 ReadNumbers, 220 GetMailboxes since 4 }
     usage since 2 {} { 160 MeasureAccount }
     pubsub since 2 {

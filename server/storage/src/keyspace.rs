@@ -26,7 +26,7 @@ pub(crate) struct Keyspace {
     pub(crate) restored: Restored,
     /// Whether the rows refer to sessions, and `restored` removes these references.
     pub(crate) has_sessions: bool,
-    /// Whether the rows have private keys of the server, which no backup may contain.
+    /// Whether the rows have private keys of the server or login tokens, which no backup may contain.
     pub(crate) has_private_keys: bool,
 }
 
@@ -63,7 +63,7 @@ impl Keyspace {
         Keyspace { has_sessions: true, ..self }
     }
 
-    /// Marks rows that backups leave out, because they have private keys of the server.
+    /// Marks rows that backups leave out, because they have private keys of the server or login tokens.
     pub(crate) const fn with_private_keys(self) -> Self {
         Keyspace { has_private_keys: true, ..self }
     }

@@ -25,7 +25,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
         let user = account(&call, &answers, "accountjid")?;
         let password = Secret::new(answers.get("password").unwrap_or_default());
-        match set_password(&call.node, &user, password).await {
+        match set_password(&call.node, &user, password, call.asker.try_as_full().ok()).await {
             Ok(true) => {
                 tracing::info!(jid = %user, "password changed by an administrator");
                 Ok(Step::done())

@@ -123,7 +123,8 @@ fn change(
     }
     let (node, account, packet) = (Arc::clone(node), account.clone(), packet.clone());
     Outcome::background(async move {
-        match set_password(&node, &account, password).await {
+        let by = packet.stanza.from().and_then(|from| from.try_as_full().ok());
+        match set_password(&node, &account, password, by).await {
             Ok(true) => {
                 tracing::info!(jid = %account, "password changed in band");
                 vec![Effect::Route(packet.stanza.result(None))]

@@ -17,7 +17,7 @@ use super::protocol::{
 };
 use super::status::StatusSource;
 use super::{restore, sessions};
-use crate::auth::{CreateError, create_account, disable_account, enable_account, set_password};
+use crate::auth::{CreateError, create_account, devices, disable_account, enable_account, set_password};
 use crate::core::context::NodeContext;
 use crate::modules::remove_account;
 use crate::modules::rooms::operator as rooms;
@@ -138,7 +138,7 @@ impl NodeAdmin {
             }
             Request::UserSetPassword { jid, password } => {
                 let user = self.account(&jid)?;
-                let changed = set_password(&self.context, &user, password).await?;
+                let changed = set_password(&self.context, &user, password, None).await?;
                 if changed {
                     tracing::info!(jid = %user, "password changed by an operator");
                 }
@@ -238,6 +238,15 @@ impl NodeAdmin {
                 Answer::UserDetails {
                     users: super::users::describe(&self.context.storage, users, sessions).await?,
                 }
+            }
+            Request::UserDevices { jid } => Answer::UserDevices {
+                list: Box::pin(devices::list(&self.context, &self.account(&jid)?)).await?,
+            },
+            Request::RevokeDevices { jid, device } => {
+                let user = self.account(&jid)?;
+                let revoked = Box::pin(devices::revoke(&self.context, &user, device)).await?;
+                tracing::info!(jid = %user, sessions = revoked.sessions, "devices revoked by an operator");
+                Answer::RevokedDevices(revoked)
             }
             Request::Group { action } => {
                 Answer::Group { result: Box::pin(super::groups::answer(&self.context, action)).await? }

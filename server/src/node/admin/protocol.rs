@@ -9,10 +9,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use althing_proto::jid::BareJid;
-use althing_proto::sasl::Secret;
+use althing_proto::sasl::{DeviceId, Secret};
 
 use super::servers::ServersReport;
 use super::status::ClusterStatus;
+use crate::auth::devices::{DeviceList, Revoked};
 use crate::modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use crate::modules::upload::Absence;
 use crate::node::backup::file::Head;
@@ -250,6 +251,20 @@ pub enum Request {
         /// Their addresses.
         jids: Vec<String>,
     },
+    /// Lists the devices of an account: [`Answer::UserDevices`].
+    #[serde(rename = "user_devices.1")]
+    UserDevices {
+        /// `user@domain`.
+        jid: String,
+    },
+    /// Revokes the tokens of devices and ends their sessions: [`Answer::RevokedDevices`].
+    #[serde(rename = "revoke_devices.1")]
+    RevokeDevices {
+        /// `user@domain`.
+        jid: String,
+        /// The device; `None` for all.
+        device: Option<DeviceId>,
+    },
     /// Changes or describes shared roster groups: [`Answer::Group`].
     #[serde(rename = "group.1")]
     Group {
@@ -421,6 +436,15 @@ pub enum Answer {
         /// Those of the accounts that exist.
         users: Vec<super::users::UserDetails>,
     },
+    /// To [`Request::UserDevices`].
+    #[serde(rename = "user_devices.1")]
+    UserDevices {
+        /// The devices. `None` if the account does not exist.
+        list: Option<DeviceList>,
+    },
+    /// To [`Request::RevokeDevices`].
+    #[serde(rename = "revoked_devices.1")]
+    RevokedDevices(Revoked),
     /// To [`Request::Group`].
     #[serde(rename = "group.1")]
     Group {

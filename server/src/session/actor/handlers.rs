@@ -6,7 +6,7 @@ use std::sync::Arc;
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, ResponseActFuture, WrapFuture,
 };
-use futures_util::future::{BoxFuture, try_join};
+use futures_util::future::{BoxFuture, try_join3};
 use tracing::{debug, warn};
 
 use althing_proto::jid::FullJid;
@@ -27,8 +27,8 @@ use crate::routing;
 use crate::rules::copies::OtherReceivers;
 use crate::rules::known_presences::Lost;
 use crate::rules::published_presence;
-use crate::session::logouts;
-use crate::storage::{GetArchivePreferences, GetLastNumber, GetRosterNews, Login, LoginData};
+use crate::session::{ending, logouts};
+use crate::storage::{GetArchivePreferences, GetLastNumber, GetRosterNews, GetTokenDevice, Login, LoginData};
 
 impl Actor for Session {
     type Context = Context<Self>;
@@ -282,17 +282,25 @@ impl Session {
     /// arrive meanwhile wait there. Their versions show whether the loaded data already includes them.
     pub(crate) fn load_roster(&self, ctx: &mut Context<Self>) {
         let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
+        let device = self.device;
         let load = async move {
+            let is_revoked = async {
+                let Some(device) = device else { return Ok(false) };
+                let standing = Box::pin(storage.ask(GetTokenDevice { user: account.clone(), device })).await;
+                standing.map(|standing| standing.is_none_or(|standing| standing.device.is_none()))
+            };
             let login = storage
                 .ask(Login { user: account.clone(), documents: published_presence::login_documents() });
-            try_join(login, storage.ask(GetLastNumber { user: account.clone() })).await
+            try_join3(login, storage.ask(GetLastNumber { user: account.clone() }), is_revoked).await
         };
         ctx.wait(load.into_actor(self).map(|loaded, session, ctx| match loaded {
             // The account was removed or disabled between login and bind.
-            Ok((LoginData { account: false, .. }, _)) => {
+            Ok((LoginData { account: false, .. }, _, _)) => {
                 drop(session.end(&EndReason::Error(StreamCondition::NotAuthorized.into())));
             }
-            Ok((LoginData { roster, documents, privacy, archive, .. }, last)) => {
+            // The device was revoked between login and bind.
+            Ok((_, _, true)) => drop(session.end(&EndReason::Error(ending::revoked()))),
+            Ok((LoginData { roster, documents, privacy, archive, .. }, last, false)) => {
                 let (jid, index) = (session.state.jid().clone(), session.state.index());
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
                 let privacy = privacy::prepare_rules(privacy, &roster.items, &session.node.seen_keys);

@@ -138,6 +138,7 @@ impl Session {
         let (index, since) = (handed.index, handed.since);
         session.resumption.ticket = Some(handed.ticket());
         session.resumption.since = Some(since);
+        session.device = handed.device;
         session.record();
         session.shown.set_interests(std::mem::take(&mut handed.more.interests));
         session.resumption.carried = Some(Box::new(handed));
@@ -289,6 +290,7 @@ impl Session {
         let mut handed =
             TransferredSession::new((from, since), ticket, (handled, acknowledged), unsent.clone(), carried);
         handed.more.last = self.order.position();
+        handed.device = self.device;
         handed.rooms = self.state.occupancies();
         handed.remote = self.state.remote().clone();
         let (queued, to_forward) = self.take_queued_for_transfer();

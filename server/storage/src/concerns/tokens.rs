@@ -3,6 +3,8 @@
 //! A device has at most two: the one that it uses, and a newer one that it may not have received yet (§5,
 //! "Implementation notes").
 
+mod devices;
+
 use althing_cluster::disk::Room;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -12,17 +14,23 @@ use crate::StorageError;
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
 
-/// `o` user device: the [`Tokens`] of a device.
-const TOKENS: Keyspace = Keyspace::of_users(b'o');
-pub(crate) const ROWS: &[Keyspace] = &[TOKENS];
+pub use devices::{
+    DeviceRecord, DeviceStanding, GetTokenDevice, GrantToken, ListTokenDevices, RecordTokenLogin,
+    RevokeDevices, TokenDevice,
+};
+
+/// `o` user device: the [`Tokens`] of a device. Backups leave them out: whoever reads one could log in, and a restore would undo
+/// revocations.
+const TOKENS: Keyspace = Keyspace::of_users(b'o').with_private_keys();
+pub(crate) const ROWS: &[Keyspace] = &[TOKENS, devices::DEVICES];
 
 /// Maximum size of a device's name, in bytes.
 pub const MAX_DEVICE_BYTES: usize = 256;
 /// Maximum number of devices of an account that have tokens. A new device replaces the one whose token expires first.
 pub const MAX_TOKEN_DEVICES: usize = 50;
 
-/// A token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A token. `Debug` does not show its secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The secret that the device has to prove knowledge of.
     pub secret: [u8; 32],
@@ -32,6 +40,15 @@ pub struct Token {
     pub expires: Timestamp,
     /// The highest count that the device has sent with it.
     pub count: u32,
+}
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Token")
+            .field("mechanism", &self.mechanism)
+            .field("expires", &self.expires)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The tokens of a device.

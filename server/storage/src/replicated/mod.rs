@@ -59,10 +59,10 @@
 //!   has begun.
 //! - `CreateInvitation` writes the same invitation again. `RegisterInvitee` and `ApproveInvitee` find that it is used.
 //! - `MakeStreamSecret` finds the secret.
-//! - `IssueToken` stores the same token again.
-//! - `UseToken` finds that the count was used and returns `false`. The device has to log in by other means.
+//! - `IssueToken` and `GrantToken` store the same token again.
+//! - `UseToken` and `RecordTokenLogin` find that the count was used and return `false`. The device has to log in by other means.
 //! - `Import` finds its marks. `CompleteKeys` finds other keys and returns `false`.
-//! - `DropTokens` finds no tokens.
+//! - `DropTokens` and `RevokeDevices` find no tokens.
 //! - `SwapAcmeRow` finds its own version and returns `true`.
 //! - `CommitRoom` and `CreateOrEndRoom` find another revision and return `false`.
 //!

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod common;
+mod sasl2;
 
 use althing_proto::stream::management::{Count, TooHigh};
 use althing_proto::stream::{ResumeError, Transport};

@@ -13,7 +13,9 @@ use althing_proto::stream::{
     Action, BindError, Input, MAX_WAITING_BYTES, StreamConfig, StreamMachine, Transport,
 };
 use althing_proto::xml::limits::Limits;
+use common::sasl2::{AGENT, BIND2, PLAIN_JULIET, REQUEST_TOKEN, RESUME, authenticate, token_message};
 use common::{AUTH_PLAIN, BIND, HEADER, START, Shell, config, established, logged_in, secure, tls};
+use common::{TOKEN_SECRET, sasl2_config};
 use proptest::prelude::*;
 
 const STARTTLS: &str = "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
@@ -445,14 +447,23 @@ fn scripts() -> impl Strategy<Value = String> {
         STARTTLS.to_owned(),
         "</stream:stream>".to_owned(),
         "<".to_owned(),
+        authenticate("PLAIN", PLAIN_JULIET, ""),
+        authenticate("PLAIN", PLAIN_JULIET, &[AGENT, REQUEST_TOKEN, BIND2].concat()),
+        authenticate("PLAIN", PLAIN_JULIET, &[RESUME, BIND2].concat()),
+        authenticate("SCRAM-SHA-1", b"n,,n=juliet,r=c", BIND2),
+        authenticate("HT-SHA-256-NONE", &token_message(&TOKEN_SECRET), &[AGENT, BIND2].concat()),
+        authenticate("HT-SHA-256-NONE", &token_message(&[0; 32]), &[AGENT, BIND2].concat()),
+        "<response xmlns='urn:xmpp:sasl:2'/>".to_owned(),
+        "<abort xmlns='urn:xmpp:sasl:2'/>".to_owned(),
     ]);
     let good = [HEADER, AUTH_PLAIN, HEADER, BIND].map(str::to_owned);
-    (0..=good.len(), prop::collection::vec(steps, 0..8))
+    // Half of the scripts begin with the header alone, which leaves the choice of the profile to the steps.
+    (prop_oneof![Just(1), 0..=good.len()], prop::collection::vec(steps, 0..8))
         .prop_map(move |(start, rest)| good[..start].concat() + &rest.concat())
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(128))]
 
     /// The output does not depend on how the input is split.
     #[test]
@@ -461,7 +472,7 @@ proptest! {
         cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
         each in any::<bool>(),
     ) {
-        let config = || StreamConfig { registration: true, ..config() };
+        let config = || StreamConfig { registration: true, ..sasl2_config() };
         let mut whole = Shell::new(config(), Transport::DirectTls(tls()));
         whole.feed(&script);
         let mut cut = Shell::new(config(), Transport::DirectTls(tls()));

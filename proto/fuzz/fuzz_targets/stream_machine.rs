@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use althing_proto::jid::{DomainPart, FullJid};
 use althing_proto::ns;
-use althing_proto::sasl::{Credentials, Mechanism, TlsInfo};
+use althing_proto::sasl::token::IssuedToken;
+use althing_proto::sasl::{Credentials, Mechanism, SaslCondition, TlsInfo};
 use althing_proto::stream::error::StreamCondition;
+use althing_proto::stream::management::Count;
 use althing_proto::stream::{
-    Action, Bar, BindError, CredentialsReply, Framing, Input, PasswordVerdict, StreamConfig, StreamMachine, Transport,
+    Action, Bar, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict, ResumeError, Resumption,
+    StreamConfig, StreamMachine, TokenGrant, Transport,
 };
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
@@ -18,7 +21,7 @@ use althing_proto::xml::limits::Limits;
 use libfuzzer_sys::fuzz_target;
 
 /// Phrases that a client sends during the login. The fuzzer generates the bytes between them.
-const PHRASES: [&str; 12] = [
+const PHRASES: [&str; 20] = [
     "<?xml version='1.0'?><stream:stream to='example.com' version='1.0' xmlns='jabber:client' \
      xmlns:stream='http://etherx.jabber.org/streams'>",
     "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>",
@@ -32,6 +35,15 @@ const PHRASES: [&str; 12] = [
     "<iq type='get' id='r'><query xmlns='jabber:iq:register'/></iq>",
     "<message to='romeo@example.net'/>",
     "</stream:stream>",
+    "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'><initial-response>AGp1bGlldABwdw==</initial-response>",
+    "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='SCRAM-SHA-1'><initial-response>biwsbj1qdWxpZXQscj1j</initial-response>",
+    "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='HT-SHA-256-NONE'><fast xmlns='urn:xmpp:fast:0' count='1'/>\
+     <initial-response>agAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA==</initial-response>",
+    "<user-agent id='1'/><request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>",
+    "<resume xmlns='urn:xmpp:sm:3' previd='a' h='0'/>",
+    "<bind xmlns='urn:xmpp:bind:0'><tag>t</tag><enable xmlns='urn:xmpp:sm:3'/></bind>",
+    "</authenticate>",
+    "<response xmlns='urn:xmpp:sasl:2'>",
 ];
 
 /// Maximum number of bytes that the server sends for one input, in addition to [`PER_BYTE`]: a header, features and an error.
@@ -52,6 +64,9 @@ fn config() -> StreamConfig {
         missing_keys: Vec::new(),
         anonymous: Vec::new(),
         sources: Vec::new(),
+        sasl2: true,
+        token_domains: DomainPart::new("example.com").map(|domain| vec![domain.into_owned()]).unwrap_or_default(),
+        sasl1_downgrade_protection: false,
         registration: true,
         invitations: true,
         limits_before: Limits::BEFORE_LOGIN,
@@ -69,7 +84,8 @@ fn config() -> StreamConfig {
 /// The input for the number `kind`. `text` can be used as bytes from the client.
 fn input(kind: u8, text: &[u8]) -> Input<'_> {
     let tls = || TlsInfo { exporter: Some(vec![1; 32]), server_end_point: None };
-    match kind % 24 {
+    let jid = || FullJid::new("juliet@example.com/r").ok();
+    match kind % 28 {
         0 => Input::TlsEstablished(tls()),
         1 => Input::Credentials(CredentialsReply::Found {
             credentials: Box::new(CREDENTIALS.clone()),
@@ -87,6 +103,13 @@ fn input(kind: u8, text: &[u8]) -> Input<'_> {
         11 if text.len() > 8 => Input::PeerClosed,
         12 if text.len() > 8 => Input::Fail(StreamCondition::SystemShutdown.into()),
         13 if text.len() > 8 => Input::End,
+        14 => Input::TokenChecked(Ok(TokenGrant { responder: vec![1; 32], token: None })),
+        15 => Input::TokenChecked(Err(SaslCondition::CredentialsExpired)),
+        16 => Input::TokenIssued(Some(IssuedToken::new(&[5; 32], Timestamp::from_millis(0)))),
+        17 => Input::BoundInline(jid().map(|jid| InlineBinding { jid, results: Vec::new() }).ok_or(BindError::BadRequest)),
+        18 => Input::BoundInline(Err(BindError::Unavailable)),
+        19 => Input::Resumed(jid().map(|jid| Resumption { jid, handled: Count(1) }).ok_or(ResumeError::Unavailable)),
+        20 => Input::Resumed(Err(ResumeError::Unknown { handled: None })),
         _ => Input::Bytes(text),
     }
 }

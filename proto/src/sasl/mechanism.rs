@@ -4,6 +4,8 @@ use std::num::NonZeroU32;
 
 use ring::{digest, hmac, pbkdf2};
 
+use super::token::TokenMechanism;
+
 /// A SASL mechanism that the server supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Mechanism {
@@ -25,6 +27,8 @@ pub enum Mechanism {
     ScramSha256Plus,
     /// draft-melnikov-scram-sha-512, with channel binding.
     ScramSha512Plus,
+    /// XEP-0484: a token that the server has issued. Only in SASL2, and not found by [`Mechanism::from_name`].
+    Token(TokenMechanism),
 }
 
 impl Mechanism {
@@ -53,6 +57,7 @@ impl Mechanism {
             Mechanism::ScramSha1Plus => "SCRAM-SHA-1-PLUS",
             Mechanism::ScramSha256Plus => "SCRAM-SHA-256-PLUS",
             Mechanism::ScramSha512Plus => "SCRAM-SHA-512-PLUS",
+            Mechanism::Token(mechanism) => mechanism.name(),
         }
     }
 
@@ -69,7 +74,7 @@ impl Mechanism {
     #[must_use]
     pub const fn hash(self) -> Option<Hash> {
         match self {
-            Mechanism::Anonymous | Mechanism::OAuthBearer | Mechanism::Plain => None,
+            Mechanism::Anonymous | Mechanism::OAuthBearer | Mechanism::Plain | Mechanism::Token(_) => None,
             Mechanism::ScramSha1 | Mechanism::ScramSha1Plus => Some(Hash::Sha1),
             Mechanism::ScramSha256 | Mechanism::ScramSha256Plus => Some(Hash::Sha256),
             Mechanism::ScramSha512 | Mechanism::ScramSha512Plus => Some(Hash::Sha512),

@@ -14,12 +14,14 @@
 //! | `anonymous`   | names for users without an account                         | RFC 4505                 |
 //! | `scram`       | parser for SCRAM messages                                  | RFC 5802 §5.1, §7        |
 //! | `server`      | the server side of SCRAM                                   | RFC 5802 §5              |
+//! | `downgrade`   | downgrade protection for SCRAM                             | XEP-0474                 |
 //! | `client`      | the client side of SCRAM                                   | RFC 5802 §5              |
 //! | `failure`     | conditions of failed logins                                | RFC 6120 §6.5            |
 
 pub mod anonymous;
 pub mod binding;
 pub mod client;
+pub mod downgrade;
 pub mod failure;
 pub mod keys;
 pub mod mechanism;

@@ -6,6 +6,7 @@
 use subtle::ConstantTimeEq;
 
 use super::binding::{ChannelBinding, TlsInfo};
+use super::downgrade::offer_hash;
 use super::failure::{SaslCondition, SaslFailure};
 use super::keys::{ScramKeys, prepare};
 use super::mechanism::{Hash, Mechanism};
@@ -26,6 +27,8 @@ pub struct ScramStart {
     binding: Vec<u8>,
     bare: String,
     nonce: String,
+    /// The optional attributes of the challenge, each with a comma before it.
+    extensions: String,
 }
 
 impl ScramStart {
@@ -80,7 +83,13 @@ impl ScramStart {
             binding,
             bare: first.bare.to_owned(),
             nonce: format!("{}{server_nonce}", first.nonce),
+            extensions: String::new(),
         })
+    }
+
+    /// Adds the hash of the stream's offer to the challenge (XEP-0474).
+    pub fn protect_offer(&mut self, mechanisms: &[Mechanism], bindings: &[ChannelBinding]) {
+        self.extensions = format!(",h={}", scram::encode(&offer_hash(self.hash, mechanisms, bindings)));
     }
 
     /// The simple user name (RFC 6120 §6.3.8), prepared by SASLprep.
@@ -104,7 +113,8 @@ impl ScramStart {
     /// Creates the challenge (`server-first-message`) from the account's keys for [`ScramStart::hash`].
     #[must_use]
     pub fn challenge(self, keys: &ScramKeys) -> (ScramChallenge, Vec<u8>) {
-        let challenge = format!("r={},s={},i={}", self.nonce, scram::encode(&keys.salt), keys.iterations);
+        let salt = scram::encode(&keys.salt);
+        let challenge = format!("r={},s={salt},i={}{}", self.nonce, keys.iterations, self.extensions);
         let next = ScramChallenge {
             hash: self.hash,
             stored_key: keys.stored_key.clone(),

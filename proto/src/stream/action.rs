@@ -3,11 +3,15 @@
 use bytes::Bytes;
 use minidom::Element;
 
+use super::bind2::SessionFeatures;
 use super::error::StreamCondition;
+use super::fast::TokenAttempt;
 use super::framing::Framing;
 use super::management::Count;
 use crate::jid::{BareJid, ResourcePart};
 use crate::ns;
+use crate::sasl::token::TokenMechanism;
+use crate::sasl::user_agent::UserAgent;
 use crate::sasl::{Mechanism, SaslCondition, Secret};
 use crate::xml::writer::write_element;
 
@@ -37,6 +41,17 @@ pub enum Action {
         /// The generated name with the domain.
         user: BareJid,
     },
+    /// Check the token of a device (XEP-0484), and answer with `TokenChecked`.
+    CheckToken(Box<TokenAttempt>),
+    /// Issue a token for a device that has logged in with a password (XEP-0484), and answer with `TokenIssued`.
+    IssueToken {
+        /// The account that has logged in.
+        user: BareJid,
+        /// The device.
+        agent: UserAgent,
+        /// The only mechanism with which the token can be used.
+        mechanism: TokenMechanism,
+    },
     /// A SASL exchange has ended (RFC 6120 §6.4.5, §6.4.6). This is only for metrics and logs.
     LoginEnded {
         /// The mechanism; `None` if the client has requested an unknown one.
@@ -52,6 +67,15 @@ pub enum Action {
         resource: ResourcePart,
         /// Whether the client has requested this resource. Otherwise the machine has generated it, and it is unpredictable.
         requested: bool,
+    },
+    /// Bind a resource for a session that begins with these features (XEP-0386), and answer with `BoundInline`.
+    BindInline {
+        /// The account that has logged in.
+        user: BareJid,
+        /// The resource.
+        resource: ResourcePart,
+        /// The features that the client has requested.
+        features: SessionFeatures,
     },
     /// Resume an earlier stream of the account (XEP-0198 §5) and answer with `Resumed`.
     Resume {

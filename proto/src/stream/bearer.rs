@@ -39,7 +39,7 @@ impl StreamMachine {
     /// Sends the error as a challenge. The failure follows the client's answer (§3.2.2, §3.2.3).
     pub(super) fn refuse_bearer(&mut self, out: &mut Output<'_>) {
         let error = oauth::error_challenge(self.bearer_login().and_then(|login| login.discovery.as_deref()));
-        super::login::send_data("challenge", &error, out);
+        self.send_challenge(&error, out);
         self.state = State::BearerRefused;
     }
 }

@@ -27,6 +27,12 @@ pub struct StreamConfig {
     pub anonymous: Vec<DomainPart>,
     /// Domains whose accounts come from a source outside the server.
     pub sources: Vec<AccountSource>,
+    /// Whether SASL2 (XEP-0388) is offered beside SASL.
+    pub sasl2: bool,
+    /// Domains whose users can get tokens and log in with them (XEP-0484). This needs `sasl2`.
+    pub token_domains: Vec<DomainPart>,
+    /// Whether SCRAM has downgrade protection (XEP-0474) in the SASL of RFC 6120 too. In SASL2, it always has.
+    pub sasl1_downgrade_protection: bool,
     /// Whether in-band registration (XEP-0077) is offered before login.
     pub registration: bool,
     /// Whether registration with the token of an invitation (XEP-0445) is offered before login.

@@ -6,10 +6,12 @@ use minidom::Element;
 
 use super::config::StreamConfig;
 use super::framing::Framing;
+use super::sasl2;
 use crate::jid::DomainPart;
 use crate::ns;
-use crate::sasl::{Hash, Mechanism, TlsInfo};
-use crate::xml::build::BuilderExt as _;
+use crate::sasl::token::TokenMechanism;
+use crate::sasl::{ChannelBinding, Hash, Mechanism, TlsInfo};
+use crate::xml::build::{BuilderExt as _, ElementExt as _};
 use crate::xml::name;
 
 /// Whether clients can log in and register on this connection.
@@ -51,6 +53,12 @@ pub(super) fn mechanisms(
     offered
 }
 
+/// The types of channel binding that are announced with the mechanisms `offered` (XEP-0440).
+pub(super) fn bindings(tls: Option<&TlsInfo>, offered: &[Mechanism]) -> Vec<ChannelBinding> {
+    let tls = tls.filter(|_| offered.iter().any(|mechanism| mechanism.is_plus()));
+    tls.map(|tls| tls.available().collect()).unwrap_or_default()
+}
+
 /// The `<limits/>` element of XEP-0478: the maximum size of an element, and the time after which an idle client is pinged.
 fn limits(max_bytes: usize, idle: Option<Duration>) -> Element {
     let number = |name, number: u64| Element::builder(name, ns::STREAM_LIMITS).append(number.to_string());
@@ -67,6 +75,7 @@ pub(super) fn before_login(
     tls: Option<&TlsInfo>,
     domain: Option<&DomainPart>,
     offered: &[Mechanism],
+    tokens: &[TokenMechanism],
     framing: Framing,
 ) -> Element {
     let mut features = Element::bare("features", ns::STREAM);
@@ -83,10 +92,14 @@ pub(super) fn before_login(
             list.append_child(Element::builder("mechanism", ns::SASL).append(mechanism.name()).build());
         }
         features.append_child(list);
+        if config.sasl2 {
+            features.append_child(sasl2::feature(offered, tokens));
+        }
     }
-    if let Some(tls) = tls.filter(|_| offered.iter().any(|mechanism| mechanism.is_plus())) {
+    let bindings = bindings(tls, offered);
+    if !bindings.is_empty() {
         let mut types = Element::bare("sasl-channel-binding", ns::SASL_CHANNEL_BINDING);
-        for binding in tls.available() {
+        for binding in bindings {
             let item = Element::builder("channel-binding", ns::SASL_CHANNEL_BINDING);
             types.append_child(item.set(name!("type"), binding.name()).build());
         }
@@ -117,4 +130,14 @@ pub(super) fn after_login(config: &StreamConfig) -> Element {
     }
     features.append_child(limits(config.limits_after.stanza_bytes, config.idle));
     features
+}
+
+/// The features for a client that has bound a resource with its login (XEP-0386). Stream management is left out if it is enabled
+/// already: some clients would enable it again, and give it up after the error.
+pub(super) fn after_bind(config: &StreamConfig, is_managed: bool) -> Element {
+    let is_open = |feature: &&Element| !(is_managed && feature.is_ns(ns::STREAM_MANAGEMENT));
+    Element::builder("features", ns::STREAM)
+        .append_all(config.features_after_login.iter().filter(is_open).cloned())
+        .append(limits(config.limits_after.stanza_bytes, config.idle))
+        .build()
 }

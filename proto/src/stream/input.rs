@@ -2,9 +2,12 @@
 
 use minidom::Element;
 
+use super::bind2::InlineBinding;
 use super::error::StreamError;
+use super::fast::TokenGrant;
 use super::management::{Count, TooHigh};
 use crate::jid::FullJid;
+use crate::sasl::token::IssuedToken;
 use crate::sasl::{Credentials, SaslCondition, TlsInfo};
 use crate::stanza::{StanzaCondition, StanzaError};
 
@@ -32,6 +35,12 @@ pub enum Input<'a> {
     Credentials(CredentialsReply),
     /// The answer to [`Action::CheckPassword`](super::Action::CheckPassword).
     PasswordChecked(PasswordVerdict),
+    /// The answer to [`Action::CheckToken`](super::Action::CheckToken).
+    TokenChecked(Result<TokenGrant, SaslCondition>),
+    /// The answer to [`Action::IssueToken`](super::Action::IssueToken). The login also succeeds without a token.
+    TokenIssued(Option<IssuedToken>),
+    /// The answer to [`Action::BindInline`](super::Action::BindInline).
+    BoundInline(Result<InlineBinding, BindError>),
     /// The answer to [`Action::Bind`](super::Action::Bind), with the full JID of the session.
     Bound(Result<FullJid, BindError>),
     /// The answer to [`Action::Resume`](super::Action::Resume).

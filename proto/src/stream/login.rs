@@ -1,4 +1,4 @@
-//! Logins by SASL (RFC 6120 §6).
+//! Logins by SASL (RFC 6120 §6). SASL2 (XEP-0388) has the same exchange, and `sasl2` has its beginning and its end.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,15 +6,16 @@ use minidom::Element;
 
 use super::action::{Action, Output};
 use super::error::{StreamCondition, StreamError};
-use super::features;
 use super::input::{Bar, CredentialsReply, PasswordVerdict};
 use super::machine::StreamMachine;
 use super::negotiate::premature;
 use super::state::State;
+use super::{features, sasl2};
 use crate::jid::{BareJid, NodePart};
 use crate::ns;
 use crate::sasl::server::ScramStart;
 use crate::sasl::{Hash, Mechanism, SaslCondition, SaslFailure, anonymous, decoy, plain};
+use crate::xml::build::ElementExt as _;
 
 /// Number of random octets in the server's nonce.
 const NONCE_BYTES: usize = 18;
@@ -23,6 +24,7 @@ impl StreamMachine {
     /// Sends the features before the login. While some accounts lack keys, the mechanisms depend on the account that the client
     /// names (§4.7.1): clients give up if their first choice fails, and some refuse a weaker mechanism than at their last login.
     pub(super) fn offer_login(&mut self, from: Option<BareJid>, out: &mut Output<'_>) {
+        self.from = from.clone().filter(|from| from.node().is_some());
         let domain = self.domain.as_ref();
         let missing = self.config.missing_keys.iter().filter(|(of, _)| Some(of) == domain);
         self.withheld = missing.map(|(_, hash)| *hash).collect();
@@ -45,24 +47,35 @@ impl StreamMachine {
             self.tls.as_ref(),
             self.domain.as_ref(),
             &self.offered(),
+            &self.token_mechanisms(),
             out.framing(),
         ));
     }
 
+    /// Processes an element of SASL or SASL2.
     pub(super) fn sasl(&mut self, element: &Element, out: &mut Output<'_>) {
+        let is_sasl2 = element.is_ns(ns::SASL2);
+        if let State::Login = self.state {
+            self.sasl2 = is_sasl2.then(Box::default);
+        } else if is_sasl2 != self.sasl2.is_some() {
+            // XEP-0388 §2.4: during an exchange, other elements end the stream.
+            return self.fail(premature(element), out);
+        }
+        let response = || if is_sasl2 { sasl2::data(element) } else { decode_response(element) };
         // A failed step ends the exchange (§6.4.5), and the client can begin another one.
         let state = std::mem::replace(&mut self.state, State::Login);
         let result = match (element.name(), state) {
-            ("auth", State::Login) => self.auth(element, out),
+            ("auth", State::Login) if !is_sasl2 => self.auth(element, out),
+            ("authenticate", State::Login) if is_sasl2 => self.authenticate(element, out),
             ("response", State::SaslFirst { mechanism }) => {
-                decode_response(element).and_then(|message| self.first_message(mechanism, &message, out))
+                response().and_then(|message| self.first_message(mechanism, &message, out))
             }
-            ("response", State::ScramProof { challenge, user, known, bar }) => decode_response(element)
+            ("response", State::ScramProof { challenge, user, known, bar }) => response()
                 .and_then(|message| challenge.finish(&message))
                 .and_then(|server_final| self.proven(user, known, bar, &server_final, out)),
             ("response", State::BearerRefused) => Err(SaslCondition::NotAuthorized.into()),
             ("abort", _) => Err(SaslCondition::Aborted.into()),
-            ("auth", _) => Err(malformed("a login is under way")),
+            ("auth", _) if !is_sasl2 => Err(malformed("a login is under way")),
             ("response", _) => Err(malformed("no challenge was sent")),
             _ => return self.fail(premature(element), out),
         };
@@ -72,26 +85,50 @@ impl StreamMachine {
     }
 
     fn auth(&mut self, element: &Element, out: &mut Output<'_>) -> Result<(), SaslFailure> {
-        let named = element.attr("mechanism").and_then(Mechanism::from_name);
+        let mechanism = self.select_mechanism(element.attr("mechanism").and_then(Mechanism::from_name))?;
+        self.begin_exchange(mechanism, decode(&element.text())?.as_deref(), out)
+    }
+
+    /// Records the mechanism that the client has named, and checks that it is offered.
+    pub(super) fn select_mechanism(&mut self, named: Option<Mechanism>) -> Result<Mechanism, SaslFailure> {
         self.mechanism = named;
         let mechanism = named.ok_or(SaslCondition::InvalidMechanism)?;
-        if !self.offered().contains(&mechanism) {
-            let needs_tls = !features::may_log_in(&self.config, self.tls.as_ref());
-            let condition =
-                if needs_tls { SaslCondition::EncryptionRequired } else { SaslCondition::InvalidMechanism };
-            return Err(condition.into());
+        let is_offered = match mechanism {
+            Mechanism::Token(mechanism) => self.token_mechanisms().contains(&mechanism),
+            _ => self.offered().contains(&mechanism),
+        };
+        if is_offered {
+            Ok(mechanism)
+        } else if features::may_log_in(&self.config, self.tls.as_ref()) {
+            Err(SaslCondition::InvalidMechanism.into())
+        } else {
+            Err(SaslCondition::EncryptionRequired.into())
         }
-        match decode(&element.text())? {
-            Some(message) => self.first_message(mechanism, &message, out),
+    }
+
+    /// Begins the exchange of a mechanism, with the client's initial response if it has sent one.
+    pub(super) fn begin_exchange(
+        &mut self,
+        mechanism: Mechanism,
+        message: Option<&[u8]>,
+        out: &mut Output<'_>,
+    ) -> Result<(), SaslFailure> {
+        match message {
+            Some(message) => self.first_message(mechanism, message, out),
             // XEP-0175 §3: the client can omit its message.
             None if mechanism == Mechanism::Anonymous => self.first_message(mechanism, &[], out),
             // In all other mechanisms, the client sends the first message. Request it with an empty challenge (RFC 4422 §5, 6a).
             None => {
-                out.send(&Element::bare("challenge", ns::SASL));
+                self.send_challenge(&[], out);
                 self.state = State::SaslFirst { mechanism };
                 Ok(())
             }
         }
+    }
+
+    pub(super) fn send_challenge(&self, data: &[u8], out: &mut Output<'_>) {
+        let profile = if self.sasl2.is_some() { ns::SASL2 } else { ns::SASL };
+        out.send(&data_element("challenge", profile, data));
     }
 
     fn first_message(
@@ -108,6 +145,9 @@ impl StreamMachine {
             self.state = State::Password { user };
             return Ok(());
         }
+        if let Mechanism::Token(mechanism) = mechanism {
+            return self.token_message(mechanism, message, out);
+        }
         if mechanism == Mechanism::OAuthBearer {
             return self.bearer_message(message, out);
         }
@@ -122,9 +162,14 @@ impl StreamMachine {
             return Ok(());
         }
         let tls = self.tls.as_ref();
-        let plus_offered = self.offered().iter().any(|offered| offered.is_plus());
+        let offered = self.offered();
+        let plus_offered = offered.iter().any(|offered| offered.is_plus());
         let nonce = self.entropy.token(NONCE_BYTES);
-        let start = ScramStart::read(mechanism, plus_offered, tls, &nonce, message)?;
+        let mut start = ScramStart::read(mechanism, plus_offered, tls, &nonce, message)?;
+        // Some clients without SASL2 refuse a challenge with an attribute that they do not know.
+        if self.sasl2.is_some() || self.config.sasl1_downgrade_protection {
+            start.protect_offer(&offered, &features::bindings(tls, &offered));
+        }
         let user = self.account(start.username(), start.authzid())?;
         out.push(Action::FetchCredentials { user: user.clone() });
         self.state = State::ScramKeys { start: Box::new(start), user };
@@ -141,6 +186,12 @@ impl StreamMachine {
         let domain = self.domain.as_ref().ok_or(SaslCondition::TemporaryAuthFailure)?;
         let node = NodePart::new(username).map_err(|_| SaslCondition::NotAuthorized)?;
         let user = BareJid::from_parts(Some(&node), domain);
+        // XEP-0388 §2.3. The name of an anonymous user is new, so its client cannot know it.
+        let must_match = self.sasl2.is_some() && self.mechanism != Some(Mechanism::Anonymous);
+        if must_match && self.from.as_ref().is_some_and(|from| *from != user) {
+            let text = "the from of the stream header names another account";
+            return Err(SaslFailure::new(SaslCondition::InvalidAuthzid, text));
+        }
         match authzid.map(BareJid::new) {
             None => Ok(user),
             Some(Ok(authzid)) if authzid == user => Ok(user),
@@ -175,7 +226,7 @@ impl StreamMachine {
         };
         let keys = credentials.keys(start.hash());
         let (challenge, message) = start.challenge(keys);
-        send_data("challenge", &message, out);
+        self.send_challenge(&message, out);
         self.state = State::ScramProof { challenge: Box::new(challenge), user, known, bar };
     }
 
@@ -185,10 +236,7 @@ impl StreamMachine {
             other => return self.state = other,
         };
         let condition = match verdict {
-            PasswordVerdict::Right => {
-                out.send(&Element::bare("success", ns::SASL));
-                return self.logged_in(user, out);
-            }
+            PasswordVerdict::Right => return self.logged_in(user, None, out),
             PasswordVerdict::Wrong if self.mechanism == Some(Mechanism::OAuthBearer) => {
                 return self.refuse_bearer(out);
             }
@@ -213,21 +261,28 @@ impl StreamMachine {
             Some(bar) => Err(bar.condition().into()),
             None if !known => Err(SaslCondition::NotAuthorized.into()),
             None => {
-                send_data("success", server_final, out);
-                self.logged_in(user, out);
+                self.logged_in(user, Some(server_final), out);
                 Ok(())
             }
         }
     }
 
-    fn logged_in(&mut self, user: BareJid, out: &mut Output<'_>) {
-        out.push(Action::LoginEnded { mechanism: self.mechanism.take(), failure: None });
+    /// Ends a successful exchange. `data` is the last message of the mechanism, if it has one.
+    pub(super) fn logged_in(&mut self, user: BareJid, data: Option<&[u8]>, out: &mut Output<'_>) {
+        let mechanism = self.mechanism.take();
+        self.from = None;
+        if self.sasl2.is_some() {
+            out.push(Action::LoginEnded { mechanism, failure: None });
+            return self.authenticated(user, mechanism, data, out);
+        }
+        out.send(&data_element("success", ns::SASL, data.unwrap_or_default()));
+        out.push(Action::LoginEnded { mechanism, failure: None });
         self.restart(Some(user));
     }
 
     /// Reports the failure to the client, and closes the stream after too many of them (§6.4.5).
-    fn login_failed(&mut self, failure: &SaslFailure, out: &mut Output<'_>) {
-        out.send(&failure.to_element());
+    pub(super) fn login_failed(&mut self, failure: &SaslFailure, out: &mut Output<'_>) {
+        out.send(&self.sasl2.take().map_or_else(|| failure.to_element(), |_| sasl2::failure(failure)));
         let failure = Some(failure.condition);
         out.push(Action::LoginEnded { mechanism: self.mechanism.take(), failure });
         self.auth_failures += 1;
@@ -243,7 +298,7 @@ fn malformed(text: &'static str) -> SaslFailure {
 }
 
 /// Decodes the data of an element (§6.4.2). There is no data, or valid base64. A single `=` means data of length zero.
-fn decode(text: &str) -> Result<Option<Vec<u8>>, SaslFailure> {
+pub(super) fn decode(text: &str) -> Result<Option<Vec<u8>>, SaslFailure> {
     match text {
         "" => Ok(None),
         "=" => Ok(Some(Vec::new())),
@@ -255,6 +310,6 @@ fn decode_response(element: &Element) -> Result<Vec<u8>, SaslFailure> {
     decode(&element.text()).map(Option::unwrap_or_default)
 }
 
-pub(super) fn send_data(name: &str, data: &[u8], out: &mut Output<'_>) {
-    out.send(&Element::builder(name, ns::SASL).append(STANDARD.encode(data)).build());
+fn data_element(name: &str, profile: &str, data: &[u8]) -> Element {
+    Element::builder(name, profile).append_all((!data.is_empty()).then(|| STANDARD.encode(data))).build()
 }

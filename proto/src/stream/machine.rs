@@ -10,6 +10,7 @@ use super::config::StreamConfig;
 use super::error::{StreamCondition, StreamError};
 use super::framing::Framing;
 use super::input::{Input, Transport};
+use super::sasl2::Sasl2;
 use super::state::State;
 use super::websocket::WebSocket;
 use super::{features, header};
@@ -49,6 +50,10 @@ pub struct StreamMachine {
     pub(super) auth_failures: u32,
     /// The mechanism of the current SASL exchange.
     pub(super) mechanism: Option<Mechanism>,
+    /// Set during a login by SASL2.
+    pub(super) sasl2: Option<Box<Sasl2>>,
+    /// The account in the `from` of the client's header, until the login.
+    pub(super) from: Option<BareJid>,
     /// The hash functions whose mechanisms this stream does not offer.
     pub(super) withheld: Vec<crate::sasl::Hash>,
     /// Number of IQs before the login and of failed binds. It is limited, because each costs time.
@@ -82,6 +87,8 @@ impl StreamMachine {
             domain: None,
             auth_failures: 0,
             mechanism: None,
+            sasl2: None,
+            from: None,
             withheld: Vec::new(),
             requests: 0,
             reader: reader(framing, config.limits_before),
@@ -108,6 +115,9 @@ impl StreamMachine {
             }
             Input::Credentials(reply) => self.credentials(reply, out),
             Input::PasswordChecked(verdict) => self.password_checked(verdict, out),
+            Input::TokenChecked(verdict) => self.token_checked(verdict, out),
+            Input::TokenIssued(token) => self.token_issued(token, out),
+            Input::BoundInline(result) => self.bound_inline(result, out),
             Input::Bound(result) => self.bound(result, out),
             Input::Resumed(result) => self.resumed(result, out),
             Input::PreLoginReply(reply) => self.pre_login_reply(&reply, now, out),
@@ -180,7 +190,11 @@ impl StreamMachine {
     pub fn user(&self) -> Option<&BareJid> {
         match &self.state {
             State::Header { user } => user.as_ref(),
-            State::Bind { user } | State::Binding { user, .. } | State::Resuming { user, .. } => Some(user),
+            State::Bind { user }
+            | State::Binding { user, .. }
+            | State::Resuming { user, .. }
+            | State::IssuingToken { user }
+            | State::BindingInline { user } => Some(user),
             _ => None,
         }
     }

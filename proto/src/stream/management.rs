@@ -140,6 +140,17 @@ pub fn enabled(resumable: Option<(&str, u64)>) -> Vec<u8> {
     end(out)
 }
 
+/// [`enabled`] as an element, for the answer to a bind (§9.1).
+#[must_use]
+pub fn enabled_element(resumable: Option<(&str, u64)>) -> Element {
+    let mut enabled = Element::builder("enabled", ns::STREAM_MANAGEMENT);
+    if let Some((id, max)) = resumable {
+        enabled =
+            enabled.set(name!("id"), id).set(name!("resume"), "true").set(name!("max"), max.to_string());
+    }
+    enabled.build()
+}
+
 /// `<r/>` (§4).
 #[must_use]
 pub fn ask() -> Vec<u8> {

@@ -12,6 +12,9 @@
 //! | `login`     | SASL                                                          | §6            |
 //! | `bearer`    | logins with a bearer token                                    | RFC 7628      |
 //! | `bind`      | resource binding                                              | §7            |
+//! | `sasl2`     | a login that also resumes a stream or binds a resource        | XEP-0388      |
+//! | `bind2`     | resource binding in such a login                              | XEP-0386      |
+//! | `fast`      | tokens in such a login                                        | XEP-0484      |
 //! | `resume`    | resumption of an earlier stream instead of a bind             | XEP-0198      |
 //! | `management`| counters for stanzas, elements of stream management           | XEP-0198      |
 //! | `error`     | stream errors                                                 | §4.9          |
@@ -24,9 +27,11 @@
 mod action;
 mod bearer;
 mod bind;
+mod bind2;
 pub mod component;
 mod config;
 pub mod error;
+mod fast;
 mod features;
 mod frames;
 mod framing;
@@ -37,13 +42,16 @@ mod machine;
 pub mod management;
 mod negotiate;
 mod resume;
+mod sasl2;
 pub mod server;
 mod state;
 mod websocket;
 
 pub use action::Action;
 pub use bind::second_bind;
+pub use bind2::{Enable, InlineBinding, SessionFeatures};
 pub use config::{AccountSource, BearerLogin, StreamConfig};
+pub use fast::{FastRequest, TokenAttempt, TokenGrant};
 pub use framing::Framing;
 pub use input::{
     Bar, BindError, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, Transport,

@@ -19,7 +19,7 @@ const MAX_PRE_LOGIN_IQS: u32 = 10;
 impl StreamMachine {
     pub(super) fn negotiate(&mut self, element: Element, rest: &[u8], out: &mut Output<'_>) {
         let idle = matches!(self.state, State::Login);
-        if element.is_ns(ns::SASL) {
+        if element.is_ns(ns::SASL) || (self.config.sasl2 && element.is_ns(ns::SASL2)) {
             self.sasl(&element, out);
         } else if idle && element.is("starttls", ns::TLS) {
             self.starttls(rest, out);

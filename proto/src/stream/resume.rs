@@ -42,7 +42,14 @@ impl StreamMachine {
         };
         match result {
             Ok(Resumption { jid, handled }) => {
-                out.send(&management::resumed(&previd, handled));
+                let resumed = management::resumed(&previd, handled);
+                if self.sasl2.is_some() {
+                    // §9.2: no features follow.
+                    self.add_result(resumed);
+                    self.send_success(jid.as_str(), out);
+                } else {
+                    out.send(&resumed);
+                }
                 self.state = State::Established { jid };
             }
             Err(error) => {
@@ -73,7 +80,14 @@ impl StreamMachine {
         handled: Option<Count>,
         out: &mut Output<'_>,
     ) {
-        out.send(&management::failed(condition, handled));
+        let failed = management::failed(condition, handled);
+        if let (Some(_), State::Bind { user }) = (&self.sasl2, &self.state) {
+            // §9.2.1: the login continues with the bind.
+            let user = user.clone();
+            self.add_result(failed);
+            return self.bind_inline(user, out);
+        }
+        out.send(&failed);
         self.requests += 1;
         if self.requests >= MAX_REQUESTS {
             let text = "too many failed requests";

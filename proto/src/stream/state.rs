@@ -28,6 +28,12 @@ pub(super) enum State {
     BearerRefused,
     /// The machine waits for the result of a password check.
     Password { user: BareJid },
+    /// The machine waits for the result of a token check.
+    Token { user: BareJid },
+    /// The client has logged in by SASL2. The machine waits for its new token.
+    IssuingToken { user: BareJid },
+    /// The client has logged in by SASL2. The machine waits for the result of its bind.
+    BindingInline { user: BareJid },
     /// The client has logged in, and the features were sent. The client must bind a resource.
     Bind { user: BareJid },
     /// The machine waits for the result of a bind. `id` is the id of the IQ.
@@ -52,6 +58,9 @@ impl State {
                 | State::PreLogin
                 | State::ScramKeys { .. }
                 | State::Password { .. }
+                | State::Token { .. }
+                | State::IssuingToken { .. }
+                | State::BindingInline { .. }
                 | State::Binding { .. }
                 | State::Resuming { .. }
         )

@@ -3,16 +3,19 @@
 // Each test file only uses a part of this module.
 #![allow(dead_code)]
 
+pub(crate) mod sasl2;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use althing_proto::jid::DomainPart;
 use althing_proto::ns;
+use althing_proto::sasl::token::IssuedToken;
 use althing_proto::sasl::{Credentials, Mechanism, SaslCondition, TlsInfo, decoy};
-use althing_proto::stream::management::Count;
+use althing_proto::stream::management::{self, Count};
 use althing_proto::stream::{
-    Action, Bar, BindError, CredentialsReply, Framing, Input, PasswordVerdict, ResumeError, Resumption,
-    StreamConfig, StreamMachine, Transport,
+    Action, Bar, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict, ResumeError,
+    Resumption, StreamConfig, StreamMachine, TokenGrant, Transport,
 };
 use althing_proto::time::Timestamp;
 use althing_proto::xml::limits::Limits;
@@ -20,6 +23,8 @@ use althing_proto::xml::{Element, writer};
 
 pub(crate) const START: Timestamp = Timestamp::from_millis(1_000_000);
 pub(crate) const PASSWORD: &str = "r0m30myr0m30";
+/// The secret of the token that each device has.
+pub(crate) const TOKEN_SECRET: [u8; 32] = [5; 32];
 
 /// The settings of a server with high security.
 pub(crate) fn config() -> StreamConfig {
@@ -33,6 +38,9 @@ pub(crate) fn config() -> StreamConfig {
         missing_keys: Vec::new(),
         anonymous: Vec::new(),
         sources: Vec::new(),
+        sasl2: false,
+        token_domains: Vec::new(),
+        sasl1_downgrade_protection: false,
         registration: false,
         invitations: false,
         limits_before: Limits::BEFORE_LOGIN,
@@ -45,6 +53,11 @@ pub(crate) fn config() -> StreamConfig {
         decoy_secret: [7; 32],
         scram_iterations: 4096,
     }
+}
+
+/// [`config`] with SASL2 and tokens.
+pub(crate) fn sasl2_config() -> StreamConfig {
+    StreamConfig { sasl2: true, token_domains: config().domains, ..config() }
 }
 
 pub(crate) fn tls() -> TlsInfo {
@@ -146,6 +159,22 @@ impl Shell {
             Action::AdmitAnonymous { user } => {
                 self.told.push(format!("anonymous {user}"));
                 Some(Input::PasswordChecked(PasswordVerdict::Right))
+            }
+            Action::CheckToken(attempt) => {
+                self.told.push(format!("token {:?}", attempt.fast));
+                let grant = TokenGrant { responder: attempt.proof.responder(&TOKEN_SECRET), token: None };
+                let is_valid = attempt.proof.is_made_with(&TOKEN_SECRET);
+                Some(Input::TokenChecked(is_valid.then_some(grant).ok_or(SaslCondition::NotAuthorized)))
+            }
+            Action::IssueToken { mechanism, .. } => {
+                self.told.push(format!("issue {}", mechanism.name()));
+                Some(Input::TokenIssued(Some(IssuedToken::new(&TOKEN_SECRET, START))))
+            }
+            Action::BindInline { user, resource, features } => {
+                self.told.push(format!("bind inline {features:?}"));
+                let results = features.management.iter().map(|_| management::enabled_element(None)).collect();
+                let binding = InlineBinding { jid: user.with_resource(&resource), results };
+                Some(Input::BoundInline(self.bind_error.take().map_or(Ok(binding), Err)))
             }
             Action::Bind { user, resource, requested } => {
                 self.told.push(format!("bind {}", if requested { "requested" } else { "made" }));

@@ -103,13 +103,21 @@ const CORE: &[(&str, &str, &str)] = &[
         "Direct TLS for clients and servers; the own SRV records are the operator's",
         "server/src/net/tls.rs",
     ),
+    ("XEP-0386", "Bind 2; offline messages are still delivered", "proto/src/stream/bind2.rs"),
+    ("XEP-0388", "Extensible SASL Profile (SASL2), without tasks", "proto/src/stream/sasl2.rs"),
     (
         "XEP-0402",
         "PEP Native Bookmarks, the same for clients of XEP-0048 (also XEP-0411)",
         "server/src/modules/pubsub/bookmarks.rs",
     ),
     ("XEP-0440", "SASL Channel-Binding Type Capability", "proto/src/stream/features.rs"),
+    ("XEP-0474", "SASL SCRAM Downgrade Protection, version 0.5", "proto/src/sasl/downgrade.rs"),
     ("XEP-0478", "Stream Limits Advertisement, for clients and servers", "proto/src/stream/features.rs"),
+    (
+        "XEP-0484",
+        "Fast Authentication Streamlining Tokens, without TLS early data",
+        "proto/src/stream/fast.rs",
+    ),
 ];
 
 /// The table between the marks in docs/specifications.md, from the specifications of the modules and [`CORE`].

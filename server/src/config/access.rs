@@ -24,6 +24,11 @@ section! {
         /// Whether clients can log in without TLS. This requires that all addresses of `listen.c2s` and `listen.web` are
         /// loopback addresses.
         allow_plaintext: bool = false;
+        /// Whether SASL2 (XEP-0388) is offered beside SASL. With it, clients log in, resume their stream or bind a resource in one
+        /// request, and can use tokens.
+        sasl2: bool = true;
+        /// Whether SCRAM has downgrade protection (XEP-0474) for clients without SASL2 too. Some old clients cannot log in then.
+        sasl1_downgrade_protection: bool = false;
         /// Failed logins on one stream until it is closed.
         max_failures: u32 = 5, in 1..=100;
         /// Wrong passwords that one IP address can send to a node per hour, on average. Above this rate, logins from the

@@ -435,7 +435,8 @@ impl Maker<'_> {
             .into_iter()
             .chain([Mechanism::OAuthBearer, Mechanism::Anonymous])
             .map(Mechanism::name);
-        for mechanism in names.chain([NO_MECHANISM]) {
+        let tokens = althing_proto::sasl::token::TokenMechanism::ALL.map(|mechanism| mechanism.name());
+        for mechanism in names.chain(tokens).chain([NO_MECHANISM]) {
             for result in Login::ALL {
                 // This call only creates the series.
                 let _zero = vec.with_label_values(&[mechanism, result.word()]);

@@ -2,6 +2,7 @@
 //! `CONTRIBUTING.md`, "Add a XEP", explains how to add a module.
 
 pub use crate::core::module::{Discovered, Feature, Module, Spec, Stage, is_info};
+pub(crate) use archive::metadata_at_bind as archive_metadata;
 pub(crate) use archive::preferences::{
     read as read_archive_preferences, written as write_archive_preferences,
 };

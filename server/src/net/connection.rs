@@ -27,6 +27,7 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::name;
 
 use super::login::LoginUser;
+use super::sasl2::{self, ConnectionToken};
 use super::socket::{Socket, close, linger, prepare, read_with, skip_whitespace};
 use super::web::{Accepted, WebSocket};
 use super::{login, resume, web};
@@ -64,6 +65,7 @@ struct Connection {
     port: Option<u16>,
     /// The user whose login is in progress.
     claimant: LoginUser,
+    token: ConnectionToken,
     /// The invitation that the client has presented for a registration.
     preauth: Option<Box<modules::invitations::Preauth>>,
     began: Instant,
@@ -152,6 +154,7 @@ impl Connection {
             peer,
             port,
             claimant: LoginUser::default(),
+            token: ConnectionToken::default(),
             preauth: None,
             began,
             outbox,
@@ -244,16 +247,49 @@ impl Connection {
                     let reply = auth::fetch_credentials(&self.node, &user).await;
                     let is_known = matches!(reply, CredentialsReply::Found { .. });
                     self.claimant = LoginUser::new(user, is_known);
+                    self.token.stamp = match &reply {
+                        CredentialsReply::Found { credentials, .. } => credentials.stamp(),
+                        CredentialsReply::Unknown | CredentialsReply::Unavailable => None,
+                    };
                     self.machine.handle(Input::Credentials(reply), self.node.now(), &mut more);
                 }
                 Action::CheckPassword { user, password } => {
                     let check = auth::check_password(&self.node, &user, password).await;
                     self.claimant = LoginUser::new(user, check.is_known);
+                    self.token.stamp = check.stamp;
                     self.machine.handle(Input::PasswordChecked(check.verdict), self.node.now(), &mut more);
                 }
                 Action::AdmitAnonymous { user } => {
                     let verdict = anonymous::admit(&self.node, &user, self.peer).await;
                     self.machine.handle(Input::PasswordChecked(verdict), self.node.now(), &mut more);
+                }
+                // These futures are boxed, so that they use no memory after the login.
+                Action::CheckToken(attempt) => {
+                    let (claimant, verdict) = Box::pin(self.token.check(&self.node, *attempt)).await;
+                    self.claimant = claimant;
+                    self.machine.handle(Input::TokenChecked(verdict), self.node.now(), &mut more);
+                }
+                Action::IssueToken { user, agent, mechanism } => {
+                    let token = Box::pin(self.token.issue(&self.node, &user, &agent, mechanism)).await;
+                    self.machine.handle(Input::TokenIssued(token), self.node.now(), &mut more);
+                }
+                Action::BindInline { user, resource, features } => {
+                    let connection = self.describe();
+                    let bound = Box::pin(sasl2::bind(
+                        &self.node,
+                        &user,
+                        &resource,
+                        &self.outbox,
+                        connection,
+                        features,
+                    ))
+                    .await;
+                    let result = bound.map(|(session, binding)| {
+                        self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
+                        self.session = Some(session);
+                        binding
+                    });
+                    self.machine.handle(Input::BoundInline(result), self.node.now(), &mut more);
                 }
                 Action::Bind { user, resource, .. } => {
                     let connection = Some(self.describe());

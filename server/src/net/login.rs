@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use minidom::Element;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -17,8 +18,8 @@ use althing_cluster::routes::{BindIndex, NodeState, Route};
 use althing_cluster::task::ReplaceSession;
 use althing_proto::jid::{BareJid, FullJid, ResourcePart};
 use althing_proto::sasl::{Mechanism, SaslCondition, TlsInfo};
-use althing_proto::stream::BindError;
 use althing_proto::stream::error::StreamCondition;
+use althing_proto::stream::{BindError, SessionFeatures};
 
 use super::tls::channel_bindings;
 use crate::core::context::NodeContext;
@@ -116,6 +117,7 @@ pub fn ended(
         last_logins::record(node, user);
         crate::auth::slowdown::record_login(node, user, peer);
     }
+    let is_token = matches!(mechanism, Some(Mechanism::Token(_)));
     let mechanism = mechanism.map(Mechanism::name);
     let jid = match who {
         LoginUser::Account(jid) => Some(jid.as_str()),
@@ -124,6 +126,7 @@ pub fn ended(
     let Some(condition) = failure else { return info!(jid, %peer, mechanism, "login succeeded") };
     let reason = match (who, condition) {
         (LoginUser::Unknown, SaslCondition::NotAuthorized) => Some("no such account"),
+        (LoginUser::Account(_), SaslCondition::NotAuthorized) if is_token => Some("wrong token"),
         (LoginUser::Account(_), SaslCondition::NotAuthorized) => Some("wrong password"),
         _ => None,
     };
@@ -148,6 +151,22 @@ pub async fn bind(
     outbox: &Rc<Outbox>,
     connection: Option<ClientConnection>,
 ) -> Result<Arc<SessionHandle>, BindError> {
+    Ok(bind_with(node, user, resource, outbox, connection, SessionFeatures::default()).await?.0)
+}
+
+/// As [`bind`], for a session that begins with these features (XEP-0386). Also returns the `<enabled/>` element of stream
+/// management.
+///
+/// # Errors
+/// As [`bind`].
+pub async fn bind_with(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    resource: &ResourcePart,
+    outbox: &Rc<Outbox>,
+    connection: Option<ClientConnection>,
+    features: SessionFeatures,
+) -> Result<(Arc<SessionHandle>, Option<Element>), BindError> {
     let jid = user.with_resource(resource);
     if !node.lease.holds() && !matches!(timeout(LEASE, node.lease.serving()).await, Ok(true)) {
         node.metrics.turns.bind_refused(BindRefused::Unavailable);
@@ -172,7 +191,8 @@ pub async fn bind(
         info!(%jid, %error, "resource not bound");
         BindError::Unavailable
     })?;
-    let session = Session::begin(node, jid.clone(), bound.index, outbox, connection);
+    let (session, enabled) =
+        Session::begin_with(node, jid.clone(), bound.index, outbox, connection, features);
     node.sessions.insert(Arc::clone(&session));
     let mut first = Work::default();
     let place = bound.displaced.is_none().then_some(place);
@@ -186,7 +206,7 @@ pub async fn bind(
     // ended a moment later.
     if let Some(reason) = ending::overtaken(node, &session) {
         session.end(reason).await;
-        return Ok(session);
+        return Ok((session, enabled));
     }
     // New messages of this user must arrive after those that a lost node had stored. After the timeout, the login continues
     // anyway.
@@ -196,10 +216,10 @@ pub async fn bind(
     match begun {
         Ok(Progress::Done) => {
             debug!(%jid, "resource bound");
-            Ok(session)
+            Ok((session, enabled))
         }
         // The session could not load the roster. It has ended itself with a stream error.
-        _ => Ok(session),
+        _ => Ok((session, enabled)),
     }
 }
 

@@ -9,6 +9,7 @@ pub mod login;
 mod proxy65;
 mod proxy_protocol;
 pub mod resume;
+mod sasl2;
 pub mod servers;
 pub mod sni;
 pub mod socket;

@@ -194,6 +194,13 @@ pub(super) fn stream_config(
         missing_keys: Vec::new(),
         anonymous: prepared(&config.auth.anonymous_hosts).context("auth.anonymous_hosts")?,
         sources: Vec::new(),
+        sasl2: config.auth.sasl2,
+        token_domains: prepared(&config.xmpp.domains)
+            .context("xmpp.domains")?
+            .into_iter()
+            .filter(|domain| crate::auth::tokens::is_offered(config, domain.as_str()))
+            .collect(),
+        sasl1_downgrade_protection: config.auth.sasl1_downgrade_protection,
         registration: config.registration.enabled,
         invitations: config.invitations.enabled,
         limits_before: Limits { stanza_bytes: limits.stanza_bytes_before_login, ..limits_after },

@@ -5,6 +5,7 @@
 pub mod background;
 pub mod client;
 pub mod handlers;
+mod inline;
 pub mod offline_messages;
 pub mod order;
 mod privacy;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::{BoxFuture, FutureExt, Shared};
+use minidom::Element;
 use tokio::sync::Semaphore;
 use tracing::debug;
 
@@ -26,6 +28,7 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::Stanza;
+use althing_proto::stream::SessionFeatures;
 use althing_proto::time::Timestamp;
 
 use super::announcements::RowWriter;
@@ -143,9 +146,24 @@ impl Session {
         outbox: &Rc<Outbox>,
         connection: Option<ClientConnection>,
     ) -> Arc<SessionHandle> {
+        Session::begin_with(node, jid, index, outbox, connection, SessionFeatures::default()).0
+    }
+
+    /// As [`begin`](Self::begin), with features that are enabled from the start (XEP-0386). Also returns the `<enabled/>` element
+    /// of stream management, which the caller has to send before anything of the outbox.
+    #[must_use]
+    pub fn begin_with(
+        node: &Arc<NodeContext>,
+        jid: FullJid,
+        index: BindIndex,
+        outbox: &Rc<Outbox>,
+        connection: Option<ClientConnection>,
+        features: SessionFeatures,
+    ) -> (Arc<SessionHandle>, Option<Element>) {
         let state = SessionState::new(jid.clone(), index, 0, Vec::new());
-        let session = Session::new(Arc::clone(node), state, Rc::clone(outbox));
-        session.start_actor((jid, index), (node.now(), connection))
+        let mut session = Session::new(Arc::clone(node), state, Rc::clone(outbox));
+        let enabled = session.enable_inline(features);
+        (session.start_actor((jid, index), (node.now(), connection)), enabled)
     }
 
     /// Starts the actor.

@@ -175,6 +175,21 @@ fn metadata(packet: &Packet, session: &SessionState, node: &Arc<NodeContext>) ->
     })
 }
 
+/// The metadata for a client that has just bound a resource (XEP-0386 §3.2). `None` if there are no archives, or if the store does
+/// not answer: the client can still ask.
+pub(crate) async fn metadata_at_bind(node: &NodeContext, user: &BareJid) -> Option<Element> {
+    if !node.config().archive.enabled {
+        return None;
+    }
+    match node.storage.ask(GetArchiveEnds { user: user.clone() }).await {
+        Ok(ends) => Some(described(ends.as_ref())),
+        Err(error) => {
+            tracing::warn!(jid = %user, %error, "a bind is answered without the metadata of the archive");
+            None
+        }
+    }
+}
+
 pub(super) fn described(ends: Option<&ArchiveEnds>) -> Element {
     let ends = ends.into_iter().flat_map(|ends| [("start", ends.first), ("end", ends.last)]);
     let children = ends.map(|(name, (id, stamp))| {

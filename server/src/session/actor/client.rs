@@ -175,11 +175,16 @@ impl Session {
             "inactive" if element.has_ns(ns::CLIENT_STATE) => true,
             _ => return Some(element),
         };
+        self.set_client_state(unwatched);
+        None
+    }
+
+    /// Makes the client inactive, or active again.
+    pub(super) fn set_client_state(&self, unwatched: bool) {
         let most = self.node.config().limits.inactive_bytes;
         let most = Some(most).filter(|most| unwatched && *most > 0);
         self.outbox.set_inactive(most);
         self.shown.set_unwatched(unwatched);
-        None
     }
 }
 
@@ -286,13 +291,19 @@ impl Session {
         }
     }
 
-    fn enable(&mut self, resume: bool, max: Option<u64>) -> Result<(), Full> {
+    /// Makes the stream resumable, if the client wants this and the server permits it. Returns the SM-ID and the time in seconds.
+    pub(super) fn make_ticket(&mut self, resume: bool, max: Option<u64>) -> Option<(String, u64)> {
         let most_seconds = self.node.config().limits.resume_s;
         let random = self.node.random().filter(|_| resume && most_seconds > 0);
-        let id = random.map(|random| handover::sm_id(random, self.state.jid()));
+        let id = handover::sm_id(random?, self.state.jid());
         let seconds = max.unwrap_or(most_seconds).min(most_seconds);
-        let enabled = management::enabled(id.as_deref().map(|id| (id, seconds)));
-        self.resumption.ticket = id.map(|id| Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
+        self.resumption.ticket = Some(Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
+        Some((id, seconds))
+    }
+
+    fn enable(&mut self, resume: bool, max: Option<u64>) -> Result<(), Full> {
+        let resumable = self.make_ticket(resume, max);
+        let enabled = management::enabled(resumable.as_ref().map(|(id, seconds)| (id.as_str(), *seconds)));
         let bounds = &self.node.bounds;
         let most = (bounds.unacked_stanzas.clone(), bounds.unacked_bytes.clone());
         let metric = self.node.metrics.streams.unacknowledged();

@@ -304,7 +304,8 @@ impl Session {
                 let (jid, index) = (session.state.jid().clone(), session.state.index());
                 let shown = published_presence::from_document(documents.into_iter().flatten().next());
                 let privacy = privacy::prepare_rules(privacy, &roster.items, &session.node.seen_keys);
-                let state = SessionState::new(jid, index, roster.version, roster.items);
+                let mut state = SessionState::new(jid, index, roster.version, roster.items);
+                state.set_carbons(session.state.wants_carbons());
                 session.state = state.with_avatar(shown);
                 session.state.set_privacy(privacy);
                 session.state.set_archive(archive);

@@ -149,7 +149,7 @@ class Client:
         return hashlib.sha256(self.socket.getpeercert(binary_form=True)).digest()
 
     def scram(self, account, *children, binding=None):
-        """Logs in by SCRAM-SHA-256, with -PLUS if there is `binding`. Returns the challenge's attributes and `<success/>`."""
+        """Logs in by SCRAM-SHA-256 (-PLUS with `binding`). Returns the challenge's attributes and `<success/>`."""
         header, first = ("p=tls-server-end-point,," if binding else "n,,"), f"n={account[0].partition('@')[0]},r=nonce"
         self.send(authenticate("SCRAM-SHA-256" + ("-PLUS" if binding else ""), (header + first).encode(), *children))
         challenge = base64.b64decode(self.next("challenge").text).decode()

@@ -349,7 +349,7 @@ impl Connection {
             port: self.port,
             is_websocket: self.machine.framing() == Framing::WebSocket,
             is_encrypted: self.machine.is_encrypted(),
-            device: None,
+            device: self.token.device,
         }
     }
 

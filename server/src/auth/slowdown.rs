@@ -36,9 +36,6 @@ const SLOTS: usize = 1 << 16;
 /// The number of recent pairs of account and address with a successful login that are remembered at least. Twice as many at most.
 const KNOWN_PAIRS: usize = 100_000;
 
-/// How many wrong passwords for one account are few for an address. Some clients try each mechanism, so one typo counts five times.
-const FEW_FAILURES: Rate = Rate { burst: 10, per_hour: 1 };
-
 /// The longest delay. Clients have timeouts too.
 const MAX_DELAY: Duration = Duration::from_secs(20);
 
@@ -153,6 +150,11 @@ struct Rates {
 }
 
 impl Rates {
+    /// How many wrong passwords for one account are few for an address: so few that it cannot use up the burst of the account.
+    fn few_failures(self) -> Rate {
+        Rate { burst: self.account.burst / 2, per_hour: 1 }
+    }
+
     fn of(auth: &Auth) -> Self {
         Rates {
             address: Rate {
@@ -217,7 +219,7 @@ struct Counts {
     rates: Rates,
     addresses: Debts,
     accounts: Debts,
-    /// For each pair of account and address, by [`FEW_FAILURES`].
+    /// For each pair of account and address, by [`Rates::few_failures`].
     pairs: Debts,
     /// The pairs with a successful login. When the set is full, it replaces `known_earlier`.
     known: HashSet<u64>,
@@ -233,7 +235,7 @@ impl Counts {
         }
         let pair = self.keys.hash_one((login.user, login.network));
         let is_known = self.known.contains(&pair) || self.known_earlier.contains(&pair);
-        let has_few_failures = self.pairs.delay(pair, FEW_FAILURES, now).is_zero();
+        let has_few_failures = self.pairs.delay(pair, rates.few_failures(), now).is_zero();
         let account = if is_known { pair } else { self.keys.hash_one((has_few_failures, login.user)) };
         let address = (!is_known && !login.is_shared).then(|| self.keys.hash_one(login.network));
         let of_address = address.map(|address| self.addresses.delay(address, rates.address, now));
@@ -247,7 +249,7 @@ impl Counts {
                 self.addresses.add(address, rates.address, now);
             }
             if has_few_failures {
-                self.pairs.add(pair, FEW_FAILURES, now);
+                self.pairs.add(pair, rates.few_failures(), now);
             }
         }
         Some(delay)

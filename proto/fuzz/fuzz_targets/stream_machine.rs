@@ -12,8 +12,8 @@ use althing_proto::sasl::{Credentials, Mechanism, SaslCondition, TlsInfo};
 use althing_proto::stream::error::StreamCondition;
 use althing_proto::stream::management::Count;
 use althing_proto::stream::{
-    Action, Bar, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict, ResumeError, Resumption,
-    StreamConfig, StreamMachine, TokenGrant, Transport,
+    Action, Bar, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict, ResumeError,
+    Resumption, StreamConfig, StreamMachine, TokenGrant, Transport,
 };
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
@@ -65,7 +65,9 @@ fn config() -> StreamConfig {
         anonymous: Vec::new(),
         sources: Vec::new(),
         sasl2: true,
-        token_domains: DomainPart::new("example.com").map(|domain| vec![domain.into_owned()]).unwrap_or_default(),
+        token_domains: DomainPart::new("example.com")
+            .map(|domain| vec![domain.into_owned()])
+            .unwrap_or_default(),
         sasl1_downgrade_protection: false,
         registration: true,
         invitations: true,
@@ -106,10 +108,16 @@ fn input(kind: u8, text: &[u8]) -> Input<'_> {
         14 => Input::TokenChecked(Ok(TokenGrant { responder: vec![1; 32], token: None })),
         15 => Input::TokenChecked(Err(SaslCondition::CredentialsExpired)),
         16 => Input::TokenIssued(Some(IssuedToken::new(&[5; 32], Timestamp::from_millis(0)))),
-        17 => Input::BoundInline(jid().map(|jid| InlineBinding { jid, results: Vec::new() }).ok_or(BindError::BadRequest)),
+        17 => Input::BoundInline(
+            jid().map(|jid| InlineBinding { jid, results: Vec::new() }).ok_or(BindError::BadRequest),
+        ),
         18 => Input::BoundInline(Err(BindError::Unavailable)),
-        19 => Input::Resumed(jid().map(|jid| Resumption { jid, handled: Count(1) }).ok_or(ResumeError::Unavailable)),
+        19 => Input::Resumed(
+            jid().map(|jid| Resumption { jid, handled: Count(1) }).ok_or(ResumeError::Unavailable),
+        ),
         20 => Input::Resumed(Err(ResumeError::Unknown { handled: None })),
+        21 => Input::ProofReleased,
+        22 => Input::Throttled,
         _ => Input::Bytes(text),
     }
 }

@@ -36,6 +36,14 @@ pub enum Action {
         /// The password.
         password: Secret,
     },
+    /// The machine has checked a SCRAM proof, and has not told the client the result yet. Answer with `ProofReleased` when the
+    /// client may get it, or with `Throttled`.
+    ProofChecked {
+        /// The account, which may not exist.
+        user: BareJid,
+        /// Whether the proof was not made with the password of the account.
+        is_wrong: bool,
+    },
     /// Log in a client without an account (XEP-0175), with a name that the machine has generated. Answer with `PasswordChecked`.
     AdmitAnonymous {
         /// The generated name with the domain.

@@ -35,6 +35,10 @@ pub enum Input<'a> {
     Credentials(CredentialsReply),
     /// The answer to [`Action::CheckPassword`](super::Action::CheckPassword).
     PasswordChecked(PasswordVerdict),
+    /// The answer to [`Action::ProofChecked`](super::Action::ProofChecked): the client gets the result.
+    ProofReleased,
+    /// An answer to `CheckPassword` or `ProofChecked`: the login fails without a result, because of too many wrong passwords.
+    Throttled,
     /// The answer to [`Action::CheckToken`](super::Action::CheckToken).
     TokenChecked(Result<TokenGrant, SaslCondition>),
     /// The answer to [`Action::IssueToken`](super::Action::IssueToken). The login also succeeds without a token.

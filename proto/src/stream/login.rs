@@ -70,9 +70,9 @@ impl StreamMachine {
             ("response", State::SaslFirst { mechanism }) => {
                 response().and_then(|message| self.first_message(mechanism, &message, out))
             }
-            ("response", State::ScramProof { challenge, user, known, bar }) => response()
-                .and_then(|message| challenge.finish(&message))
-                .and_then(|server_final| self.proven(user, known, bar, &server_final, out)),
+            ("response", State::ScramProof { challenge, user, known, bar }) => {
+                response().map(|message| self.hold_result(user, known, bar, challenge.finish(&message), out))
+            }
             ("response", State::BearerRefused) => Err(SaslCondition::NotAuthorized.into()),
             ("abort", _) => Err(SaslCondition::Aborted.into()),
             ("auth", _) if !is_sasl2 => Err(malformed("a login is under way")),
@@ -247,23 +247,40 @@ impl StreamMachine {
         self.login_failed(&condition.into(), out);
     }
 
-    /// Completes a login after a valid proof. No proof can match fake keys. `known` is checked nevertheless, in case of
-    /// an error in the generation of fake keys.
-    fn proven(
+    /// Keeps the result of a proof until the connection releases it. No proof can match fake keys. `known` is checked
+    /// nevertheless, in case of an error in the generation of fake keys.
+    fn hold_result(
         &mut self,
         user: BareJid,
         known: bool,
         bar: Option<Bar>,
-        server_final: &[u8],
+        checked: Result<Vec<u8>, SaslFailure>,
         out: &mut Output<'_>,
-    ) -> Result<(), SaslFailure> {
-        match bar {
+    ) {
+        let result = checked.and_then(|server_final| match bar {
             Some(bar) => Err(bar.condition().into()),
             None if !known => Err(SaslCondition::NotAuthorized.into()),
-            None => {
-                self.logged_in(user, Some(server_final), out);
-                Ok(())
-            }
+            None => Ok(server_final),
+        });
+        let is_wrong = matches!(&result, Err(failure) if failure.condition == SaslCondition::NotAuthorized);
+        out.push(Action::ProofChecked { user: user.clone(), is_wrong });
+        self.state = State::ScramResult { user, result };
+    }
+
+    pub(super) fn release_proof(&mut self, out: &mut Output<'_>) {
+        match std::mem::replace(&mut self.state, State::Login) {
+            State::ScramResult { user, result: Ok(data) } => self.logged_in(user, Some(&data), out),
+            State::ScramResult { result: Err(failure), .. } => self.login_failed(&failure, out),
+            other => self.state = other,
+        }
+    }
+
+    /// Ends the exchange with a failure that is the same for right and wrong passwords.
+    pub(super) fn refuse_throttled(&mut self, out: &mut Output<'_>) {
+        if matches!(self.state, State::ScramResult { .. } | State::Password { .. }) {
+            self.state = State::Login;
+            let text = "too many wrong passwords: try again later";
+            self.login_failed(&SaslFailure::new(SaslCondition::TemporaryAuthFailure, text), out);
         }
     }
 

@@ -115,6 +115,8 @@ impl StreamMachine {
             }
             Input::Credentials(reply) => self.credentials(reply, out),
             Input::PasswordChecked(verdict) => self.password_checked(verdict, out),
+            Input::ProofReleased => self.release_proof(out),
+            Input::Throttled => self.refuse_throttled(out),
             Input::TokenChecked(verdict) => self.token_checked(verdict, out),
             Input::TokenIssued(token) => self.token_issued(token, out),
             Input::BoundInline(result) => self.bound_inline(result, out),

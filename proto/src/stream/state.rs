@@ -1,8 +1,8 @@
 //! The state of a stream. Each variant only has the data that its state needs, so invalid combinations cannot be represented.
 
 use crate::jid::{BareJid, FullJid};
-use crate::sasl::Mechanism;
 use crate::sasl::server::{ScramChallenge, ScramStart};
+use crate::sasl::{Mechanism, SaslFailure};
 use crate::time::Timestamp;
 
 use super::input::Bar;
@@ -26,6 +26,8 @@ pub(super) enum State {
     ScramProof { challenge: Box<ScramChallenge>, user: BareJid, known: bool, bar: Option<Bar> },
     /// The error about a token was sent as a challenge. The client must answer, and then gets the failure.
     BearerRefused,
+    /// The proof is checked. The machine waits until it may send `result`: the last message of SCRAM, or the failure.
+    ScramResult { user: BareJid, result: Result<Vec<u8>, SaslFailure> },
     /// The machine waits for the result of a password check.
     Password { user: BareJid },
     /// The machine waits for the result of a token check.
@@ -57,6 +59,7 @@ impl State {
             State::Offer
                 | State::PreLogin
                 | State::ScramKeys { .. }
+                | State::ScramResult { .. }
                 | State::Password { .. }
                 | State::Token { .. }
                 | State::IssuingToken { .. }

@@ -156,6 +156,7 @@ impl Shell {
                     _ => PasswordVerdict::Wrong,
                 }))
             }
+            Action::ProofChecked { .. } => Some(Input::ProofReleased),
             Action::AdmitAnonymous { user } => {
                 self.told.push(format!("anonymous {user}"));
                 Some(Input::PasswordChecked(PasswordVerdict::Right))

@@ -16,12 +16,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep, sleep_until, timeout};
 use tracing::debug;
 
-use althing_proto::jid::{FullJid, Jid};
+use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
+use althing_proto::sasl::Secret;
 use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::{
-    Action, CredentialsReply, Framing, Input, Resumption, StreamMachine, TlsInfo, Transport,
+    Action, CredentialsReply, Framing, Input, PasswordVerdict, Resumption, StreamMachine, TlsInfo, Transport,
 };
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::name;
@@ -32,6 +33,7 @@ use super::socket::{Socket, close, linger, prepare, read_with, skip_whitespace};
 use super::web::{Accepted, WebSocket};
 use super::{login, resume, web};
 use crate::auth::anonymous;
+use crate::auth::slowdown::Attempt;
 use crate::config::Limits;
 use crate::core::context::NodeContext;
 use crate::core::effect::effects_after_close;
@@ -254,10 +256,14 @@ impl Connection {
                     self.machine.handle(Input::Credentials(reply), self.node.now(), &mut more);
                 }
                 Action::CheckPassword { user, password } => {
-                    let check = auth::check_password(&self.node, &user, password).await;
-                    self.claimant = LoginUser::new(user, check.is_known);
-                    self.token.stamp = check.stamp;
-                    self.machine.handle(Input::PasswordChecked(check.verdict), self.node.now(), &mut more);
+                    let input = Box::pin(self.check_password(&user, password)).await;
+                    self.machine.handle(input, self.node.now(), &mut more);
+                }
+                Action::ProofChecked { user, is_wrong } => {
+                    let attempt = Attempt::new(&self.node, &user, self.peer, self.time_left());
+                    let is_released = Box::pin(attempt.release(is_wrong)).await;
+                    let input = if is_released { Input::ProofReleased } else { Input::Throttled };
+                    self.machine.handle(input, self.node.now(), &mut more);
                 }
                 Action::AdmitAnonymous { user } => {
                     let verdict = anonymous::admit(&self.node, &user, self.peer).await;
@@ -341,6 +347,24 @@ impl Connection {
             actions.extend(more);
         }
         Ok(())
+    }
+
+    /// Checks a password, as far as the limits for wrong passwords permit. Returns the answer for the state machine.
+    async fn check_password(&mut self, user: &BareJid, password: Secret) -> Input<'static> {
+        let attempt = Attempt::new(&self.node, user, self.peer, self.time_left());
+        if !attempt.admit().await {
+            return Input::Throttled;
+        }
+        let check = auth::check_password(&self.node, user, password).await;
+        self.claimant = LoginUser::new(user.clone(), check.is_known);
+        self.token.stamp = check.stamp;
+        let is_released = attempt.release(check.verdict == PasswordVerdict::Wrong).await;
+        if is_released { Input::PasswordChecked(check.verdict) } else { Input::Throttled }
+    }
+
+    /// The rest of the time for the login.
+    fn time_left(&self) -> Duration {
+        self.machine.deadline().map_or(NEVER, |deadline| deadline.since(self.node.now()))
     }
 
     fn describe(&self) -> ClientConnection {

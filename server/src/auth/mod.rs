@@ -3,6 +3,7 @@
 pub mod anonymous;
 pub mod devices;
 pub mod slowdown;
+pub mod sources;
 pub mod tokens;
 
 use std::sync::Arc;
@@ -28,6 +29,9 @@ pub enum CreateError {
     /// The password cannot be prepared (RFC 4013), or is empty.
     #[error("the password cannot be used: {0}")]
     Password(#[from] PasswordError),
+    /// The domain has a source of accounts.
+    #[error("{}", sources::MANAGED_ELSEWHERE)]
+    HasSource,
     /// The store did not answer.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -45,6 +49,9 @@ pub async fn create_account(
     user: &BareJid,
     password: Secret,
 ) -> Result<(), CreateError> {
+    if sources::source_of(node, user).is_some() {
+        return Err(CreateError::HasSource);
+    }
     if node.storage.ask(GetAccount { user: user.clone() }).await?.is_some() {
         // Checked before the expensive part: a stranger must not make the server derive keys for a name that is taken.
         return Err(CreateError::Exists);
@@ -70,6 +77,9 @@ pub async fn set_password(
     password: Secret,
     by: Option<&FullJid>,
 ) -> Result<bool, CreateError> {
+    if sources::source_of(node, user).is_some() {
+        return Err(CreateError::HasSource);
+    }
     let credentials = derive(node, password).await?;
     let is_set = node.storage.run(SetCredentials { user: user.clone(), credentials }).await?;
     if is_set {
@@ -116,6 +126,10 @@ pub(crate) async fn derive(node: &Arc<NodeContext>, password: Secret) -> Result<
 
 /// Returns the credentials for a SCRAM login.
 pub async fn fetch_credentials(node: &Arc<NodeContext>, user: &BareJid) -> CredentialsReply {
+    // A stream that was opened before the domain got its source still offers SCRAM.
+    if sources::source_of(node, user).is_some() {
+        return CredentialsReply::Unknown;
+    }
     match node.storage.ask(GetStanding { user: user.clone() }).await {
         Ok(Some(standing)) => {
             let bar = login_bar(&standing);
@@ -142,6 +156,10 @@ pub struct PasswordCheck {
 
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.
 pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: Secret) -> PasswordCheck {
+    if let Some(source) = sources::source_of(node, user) {
+        let (verdict, is_known) = Box::pin(source.log_in(node, user, &password)).await;
+        return PasswordCheck { verdict, is_known, stamp: None };
+    }
     let standing = match node.storage.ask(GetStanding { user: user.clone() }).await {
         Ok(standing) => standing,
         Err(error) => {

@@ -27,10 +27,13 @@ const LAST_LOGIN_PRECISION: Duration = Duration::from_secs(60 * 60);
 /// The answer to every token that is not valid (§4.2). Clients then use the password, and strangers learn nothing.
 const REFUSED: SaslCondition = SaslCondition::CredentialsExpired;
 
-/// Whether users of `domain` get tokens.
+/// Whether users of `domain` get tokens. A source of accounts does not report a new password or a locked user, so it has to
+/// decide each login.
 #[must_use]
 pub fn is_offered(config: &Config, domain: &str) -> bool {
-    config.auth.token_lifetime_s > 0 && config.xmpp.domains.iter().any(|served| served == domain)
+    config.auth.token_lifetime_s > 0
+        && !config.sources.has(domain)
+        && config.xmpp.domains.iter().any(|served| served == domain)
 }
 
 /// A login with a token.

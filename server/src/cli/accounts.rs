@@ -1,13 +1,14 @@
 //! Access to the accounts of a node that is not running, for the commands.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 
 use super::node_user::as_node_user;
-use crate::config::{Backend, Config};
+use crate::auth::sources::MANAGED_ELSEWHERE;
+use crate::config::{Backend, Config, Sources};
 use crate::node::admin::account_address;
 use crate::node::admin::users::{UserDetails, describe};
 use crate::node::identity::ensure_alone;
@@ -24,6 +25,7 @@ const PAGE: usize = 500;
 pub(super) struct Accounts {
     storage: Storage,
     domains: Vec<String>,
+    sources: Sources,
     iterations: u32,
 }
 
@@ -56,6 +58,7 @@ impl Accounts {
         Ok(Accounts {
             storage,
             domains: config.xmpp.domains.clone(),
+            sources: config.sources.clone(),
             iterations: config.auth.scram_iterations,
         })
     }
@@ -74,16 +77,23 @@ impl Accounts {
         account_address(jid, &self.domains)
     }
 
+    /// As [`Accounts::check`], for an account whose password this server keeps.
+    fn check_local(&self, jid: &str) -> anyhow::Result<BareJid> {
+        let user = self.check(jid)?;
+        ensure!(!self.sources.has(user.domain().as_str()), MANAGED_ELSEWHERE);
+        Ok(user)
+    }
+
     /// Creates an account. Returns `false` if it exists, and does not change it then.
     pub(super) async fn add(&self, jid: &str, password: &str) -> anyhow::Result<bool> {
-        let (user, credentials) = (self.check(jid)?, self.credentials(password)?);
+        let (user, credentials) = (self.check_local(jid)?, self.credentials(password)?);
         let account = Account { credentials, created: clock::now() };
         Ok(self.storage.run(CreateAccount { user: user.clone(), account }).await?)
     }
 
     /// Sets the password. Returns `false` if the account does not exist.
     pub(super) async fn set_password(&self, jid: &str, password: &str) -> anyhow::Result<bool> {
-        let (user, credentials) = (self.check(jid)?, self.credentials(password)?);
+        let (user, credentials) = (self.check_local(jid)?, self.credentials(password)?);
         Ok(self.storage.run(SetCredentials { user: user.clone(), credentials }).await?)
     }
 

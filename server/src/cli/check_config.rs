@@ -12,6 +12,7 @@ use super::cert::cluster;
 use super::console::Format;
 use super::node_user::NodeUser;
 use super::reload::uncovered_text;
+use crate::auth::sources::AccountSources;
 use crate::config::{Config, ConfigError, Problem};
 use crate::modules::REGISTRY;
 use crate::net::servers::trust::Authorities;
@@ -103,6 +104,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
         cluster::check(&config)?;
     }
     component_config(&config)?;
+    AccountSources::load(&config)?;
     for module in REGISTRY {
         // A module reads its files here, and changes nothing until the result is applied.
         drop(module.reload(&config)?);

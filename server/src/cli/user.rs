@@ -22,8 +22,8 @@ use crate::storage::PurgedSender;
 /// Time between two lines about the progress of a long command.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Maximum length of a line that is read as a password, in bytes.
-const PASSWORD_LINE_BYTES: u64 = 4096;
+/// Maximum length of a line that is read as a password, in bytes. The longest token fits.
+const PASSWORD_LINE_BYTES: u64 = 32 * 1024;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {

@@ -12,7 +12,8 @@ section! {
         connections_per_ip: usize = 1_000, in 1..=10000000;
         /// Maximum size of a stanza after login, in bytes.
         stanza_bytes: usize = 262_144, in 10240..=16777216;
-        /// Maximum size of an element before login, in bytes. RFC 6120 §13.12 requires at least 10000.
+        /// Maximum size of an element before login, in bytes. RFC 6120 §13.12 requires at least 10000. With `sources.jwt`, at
+        /// least 32768 bytes are permitted, so that tokens fit.
         stanza_bytes_before_login: usize = 10_240, in 10000..=16777216;
         /// Maximum depth of nested elements, including the stanza itself.
         depth: usize = 64, in 8..=1024;

@@ -5,6 +5,7 @@
 //! definitions; [`reference`] makes the reference page and the example file from them.
 
 mod access;
+mod account_sources;
 mod acme;
 mod change;
 mod cluster;
@@ -40,6 +41,7 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 pub use access::{Auth, MECHANISMS, Registration, Search};
+pub use account_sources::{HttpSource, JwtSource, LdapSource, Sources};
 pub use acme::{Acme, dns_name};
 pub use change::{Change, needs_restart};
 pub(crate) use cluster::check_address;
@@ -98,6 +100,8 @@ pub struct Config {
     pub services: Services,
     /// Section `[auth]`.
     pub auth: Auth,
+    /// Section `[sources]`.
+    pub sources: Sources,
     /// Section `[registration]`.
     pub registration: Registration,
     /// Section `[invitations]`.
@@ -162,6 +166,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Components>(),
     info::<Services>(),
     info::<Auth>(),
+    info::<Sources>(),
     info::<Registration>(),
     info::<Invitations>(),
     info::<Search>(),
@@ -275,7 +280,7 @@ impl Config {
             self.xmpp.domains.iter_mut().chain(&mut self.xmpp.admins).chain(&mut self.auth.anonymous_hosts);
         let hosts = self.messages.hosts.iter_mut().map(|host| &mut host.domain);
         let components = self.components.external.iter_mut().map(|component| &mut component.domain);
-        for address in xmpp.chain(hosts).chain(components) {
+        for address in xmpp.chain(hosts).chain(components).chain(self.sources.domains_mut()) {
             if let Ok(jid) = jid::parse(address) {
                 *address = jid.into_inner();
             }
@@ -284,6 +289,9 @@ impl Config {
 
     fn resolve_paths(&mut self, base: &Path) {
         self.node.data_dir = base.join(&self.node.data_dir);
+        for path in self.sources.paths_mut() {
+            *path = base.join(&*path);
+        }
         let (tls, cluster) = (&mut self.tls, &mut self.cluster);
         for path in tls.certificates.iter_mut().flat_map(|files| [&mut files.certificate, &mut files.key]) {
             *path = base.join(&*path);

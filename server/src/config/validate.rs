@@ -56,6 +56,7 @@ impl Config {
         self.check_tls(&mut found);
         self.check_acme(&mut found);
         self.check_auth(&mut found);
+        self.check_sources(&mut found);
         self.check_web(&mut found);
         super::network::check("listen.proxy_protocol", &self.listen.proxy_protocol, &mut found);
         self.check_upload(&mut found);

@@ -19,6 +19,7 @@ impl Config {
         self.warn_about_proxy65(&mut found);
         self.warn_about_invitations(&mut found);
         self.warn_about_acme(&mut found);
+        self.sources.warn(&mut found);
         for service in &self.services.external {
             warn_about_service(service, &mut found);
         }

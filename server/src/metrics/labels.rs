@@ -182,6 +182,24 @@ Refused = "refused",
         /// The authority could not be reached, has failed, or has demanded a pause.
         Failed = "failed",
     }
+    /// The kind of a source of accounts.
+    pub SourceKind {
+        /// `sources.ldap`.
+        Ldap = "ldap",
+        /// `sources.jwt`.
+        Jwt = "jwt",
+        /// `sources.http`.
+        Http = "http",
+    }
+    /// The result of a request to a source of accounts.
+    pub SourceAnswer {
+        /// The password or token is right, or the recipient exists.
+        Accepted = "accepted",
+        /// The user is unknown, or the password or token is wrong.
+        Refused = "refused",
+        /// The source has given no usable answer in time.
+        Unavailable = "unavailable",
+    }
     /// The result of a TLS handshake.
     pub Handshake {
         /// TLS 1.2.

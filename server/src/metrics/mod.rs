@@ -12,6 +12,7 @@ mod module;
 mod proxy65;
 mod rooms;
 mod servers;
+mod sources;
 mod storage;
 mod stored_messages;
 mod streams;
@@ -37,7 +38,7 @@ pub use incoming::IncomingMetrics;
 pub use labels::{
     AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
     Listener, Login, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload, Report, Resumed,
-    Slowed, StoreOp, StoreResult, WebAnswer,
+    Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
 };
 use labels::{Counters, Counters2, Gauges, Label, Name};
 use module::Modules;
@@ -45,6 +46,7 @@ pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use proxy65::ProxyMetrics;
 pub use rooms::RoomMetrics;
 pub use servers::ServerMetrics;
+pub use sources::SourceMetrics;
 pub use stored_messages::StoredMessageMetrics;
 pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
@@ -94,6 +96,8 @@ pub struct NodeMetrics {
     pub proxy65: ProxyMetrics,
     /// Metrics of certificates that the server orders itself.
     pub acme: AcmeMetrics,
+    /// Metrics of sources of accounts.
+    pub sources: SourceMetrics,
     /// Metrics of chat rooms.
     pub rooms: RoomMetrics,
     /// Metrics of streams to and from other servers.
@@ -180,6 +184,7 @@ impl NodeMetrics {
             proxy65: ProxyMetrics::new(&make)?,
             logins_slowed: make.by_label("althing_logins_slowed_total")?,
             acme: AcmeMetrics::new(&make)?,
+            sources: SourceMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
             servers: ServerMetrics::new(&make)?,
             incoming: IncomingMetrics::new(&make)?,

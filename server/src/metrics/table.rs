@@ -3,7 +3,7 @@
 use super::labels::{
     AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
     Listener, Login, Name, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload, Report,
-    Resumed, Slowed, StoreOp, StoreResult, WebAnswer,
+    Resumed, Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
 };
 
 /// The type of a metric.
@@ -207,6 +207,17 @@ pub const METRICS: &[Metric] = &[
         &["action"],
         "Logins that were delayed or refused because of too many wrong passwords.",
     ),
+    counter(
+        "althing_source_requests_total",
+        &["source", "result"],
+        "Logins and lookups of recipients that a source of accounts had to decide.",
+    ),
+    counter(
+        "althing_source_failures_total",
+        &["source"],
+        "Failures of a source of accounts, also if another of its servers or older keys have served the request.",
+    ),
+    histogram("althing_source_duration_seconds", WAITING, &[], "Time for a request to a source of accounts."),
     histogram(
         "althing_session_setup_duration_seconds",
         HANDLING,
@@ -506,6 +517,9 @@ const VALUES: &[(&str, &str, Values)] = &[
     ("althing_logins_total", "result", Login::VALUES),
     ("althing_logins_slowed_total", "action", Slowed::VALUES),
     ("althing_proxy65_connections_total", "result", ProxyConnection::VALUES),
+    ("althing_source_requests_total", "source", SourceKind::VALUES),
+    ("althing_source_failures_total", "source", SourceKind::VALUES),
+    ("althing_source_requests_total", "result", SourceAnswer::VALUES),
     ("althing_registrations_total", "result", Registration::VALUES),
     ("althing_stanzas_total", "direction", Direction::VALUES),
     ("althing_file_bytes_total", "direction", Direction::VALUES),

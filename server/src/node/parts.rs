@@ -14,9 +14,9 @@ use althing_cluster::link::hello::ClusterId;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::{LocalRoutes, Routes};
 use althing_proto::jid::DomainPart;
-use althing_proto::sasl::{Mechanism, Secret};
-use althing_proto::stream::StreamConfig;
+use althing_proto::sasl::{Mechanism, Secret, oauth};
 use althing_proto::stream::component::ComponentConfig;
+use althing_proto::stream::{AccountSource, BearerLogin, StreamConfig};
 use althing_proto::xml::limits::Limits;
 
 use super::acme::{self, Copies};
@@ -27,6 +27,7 @@ use super::identity::ensure_alone;
 use super::tasks::NodeExecutor;
 use crate::auth::anonymous::AnonymousLogins;
 use crate::auth::slowdown::Slowdown;
+use crate::auth::sources::{self, AccountSources};
 use crate::config::{Backend, Config, External, Hidden, LEAST_SECRET};
 use crate::core::context::State;
 use crate::metrics::NodeMetrics;
@@ -39,6 +40,7 @@ use crate::net::tls::{ServedCertificate, TlsContext};
 use crate::net::web::proxy_hints::ProxyHints;
 use crate::routing::RoutingState;
 use crate::routing::components::ComponentRegistry;
+use crate::routing::new_accounts::NewAccounts;
 use crate::routing::servers::incoming::IncomingStreams;
 use crate::routing::servers::link::Connector;
 use crate::routing::servers::senders::Senders;
@@ -186,6 +188,7 @@ pub(super) fn stream_config(
     let mechanisms = config.auth.mechanisms.iter().filter_map(|name| Mechanism::from_name(name));
     let limits = &config.limits;
     let limits_after = stream_limits(config);
+    let token_bytes = if config.sources.jwt.is_empty() { 0 } else { oauth::ELEMENT_BYTES };
     Ok(StreamConfig {
         domains: prepared(&config.xmpp.domains).context("xmpp.domains")?,
         starttls: tls,
@@ -193,7 +196,7 @@ pub(super) fn stream_config(
         mechanisms: mechanisms.collect(),
         missing_keys: Vec::new(),
         anonymous: prepared(&config.auth.anonymous_hosts).context("auth.anonymous_hosts")?,
-        sources: Vec::new(),
+        sources: account_sources(config)?,
         sasl2: config.auth.sasl2,
         token_domains: prepared(&config.xmpp.domains)
             .context("xmpp.domains")?
@@ -203,7 +206,10 @@ pub(super) fn stream_config(
         sasl1_downgrade_protection: config.auth.sasl1_downgrade_protection,
         registration: config.registration.enabled,
         invitations: config.invitations.enabled,
-        limits_before: Limits { stanza_bytes: limits.stanza_bytes_before_login, ..limits_after },
+        limits_before: Limits {
+            stanza_bytes: limits.stanza_bytes_before_login.max(token_bytes),
+            ..limits_after
+        },
         limits_after,
         idle: limits.client_ping(),
         login_timeout: Duration::from_secs(limits.login_timeout_s),
@@ -213,6 +219,19 @@ pub(super) fn stream_config(
         decoy_secret,
         scram_iterations: config.auth.scram_iterations,
     })
+}
+
+/// What streams need to know of the sources of accounts.
+fn account_sources(config: &Config) -> anyhow::Result<Vec<AccountSource>> {
+    let describe = |domain: &String| -> anyhow::Result<AccountSource> {
+        let issuer = config.sources.jwt.iter().find(|issuer| issuer.domain == *domain);
+        let bearer = issuer.map(|issuer| BearerLogin {
+            user_claim: issuer.user_claim.clone(),
+            discovery: issuer.discovery_url.clone(),
+        });
+        Ok(AccountSource { domain: DomainPart::new(domain)?.into_owned(), bearer })
+    };
+    config.xmpp.domains.iter().filter(|domain| config.sources.has(domain)).map(describe).collect()
 }
 
 /// The configuration of external components. Reads the files with their secrets.
@@ -275,6 +294,8 @@ pub(super) fn add_state(
     state.add(Bans::default());
     state.add(LastLogins::default());
     state.add(AnonymousLogins::default());
+    state.add(AccountSources::load(config)?);
+    state.add(NewAccounts::new(sources::look_up));
     state.add(Slowdown::default());
     state.add(Offered::before_modules(stream_config(config, tls.is_some(), decoy_secret)?));
     state.add(ServedCertificate::new(tls));

@@ -14,12 +14,14 @@ use super::parts::{
     component_config, publish_certificate, stream_config, warn_about_settings, warn_uncovered_domains,
 };
 use super::telemetry::LogFilter;
+use crate::auth::sources::AccountSources;
 use crate::config::Config;
 use crate::core::context::NodeContext;
 use crate::modules::REGISTRY;
 use crate::net::servers::resolve::Dns;
 use crate::net::servers::trust::Authorities;
 use crate::net::tls::{ServedCertificate, TlsContext};
+use crate::routing::new_accounts::NewAccounts;
 use crate::routing::servers::incoming::IncomingStreams;
 
 /// Where the configuration of a node comes from.
@@ -104,6 +106,7 @@ impl Reloader {
         }
         let modules = REGISTRY.iter().map(|module| module.reload(&config)).collect::<Result<Vec<_>, _>>()?;
         let authorities = Authorities::load(&config.federation)?;
+        let sources = AccountSources::load(&config)?;
         let filter = LogFilter::parse(&config.log.filter)?;
 
         // From here on nothing can fail.
@@ -120,6 +123,8 @@ impl Reloader {
         let mut warnings = warn_about_settings(&config);
         warnings.extend(tls.iter().flat_map(|tls| tls.warnings(&config, node.now())));
         node.state::<Authorities>().replace(&authorities);
+        node.state::<AccountSources>().replace(&sources);
+        node.state::<NewAccounts>().clear();
         node.state::<Dns>().reset();
         node.state::<ServedCertificate>().set(tls);
         node.metrics.config_loaded(config.fingerprint());

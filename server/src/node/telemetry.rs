@@ -167,6 +167,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("condition", "text", "Element name of a stream, stanza or SASL error condition."),
     ("deleted", "number", "Number of archived messages that were deleted because of their age or size."),
     ("direction", "text", "`in` (from the client or component) or `out` (to it)."),
+    ("domain", "text", "Domain whose source of accounts was asked."),
     ("domains", "list", "Value of `xmpp.domains`."),
     ("error", "text", "The error, followed by its causes."),
     ("expired", "number", "Number of pending messages that were deleted because they have expired."),

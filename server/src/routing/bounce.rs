@@ -98,7 +98,8 @@ fn answer_unless_chat_state(node: &NodeContext, stanza: &Stanza, error: StanzaEr
     answer(node, stanza, error)
 }
 
-fn answer(node: &NodeContext, stanza: &Stanza, error: StanzaError) -> Effects {
+/// Answers a stanza with an error, if it permits one.
+pub(super) fn answer(node: &NodeContext, stanza: &Stanza, error: StanzaError) -> Effects {
     debug!(stop = "delivery.bounce", condition = error.condition.name());
     match stanza.error(error) {
         Some(answer) => {

@@ -5,6 +5,7 @@
 //! | `router.rs` | finds the receivers of a stanza |
 //! | `deliver.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
 //! | `messages/` | stores a message, and notifies the sessions |
+//! | `new_accounts.rs` | holds a message back until its recipient has an account |
 //! | `presence/` | broadcasts and probes |
 //! | `nodes/` | takes stanzas to other nodes, in order |
 //! | `components/` | components, which have a domain of their own |
@@ -18,6 +19,7 @@ pub mod bounce;
 pub mod components;
 pub mod deliver;
 pub mod messages;
+pub mod new_accounts;
 pub mod nodes;
 pub mod presence;
 pub mod rooms;

@@ -24,7 +24,7 @@ use super::nodes::transit;
 use super::nodes::transit::InFlightStanza;
 use super::servers::{failures, sending};
 use super::slow::Pace;
-use super::{Next, bounce, deliver, rooms};
+use super::{Next, bounce, deliver, new_accounts, rooms};
 use crate::core::acknowledgements::AckGuard;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
@@ -98,6 +98,12 @@ impl RoutingAttempt<'_> {
         let stanza = &routable.stanza;
         let target = classify(stanza.to(), stanza.from(), &self.node.config().xmpp.domains);
         debug!(stop = "router", to = stanza.to().map(tracing::field::display));
+        // Others do not wait for a source of accounts: a room, for example, would delay all its occupants.
+        if matches!(self.origin, Origin::Client(_) | Origin::Server(_))
+            && let Some(wait) = new_accounts::wait_for_recipient(self.node, stanza, routable.is_stored)
+        {
+            return wait;
+        }
         if let Some(wait) = self.wait_for_earlier(&routable, &target) {
             return wait;
         }

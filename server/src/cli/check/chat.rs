@@ -80,8 +80,10 @@ impl<'a> Check<'a> {
     /// Fails for mistakes in the configuration, which no later attempt would mend.
     fn new(args: &'a ChatArgs) -> anyhow::Result<Self> {
         let config = Config::load_for_command(&args.door.config.path)?;
-        let domain = config.xmpp.domains.iter().find(|domain| !config.auth.anonymous_hosts.contains(domain));
-        let domain = domain.context("xmpp.domains has no domain with accounts")?.clone();
+        let is_local =
+            |domain: &&String| !config.auth.anonymous_hosts.contains(domain) && !config.sources.has(domain);
+        let none = "xmpp.domains has no domain with accounts of its own; for one of [sources], run `althing check login USER`";
+        let domain = config.xmpp.domains.iter().find(is_local).context(none)?.clone();
         Ok(Check {
             args,
             remote: args.door.server.name().map(|name| RemoteServer::new(name, &config)).transpose()?,

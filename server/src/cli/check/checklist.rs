@@ -150,7 +150,8 @@ async fn prepare(context: &mut Context, node: &mut AdminClient, parts: &[Part]) 
         context.certificates = Some(report);
     }
     if parts.iter().any(|part| matches!(part, Part::Login | Part::Upload | Part::Calls)) {
-        for domain in context.setup.domains.iter().filter(|domain| !domain.is_anonymous) {
+        for domain in context.setup.domains.iter().filter(|domain| !domain.is_anonymous && !domain.has_source)
+        {
             context.accounts.push(Account::create(node, &domain.name).await?);
         }
     }

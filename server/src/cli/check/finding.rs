@@ -55,6 +55,11 @@ impl Finding {
 
     /// The lines in the checklist. Only problems have a word in the margin.
     pub(super) fn lines(&self) -> String {
+        self.lines_as(self.step)
+    }
+
+    /// The same lines with another name of the step, such as one that a node has reported.
+    pub(super) fn lines_as(&self, step: &str) -> String {
         let (margin, prefix) = match self.verdict {
             Verdict::Ok if self.text.is_empty() => ("", "ok"),
             Verdict::Ok => ("", "ok: "),
@@ -63,7 +68,7 @@ impl Finding {
             Verdict::Failed => ("FAILED", ""),
         };
         // The text can quote another program, which must not control the terminal.
-        let (step, text) = (self.step, self.text.replace(char::is_control, " "));
+        let text = self.text.replace(char::is_control, " ");
         let mut lines = format!("{margin:VERDICT_WIDTH$}{step:STEP_WIDTH$}{prefix}{text}");
         for line in self.cure.iter().flat_map(|cure| cure.lines()) {
             lines += &format!(

@@ -54,6 +54,11 @@ pub(super) struct Session {
 /// Logs in at the first client port of the node. Only the node's own certificate is accepted.
 pub(super) async fn open_session(context: &Context, domain: &DomainSetup) -> Result<Session, Finding> {
     const STEP: &str = "message";
+    if domain.has_source {
+        let text =
+            "the accounts come from [sources], so there is no temporary one; run `althing check login USER`";
+        return Err(Verdict::Off.of(STEP, text));
+    }
     let Some(account) = context.accounts.iter().find(|account| account.domain == domain.name) else {
         return Err(Verdict::Off.of(STEP, "the domain has no accounts, only anonymous users"));
     };

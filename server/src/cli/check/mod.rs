@@ -13,6 +13,7 @@
 //! | `port`         | what answers at an address                               |
 //! | `client`       | a small XMPP client                                      |
 //! | `chat`         | `althing check chat`                                     |
+//! | `user_login`   | `althing check login USER`                               |
 //! | `domain`       | `althing check domain`                                   |
 
 mod calls;
@@ -26,6 +27,7 @@ mod login;
 mod port;
 mod records;
 mod upload;
+mod user_login;
 mod websocket;
 
 use std::path::PathBuf;
@@ -58,6 +60,18 @@ struct Options {
     format: Format,
 }
 
+/// Arguments of `althing check login`.
+#[derive(Debug, Args)]
+struct LoginArgs {
+    /// The user whose password or token is asked for, as user@domain
+    user: Option<String>,
+    /// Read the password or token from the first line of standard input instead of asking for it
+    #[arg(long, requires = "user")]
+    password_stdin: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
 #[derive(Debug, Subcommand)]
 enum CheckCommand {
     /// Test only the DNS records for clients, and whether they lead to this server
@@ -65,8 +79,8 @@ enum CheckCommand {
     /// Test only the certificates that the ports serve, and the state of ACME
     #[command(alias = "certs")]
     Certificates(Options),
-    /// Test only a login and a message on each domain
-    Login(Options),
+    /// Test only a login and a message on each domain; with a user, show which step of this user's login fails
+    Login(LoginArgs),
     /// Test only the WebSocket and host-meta
     Websocket(Options),
     /// Test only the upload and download of a file
@@ -88,7 +102,10 @@ pub(super) fn check(args: &CheckArgs) -> anyhow::Result<()> {
         None => (&args.options, None),
         Some(CheckCommand::Dns(options)) => (options, Some(Part::Dns)),
         Some(CheckCommand::Certificates(options)) => (options, Some(Part::Certificates)),
-        Some(CheckCommand::Login(options)) => (options, Some(Part::Login)),
+        Some(CheckCommand::Login(LoginArgs { user: Some(user), password_stdin, options })) => {
+            return user_login::check_user(user, *password_stdin, options);
+        }
+        Some(CheckCommand::Login(LoginArgs { options, .. })) => (options, Some(Part::Login)),
         Some(CheckCommand::Websocket(options)) => (options, Some(Part::Websocket)),
         Some(CheckCommand::Upload(options)) => (options, Some(Part::Upload)),
         Some(CheckCommand::Calls(options)) => (options, Some(Part::Calls)),

@@ -34,6 +34,9 @@ fn act(call: Call, answers: Answers) -> NextStep {
             Err(CreateError::Exists) => {
                 Err(StanzaError::new(StanzaCondition::Conflict, format!("{user} has an account")))
             }
+            Err(error @ CreateError::HasSource) => {
+                Err(StanzaError::new(StanzaCondition::NotAllowed, error.to_string()))
+            }
             Err(error @ CreateError::Password(_)) => Err(not_acceptable(error.to_string())),
             Err(error @ (CreateError::Storage(_) | CreateError::Unavailable)) => {
                 tracing::warn!(%error, "an account could not be made");

@@ -33,6 +33,9 @@ fn act(call: Call, answers: Answers) -> NextStep {
             Ok(false) => {
                 Err(StanzaError::new(StanzaCondition::ItemNotFound, format!("{user} has no account")))
             }
+            Err(error @ CreateError::HasSource) => {
+                Err(StanzaError::new(StanzaCondition::NotAllowed, error.to_string()))
+            }
             Err(error @ CreateError::Password(_)) => Err(not_acceptable(error.to_string())),
             Err(error) => {
                 tracing::warn!(%error, "a password could not be changed");

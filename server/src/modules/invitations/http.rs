@@ -125,7 +125,7 @@ fn refusal(error: &InvitationError) -> Response<String> {
     let (status, notice) = match error {
         InvitationError::Refused(InvitationRefusal::Expired) => (StatusCode::GONE, Notice::Expired),
         InvitationError::Refused(InvitationRefusal::Used) => (StatusCode::GONE, Notice::Used),
-        InvitationError::Refused(_) | InvitationError::Password(_) => {
+        InvitationError::Refused(_) | InvitationError::Password(_) | InvitationError::HasSource => {
             (StatusCode::NOT_FOUND, Notice::Unknown)
         }
         InvitationError::Storage(_) | InvitationError::Unavailable => {

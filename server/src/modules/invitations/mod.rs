@@ -69,6 +69,9 @@ pub enum InvitationError {
     /// The password of the new account is not acceptable.
     #[error(transparent)]
     Password(#[from] althing_proto::sasl::PasswordError),
+    /// The invitation is for a new account, and the domain has a source of accounts.
+    #[error("{}", crate::auth::sources::MANAGED_ELSEWHERE)]
+    HasSource,
     /// The store did not answer.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -124,7 +127,13 @@ fn may_create_accounts(node: &NodeContext, creator: Option<&BareJid>) -> bool {
 /// # Errors
 /// The name is taken, the creator has reached the limit, or the store does not answer.
 pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, InvitationError> {
-    let Draft { purpose, domain, creator, contact, user, groups, valid_for } = draft;
+    let Draft { mut purpose, domain, creator, contact, user, groups, valid_for } = draft;
+    if node.config().sources.has(domain.as_str()) {
+        if purpose == InvitationPurpose::Account {
+            return Err(InvitationError::HasSource);
+        }
+        purpose = InvitationPurpose::Contact;
+    }
     let is_privileged = is_privileged(node, creator.as_ref());
     if !is_privileged && user.as_ref().is_some_and(|user| node.is_admin(user)) {
         return Err(InvitationRefusal::NameTaken.into());
@@ -163,7 +172,9 @@ async fn find_open(
     let mut invitation =
         *found.filter(|found| node.serves(found.domain.as_str())).ok_or(InvitationRefusal::Unknown)?;
     invitation.check_open(now)?;
-    if !may_create_accounts(node, invitation.creator.as_ref()) {
+    if !may_create_accounts(node, invitation.creator.as_ref())
+        || node.config().sources.has(invitation.domain.as_str())
+    {
         if invitation.purpose == InvitationPurpose::Account {
             return Err(InvitationRefusal::Unknown.into());
         }

@@ -129,6 +129,7 @@ pub(in crate::modules) fn stanza_error(error: &InvitationError) -> StanzaError {
         InvitationError::Refused(NameTaken) => StanzaCondition::Conflict,
         InvitationError::Refused(TooMany | RosterFull) => StanzaCondition::ResourceConstraint,
         InvitationError::Refused(OtherName) | InvitationError::Password(_) => StanzaCondition::NotAcceptable,
+        InvitationError::HasSource => StanzaCondition::NotAllowed,
         InvitationError::Storage(_) | InvitationError::Unavailable => {
             tracing::warn!(%error, "an invitation could not be processed");
             return StanzaError::new(StanzaCondition::InternalServerError, "try again later");

@@ -15,6 +15,7 @@ use crate::modules::pubsub::last_items_for;
 use crate::modules::roster::{
     changed_effects, notify_then, roster_error, storage_failed, subscription_stanza,
 };
+use crate::routing::new_accounts::{self, Lookup};
 use crate::storage::{ChangeRoster, GetAccount, GetRosterItem};
 
 /// Processes a subscription stanza for its sender. First the roster of the sender changes, and then the stanza is
@@ -95,6 +96,15 @@ pub(super) fn inbound(packet: &Packet, owner: &BareJid, kind: PresenceType, view
     Outcome::later(async move {
         match node.storage.ask(GetAccount { user: owner.clone() }).await {
             Ok(Some(_)) => {}
+            Ok(None) if kind == SubscriptionKind::Subscribe => {
+                match new_accounts::provide(&node, &owner).await {
+                    Lookup::Exists => {}
+                    Lookup::Missing => return Vec::new(),
+                    Lookup::Unchecked | Lookup::Unavailable => {
+                        return refusal(&packet, new_accounts::unavailable());
+                    }
+                }
+            }
             // §8.5.1: no answer, so that nobody can find out which accounts exist.
             Ok(None) => return Vec::new(),
             Err(error) => return storage_failed(&packet, &error),

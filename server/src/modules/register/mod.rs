@@ -26,6 +26,7 @@ use althing_proto::xml::Element;
 use super::invitations::{self, Preauth, registration as invited};
 use super::{Feature, Module, Spec};
 use crate::auth::anonymous::is_anonymous;
+use crate::auth::sources::MANAGED_ELSEWHERE;
 use crate::auth::{CreateError, create_account};
 use crate::config::{Config, Registration as Settings};
 use crate::core::context::{NodeContext, State};
@@ -158,6 +159,10 @@ async fn answer(
     let (Some(query), Some(domain)) = (stanza.payload(), domain) else {
         return stanza.error(StanzaCondition::NotAuthorized);
     };
+    if node.config().sources.has(domain.as_str()) {
+        node.metrics.registration(Registration::Refused);
+        return stanza.error(StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
+    }
     let is_get = stanza.kind() == Kind::Iq(IqType::Get);
     if query.is("preauth", ns::PARS) && !is_get {
         return match invited::present(node, query.attr("token").unwrap_or_default(), &domain).await {
@@ -267,6 +272,7 @@ async fn register(
             Ok(())
         }
         Err(CreateError::Exists) => Err((StanzaCondition::Conflict.into(), Registration::Conflict)),
+        Err(error @ CreateError::HasSource) => Err(refused(StanzaCondition::NotAllowed, &error.to_string())),
         Err(error @ CreateError::Password(_)) => {
             Err(refused(StanzaCondition::NotAcceptable, &error.to_string()))
         }

@@ -15,6 +15,7 @@ use althing_proto::{jid, ns};
 use super::Limiter;
 use super::removal::{remove, sessions_end};
 use crate::auth::anonymous::is_anonymous;
+use crate::auth::sources::MANAGED_ELSEWHERE;
 use crate::auth::{CreateError, set_password};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
@@ -45,6 +46,9 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
     }
     if packet.stanza.kind() != Kind::Iq(IqType::Set) {
         return Outcome::reply(packet.stanza.result(Some(registration(account))));
+    }
+    if node.config().sources.has(account.domain().as_str()) {
+        return Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
     }
     let settings = &node.config().registration;
     // §3.2, §3.3: refuse what the operator has disabled before checking the user name and the password.

@@ -17,6 +17,7 @@ use super::protocol::{
 };
 use super::status::StatusSource;
 use super::{restore, sessions};
+use crate::auth::sources::explain_login;
 use crate::auth::{CreateError, create_account, devices, disable_account, enable_account, set_password};
 use crate::core::context::NodeContext;
 use crate::modules::remove_account;
@@ -265,6 +266,10 @@ impl NodeAdmin {
             Request::DomainCheck { domain, from, part } => {
                 let check = super::domain_check::run(&self.context, &domain, from.as_deref(), part);
                 Answer::DomainCheck { steps: Box::pin(check).await? }
+            }
+            Request::CheckLogin { jid, password } => {
+                let user = self.account(&jid)?;
+                Answer::LoginCheck { steps: Box::pin(explain_login(&self.context, &user, password)).await? }
             }
             Request::Setup => Answer::Setup(Box::new(super::setup::describe(&self.context))),
             Request::UploadCheck => {

@@ -292,6 +292,15 @@ pub enum Request {
     /// Returns slots with which `althing check` uploads test files: [`Answer::UploadChecks`].
     #[serde(rename = "upload_check.1")]
     UploadCheck,
+    /// Goes through the steps of a login, without a session: [`Answer::LoginCheck`].
+    #[serde(rename = "check_login.1")]
+    CheckLogin {
+        /// `user@domain`.
+        jid: String,
+        /// The password or token.
+        #[serde(with = "secret")]
+        password: Secret,
+    },
     /// Runs a part of `althing check domain`: [`Answer::DomainCheck`].
     #[serde(rename = "domain_check.1")]
     DomainCheck {
@@ -468,6 +477,12 @@ pub enum Answer {
     DomainCheck {
         /// The steps of the part.
         steps: Vec<super::domain_check::Step>,
+    },
+    /// To [`Request::CheckLogin`].
+    #[serde(rename = "login_check.1")]
+    LoginCheck {
+        /// The steps. The login works if the last one has passed.
+        steps: Vec<crate::auth::sources::Step>,
     },
     /// To [`Request::Setup`].
     #[serde(rename = "setup.1")]

@@ -66,6 +66,9 @@ pub struct DomainSetup {
     pub name: String,
     /// Whether it is one of `auth.anonymous_hosts`.
     pub is_anonymous: bool,
+    /// Whether its accounts come from one of `[sources]`.
+    #[serde(default)]
+    pub has_source: bool,
     /// The domains of its services that other servers connect to.
     pub services: Vec<String>,
     /// The URL in host-meta.
@@ -87,6 +90,7 @@ pub(super) fn describe(node: &NodeContext) -> Setup {
         DomainSetup {
             name: name.clone(),
             is_anonymous: config.auth.anonymous_hosts.contains(name),
+            has_source: config.sources.has(name),
             services: services.into_iter().flatten().filter(|service| federated.contains(service)).collect(),
             websocket_url: websocket_url(&config, name),
             upload_url: config.upload_url(name),

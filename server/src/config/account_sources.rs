@@ -1,0 +1,302 @@
+//! Section `[sources]`: domains whose accounts come from a directory, an issuer of tokens or a web service.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use hyper::Uri;
+use serde::{Deserialize, Serialize};
+
+use super::Config;
+use super::section::{Described, Kind, section};
+use super::validate::{Finding, finding};
+use super::warnings::host_and_port;
+
+section! {
+    /// Sources of accounts (`docs/directories.md`). A domain has at most one. Its users log in by PLAIN, whatever
+    /// `auth.mechanisms` contains. In each table, `ca` is a PEM file with certificate authorities to trust besides those of the
+    /// system.
+    Sources = "sources" {
+        /// LDAP directories, each in a table `[[sources.ldap]]`. `servers` is a list of `ldaps://` or `ldap://` URLs; the latter
+        /// use StartTLS unless `starttls = false`. The server binds as `bind_dn` with the password in `bind_password_file`, or
+        /// anonymously. It searches below `base` for the entry whose `name_attribute` (default `uid`) is the user name or the
+        /// JID, and that matches `filter`.
+        ldap: Vec<LdapSource> = Vec::new();
+        /// Issuers of JSON Web Tokens, each in a table `[[sources.jwt]]`. `keys_file` or `keys_url` has the keys as a JWK Set. A
+        /// token must have `issuer` and `audience`, and the user name or the JID in `user_claim` (default `sub`). Clients
+        /// whose token is refused get `discovery_url`, the URL of the issuer's OpenID configuration.
+        jwt: Vec<JwtSource> = Vec::new();
+        /// Web services that check passwords, each in a table `[[sources.http]]`. The server sends its requests to `url`, with
+        /// the content of `secret_file` as a bearer token.
+        http: Vec<HttpSource> = Vec::new();
+        /// Seconds until a login fails with `temporary-auth-failure` if the source does not answer. The servers of a directory
+        /// get equal shares of this time.
+        timeout_s: u64 = 10, in 1..=25;
+        /// Logins that a node checks with one directory or web service at the same time. Further ones wait.
+        logins_at_once: usize = 32, in 1..=1024;
+    }
+}
+
+/// An LDAP directory (RFC 4511).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LdapSource {
+    /// The domain of the accounts.
+    pub domain: String,
+    /// The URLs of the servers, which have the same entries.
+    pub servers: Vec<String>,
+    /// Whether connections to `ldap://` use StartTLS.
+    #[serde(default = "default_starttls")]
+    pub starttls: bool,
+    /// Additional certificate authorities.
+    pub ca: Option<PathBuf>,
+    /// The account that searches.
+    pub bind_dn: Option<String>,
+    /// A file with its password.
+    pub bind_password_file: Option<PathBuf>,
+    /// The entry below which the users are.
+    pub base: String,
+    /// The attribute with the user name or the JID.
+    #[serde(default = "default_name_attribute")]
+    pub name_attribute: String,
+    /// A further condition for entries (RFC 4515).
+    pub filter: Option<String>,
+}
+
+/// An issuer of JSON Web Tokens (RFC 7519).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JwtSource {
+    /// The domain of the accounts.
+    pub domain: String,
+    /// A file with the keys.
+    pub keys_file: Option<PathBuf>,
+    /// The URL of the keys.
+    pub keys_url: Option<String>,
+    /// Additional certificate authorities.
+    pub ca: Option<PathBuf>,
+    /// The value of the claim `iss`.
+    pub issuer: String,
+    /// A value of the claim `aud`.
+    pub audience: String,
+    /// The claim with the user name or the JID.
+    #[serde(default = "default_user_claim")]
+    pub user_claim: String,
+    /// The URL of the issuer's OpenID configuration, for clients.
+    pub discovery_url: Option<String>,
+}
+
+/// A web service that checks passwords.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HttpSource {
+    /// The domain of the accounts.
+    pub domain: String,
+    /// The URL for all requests.
+    pub url: String,
+    /// A file with the secret by which the service recognizes the server.
+    pub secret_file: Option<PathBuf>,
+    /// Additional certificate authorities.
+    pub ca: Option<PathBuf>,
+}
+
+fn default_starttls() -> bool {
+    true
+}
+
+fn default_name_attribute() -> String {
+    "uid".to_owned()
+}
+
+fn default_user_claim() -> String {
+    "sub".to_owned()
+}
+
+impl Described for Vec<LdapSource> {
+    const KIND: Kind = Kind::Tables(
+        "`domain`, `servers` and `base`; optionally `bind_dn`, `bind_password_file`, `name_attribute`, `filter`, `starttls` and `ca`",
+    );
+}
+
+impl Described for Vec<JwtSource> {
+    const KIND: Kind = Kind::Tables(
+        "`domain`, `issuer`, `audience`, and `keys_file` or `keys_url`; optionally `user_claim`, `discovery_url` and `ca`",
+    );
+}
+
+impl Described for Vec<HttpSource> {
+    const KIND: Kind = Kind::Tables("`domain` and `url`; optionally `secret_file` and `ca`");
+}
+
+const LDAP: &str = "sources.ldap";
+const JWT: &str = "sources.jwt";
+const HTTP: &str = "sources.http";
+
+impl Sources {
+    /// The domain of each source, after the key that has it.
+    fn domains(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let ldap = self.ldap.iter().map(|source| (LDAP, &source.domain));
+        let jwt = self.jwt.iter().map(|source| (JWT, &source.domain));
+        ldap.chain(jwt).chain(self.http.iter().map(|source| (HTTP, &source.domain)))
+    }
+
+    /// Whether the accounts of `domain` come from a source.
+    #[must_use]
+    pub fn has(&self, domain: &str) -> bool {
+        self.domains().any(|(_, own)| own == domain)
+    }
+
+    /// Whether some source can tell which users exist. An issuer of tokens cannot.
+    #[must_use]
+    pub fn has_lookups(&self) -> bool {
+        !self.ldap.is_empty() || !self.http.is_empty()
+    }
+
+    pub(super) fn domains_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let ldap = self.ldap.iter_mut().map(|source| &mut source.domain);
+        let jwt = self.jwt.iter_mut().map(|source| &mut source.domain);
+        ldap.chain(jwt).chain(self.http.iter_mut().map(|source| &mut source.domain))
+    }
+
+    pub(super) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let ldap = self.ldap.iter_mut().flat_map(|source| [&mut source.ca, &mut source.bind_password_file]);
+        let jwt = self.jwt.iter_mut().flat_map(|source| [&mut source.ca, &mut source.keys_file]);
+        let http = self.http.iter_mut().flat_map(|source| [&mut source.ca, &mut source.secret_file]);
+        ldap.chain(jwt).chain(http).flatten()
+    }
+
+    /// Warns of connections without TLS that leave the machine.
+    pub(super) fn warn(&self, found: &mut Vec<Finding>) {
+        let is_exposed = |url: &str| {
+            let (host, _) = host_and_port(url);
+            let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+            (url.starts_with("ldap://") || url.starts_with("http://")) && !is_local
+        };
+        let passwords = |domain: &str| format!("\"{domain}\": passwords cross the network without TLS");
+        for source in &self.ldap {
+            if !source.starttls && source.servers.iter().any(|url| is_exposed(url)) {
+                found.push(finding(LDAP, passwords(&source.domain), "ldaps://, or starttls = true"));
+            }
+        }
+        for source in self.http.iter().filter(|source| is_exposed(&source.url)) {
+            found.push(finding(HTTP, passwords(&source.domain), "https://"));
+        }
+        for source in self.jwt.iter().filter(|source| source.keys_url.as_deref().is_some_and(is_exposed)) {
+            let what =
+                format!("\"{}\": without TLS, others on the network can replace the keys", source.domain);
+            found.push(finding(JWT, what, "https://"));
+        }
+    }
+}
+
+/// What is wrong with a table, and what is allowed instead.
+type Mistake = (&'static str, &'static str);
+
+const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";
+
+/// Parses a URL with one of `schemes`, a host, a valid port, and no password that a log could show.
+fn parse_url(url: &str, schemes: [&str; 2]) -> Option<Uri> {
+    let uri: Uri = url.parse().ok()?;
+    let has_scheme = url.split_once("://").is_some_and(|(scheme, _)| schemes.contains(&scheme));
+    let has_port = host_and_port(url).1.is_none() || uri.port_u16().is_some_and(|port| port > 0);
+    let has_host =
+        uri.authority().is_some_and(|part| !part.host().is_empty() && !part.as_str().contains('@'));
+    (has_scheme && has_port && has_host).then_some(uri)
+}
+
+fn is_web_url(url: &str) -> bool {
+    parse_url(url, ["http", "https"]).is_some()
+}
+
+fn mistakes<const N: usize>(rules: [(bool, Mistake); N]) -> Vec<Mistake> {
+    rules.into_iter().filter_map(|(is_wrong, mistake)| is_wrong.then_some(mistake)).collect()
+}
+
+impl LdapSource {
+    fn mistakes(&self) -> Vec<Mistake> {
+        let is_server = |url: &String| {
+            parse_url(url, ["ldap", "ldaps"])
+                .is_some_and(|uri| uri.path().len() <= 1 && uri.query().is_none())
+        };
+        let name = &self.name_attribute;
+        let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        let filter = self.filter.as_deref().unwrap_or("(objectClass=*)");
+        mistakes([
+            (
+                self.servers.is_empty() || !self.servers.iter().all(is_server),
+                (
+                    "servers is empty or has an invalid URL",
+                    "ldaps://HOST or ldap://HOST, optionally with :PORT",
+                ),
+            ),
+            (
+                self.bind_dn.is_some() != self.bind_password_file.is_some(),
+                (
+                    "has only one of bind_dn and bind_password_file",
+                    "both, or neither for an anonymous search",
+                ),
+            ),
+            (
+                !self.base.contains('='),
+                ("base is no distinguished name", "a name such as \"dc=example,dc=org\""),
+            ),
+            (!is_name, ("name_attribute is no attribute", "a name such as \"uid\" or \"sAMAccountName\"")),
+            (
+                !filter.starts_with('(') || ldap3::parse_filter(filter).is_err(),
+                ("filter is invalid", "a filter in parentheses, such as \"(objectClass=person)\""),
+            ),
+            (
+                ["%u", "%s", "$user", "{user"].into_iter().any(|placeholder| filter.contains(placeholder)),
+                (
+                    "filter has a placeholder",
+                    "a filter without the user: the server adds name_attribute to it",
+                ),
+            ),
+        ])
+    }
+}
+
+impl JwtSource {
+    fn mistakes(&self) -> Vec<Mistake> {
+        mistakes([
+            (
+                self.keys_file.is_some() == self.keys_url.is_some(),
+                ("needs one place for its keys", "keys_file or keys_url, not both"),
+            ),
+            (!self.keys_url.as_deref().is_none_or(is_web_url), ("keys_url is invalid", WEB_URL)),
+            (!self.discovery_url.as_deref().is_none_or(is_web_url), ("discovery_url is invalid", WEB_URL)),
+            (self.ca.is_some() && self.keys_url.is_none(), ("ca has no effect", "ca with keys_url only")),
+            (
+                self.issuer.is_empty() || self.audience.is_empty() || self.user_claim.is_empty(),
+                ("issuer, audience or user_claim is empty", "the values that the tokens have"),
+            ),
+        ])
+    }
+}
+
+impl Config {
+    pub(super) fn check_sources(&self, found: &mut Vec<Finding>) {
+        let sources = &self.sources;
+        let mut refuse = |key: &str, domain: &str, (what, allowed): Mistake| {
+            found.push(finding(key, format!("\"{domain}\": {what}"), allowed));
+        };
+        let mut seen = BTreeSet::new();
+        for (key, domain) in sources.domains() {
+            if !self.xmpp.domains.contains(domain) {
+                refuse(key, domain, ("this server does not serve the domain", "a domain of xmpp.domains"));
+            } else if !seen.insert(domain) {
+                refuse(key, domain, ("the domain has two sources", "one source for each domain"));
+            }
+        }
+        for source in &sources.ldap {
+            source.mistakes().into_iter().for_each(|mistake| refuse(LDAP, &source.domain, mistake));
+        }
+        for source in &sources.jwt {
+            source.mistakes().into_iter().for_each(|mistake| refuse(JWT, &source.domain, mistake));
+        }
+        for source in sources.http.iter().filter(|source| !is_web_url(&source.url)) {
+            refuse(HTTP, &source.domain, ("url is invalid", WEB_URL));
+        }
+    }
+}

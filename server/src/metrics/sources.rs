@@ -1,0 +1,35 @@
+//! Metrics of sources of accounts.
+
+use prometheus::{Histogram, Result};
+
+use super::Maker;
+use super::labels::{Counters, Counters2, SourceAnswer, SourceKind};
+
+/// Metrics of sources of accounts.
+#[derive(Debug, Clone)]
+pub struct SourceMetrics {
+    requests: Counters2<SourceKind, SourceAnswer>,
+    failures: Counters<SourceKind>,
+    duration: Histogram,
+}
+
+impl SourceMetrics {
+    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+        Ok(SourceMetrics {
+            requests: Counters2::new(&make.counters("althing_source_requests_total")?),
+            failures: make.by_label("althing_source_failures_total")?,
+            duration: make.histogram("althing_source_duration_seconds")?,
+        })
+    }
+
+    /// Counts a login or a lookup, which took `seconds`.
+    pub fn request(&self, kind: SourceKind, answer: SourceAnswer, seconds: f64) {
+        self.requests.inc(kind, answer);
+        self.duration.observe(seconds);
+    }
+
+    /// Counts a failure of one server of a source.
+    pub fn failure(&self, kind: SourceKind) {
+        self.failures.inc(kind);
+    }
+}

@@ -1,0 +1,134 @@
+//! Stanzas for users of a source of accounts who have never logged in. The sender waits until the source has answered and the
+//! account exists, so its stanzas stay in order.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+
+use super::{Next, bounce};
+use crate::core::context::NodeContext;
+use crate::core::effect::Effect;
+
+/// Maximum number of users whose lookup is remembered.
+const MAX_REMEMBERED: usize = 20_000;
+/// Maximum number of invitees in one message to a room who are looked up.
+const MAX_INVITEES: usize = 16;
+
+/// The result of the lookup of a recipient.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lookup {
+    /// The user has an account now.
+    Exists,
+    /// The source does not know the user.
+    Missing,
+    /// The store has not answered. The stanza is routed as on other domains, which reports a lasting failure.
+    Unchecked,
+    /// The user has no account, and the source does not answer.
+    Unavailable,
+}
+
+impl Lookup {
+    /// How long the result is remembered. A failure is too, so that a sender does not wait for each of its stanzas.
+    fn lifetime(self) -> Duration {
+        match self {
+            Lookup::Exists | Lookup::Missing => Duration::from_secs(60),
+            Lookup::Unchecked | Lookup::Unavailable => Duration::from_secs(5),
+        }
+    }
+}
+
+/// The function that asks the source and creates the account. It belongs to a higher layer.
+pub type LookUp = fn(Arc<NodeContext>, BareJid) -> BoxFuture<'static, Lookup>;
+
+/// The recent lookups of a node.
+pub struct NewAccounts {
+    look_up: LookUp,
+    /// The results, with the time until which they count.
+    recent: Mutex<HashMap<BareJid, (Lookup, Instant)>>,
+}
+
+impl NewAccounts {
+    /// An empty cache for the results of `look_up`.
+    #[must_use]
+    pub fn new(look_up: LookUp) -> Self {
+        NewAccounts { look_up, recent: Mutex::default() }
+    }
+
+    /// Forgets all results, because the sources may have changed.
+    pub fn clear(&self) {
+        self.recent.lock().clear();
+    }
+
+    fn get(&self, user: &BareJid) -> Option<Lookup> {
+        self.recent.lock().get(user).filter(|(_, until)| Instant::now() < *until).map(|(lookup, _)| *lookup)
+    }
+
+    fn remember(&self, user: BareJid, lookup: Lookup) {
+        let (mut recent, now) = (self.recent.lock(), Instant::now());
+        if recent.len() >= MAX_REMEMBERED {
+            recent.retain(|_, (_, until)| now < *until);
+            if recent.len() > MAX_REMEMBERED / 2 {
+                recent.clear();
+            }
+        }
+        recent.insert(user, (lookup, now + lookup.lifetime()));
+    }
+}
+
+/// Creates the account of `user` if the source of its domain knows the user.
+pub async fn provide(node: &Arc<NodeContext>, user: &BareJid) -> Lookup {
+    if !node.config().sources.has(user.domain().as_str()) {
+        return Lookup::Missing;
+    }
+    let accounts = node.state::<NewAccounts>();
+    if let Some(lookup) = accounts.get(user) {
+        return lookup;
+    }
+    let lookup = (accounts.look_up)(Arc::clone(node), user.clone()).await;
+    accounts.remember(user.clone(), lookup);
+    lookup
+}
+
+/// The error for the sender if the lookup is [`Lookup::Unavailable`].
+#[must_use]
+pub fn unavailable() -> StanzaError {
+    StanzaError::new(
+        StanzaCondition::ResourceConstraint,
+        "the directory of the recipient's domain does not answer",
+    )
+}
+
+/// Holds a message back while its recipient is looked up, or a user whom it invites to a room (XEP-0045 §7.8.2). A message that is
+/// not stored needs no account.
+pub(super) fn wait_for_recipient(node: &Arc<NodeContext>, stanza: &Stanza, is_stored: bool) -> Option<Next> {
+    let config = node.config();
+    if !config.sources.has_lookups()
+        || !matches!(stanza.kind(), Kind::Message(kind) if kind != MessageType::Error)
+    {
+        return None;
+    }
+    let invitations = stanza.element().get_child("x", ns::MUC_USER).into_iter().flat_map(|x| x.children());
+    let invitees = invitations.take(MAX_INVITEES).filter_map(|invite| Jid::new(invite.attr("to")?).ok());
+    let recipient = stanza.to().filter(|_| is_stored).map(Jid::to_bare);
+    let user = recipient.into_iter().chain(invitees.map(Jid::into_bare)).find(|user| {
+        user.node().is_some()
+            && config.sources.has(user.domain().as_str())
+            && node.routes.locate_account(user).is_empty()
+            && matches!(node.state::<NewAccounts>().get(user), None | Some(Lookup::Unavailable))
+    })?;
+    let (node, stanza) = (Arc::clone(node), stanza.clone());
+    Some(Next::Wait(Box::pin(async move {
+        match provide(&node, &user).await {
+            Lookup::Unavailable => bounce::answer(&node, &stanza, unavailable()),
+            Lookup::Exists | Lookup::Missing | Lookup::Unchecked => vec![Effect::Route(stanza)],
+        }
+    })))
+}

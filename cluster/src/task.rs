@@ -518,6 +518,42 @@ cluster_tasks! {
         owner: BindIndex,
     } -> SessionFound, since 4, Aside;
 
+    /// Passes an HTTP request to a BOSH session of the node (XEP-0124). Its answer follows in [`AnswerBoshRequest`].
+    145 ForwardBoshRequest {
+        /// The number of the request on the sending node.
+        id: u64,
+        /// The session.
+        sid: String,
+        /// Whether the client has sent the request with TLS.
+        is_encrypted: bool,
+        /// The body of the request.
+        body: Bytes,
+    } -> (), since 4, InOrder;
+
+    /// Answers a request that the node has forwarded.
+    146 AnswerBoshRequest {
+        /// The number of the request.
+        id: u64,
+        /// The HTTP status.
+        status: u16,
+        /// The body of the answer.
+        body: Bytes,
+    } -> (), since 4, InOrder;
+
+    /// Tells a BOSH session of the node that nobody waits for the answer to a forwarded request.
+    147 AbandonBoshRequest {
+        /// The number of the request.
+        id: u64,
+        /// The session.
+        sid: String,
+    } -> (), since 4, InOrder;
+
+    /// Selects the sessions whose clients use BOSH. The reply contains their bind indices.
+    148 FindBoshSessions {
+        /// The bind indices of the sessions.
+        sessions: Vec<BindIndex>,
+    } -> Vec<BindIndex>, since 4, Aside;
+
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.
     100 AskRoom {

@@ -10,6 +10,7 @@
 //! | [`stanza`]  | message, presence, iq, their errors and replies          | RFC 6120 §8       |
 //! | [`stanza_id`] | the id that the server gives to a message              | XEP-0359          |
 //! | [`stream`]  | client streams, component streams, stream errors         | RFC 6120 §4–§7    |
+//! | [`bosh`]    | client streams over HTTP requests                        | XEP-0124, 0206    |
 //! | [`sasl`]    | PLAIN, SCRAM, ANONYMOUS and channel binding              | RFC 4616, 5802    |
 //! | [`roster`]  | roster items and subscription states                     | RFC 6121 §2, §3   |
 //! | [`form`]    | data forms                                               | XEP-0004          |
@@ -24,6 +25,7 @@
 //! | [`socks5`]  | the handshake of the proxy for file transfers            | XEP-0065, RFC 1928 |
 //! | [`ns`]      | XML namespaces                                           |                   |
 
+pub mod bosh;
 pub mod disco;
 pub mod entropy;
 pub mod foreign;

@@ -12,6 +12,10 @@ pub const COMPONENT_ACCEPT: &str = "jabber:component:accept";
 pub const STREAM_ERRORS: &str = "urn:ietf:params:xml:ns:xmpp-streams";
 /// RFC 7395 §3.3.2: `<open/>` and `<close/>` of a stream over a WebSocket.
 pub const FRAMING: &str = "urn:ietf:params:xml:ns:xmpp-framing";
+/// XEP-0124 §6: the `<body/>` of a request or an answer.
+pub const BOSH: &str = "http://jabber.org/protocol/httpbind";
+/// XEP-0206 §3: the attributes of `<body/>` for XMPP.
+pub const XMPP_OVER_BOSH: &str = "urn:xmpp:xbosh";
 /// RFC 6120 §8.3.2: conditions of stanza errors.
 pub const STANZA_ERRORS: &str = "urn:ietf:params:xml:ns:xmpp-stanzas";
 /// RFC 6120 §5: STARTTLS negotiation.

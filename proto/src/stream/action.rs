@@ -126,7 +126,7 @@ impl<'a> Output<'a> {
     pub(super) fn send(&mut self, element: &Element) {
         match self.framing {
             Framing::Tcp => write_element(element, ns::CLIENT, &mut self.bytes),
-            Framing::WebSocket => {
+            Framing::WebSocket | Framing::Bosh => {
                 let mut bytes = Vec::new();
                 write_element(element, ns::CLIENT, &mut bytes);
                 self.framing.write(&bytes, &mut self.bytes);

@@ -1,4 +1,5 @@
-//! The two ways to write a stream: as one XML document (RFC 6120 §4), or as a WebSocket message for each element (RFC 7395 §3.3).
+//! The ways to write a stream: as one XML document (RFC 6120 §4), as a WebSocket message for each element (RFC 7395 §3.3), or as
+//! elements for a BOSH session.
 
 use super::error::StreamError;
 use super::frames;
@@ -12,9 +13,16 @@ pub enum Framing {
     Tcp,
     /// WebSocket: each element is a message, and a document of its own (RFC 7395 §3.3.3).
     WebSocket,
+    /// To and from a [BOSH session](crate::bosh::Session). Each element of the server is a document of its own and ends with a
+    /// zero byte; a zero byte alone ends the stream. The elements of the client have `<open/>` and `<close/>` around them, as
+    /// on a WebSocket.
+    Bosh,
 }
 
 impl Framing {
+    /// Ends an element for a BOSH session. XML does not allow this byte.
+    pub(crate) const SEPARATOR: u8 = 0;
+
     /// Writes a first-level element. `element` must be serialized for a stream whose header declares `jabber:client`
     /// and the prefix `stream`, as by [`Stanza::to_bytes`](crate::stanza::Stanza::to_bytes) and [`write_element`].
     pub fn write(self, element: &[u8], out: &mut Vec<u8>) {
@@ -26,6 +34,13 @@ impl Framing {
                 for part in [name, declared.as_bytes(), rest] {
                     out.extend_from_slice(part);
                 }
+            }
+            Framing::Bosh => {
+                let Standalone { name, declared, rest } = stand_alone(element);
+                for part in [name, declared.as_bytes(), rest] {
+                    out.extend_from_slice(part);
+                }
+                out.push(Framing::SEPARATOR);
             }
         }
     }
@@ -39,6 +54,7 @@ impl Framing {
                 let length = element.len() + stand_alone(element).declared.len();
                 frames::text_head_length(length) + length
             }
+            Framing::Bosh => element.len() + stand_alone(element).declared.len() + 1,
         }
     }
 
@@ -68,6 +84,7 @@ impl Framing {
                 close.extend_from_slice(b"/>");
                 self.write(&close, out);
             }
+            Framing::Bosh => out.push(Framing::SEPARATOR),
         }
     }
 }

@@ -86,7 +86,7 @@ pub(super) fn write(
             write_attribute("xmlns", ns::CLIENT, out);
             write_attribute("xmlns:stream", ns::STREAM, out);
         }
-        Framing::WebSocket => {
+        Framing::WebSocket | Framing::Bosh => {
             out.extend_from_slice(b"<open");
             write_attribute("xmlns", ns::FRAMING, out);
         }

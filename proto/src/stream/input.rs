@@ -21,6 +21,11 @@ pub enum Transport {
     /// A WebSocket after its opening handshake (RFC 7395), with the TLS data of the connection if it has TLS. In both
     /// directions, the bytes are WebSocket frames.
     WebSocket(Option<TlsInfo>),
+    /// A [BOSH session](crate::bosh::Session). Its requests use several connections, so there is no channel binding.
+    Bosh {
+        /// Whether all requests have TLS.
+        is_encrypted: bool,
+    },
 }
 
 /// An input for [`StreamMachine::handle`](super::StreamMachine::handle). An input that does not match the state is

@@ -59,7 +59,8 @@ pub struct StreamMachine {
     /// Number of IQs before the login and of failed binds. It is limited, because each costs time.
     pub(super) requests: u32,
     pub(super) reader: StreamReader,
-    /// Additional state for a WebSocket; `None` for TCP.
+    framing: Framing,
+    /// Additional state for a WebSocket.
     pub(super) websocket: Option<Box<WebSocket>>,
     /// Bytes that have arrived while the machine waits for an answer.
     waiting: Vec<u8>,
@@ -79,6 +80,7 @@ impl StreamMachine {
             Transport::Plain => (None, Framing::Tcp),
             Transport::DirectTls(info) => (Some(info), Framing::Tcp),
             Transport::WebSocket(tls) => (tls, Framing::WebSocket),
+            Transport::Bosh { is_encrypted } => (is_encrypted.then(TlsInfo::default), Framing::Bosh),
         };
         StreamMachine {
             state: State::Header { user: None },
@@ -92,6 +94,7 @@ impl StreamMachine {
             withheld: Vec::new(),
             requests: 0,
             reader: reader(framing, config.limits_before),
+            framing,
             websocket: (framing == Framing::WebSocket).then(Box::default),
             waiting: Vec::new(),
             header_sent: false,
@@ -226,7 +229,7 @@ impl StreamMachine {
     /// The transport-specific form of the stream.
     #[must_use]
     pub fn framing(&self) -> Framing {
-        if self.websocket.is_some() { Framing::WebSocket } else { Framing::Tcp }
+        self.framing
     }
 
     /// Whether the connection is encrypted.
@@ -263,6 +266,9 @@ impl StreamMachine {
             }
             match self.reader.next(&mut input) {
                 Ok(None) => return,
+                Ok(Some(XmlEvent::Element(element))) if self.framing == Framing::Bosh => {
+                    self.framed_element(element, input, out);
+                }
                 Ok(Some(event)) => self.event(event, input, out),
                 Err(error) => {
                     return self.fail(StreamError::new(error.condition(), error.to_string()), out);
@@ -345,6 +351,8 @@ impl StreamMachine {
                 header::write(framing, &id, from, to, &mut open);
                 framing.write(&open, out.bytes());
             }
+            // XEP-0206 §3: the client gets no header.
+            Framing::Bosh => {}
         }
         self.header_sent = true;
     }
@@ -436,6 +444,7 @@ fn reader(framing: Framing, limits: Limits) -> StreamReader {
     match framing {
         Framing::Tcp => StreamReader::new(limits),
         Framing::WebSocket => StreamReader::document(limits),
+        Framing::Bosh => StreamReader::after_header(limits),
     }
 }
 

@@ -5,6 +5,7 @@ use minidom::Element;
 use super::action::Output;
 use super::error::{StreamCondition, StreamError};
 use super::frames::{self, Frame, FrameReader};
+use super::framing::Framing;
 use super::machine::StreamMachine;
 use super::state::State;
 use crate::ns;
@@ -106,13 +107,22 @@ impl StreamMachine {
             return self.fail(StreamError::new(StreamCondition::NotWellFormed, text), out);
         };
         self.reader = StreamReader::document(self.reader.limits());
+        self.framed_element(element, rest, out);
+    }
+
+    /// Processes an element of a stream that begins with `<open/>` and ends with `<close/>`.
+    pub(super) fn framed_element(&mut self, element: Element, rest: &[u8], out: &mut Output<'_>) {
         if element.is("open", ns::FRAMING) {
             self.event(XmlEvent::StreamStart(header(&element)), rest, out);
         } else if element.is("close", ns::FRAMING) {
             self.event(XmlEvent::StreamEnd, rest, out);
         } else if matches!(self.state, State::Header { .. }) {
             // §3.4
-            self.fail(StreamError::new(StreamCondition::BadFormat, "a stream begins with <open/>"), out);
+            let text = match self.framing() {
+                Framing::Bosh => "the stream has to be restarted with xmpp:restart='true'",
+                _ => "a stream begins with <open/>",
+            };
+            self.fail(StreamError::new(StreamCondition::BadFormat, text), out);
         } else {
             self.event(XmlEvent::Element(element), rest, out);
         }

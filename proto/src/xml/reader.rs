@@ -114,6 +114,8 @@ pub struct StreamReader {
     drain: bool,
     /// Whether the root element is returned as an element, because the input is a single document and not a stream.
     document: bool,
+    /// See [`wrapper`](Self::wrapper).
+    wrapper: bool,
     scope: Scope,
     head: Option<Head>,
     open: Vec<Open>,
@@ -151,6 +153,7 @@ impl StreamReader {
             padded: false,
             drain: false,
             document: false,
+            wrapper: false,
             scope: Scope::default(),
             head: None,
             open: Vec::new(),
@@ -165,6 +168,20 @@ impl StreamReader {
     #[must_use]
     pub fn document(limits: Limits) -> Self {
         StreamReader { document: true, ..StreamReader::new(limits) }
+    }
+
+    /// A reader for a document whose root only wraps elements, such as the `<body/>` of BOSH. In place of a header, it returns
+    /// the root as an element without content.
+    pub(crate) fn wrapper(limits: Limits) -> Self {
+        StreamReader { wrapper: true, ..StreamReader::new(limits) }
+    }
+
+    /// A reader for the elements of a client stream that has no header.
+    pub(crate) fn after_header(limits: Limits) -> Self {
+        let mut reader = StreamReader::new(Limits::BEFORE_LOGIN);
+        // A constant that is well-formed. After an error, all later calls would return it.
+        let _ = reader.next(&mut &b"<stream xmlns='jabber:client'>"[..]);
+        StreamReader { limits, ..reader }
     }
 
     /// The current limits.
@@ -424,11 +441,17 @@ impl StreamReader {
             None => self.scope.default_namespace(),
         };
         if self.phase == Phase::Prolog {
-            let header = self.header(head.name, namespace.to_string(), head.attributes);
+            let event = if self.wrapper {
+                let mut root = Element::bare(head.name, namespace.as_str());
+                *root.attrs_mut() = head.attributes;
+                XmlEvent::Element(root)
+            } else {
+                XmlEvent::StreamStart(self.header(head.name, namespace.to_string(), head.attributes))
+            };
             self.phase = Phase::Stream;
             self.used = 0;
             self.drain = true;
-            return Ok(Some(XmlEvent::StreamStart(header)));
+            return Ok(Some(event));
         }
         let namespace = namespace.as_str();
         let namespace = if self.content == Some(namespace) { ns::CLIENT } else { namespace };

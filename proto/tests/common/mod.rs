@@ -114,7 +114,7 @@ impl Shell {
             actions = next;
         }
         match self.machine.framing() {
-            Framing::Tcp => String::from_utf8(self.sent[already..].to_vec()).unwrap(),
+            Framing::Tcp | Framing::Bosh => String::from_utf8(self.sent[already..].to_vec()).unwrap(),
             Framing::WebSocket => spoken(&self.sent[already..]).join("\n"),
         }
     }

@@ -78,7 +78,13 @@ const CORE: &[(&str, &str, &str)] = &[
     ("XEP-0452", "MUC Mention Notifications", "server/src/modules/rooms/mentions.rs"),
     ("XEP-0004", "Data Forms, with XEP-0068 for their FORM_TYPE", "proto/src/form/mod.rs"),
     ("XEP-0082", "XMPP Date and Time Profiles", "proto/src/time.rs"),
-    ("XEP-0156", "host-meta, which tells browsers where the WebSocket is", "server/src/net/web/host_meta.rs"),
+    ("XEP-0124", "BOSH, without key sequences and multiple streams", "proto/src/bosh/session.rs"),
+    ("XEP-0206", "XMPP over BOSH", "server/src/net/bosh/mod.rs"),
+    (
+        "XEP-0156",
+        "host-meta, which tells browsers the URLs for WebSocket and BOSH",
+        "server/src/net/web/host_meta.rs",
+    ),
     (
         "XEP-0114",
         "Jabber Component Protocol: external components that connect to the server",

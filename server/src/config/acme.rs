@@ -72,7 +72,12 @@ impl Config {
         if !self.listen.web_tls.is_empty() {
             let upload =
                 self.upload.url.iter().filter(|url| self.upload.enabled && url.starts_with("https://"));
-            names.extend(upload.chain(&self.web.websocket_url).map(|url| host_and_port(url).0.to_owned()));
+            names.extend(
+                upload
+                    .chain(&self.web.websocket_url)
+                    .chain(&self.web.bosh_url)
+                    .map(|url| host_and_port(url).0.to_owned()),
+            );
         }
         names.extend(self.federated_services());
         names.extend(self.acme.extra_names.iter().cloned());

@@ -20,7 +20,7 @@ section! {
         c2s: Vec<SocketAddr> = vec![any(5222)];
         /// Client connections over direct TLS (XEP-0368). May be empty.
         c2s_tls: Vec<SocketAddr> = vec![any(5223)];
-        /// HTTPS for web clients, HTTP/1.1 and HTTP/2: WebSocket and host-meta, see `[web]`. May be empty. It needs its own
+        /// HTTPS for web clients, HTTP/1.1 and HTTP/2: WebSocket, BOSH and host-meta, see `[web]`. May be empty. It needs its own
         /// port, usually 5281 or 443. Metrics and health checks are not available there.
         web_tls: Vec<SocketAddr> = Vec::new();
         /// The same without TLS, on loopback addresses or behind a proxy of `web.trusted_proxies` that terminates TLS. May

@@ -32,6 +32,7 @@ impl Config {
             for (key, is_set) in [
                 ("upload.url", upload.enabled && upload.url.is_some()),
                 ("web.websocket_url", web.websocket_url.is_some()),
+                ("web.bosh_url", web.bosh_url.is_some()),
                 ("web.allowed_origins", !web.allowed_origins.is_empty()),
             ] {
                 let what = "is set, but this node has no listener for web requests";
@@ -43,8 +44,9 @@ impl Config {
             let what = "applies to listen.web only, which has no address";
             found.push(finding("web.trusted_proxies", what, "an address in listen.web for the proxy"));
         }
-        let is_behind_proxy =
-            !listen.web.is_empty() && listen.web_tls.is_empty() && web.websocket_url.is_some();
+        let is_behind_proxy = !listen.web.is_empty()
+            && listen.web_tls.is_empty()
+            && (web.websocket_url.is_some() || web.bosh_url.is_some());
         if is_behind_proxy && web.trusted_proxies.is_empty() && !self.auth.allow_plaintext {
             let what = "is empty, so web clients that come through a proxy to listen.web cannot log in";
             found.push(finding(

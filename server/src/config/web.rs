@@ -7,16 +7,21 @@ use super::validate::{Finding, finding};
 use super::{Config, network};
 
 section! {
-    /// Service for web clients at `listen.web` and `listen.web_tls`: WebSocket streams (RFC 7395) at `/xmpp-websocket`, and
-    /// `/.well-known/host-meta`, which contains their URL (XEP-0156).
+    /// Service for web clients at `listen.web` and `listen.web_tls`: WebSocket streams (RFC 7395) at `/xmpp-websocket`, BOSH
+    /// (XEP-0206) at `/http-bind`, and `/.well-known/host-meta`, which contains their URLs (XEP-0156).
     Web = "web" {
-        /// Origins of web pages that can open a WebSocket, such as `https://chat.example.org`. Pages on the hosts of
-        /// `xmpp.domains` and of `websocket_url` can always do so. `*` allows all pages. Clients that are not browsers send
-        /// no origin, and are always allowed.
+        /// Origins of web pages that can open a stream, such as `https://chat.example.org`. Pages on the hosts of
+        /// `xmpp.domains`, `websocket_url` and `bosh_url` can always do so. `*` allows all pages. Clients that are not
+        /// browsers send no origin, and are always allowed.
         allowed_origins: Vec<String> = Vec::new();
         /// URL of the WebSocket in host-meta. If it is not set, it consists of the domain and the port of `listen.web_tls`.
         /// If it is set, file upload needs `upload.url`.
         websocket_url: Option<String> = None, like "\"wss://chat.example.org/xmpp-websocket\"";
+        /// URL for BOSH in host-meta. If neither it nor `websocket_url` is set, it consists of the domain and the port of
+        /// `listen.web_tls`.
+        bosh_url: Option<String> = None, like "\"https://chat.example.org/http-bind\"";
+        /// Time after which a BOSH session without an open request ends. A change applies to new sessions.
+        bosh_inactivity_s: u64 = 60, in 1..=3600;
         /// Addresses or networks (`10.0.0.0/8`) of proxies whose headers `X-Forwarded-For` and `X-Forwarded-Proto` are
         /// trusted at `listen.web`. If the proxy reports `https`, clients can log in as if they used TLS to this server.
         trusted_proxies: Vec<String> = Vec::new();
@@ -51,6 +56,11 @@ impl Config {
         {
             // XEP-0156 §2.2: clients may use no other.
             found.push(finding("web.websocket_url", format!("\"{url}\" is none"), "a URL with wss://"));
+        }
+        if let Some(url) = &web.bosh_url
+            && !url.strip_prefix("https://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'))
+        {
+            found.push(finding("web.bosh_url", format!("\"{url}\" is none"), "a URL with https://"));
         }
         network::check("web.trusted_proxies", &web.trusted_proxies, found);
         if web.trusted_proxies.is_empty() {

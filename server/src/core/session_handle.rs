@@ -19,6 +19,7 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::Stanza;
+use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamError;
 use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;
@@ -62,8 +63,8 @@ pub struct ClientConnection {
     pub address: IpAddr,
     /// The TCP port of the client. `None` if a proxy has reported the address, because it does not report the port.
     pub port: Option<u16>,
-    /// Whether the client uses a WebSocket.
-    pub is_websocket: bool,
+    /// Whether the client uses TCP, a WebSocket or BOSH.
+    pub framing: Framing,
     /// Whether the connection is encrypted with TLS.
     pub is_encrypted: bool,
     /// The device, if the client has logged in with a token or has got one (XEP-0484).

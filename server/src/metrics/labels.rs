@@ -135,6 +135,12 @@ Refused = "refused",
     pub WebAnswer {
         /// A WebSocket was opened.
         WebSocket = "websocket",
+        /// This node has answered a request for BOSH.
+        Bosh = "bosh",
+        /// A request was for a BOSH session of another node.
+        BoshForwarded = "bosh_forwarded",
+        /// The client has to repeat a request for BOSH (status 503).
+        BoshBusy = "bosh_busy",
         /// The request for host-meta (XEP-0156) was answered.
         HostMeta = "host_meta",
         /// A request for the page of an invitation was answered.

@@ -67,6 +67,8 @@ pub struct NodeMetrics {
     reloads: Counters<Reload>,
     last_reload: IntGauge,
     web_answers: Counters<WebAnswer>,
+    bosh_sessions: IntGauge,
+    bosh_failures: IntCounter,
     handshakes: Counters<Handshake>,
     handshake_duration: Histogram,
     certificate_expiry: IntGauge,
@@ -162,6 +164,8 @@ impl NodeMetrics {
             reloads: make.by_label("althing_config_reloads_total")?,
             last_reload: make.gauge("althing_config_last_reload_successful")?,
             web_answers: make.by_label("althing_web_requests_total")?,
+            bosh_sessions: make.gauge("althing_bosh_sessions")?,
+            bosh_failures: make.counter("althing_bosh_sessions_failed_total")?,
             handshakes: make.by_label("althing_tls_handshakes_total")?,
             handshake_duration: make.histogram("althing_tls_handshake_duration_seconds")?,
             certificate_expiry: make.gauge("althing_tls_certificate_expiry_timestamp_seconds")?,
@@ -250,6 +254,17 @@ impl NodeMetrics {
     /// Counts an answer to an HTTP request of a client.
     pub fn web_answer(&self, answer: WebAnswer) {
         self.web_answers.inc(answer);
+    }
+
+    /// The gauge for BOSH sessions.
+    #[must_use]
+    pub fn bosh_sessions(&self) -> Waiting {
+        Waiting(self.bosh_sessions.clone())
+    }
+
+    /// Counts a BOSH session that has ended because a request was invalid or missing.
+    pub fn bosh_session_failed(&self) {
+        self.bosh_failures.inc();
     }
 
     /// Counts a TLS handshake, which took `seconds`.

@@ -91,6 +91,12 @@ pub const METRICS: &[Metric] = &[
         "Connections that were closed immediately, because a limit was reached, a PROXY header was missing or the address is banned.",
     ),
     counter("althing_web_requests_total", &["answer"], "Requests to `listen.web` and `listen.web_tls`."),
+    gauge("althing_bosh_sessions", &[], "BOSH sessions that this node owns, also before their login."),
+    counter(
+        "althing_bosh_sessions_failed_total",
+        &[],
+        "BOSH sessions that have ended because a request was invalid or missing.",
+    ),
     counter("althing_file_requests_total", &["answer"], "HTTP requests for uploaded files (XEP-0363)."),
     counter(
         "althing_file_bytes_total",

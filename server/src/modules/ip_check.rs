@@ -71,8 +71,8 @@ mod tests {
             ("192.0.2.1", None, "<ip>192.0.2.1</ip>"),
         ] {
             let address = ip.parse().unwrap();
-            let connection =
-                ClientConnection { address, port, is_websocket: false, is_encrypted: true, device: None };
+            let framing = althing_proto::stream::Framing::Tcp;
+            let connection = ClientConnection { address, port, framing, is_encrypted: true, device: None };
             let expected = format!("<address xmlns='urn:xmpp:sic:1'>{expected}</address>");
             assert_eq!(super::address(&connection), expected.parse().unwrap());
         }

@@ -22,14 +22,17 @@ use althing_proto::sasl::Secret;
 use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::{
-    Action, CredentialsReply, Framing, Input, PasswordVerdict, Resumption, StreamMachine, TlsInfo, Transport,
+    Action, CredentialsReply, Input, PasswordVerdict, Resumption, StreamMachine, TlsInfo, Transport,
 };
+use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::name;
 
+use super::bosh::pipe::Pipe;
 use super::login::LoginUser;
 use super::sasl2::{self, ConnectionToken};
 use super::socket::{Socket, close, linger, prepare, read_with, skip_whitespace};
+use super::web::request::Client;
 use super::web::{Accepted, WebSocket};
 use super::{login, resume, web};
 use crate::auth::anonymous;
@@ -56,6 +59,26 @@ pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, l
     if let Err(error) = Connection::run(node, tcp, source, listener).await {
         debug!(%peer, %error, "connection lost");
     }
+}
+
+/// Serves the stream of a BOSH session to its end.
+pub(super) async fn serve_bosh(node: Arc<NodeContext>, pipe: Pipe, client: Client) {
+    let peer = client.address;
+    debug!(%peer, "bosh session created");
+    let start = Start { peer, port: None, began: Instant::now(), opened: node.now(), by_address: None };
+    let transport = Transport::Bosh { is_encrypted: client.secured };
+    if let Err(error) = Connection::run_stream(node, Socket::Bosh(pipe), transport, start, Vec::new()).await {
+        debug!(%peer, %error, "connection lost");
+    }
+}
+
+/// Who has opened a stream, and when.
+struct Start {
+    peer: IpAddr,
+    port: Option<u16>,
+    began: Instant,
+    opened: Timestamp,
+    by_address: Option<ByAddress>,
 }
 
 struct Connection {
@@ -95,7 +118,6 @@ impl Connection {
         let config = Arc::clone(&node.config());
         let limits = &config.limits;
         prepare(&tcp, Duration::from_secs(limits.tcp_keepalive_s))?;
-        let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
         let patience = Duration::from_secs(limits.login_timeout_s);
         let mut port = Some(source.port());
         let (mut socket, tls) = match listener {
@@ -140,6 +162,25 @@ impl Connection {
             (_, Some(info)) => Transport::DirectTls(info),
             (_, None) => Transport::Plain,
         };
+        Connection::run_stream(
+            node,
+            socket,
+            transport,
+            Start { peer, port, began, opened, by_address },
+            first,
+        )
+        .await
+    }
+
+    /// Serves the stream on a socket that is ready for it. `first` has the bytes that are already read.
+    async fn run_stream(
+        node: Arc<NodeContext>,
+        socket: Socket,
+        transport: Transport,
+        Start { peer, port, began, opened, by_address }: Start,
+        first: Vec<u8>,
+    ) -> io::Result<()> {
+        let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
         let machine = StreamMachine::new(node.stream_config(), transport, seed, opened);
         let pressure = Arc::new(Pressure::new(node.bounds.mailbox_bytes.clone()));
         let outbox = Rc::new(Outbox::new(
@@ -171,6 +212,9 @@ impl Connection {
         drop(first);
         match connection.session.take() {
             Some(session) if result.is_ok() && connection.machine.is_established() => {
+                if let Socket::Bosh(pipe) = &connection.socket {
+                    pipe.set_bound();
+                }
                 // The ban may have begun during the login.
                 if connection.node.is_banned(connection.peer) {
                     Box::pin(session.end(bans::end_reason())).await;
@@ -371,7 +415,7 @@ impl Connection {
         ClientConnection {
             address: self.peer,
             port: self.port,
-            is_websocket: self.machine.framing() == Framing::WebSocket,
+            framing: self.machine.framing(),
             is_encrypted: self.machine.is_encrypted(),
             device: self.token.device,
         }

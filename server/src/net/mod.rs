@@ -1,6 +1,7 @@
 //! The sockets for clients, components and browsers.
 
 pub mod acme;
+pub mod bosh;
 pub mod certificate;
 pub mod component;
 pub mod connection;

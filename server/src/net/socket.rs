@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
+use super::bosh::pipe::Pipe;
 use super::tls::ALPN_HTTP2;
 
 /// Size of the read buffer in bytes.
@@ -29,6 +30,8 @@ pub enum Socket {
     Plain(TcpStream),
     /// Boxed, because the TLS state is large and sockets are often moved.
     Tls(Box<TlsStream<TcpStream>>),
+    /// The requests of a BOSH session.
+    Bosh(Pipe),
     /// While the TLS handshake owns the connection: any use is an error.
     Handshaking,
 }
@@ -86,6 +89,7 @@ impl AsyncRead for Socket {
         match self.get_mut() {
             Socket::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
             Socket::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_read(cx, buf),
             Socket::Handshaking => handshaking(),
         }
     }
@@ -96,6 +100,7 @@ impl AsyncWrite for Socket {
         match self.get_mut() {
             Socket::Plain(tcp) => Pin::new(tcp).poll_write(cx, buf),
             Socket::Tls(tls) => Pin::new(tls).poll_write(cx, buf),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_write(cx, buf),
             Socket::Handshaking => handshaking(),
         }
     }
@@ -104,6 +109,7 @@ impl AsyncWrite for Socket {
         match self.get_mut() {
             Socket::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
             Socket::Tls(tls) => Pin::new(tls).poll_flush(cx),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_flush(cx),
             Socket::Handshaking => handshaking(),
         }
     }
@@ -112,6 +118,7 @@ impl AsyncWrite for Socket {
         match self.get_mut() {
             Socket::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
             Socket::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_shutdown(cx),
             Socket::Handshaking => handshaking(),
         }
     }

@@ -8,7 +8,7 @@ mod progress;
 pub mod proxy_hints;
 pub mod request;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
@@ -29,6 +29,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
+use super::bosh;
 use super::socket::close;
 use crate::core::context::NodeContext;
 use crate::metrics::{Rejection, WebAnswer};
@@ -100,6 +101,7 @@ pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin + 'static>(
         accepted,
         progress,
         send_budget: SendBudget::new(CONNECTION_SEND_BYTES),
+        bosh_budget: OnceCell::new(),
         is_first: Cell::new(true),
         upgraded: Cell::new(None),
     });
@@ -159,6 +161,7 @@ struct Exchange {
     accepted: Accepted,
     progress: Rc<Progress>,
     send_budget: SendBudget,
+    bosh_budget: OnceCell<SendBudget>,
     is_first: Cell<bool>,
     /// Set if the connection becomes a WebSocket.
     upgraded: Cell<Option<Upgraded>>,
@@ -215,6 +218,9 @@ impl Exchange {
                 self.finish(Answer::forbidden(), client)
             }
             Some("upload") => upload::answer(&self.node, client.address, &self.send_budget, request).await,
+            _ if request::is_for_bosh(request.uri().path()) => {
+                Box::pin(self.answer_bosh(request, client)).await
+            }
             Some("invite") => {
                 let response = Box::pin(invitations::answer(&self.node, client.address, request)).await;
                 self.finish(Answer { kind: WebAnswer::Invitation, response }, client)
@@ -222,6 +228,19 @@ impl Exchange {
             _ => self.finish(self.answer(&request, client, is_first), client),
         };
         Ok(response.map(|body| TrackedBody { body, _request: open }))
+    }
+
+    async fn answer_bosh(&self, request: Request<Incoming>, client: Client) -> Response<WebBody> {
+        let client = Client { secured: client.secured || self.accepted.is_tls, ..client };
+        if !client.secured && !self.node.config().auth.allow_plaintext {
+            self.node.state::<ProxyHints>().report(Mistake::BoshWithoutTls, self.accepted.peer);
+        }
+        let _held = self.progress.hold();
+        let budget = self.bosh_budget.get_or_init(|| bosh::http::connection_budget(&self.node));
+        let (kind, response) = bosh::http::answer(&self.node, client, budget, request).await;
+        self.node.metrics.web_answer(kind);
+        debug!(peer = %client.address, answer = kind.name(), "request answered");
+        response.map(web_body::whole)
     }
 
     /// Counts and logs an answer.
@@ -297,6 +316,7 @@ mod tests {
             accepted,
             progress,
             send_budget,
+            bosh_budget: OnceCell::new(),
             is_first: Cell::new(true),
             upgraded: Cell::new(None),
         }

@@ -33,6 +33,7 @@ use crate::core::context::State;
 use crate::metrics::NodeMetrics;
 use crate::modules::{Offered, REGISTRY};
 use crate::net::acme::ChallengeReader;
+use crate::net::bosh::dispatch::Bosh;
 use crate::net::servers::outgoing;
 use crate::net::servers::resolve::Dns;
 use crate::net::servers::trust::Authorities;
@@ -303,6 +304,7 @@ pub(super) fn add_state(
     state.add(Authorities::load(&config.federation)?);
     state.add(Dns::default());
     state.add(ProxyHints::default());
+    state.add(Bosh::default());
     state.add(CurrentBackup::default());
     state.add(PairQueues::default());
     state.add(Senders::default());

@@ -32,6 +32,7 @@ use crate::core::effect::{Audience, UserEvent};
 use crate::core::message_entry::{Entry, Way};
 use crate::core::session_handle::{EndReason, Refused, SessionHandle};
 use crate::modules::{figures_of_node, proxy65, rooms, upload};
+use crate::net::bosh::dispatch;
 use crate::net::hand_over;
 use crate::node::backup::making::CurrentBackup;
 use crate::routing::components::balance::lane_named;
@@ -334,6 +335,21 @@ impl NodeExecutor {
             ClusterTask::CheckAnnouncement(task) => {
                 crate::session::announcements::check(node, &task);
                 TaskReply::CheckAnnouncement(())
+            }
+            ClusterTask::ForwardBoshRequest(task) => {
+                dispatch::receive_request(node, source.node, task);
+                TaskReply::ForwardBoshRequest(())
+            }
+            ClusterTask::AnswerBoshRequest(task) => {
+                dispatch::receive_answer(node, task);
+                TaskReply::AnswerBoshRequest(())
+            }
+            ClusterTask::AbandonBoshRequest(task) => {
+                dispatch::receive_abandonment(node, source.node, &task);
+                TaskReply::AbandonBoshRequest(())
+            }
+            ClusterTask::FindBoshSessions(task) => {
+                TaskReply::FindBoshSessions(overview::find_bosh_here(node, task.sessions))
             }
             ClusterTask::ReloadBans(_) => {
                 let ended = Box::pin(crate::session::bans::reload(node)).await;

@@ -92,6 +92,9 @@ pub struct Outbox {
     managed: RefCell<Option<Managed>>,
     /// Messages that stay in the store until the client has received them.
     stored: StoredInFlight,
+    /// If the client [fetches](Self::is_fetched) and has no XEP-0198: the stanzas on their way that can be delivered elsewhere,
+    /// each with the position of its end in the writer's buffer.
+    unfetched: RefCell<Vec<(usize, UnacknowledgedStanza)>>,
     /// Wakes the writer.
     filled: Arc<Notify>,
     /// Wakes the task that reads from the socket, when the stream has to end.
@@ -123,6 +126,7 @@ impl Outbox {
             final_bytes: RefCell::default(),
             managed: RefCell::default(),
             stored: StoredInFlight::default(),
+            unfetched: RefCell::default(),
             filled: Arc::default(),
             ended: Notify::new(),
         }
@@ -273,6 +277,8 @@ impl Outbox {
         if self.is_managed() {
             return self.detach(Bytes::new());
         }
+        let undelivered = self.take_undelivered();
+        self.unfetched.borrow_mut().extend(undelivered.into_iter().map(|stanza| (usize::MAX, stanza)));
         self.state.set(State::Closed);
         self.pressure.set_congested(false);
         self.change(Queue::clear);
@@ -315,6 +321,9 @@ impl Outbox {
                         Piece::Stanza(stanza) => {
                             self.framing.write(&stanza.bytes, out);
                             self.stored.add_to_buffer(StoredAs::of(&stanza), out.len());
+                            if self.is_fetched() && stanza.elsewhere.is_some() {
+                                self.unfetched.borrow_mut().push((out.len(), stanza));
+                            }
                         }
                         Piece::Element(bytes) | Piece::Enabled(bytes) => self.framing.write(&bytes, out),
                         Piece::Ready(bytes) => out.extend_from_slice(&bytes),
@@ -331,6 +340,7 @@ impl Outbox {
     /// Records that `count` bytes were written. They no longer count against the limit.
     pub fn written(&self, count: usize) {
         self.stored.written(count);
+        self.unfetched.borrow_mut().retain(|(end, _)| *end > self.stored.written.get());
         let remaining = self.bytes.get().saturating_sub(count);
         self.count(remaining);
         if remaining <= self.limit.get() / 4 {
@@ -356,6 +366,12 @@ impl Outbox {
     #[must_use]
     pub fn last_words(&self, error: Option<&StreamError>) -> Bytes {
         self.framing.last_words(error).into()
+    }
+
+    /// Whether the client fetches its stanzas, by BOSH. Then a write is complete only when the client has them.
+    #[must_use]
+    pub fn is_fetched(&self) -> bool {
+        self.framing == Framing::Bosh
     }
 
     /// Whether more than half of the limit is queued.

@@ -2,17 +2,19 @@
 //!
 //! The route table has the address and the node of each session. The nodes add the details.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tracing::warn;
 
+use althing_cluster::link::error::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route, RouteTable, is_session};
-use althing_cluster::task::{DescribeSessions, SessionDetails, TaskReply};
+use althing_cluster::task::{DescribeSessions, FindBoshSessions, SessionDetails, TaskReply};
 use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::stream::Framing;
 
 use crate::core::context::NodeContext;
 
@@ -39,6 +41,8 @@ pub struct SessionEntry {
     pub route: Route,
     /// Missing if the node has not provided them.
     pub details: Option<SessionDetails>,
+    /// Whether the client uses BOSH.
+    pub is_bosh: bool,
 }
 
 /// A page of the list.
@@ -72,11 +76,23 @@ pub async fn page(
         owned.entry(route.node).or_default().push(route.index);
     }
     let asked = owned.into_iter().map(async |(owner, sessions)| {
-        let task = DescribeSessions { sessions };
-        (owner, node.links.ask(owner, task.into(), ANSWER_TIMEOUT).await)
+        let (find, describe) =
+            (FindBoshSessions { sessions: sessions.clone() }, DescribeSessions { sessions });
+        let (found, described) = tokio::join!(
+            node.links.ask(owner, find.into(), ANSWER_TIMEOUT),
+            node.links.ask(owner, describe.into(), ANSWER_TIMEOUT)
+        );
+        match found {
+            Ok(TaskReply::FindBoshSessions(found)) => (owner, described, found),
+            // A node of an older release has no BOSH.
+            Ok(_) | Err(LinkError::TooOld { .. }) => (owner, described, Vec::new()),
+            Err(error) => (owner, Err(error), Vec::new()),
+        }
     });
     let (mut details, mut silent) = (HashMap::new(), Vec::new());
-    for (member, reply) in join_all(asked).await {
+    let mut by_bosh: HashSet<BindIndex> = HashSet::new();
+    for (member, reply, found) in join_all(asked).await {
+        by_bosh.extend(found);
         match reply {
             Ok(TaskReply::DescribeSessions(some)) => {
                 details.extend(some.into_iter().map(|session| (session.owner, session)));
@@ -90,7 +106,7 @@ pub async fn page(
     }
     let described = found.into_iter().map(|(jid, route)| {
         let details = details.remove(&route.index);
-        SessionEntry { jid, route, details }
+        SessionEntry { is_bosh: by_bosh.contains(&route.index), jid, route, details }
     });
     Ok(Page { sessions: described.collect(), more, silent })
 }
@@ -128,12 +144,22 @@ pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionD
             owner: session.index,
             since: session.since,
             address: connection.map(|client| client.address.to_canonical().to_string()),
-            is_websocket: connection.is_some_and(|client| client.is_websocket),
+            is_websocket: connection.is_some_and(|client| client.framing == Framing::WebSocket),
             is_encrypted: connection.is_some_and(|client| client.is_encrypted),
             is_detached,
         })
     };
     sessions.iter().filter_map(describe).collect()
+}
+
+/// Keeps those of the sessions that are on this node and use BOSH.
+#[must_use]
+pub fn find_bosh_here(node: &NodeContext, mut sessions: Vec<BindIndex>) -> Vec<BindIndex> {
+    sessions.retain(|index| {
+        let connection = node.sessions.get(*index).and_then(|session| session.connection);
+        connection.is_some_and(|client| client.framing == Framing::Bosh)
+    });
+    sessions
 }
 
 #[cfg(test)]

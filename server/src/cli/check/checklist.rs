@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::finding::{Finding, Verdict};
 use super::login::Account;
-use super::{Options, calls, certificates, login, records, upload, websocket};
+use super::{Options, bosh, calls, certificates, login, records, upload, websocket};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::backup::note;
 use crate::cli::console::{Format, say};
@@ -167,7 +167,14 @@ async fn section(context: &Context, domain: &DomainSetup, part: Part) -> Section
         Part::Dns => Box::pin(records::for_clients(context, domain)).await,
         Part::Certificates => Box::pin(certificates::check(context, domain)).await,
         Part::Login => vec![Box::pin(login::check(context, domain)).await],
-        Part::Websocket => Box::pin(websocket::check(context, domain)).await,
+        Part::Websocket => {
+            let (mut findings, bosh) = tokio::join!(
+                Box::pin(websocket::check(context, domain)),
+                Box::pin(bosh::check(context, domain))
+            );
+            findings.extend(bosh);
+            findings
+        }
         Part::Upload => {
             let report = Box::pin(upload::check(context, domain)).await;
             upload.insert(report).findings(&context.setup, domain)

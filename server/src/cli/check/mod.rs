@@ -7,7 +7,7 @@
 //! | `records`      | DNS records for clients and servers, and where they lead |
 //! | `certificates` | the certificates at the node's ports, and ACME           |
 //! | `login`        | a login and a message, with a temporary account          |
-//! | `websocket`    | the WebSocket and host-meta                              |
+//! | `websocket`    | the WebSocket, BOSH and host-meta                        |
 //! | `upload`       | file upload                                              |
 //! | `calls`        | STUN and TURN                                            |
 //! | `port`         | what answers at an address                               |
@@ -16,6 +16,7 @@
 //! | `user_login`   | `althing check login USER`                               |
 //! | `domain`       | `althing check domain`                                   |
 
+mod bosh;
 mod calls;
 mod certificates;
 mod chat;
@@ -81,7 +82,7 @@ enum CheckCommand {
     Certificates(Options),
     /// Test only a login and a message on each domain; with a user, show which step of this user's login fails
     Login(LoginArgs),
-    /// Test only the WebSocket and host-meta
+    /// Test only the WebSocket, BOSH and host-meta
     Websocket(Options),
     /// Test only the upload and download of a file
     Upload(Options),

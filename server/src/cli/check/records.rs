@@ -38,7 +38,7 @@ fn is_private_name(name: &str) -> bool {
 pub(super) async fn for_clients(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
     let name = a_label(&domain.name);
     let search = Search { context, domain, protocol: Protocol::Client, name: &name, parent_host: None };
-    let urls = domain.upload_url.iter().chain(&domain.websocket_url);
+    let urls = domain.upload_url.iter().chain(&domain.websocket_url).chain(&domain.bosh_url);
     // The parts for these URLs report one that is invalid.
     let mut hosts: Vec<String> =
         urls.filter_map(|url| Some(url.parse::<Uri>().ok()?.host()?.to_owned())).collect();

@@ -45,7 +45,7 @@ const CLOSE: u8 = 8;
 const CERTIFICATE_CURE: &str =
     "The host needs a valid certificate, with its chain. For your own authority, use --ca FILE.";
 
-const NO_LOGIN_CURE: &str = "The node does not know that the proxy has TLS; its log says what is missing:\n\
+pub(super) const NO_LOGIN_CURE: &str = "The node does not know that the proxy has TLS; its log says what is missing:\n\
     - the address of the proxy in web.trusted_proxies, such as [\"127.0.0.1\"]\n\
     - the header from the proxy; for nginx: proxy_set_header X-Forwarded-Proto $scheme;";
 

@@ -253,9 +253,10 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
             list(&listen.c2s),
             list(&listen.c2s_tls)
         ))?;
-        for (scheme, addresses) in [("wss", &listen.web_tls), ("ws", &listen.web)] {
+        for (scheme, http, addresses) in [("wss", "https", &listen.web_tls), ("ws", "http", &listen.web)] {
             for address in addresses {
                 say(format_args!("  browsers {scheme}://{address}/xmpp-websocket"))?;
+                say(format_args!("  BOSH     {http}://{address}/http-bind"))?;
             }
         }
         let federation = &node.config.federation;

@@ -4,16 +4,18 @@ use serde_json::json;
 
 use althing_proto::xml::writer::write_attribute;
 
-use super::request::{WEBSOCKET_PATH, a_label, is_same_host};
+use super::request::{BOSH_PATH, WEBSOCKET_PATH, a_label, is_same_host};
 use crate::config::Config;
 
 /// XEP-0156 §2.1.
 const WEBSOCKET: &str = "urn:xmpp:alt-connections:websocket";
+const BOSH: &str = "urn:xmpp:alt-connections:xbosh";
 
 /// The ways to connect, each with its link relation. `host` is the host of the request. It is used only if it is a domain of this
 /// server.
 pub(crate) fn links(config: &Config, host: &str) -> Vec<(&'static str, String)> {
-    websocket_url(config, host).map(|url| (WEBSOCKET, url)).into_iter().collect()
+    let ways = [(WEBSOCKET, websocket_url(config, host)), (BOSH, bosh_url(config, host))];
+    ways.into_iter().filter_map(|(relation, url)| Some((relation, url?))).collect()
 }
 
 /// The URL of the WebSocket for the clients of `host`. `None` if it is not known.
@@ -21,11 +23,24 @@ pub(crate) fn websocket_url(config: &Config, host: &str) -> Option<String> {
     if let Some(url) = &config.web.websocket_url {
         return Some(url.clone());
     }
+    Some(format!("wss://{}{WEBSOCKET_PATH}", authority(config, host)?))
+}
+
+/// The URL for BOSH for the clients of `host`. `None` if it is not known: a proxy for the WebSocket need not pass its path.
+pub(crate) fn bosh_url(config: &Config, host: &str) -> Option<String> {
+    if config.web.bosh_url.is_some() || config.web.websocket_url.is_some() {
+        return config.web.bosh_url.clone();
+    }
+    Some(format!("https://{}{BOSH_PATH}", authority(config, host)?))
+}
+
+/// The host and the port of `listen.web_tls`.
+fn authority(config: &Config, host: &str) -> Option<String> {
     let port = config.listen.web_tls.first()?.port();
     let domains = &config.xmpp.domains;
     let domain = domains.iter().find(|domain| is_same_host(domain, host)).or(domains.first())?;
     // In the form that browsers use.
-    Some(format!("wss://{}:{port}{WEBSOCKET_PATH}", a_label(domain)))
+    Some(format!("{}:{port}", a_label(domain)))
 }
 
 /// RFC 6415 §3: the XML form, which is mandatory.
@@ -61,7 +76,7 @@ mod tests {
     }
 
     fn url(config: &Config, host: &str) -> Option<String> {
-        links(config, host).pop().map(|(_, url)| url)
+        links(config, host).into_iter().next().map(|(_, url)| url)
     }
 
     #[test]
@@ -78,6 +93,16 @@ mod tests {
         config.web.websocket_url = None;
         config.listen.web_tls.clear();
         assert_eq!(url(&config, "a.example"), None);
+    }
+
+    #[test]
+    fn bosh_behind_a_proxy_is_announced_only_with_its_own_url() {
+        let mut config = config();
+        assert_eq!(links(&config, "b.example")[1], (BOSH, "https://b.example:5281/http-bind".to_owned()));
+        config.web.websocket_url = Some("wss://chat.example/ws".into());
+        assert_eq!(bosh_url(&config, "b.example"), None);
+        config.web.bosh_url = Some("https://chat.example/bosh".into());
+        assert_eq!(bosh_url(&config, "b.example").unwrap(), "https://chat.example/bosh");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use crate::config::Limits;
+use crate::net::bosh::dispatch::ANSWER_TIMEOUT;
 use crate::net::socket::LINGER;
 use crate::runtime::web_body::WebBody;
 
@@ -21,6 +22,8 @@ use crate::runtime::web_body::WebBody;
 pub(super) struct Progress {
     /// Requests whose answers are not complete.
     open: Cell<usize>,
+    /// Those of them that the server may hold without progress.
+    held: Cell<usize>,
     /// The last progress.
     last: Cell<Instant>,
 }
@@ -29,7 +32,11 @@ impl Progress {
     /// Starts now, for a client that has already used up `elapsed` of its time for a request.
     pub(super) fn new(elapsed: Duration) -> Rc<Progress> {
         let now = Instant::now();
-        Rc::new(Progress { open: Cell::new(0), last: Cell::new(now.checked_sub(elapsed).unwrap_or(now)) })
+        Rc::new(Progress {
+            open: Cell::new(0),
+            held: Cell::new(0),
+            last: Cell::new(now.checked_sub(elapsed).unwrap_or(now)),
+        })
     }
 
     /// Whether no request is being answered.
@@ -41,6 +48,7 @@ impl Progress {
     /// next request must be complete in time. `is_finishing` is true if the connection accepts no further requests.
     pub(super) fn deadline(&self, limits: &Limits, is_finishing: bool) -> Instant {
         let patience = match (self.is_idle(), is_finishing) {
+            (false, _) if self.held.get() > 0 => Duration::from_secs(limits.outbox_stall_s) + ANSWER_TIMEOUT,
             (false, _) => Duration::from_secs(limits.outbox_stall_s),
             (true, false) => Duration::from_secs(limits.login_timeout_s),
             (true, true) => LINGER,
@@ -55,6 +63,12 @@ impl Progress {
         OpenRequest(Rc::clone(self))
     }
 
+    /// Notes that the server may take long to answer an open request, as for BOSH.
+    pub(super) fn hold(&self) -> HeldRequest<'_> {
+        self.held.set(self.held.get() + 1);
+        HeldRequest(self)
+    }
+
     fn note(&self) {
         self.last.set(Instant::now());
     }
@@ -66,6 +80,16 @@ pub(super) struct OpenRequest(Rc<Progress>);
 impl Drop for OpenRequest {
     fn drop(&mut self) {
         self.0.open.set(self.0.open.get() - 1);
+        self.0.note();
+    }
+}
+
+/// A request that the server holds.
+pub(super) struct HeldRequest<'a>(&'a Progress);
+
+impl Drop for HeldRequest<'_> {
+    fn drop(&mut self) {
+        self.0.held.set(self.0.held.get() - 1);
         self.0.note();
     }
 }

@@ -20,6 +20,8 @@ pub(super) enum Mistake {
     NoScheme,
     /// The request for a WebSocket has lost its hop-by-hop fields (RFC 9110 §7.6.1), or is not HTTP/1.1.
     NoUpgrade,
+    /// A request for BOSH does not count as one with TLS.
+    BoshWithoutTls,
 }
 
 impl Mistake {
@@ -46,7 +48,7 @@ impl Mistake {
 
 /// When each mistake was logged last.
 #[derive(Default)]
-pub struct ProxyHints(Mutex<[Option<Instant>; 3]>);
+pub struct ProxyHints(Mutex<[Option<Instant>; 4]>);
 
 impl ProxyHints {
     /// Logs the mistake with its cure, unless that was done a short time ago.
@@ -64,6 +66,9 @@ impl ProxyHints {
             }
             Mistake::NoScheme => {
                 warn!(%peer, "websocket without tls offers no login: the proxy has to end tls and send the header x-forwarded-proto: https");
+            }
+            Mistake::BoshWithoutTls => {
+                warn!(%peer, "bosh without tls offers no login: a proxy that ends tls has to be in web.trusted_proxies and send the header x-forwarded-proto: https");
             }
             Mistake::NoUpgrade => {
                 warn!(%peer, "websocket refused: the proxy has to use http/1.1 and pass on the headers upgrade and connection");

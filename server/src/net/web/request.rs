@@ -16,6 +16,8 @@ use crate::metrics::WebAnswer;
 
 /// The path for WebSockets.
 pub(crate) const WEBSOCKET_PATH: &str = "/xmpp-websocket";
+/// The path for BOSH.
+pub(crate) const BOSH_PATH: &str = "/http-bind";
 const HOST_META: &str = "/.well-known/host-meta";
 const HOST_META_JSON: &str = "/.well-known/host-meta.json";
 
@@ -148,12 +150,21 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
     if !fields.lists(&header::SEC_WEBSOCKET_PROTOCOL, "xmpp") {
         return refuse(StatusCode::BAD_REQUEST, &[(header::SEC_WEBSOCKET_PROTOCOL, "xmpp")]);
     }
-    if request.headers().contains_key(header::ORIGIN)
-        && !fields.one(&header::ORIGIN).is_some_and(|origin| may_come_from(config, origin))
-    {
+    if !has_allowed_origin(config, request.headers()) {
         return Err(refusal(WebAnswer::Origin, StatusCode::FORBIDDEN, &[]));
     }
     Ok(key)
+}
+
+/// Whether a path is the one for BOSH. Many settings of clients have a slash at its end.
+pub(crate) fn is_for_bosh(path: &str) -> bool {
+    path.strip_suffix('/').unwrap_or(path) == BOSH_PATH
+}
+
+/// Whether a request comes from no web page, or from one that may open a stream.
+pub(crate) fn has_allowed_origin(config: &Config, headers: &HeaderMap) -> bool {
+    !headers.contains_key(header::ORIGIN)
+        || Fields(headers).one(&header::ORIGIN).is_some_and(|origin| may_come_from(config, origin))
 }
 
 /// Whether a page of this origin may open a stream (RFC 6455 §10.2). The host of the request does not count: an attacker can make
@@ -165,11 +176,13 @@ fn may_come_from(config: &Config, origin: &str) -> bool {
     }
     let Some((_, authority)) = origin.split_once("://") else { return false };
     let host = host_of(authority);
-    let own = web.websocket_url.as_deref().and_then(|url| url.split_once("://")).map(|(_, rest)| {
-        let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
-        host_of(authority)
-    });
-    own.into_iter().chain(config.xmpp.domains.iter().map(String::as_str)).any(|own| is_same_host(own, host))
+    let own = web.websocket_url.iter().chain(&web.bosh_url).filter_map(|url| url.split_once("://")).map(
+        |(_, rest)| {
+            let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+            host_of(authority)
+        },
+    );
+    own.chain(config.xmpp.domains.iter().map(String::as_str)).any(|own| is_same_host(own, host))
 }
 
 /// Whether two names mean the same host. For an internationalised domain, browsers use A-labels (RFC 5890 §2.3.2.1), and XMPP

@@ -625,7 +625,7 @@ pub struct ListedDetails {
     pub detached: bool,
     /// The IP address of the client. `None` without a connection, like the next two fields.
     pub address: Option<String>,
-    /// `tcp` or `websocket`.
+    /// `tcp`, `websocket` or `bosh`.
     pub transport: Option<String>,
     /// Whether the connection uses TLS.
     pub tls: Option<bool>,

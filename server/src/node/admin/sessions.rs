@@ -51,9 +51,16 @@ pub(crate) async fn list(
     })
 }
 
-fn listed(status: &ClusterStatus, SessionEntry { jid, route, details }: SessionEntry) -> ListedSession {
+fn listed(
+    status: &ClusterStatus,
+    SessionEntry { jid, route, details, is_bosh }: SessionEntry,
+) -> ListedSession {
     let details = details.map(|details| {
-        let transport = if details.is_websocket { "websocket" } else { "tcp" };
+        let transport = match (details.is_websocket, is_bosh) {
+            (true, _) => "websocket",
+            (false, true) => "bosh",
+            (false, false) => "tcp",
+        };
         ListedDetails {
             since: details.since.to_xep0082(),
             detached: details.is_detached,

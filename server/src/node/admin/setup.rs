@@ -9,7 +9,7 @@ use crate::core::context::NodeContext;
 use crate::net::servers::targets::is_public;
 use crate::net::trust::fingerprint;
 use crate::net::web::a_label;
-use crate::net::web::host_meta::websocket_url;
+use crate::net::web::host_meta::{bosh_url, websocket_url};
 
 /// The settings of a running node. They contain no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +73,9 @@ pub struct DomainSetup {
     pub services: Vec<String>,
     /// The URL in host-meta.
     pub websocket_url: Option<String>,
+    /// The URL for BOSH in host-meta.
+    #[serde(default)]
+    pub bosh_url: Option<String>,
     /// The URL for uploads, without a path.
     pub upload_url: Option<String>,
     /// The SHA-256 hash of the certificate that its clients get. `None` if the node has no certificate.
@@ -93,6 +96,7 @@ pub(super) fn describe(node: &NodeContext) -> Setup {
             has_source: config.sources.has(name),
             services: services.into_iter().flatten().filter(|service| federated.contains(service)).collect(),
             websocket_url: websocket_url(&config, name),
+            bosh_url: bosh_url(&config, name),
             upload_url: config.upload_url(name),
             sha256: leaf.map(|leaf| fingerprint(leaf)),
         }

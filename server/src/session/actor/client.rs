@@ -150,7 +150,8 @@ impl Session {
         };
         // Carbon copies and archive results come from the account itself. Other resources have no use for them.
         let own = stanza.from().is_some_and(|from| from.as_str() == self.state.account().as_str());
-        (matters && !own && self.alone && self.received.is_some()).then(|| self.node.now())
+        (matters && !own && self.alone && (self.received.is_some() || self.outbox.is_fetched()))
+            .then(|| self.node.now())
     }
 }
 

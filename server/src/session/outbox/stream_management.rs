@@ -249,8 +249,14 @@ impl Outbox {
     #[must_use]
     pub fn take_undelivered(&self) -> Vec<UnacknowledgedStanza> {
         let mut managed = self.managed.borrow_mut();
-        let Some(managed) = managed.as_mut() else { return Vec::new() };
-        let mut undelivered: Vec<UnacknowledgedStanza> = managed.change(|sent| sent.take_all().collect());
+        if managed.is_none() && !self.is_fetched() {
+            return Vec::new();
+        }
+        let mut undelivered: Vec<UnacknowledgedStanza> =
+            self.unfetched.take().into_iter().map(|(_, stanza)| stanza).collect();
+        if let Some(managed) = managed.as_mut() {
+            undelivered.extend(managed.change(SentStanzas::take_all));
+        }
         undelivered.retain(|stanza| stanza.elsewhere.is_some());
         let waiting = self.change(|queue| {
             queue.extract(|piece| {

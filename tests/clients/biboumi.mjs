@@ -32,9 +32,6 @@ function fail(error) {
   end(1);
 }
 
-// xmpp.js rejects a promise of its own as well when the error comes before it has noted that the request is sent.
-process.on("unhandledRejection", (error) => error.condition || fail(error));
-
 function check(right, what) {
   if (!right) throw new Error(what);
 }

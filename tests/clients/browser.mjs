@@ -1,8 +1,7 @@
 // Converse in Chromium, for the tests that use it.
 
 import { X509Certificate, createHash } from "node:crypto";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { chromium } from "playwright-core";
 import { DOMAIN } from "./person.mjs";
@@ -26,10 +25,9 @@ converse.initialize({ whitelisted_plugins: ["tests"],
   loglevel: "debug", muc_domain: "none.invalid", ...${JSON.stringify(settings)},
 });</script></body></html>`;
 
-/** A browser with a profile of its own, for which the domain is at one node. */
+/** A browser for which the domain is at one node. */
 export class Browser {
-  #profile = mkdtempSync(join(tmpdir(), "althing-chromium-"));
-  #context;
+  #chromium;
   #said = [];
   /** Addresses of the WebSockets, and answers to requests as `STATUS URL`. */
   sockets = [];
@@ -37,19 +35,14 @@ export class Browser {
   /** Everything that the page has sent by WebSocket. */
   sent = [];
 
-  /**
-   * Starts it. Of all certificates that no authority has signed, it trusts the one in the file `certificate`. `device` has
-   * options of Playwright, such as the size of the screen.
-   */
-  static async start({ address, webTls, certificate }, device = {}) {
+  /** Starts it. Of all certificates that no authority has signed, it trusts the one in the file `certificate`. */
+  static async start({ address, webTls, certificate }) {
     const browser = new Browser();
     const key = new X509Certificate(readFileSync(certificate)).publicKey.export({ type: "spki", format: "der" });
     const pin = createHash("sha256").update(key).digest("base64");
-    browser.#context = await chromium.launchPersistentContext(browser.#profile, {
+    browser.#chromium = await chromium.launch({
       executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium",
       headless: true,
-      viewport: { width: 1200, height: 800 },
-      ...device,
       args: [
         "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
         "--disable-component-update", "--disable-sync", `--ignore-certificate-errors-spki-list=${pin}`,
@@ -63,13 +56,14 @@ export class Browser {
     return browser;
   }
 
-  newPage() {
-    return this.#context.newPage();
+  /** A page with storage of its own. `device` has options of Playwright, such as the size of the screen. */
+  newPage(device = {}) {
+    return this.#chromium.newPage({ viewport: { width: 1200, height: 800 }, ...device });
   }
 
   /** Opens Converse and logs in by its form. */
   async login(user, password, settings = {}) {
-    const page = await this.#context.newPage();
+    const page = await this.newPage();
     this.page = page;
     page.setDefaultTimeout(STEP_MS);
     page.on("console", (message) => this.#said.push(message.text().slice(0, LINE)));
@@ -92,6 +86,22 @@ export class Browser {
     return page;
   }
 
+  /** Opens the chat with a contact who is online, and exchanges a message each way. Returns the address of the page. */
+  async chat(friend) {
+    const { page } = this;
+    const contact = page.locator(`li.current-xmpp-contact.online a[data-jid="${friend.bare}"]`);
+    await contact.click();
+    const box = page.locator("textarea.chat-textarea");
+    await box.fill("Hello from Converse");
+    await box.press("Enter");
+    const heard = await friend.message();
+    if (heard.body !== "Hello from Converse") throw new Error(`another message: ${JSON.stringify(heard)}`);
+    await friend.send("message", { to: heard.from, type: "chat" }, { body: "And a good day to you <&>" });
+    await page.locator(".chat-msg__text", { hasText: "And a good day to you <&>" }).waitFor();
+    await page.locator(".chat-msg__text", { hasText: "Hello from Converse" }).waitFor();
+    return heard.from;
+  }
+
   /** Logs out. A page that is only closed may come back: its stream could be resumed (XEP-0198). */
   logout() {
     return this.page.evaluate(() => window.api.user.logout());
@@ -103,8 +113,7 @@ export class Browser {
     return `the page said:\n${this.#said.slice(-40).join("\n")}\nthe screen is in ${screenshot}`;
   }
 
-  async end() {
-    await this.#context.close();
-    rmSync(this.#profile, { recursive: true, force: true });
+  end() {
+    return this.#chromium.close();
   }
 }

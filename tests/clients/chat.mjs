@@ -15,7 +15,7 @@ function fail(error) {
 }
 
 try {
-  const alice = new XmppJs(`xmpp://${address}`, words[0], words[1], fail);
+  const alice = new XmppJs(`xmpp://${address}`, words[0], words[1], fail, { scram: true });
   const bob = new XmppJs(`xmpp://${address}`, words[2], words[3], fail);
   await alice.arrive();
   await bob.arrive();

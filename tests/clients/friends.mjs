@@ -4,7 +4,7 @@
 
 import { join } from "node:path";
 import { Browser } from "./browser.mjs";
-import { DOMAIN } from "./person.mjs";
+import { DOMAIN, until } from "./person.mjs";
 
 const [screenshots, ...words] = process.argv.slice(2);
 if (words.length !== 13) {
@@ -34,7 +34,8 @@ async function stored(page, node, id) {
     const answer = await window.api.sendIQ(request.c("items", { node })).catch(() => null);
     return Boolean(answer?.querySelector(id ? `item[id="${id}"]` : "item"));
   };
-  await page.waitForFunction(isStored, { node, id }, { polling: 100 });
+  // `waitForFunction` would take the promise itself for a yes.
+  await until(`an item in ${node}`, () => page.evaluate(isStored, { node, id }));
 }
 
 /** Logs in, and waits for the keys: Converse looks for those of a contact only when it opens the chat. */

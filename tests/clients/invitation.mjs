@@ -15,8 +15,10 @@ const node = JSON.parse(described);
 const temporary = mkdtempSync(join(tmpdir(), "althing-invitation-"));
 const picture = (name) => join(process.env.SCREENSHOTS ?? temporary, `${name}.png`);
 const run = (program, ...words) => execFileSync(program, words, { encoding: "utf8" });
-const decode = (name) => run("zbarimg", "--quiet", "--raw", "--nodbus", picture(name)).trim();
+// Only QR codes: the decoders of bar codes have weak checksums, and the picture is random.
+const decode = (name) => run("zbarimg", "--quiet", "--raw", "--nodbus", "-Sdisable", "-Sqrcode.enable", picture(name)).trim();
 const phone = (userAgent, width) => ({ userAgent, viewport: { width, height: 780 }, deviceScaleFactor: 2, isMobile: true });
+const browser = await Browser.start(node);
 
 function fail(error) {
   console.error(`invitation: ${error.stack ?? error}`);
@@ -25,9 +27,8 @@ function fail(error) {
 
 /** Opens `url` on a device and calls `visit`. The page must load nothing else, keep its CSP, and fit the screen. */
 async function open(url, device, visit) {
-  const browser = await Browser.start(node, device);
+  const page = await browser.newPage(device);
   try {
-    const page = await browser.newPage();
     const problems = [];
     page.on("request", (request) => request.url() === url || problems.push(request.url()));
     page.on("console", (message) => message.text().includes("Content Security") && problems.push(message.text()));
@@ -38,7 +39,7 @@ async function open(url, device, visit) {
     });
     assert.deepEqual(problems, []);
   } finally {
-    await browser.end();
+    await page.close();
   }
 }
 
@@ -94,6 +95,8 @@ try {
     await page.getByRole("heading", { name: "already used" }).waitFor();
     await shoot("used");
   });
+
+  await browser.end();
 
   const service = `xmpp://${node.address}:${node.c2s}`;
   const inviter = new XmppJs(service, user, password, fail);

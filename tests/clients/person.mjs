@@ -1,11 +1,14 @@
 // A person with a client: xmpp.js or Strophe.js, behind one face. Stanzas wait until they are asked for.
 
 import dns from "node:dns";
+import { randomUUID } from "node:crypto";
+import { setTimeout as delay } from "node:timers/promises";
 import { client, xml } from "@xmpp/client";
 import ws from "ws";
 
 export const DOMAIN = "localhost";
 const STEP_MS = 20_000;
+const POLL_MS = 50;
 const MESSAGES = 100;
 
 // xmpp.js takes the browser's; Node has one of its own from version 22 on.
@@ -27,6 +30,15 @@ export function within(what, promise) {
     timer = setTimeout(() => reject(new Error(`${what}: not within ${STEP_MS} ms`)), STEP_MS);
   });
   return Promise.race([promise, late]).finally(() => clearTimeout(timer));
+}
+
+/** Asks `isTrue`, which may be asynchronous, until it says yes. Fails when that takes longer than a step. */
+export async function until(what, isTrue) {
+  const deadline = Date.now() + STEP_MS;
+  while (!(await within(what, isTrue()))) {
+    if (Date.now() > deadline) throw new Error(`${what}: not within ${STEP_MS} ms`);
+    await delay(POLL_MS);
+  }
 }
 
 /** What is the same whatever the library: what came, and what is made of it. */
@@ -68,11 +80,22 @@ class Person {
   }
 }
 
-/** With xmpp.js; `service` is `xmpp://HOST:PORT` or `wss://HOST:PORT/PATH`. */
+/**
+ * With xmpp.js; `service` is `xmpp://HOST:PORT` or `wss://HOST:PORT/PATH`. The password is sent by PLAIN, because the
+ * library's SCRAM takes seconds on a busy machine. With `scram`, the library chooses the mechanism.
+ */
 export class XmppJs extends Person {
-  constructor(service, username, password, fail) {
+  constructor(service, username, password, fail, { scram = false, device = randomUUID() } = {}) {
     super(username);
-    this.xmpp = client({ service, domain: DOMAIN, resource: "js", username, password });
+    const userAgent = xml("user-agent", { id: device }, xml("software", {}, "xmpp.js"));
+    const plain = async (authenticate, _, fast) =>
+      authenticate({ username, password, token: await fast?.fetch() }, "PLAIN", userAgent);
+    const login = scram ? { password, userAgent } : { credentials: plain };
+    this.xmpp = client({ service, domain: DOMAIN, resource: "js", timeout: STEP_MS, username, ...login });
+    // xmpp.js listens for an answer only when its write is reported as done, so it misses an answer that is faster.
+    // A write that fails is also an error of the socket.
+    const write = this.xmpp.write.bind(this.xmpp);
+    this.xmpp.write = async (text) => void write(text).catch(() => {});
     this.xmpp.reconnect.stop();
     this.xmpp.on("error", fail);
     this.xmpp.on("stanza", (stanza) => {
@@ -84,29 +107,14 @@ export class XmppJs extends Person {
 
   /** Logs in, asks for the roster if `asks`, and is available. */
   async arrive({ asks = true } = {}) {
-    const managed = this.#managed();
     this.jid = (await within(`login of ${this.bare}`, this.xmpp.start())).toString();
-    await within(`stream management of ${this.bare}`, managed);
+    // Without Bind 2 it is turned on later, and xmpp.js does not count the stanzas that come before.
+    await until(`stream management of ${this.bare}`, () => this.xmpp.streamManagement.enabled);
     const secured = this.xmpp.socket?.encrypted || this.xmpp.socket?.socket?.encrypted || this.xmpp.socket?.secure;
     if (!secured) throw new Error(`${this.bare} is not under TLS`);
     if (asks) await this.xmpp.iqCaller.request(xml("iq", { type: "get" }, xml("query", "jabber:iq:roster")));
     await this.xmpp.send(xml("presence"));
     await this.presence(this.jid, undefined);
-  }
-
-  /**
-   * Until stream management is on. xmpp.js begins to count when the promise of its `<enabled/>` is done, so it
-   * forgets a stanza that came in the same read.
-   */
-  #managed() {
-    return new Promise((resolve) => {
-      const enabled = (element) => {
-        if (!element.is("enabled", "urn:xmpp:sm:3")) return;
-        this.xmpp.off("nonza", enabled);
-        setImmediate(resolve);
-      };
-      this.xmpp.on("nonza", enabled);
-    });
   }
 
   send(name, attributes, children = {}) {
@@ -124,6 +132,7 @@ export class StropheJs extends Person {
   constructor({ Strophe, $build, $iq, $pres }, service, username, password, fail) {
     super(username);
     Object.assign(this, { Strophe, $build, $iq, $pres, password, fail });
+    Strophe.setLogLevel(Strophe.LogLevel.WARN);
     this.connection = new Strophe.Connection(service);
   }
 
@@ -171,6 +180,14 @@ export async function subscribe(asker, contact) {
   await contact.presence(asker.bare, "subscribe");
   await contact.send("presence", { to: asker.bare, type: "subscribed" });
   await asker.presence(contact.jid, undefined);
+}
+
+/** Lets `visitor` log in, become a contact of `friend` in both directions, and leave. */
+export async function befriend(visitor, friend) {
+  await visitor.arrive();
+  await subscribe(visitor, friend);
+  await subscribe(friend, visitor);
+  await visitor.leave();
 }
 
 /** Numbered messages one way, which must arrive in order; returns how many. */

@@ -124,6 +124,11 @@ def is_answering(address: str) -> bool:
         return False
 
 
+def is_serving(address: str) -> bool:
+    """Whether Prosody or ejabberd serves clients, servers and components."""
+    return is_answering(address) and all(is_listening(address, port) for port in (5269, 5347))
+
+
 def get(address: str, path: str) -> str | None:
     """The answer of the HTTP port of an Althing node, if it is a success."""
     with contextlib.closing(http.client.HTTPConnection(address, 5280, timeout=10)) as connection:
@@ -364,11 +369,13 @@ class Lab:
     def until_ready(self) -> None:
         """Waits until all servers serve."""
         deadline = time.monotonic() + START_S
-        while not (
-            all(get(address, "/readyz") is not None for address in self.althing_addresses)
-            and all(is_listening(address, port) for address in self.peer_addresses for port in (5269, 5347))
-            and all(map(is_answering, self.peer_addresses))
-        ):
+        # A server is asked only until it has answered: the questions would slow down those that still start.
+        nodes, peers = self.althing_addresses, self.peer_addresses
+        while True:
+            nodes = [address for address in nodes if get(address, "/readyz") is None]
+            peers = [address for address in peers if not is_serving(address)]
+            if not nodes and not peers:
+                return
             ended = [name for name, process in self.processes.items() if process.poll() is not None]
             if ended or time.monotonic() > deadline:
                 raise RuntimeError(f"the servers do not serve; ended: {ended}\n{self.log_ends()}")

@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster test-federation test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help run test test-cluster test-federation test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -17,7 +17,7 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
 MODULES = $(shell find server/src/modules -name '*.rs')
 
 # Python that is no test, and all shell scripts.
-TOOLS := tests/ops/live.py tests/image
+TOOLS := tests/ops/live.py tests/image tests/benches/logins.py
 SHELL_SCRIPTS = $(shell git grep -lE '^\#!.*(bash|/sh)')
 
 # Tables between marks in pages that are written by hand.
@@ -143,6 +143,10 @@ bench: ## run the benchmarks
 bench-federation: $(VENV)/.installed ## compare the CPU time of a federated message with that of Prosody (root)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/interop/bench.py
+
+bench-logins: ## compare the round trips and the CPU time of logins by token and by password
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(PYTHON) tests/benches/logins.py
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
 	tests/clients/run

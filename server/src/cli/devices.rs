@@ -91,7 +91,7 @@ pub(super) async fn list(ListArgs { config, jid, format }: &ListArgs) -> anyhow:
     }
     if !list.other_resources.is_empty() {
         let sessions = counted(list.other_resources.len() as u64);
-        note(format_args!("{jid} also has {sessions} without a token: `althing session list --user {jid}`"));
+        note(format_args!("{jid} also has {sessions} without a token: `althing session list {jid}`"));
     }
     if list.unanswered > 0 {
         note(format_args!("the nodes of {} do not answer: they may belong to devices", list.unanswered));

@@ -304,5 +304,9 @@ def test_tokens_are_rotated_and_expire(own_node, tmp_path):
     assert (phone.with_token(node), laptop.with_token(node)) == ("success", REFUSED)
     althing(node, "backup", str(tmp_path / "backup"))
     other = Node(tmp_path / "restored")
-    althing(other, "restore", str(tmp_path / "backup"))
-    assert devices(other, account) == {}
+    other.start()
+    try:
+        althing(other, "restore", str(tmp_path / "backup"))
+        assert phone.with_token(other) == REFUSED and devices(other, account) == {}
+    finally:
+        other.end()

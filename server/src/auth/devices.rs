@@ -13,7 +13,9 @@ use tracing::warn;
 
 use althing_cluster::link::LinkError;
 use althing_cluster::routes::{BindIndex, Route};
-use althing_cluster::task::{EndRevokedSession, FindDeviceSessions, SessionFound, TaskReply};
+use althing_cluster::task::{
+    DescribeSessions, EndRevokedSession, FindDeviceSessions, SessionFound, TaskReply,
+};
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::DeviceId;
 use althing_proto::time::Timestamp;
@@ -105,6 +107,8 @@ struct AccountSession {
     device: Option<DeviceId>,
     /// Whether its node has answered.
     is_known: bool,
+    /// Whether it is known to wait for its resumption.
+    is_detached: bool,
 }
 
 /// Lists the devices of `user`. Returns `None` if there is no such account.
@@ -117,8 +121,24 @@ pub async fn list(node: &NodeContext, user: &BareJid) -> Result<Option<DeviceLis
         false => Some(Vec::new()),
     };
     let Some(stored) = stored else { return Ok(None) };
-    let sessions = find_sessions(node, user).await;
+    let mut sessions = find_sessions(node, user).await;
+    let mut asked = Vec::new();
+    for session in &mut sessions {
+        if session.device.is_some() {
+            asked.push(mark_detached(node, session));
+        }
+    }
+    join_all(asked).await;
     Ok(Some(combine(&stored, &sessions, node.now())))
+}
+
+/// Asks the node of a session whether the session has a connection.
+async fn mark_detached(node: &NodeContext, session: &mut AccountSession) {
+    let task = DescribeSessions { sessions: vec![session.route.index] };
+    let reply = node.links.ask(session.route.node, task.into(), ANSWER_TIMEOUT).await;
+    if let Ok(TaskReply::DescribeSessions(found)) = reply {
+        session.is_detached = found.iter().any(|details| details.is_detached);
+    }
 }
 
 /// Lists stored devices, for a server that is not running.
@@ -155,9 +175,9 @@ fn describe(
         [&it.tokens.new, &it.tokens.current].into_iter().flatten().find(|token| token.expires > now)
     });
     let own = || sessions.iter().filter(move |session| session.device == Some(id));
-    let states = own().map(|session| match session.route.resumable_until {
-        Some(_) => DeviceState::Detached,
-        None => DeviceState::Connected,
+    let states = own().map(|session| match session.is_detached {
+        true => DeviceState::Detached,
+        false => DeviceState::Connected,
     });
     ListedDevice {
         id: id.to_string(),
@@ -223,7 +243,13 @@ async fn find_sessions(node: &NodeContext, user: &BareJid) -> Vec<AccountSession
     let _ = timeout(ROUTES_TIMEOUT, node.routes.barrier()).await;
     let mut sessions = Vec::new();
     node.routes.visit_account(user, &mut |jid, route| {
-        sessions.push(AccountSession { jid: jid.clone(), route: *route, device: None, is_known: false });
+        sessions.push(AccountSession {
+            jid: jid.clone(),
+            route: *route,
+            device: None,
+            is_known: false,
+            is_detached: false,
+        });
     });
     let members: BTreeSet<_> = sessions.iter().map(|session| session.route.node).collect();
     let asked = members.iter().map(|member| {

@@ -20,6 +20,7 @@ HEADER = (
 )
 WAYS = [(mechanism, profile) for mechanism in ("PLAIN", "SCRAM-SHA-256") for profile in (SASL, SASL2)]
 WRONG, REFUSED = "not-authorized", "temporary-auth-failure"
+BALANCER = "127.0.7.1"
 LIMITS = """
 [auth]
 scram_iterations = 4096
@@ -37,6 +38,8 @@ RESULTS = 6
 def strict_node(tmp_path_factory):
     """A node with low limits."""
     started = Node(tmp_path_factory.mktemp("strict"), cluster=LIMITS)
+    config = started.directory / "althing.toml"
+    config.write_text(config.read_text().replace("[listen]", f'[listen]\nproxy_protocol = ["{BALANCER}"]'))
     started.start()
     yield started
     started.end()
@@ -47,7 +50,7 @@ def encoded(data):
 
 
 class Login:
-    """One attempt, on a connection of its own from the loopback address `source`."""
+    """One attempt, on a connection of its own from `source`: a loopback address, or an IPv6 address behind BALANCER."""
 
     def __init__(self, node, source, way=WAYS[0]):
         self.node, self.source = node, source
@@ -63,9 +66,12 @@ class Login:
 
     async def begin(self, message):
         context = ssl.create_default_context(cafile=self.node.authority)
-        self.reader, self.writer = await asyncio.open_connection(
-            self.node.address, self.node.c2s_tls, ssl=context, server_hostname=DOMAIN, local_addr=(self.source, 0)
-        )
+        is_balanced = ":" in self.source
+        local = (BALANCER if is_balanced else self.source, 0)
+        self.reader, self.writer = await asyncio.open_connection(self.node.address, self.node.c2s_tls, local_addr=local)
+        if is_balanced:
+            self.writer.write(f"PROXY TCP6 {self.source} 2001:db8:1::1 40000 5223\r\n".encode())
+        await self.writer.start_tls(context, server_hostname=DOMAIN)
         self.writer.write(HEADER.encode())
         await self.read("</(stream:)?features>")
         name, data = "auth", encoded(message.encode())
@@ -149,19 +155,26 @@ def test_an_address_is_delayed_for_wrong_passwords_only_and_even_if_it_hangs_up(
         logins = await asyncio.gather(*(log_in(node, office, *new, way) for way in WAYS * 4))
         assert logins == ["success"] * 16 and slowed(node, "delayed") == 0, "right passwords count"
 
-        office = "127.0.8.2"
-        began, guesses = time.monotonic(), 0
-        while slowed(node, "delayed") < 2:
-            login = await Login(node, office).send(fresh("nobody")[0], "guess")
-            guesses += 1
+        async def guess(number):
+            login = await Login(node, f"2001:db8::{number + 1}").send(fresh("nobody")[0], "guess")
             try:
                 await asyncio.wait_for(login.result(), 0.2)
             except TimeoutError:
                 login.writer.close()
-        assert guesses >= 10
-        assert await log_in(node, office, *new, WAYS[3]) == "success"
-        # Eight are free, and each of the others has to be a second after the one before.
-        assert time.monotonic() - began >= guesses - 8
+
+        began, guesses = time.monotonic(), 0
+        while slowed(node, "delayed") == 0:
+            await asyncio.gather(*(guess(guesses + number) for number in range(5)))
+            guesses += 5
+        # The server has counted a guess when it logs its result or its delay.
+        while len(set(re.findall(r"peer=2001:db8::\d+", node.log))) < guesses:
+            await asyncio.sleep(0.02)
+        assert await log_in(node, "2001:db8::ffff", *new, WAYS[3]) == "success"
+        # Eight are free, and each further result has to be a second after the one before.
+        assert time.monotonic() - began >= guesses - 7
+        delayed = slowed(node, "delayed")
+        assert await log_in(node, "2001:db8:0:1::1", *new) == "success"
+        assert slowed(node, "delayed") == delayed
 
     play(story())
     assert "login delayed: too many wrong passwords" in node.log
@@ -181,21 +194,14 @@ def test_a_websocket_key_can_have_any_length(node):
     connection.close()
 
 
-def test_an_unknown_user_has_one_salt_on_all_nodes_and_after_a_restart(cluster, play):
-    async def salt(node, name="nobody"):
+def test_an_unknown_user_keeps_its_salt_over_a_restart(node, play):
+    async def salt(name):
         login = Login(node, "127.0.0.1", WAYS[2])
         challenge = await login.challenge(name)
         login.writer.close()
         return challenge.split(",")[1]
 
-    async def common_salt():
-        # A node that has waited long for its cluster serves a moment before it has read the secret.
-        while len(salts := {await salt(node) for node in cluster.nodes}) > 1:
-            await asyncio.sleep(0.1)
-        return salts.pop()
-
-    before = play(common_salt(), STEP_S)
-    assert play(salt(cluster.nodes[0], "nobody-else")) != before
-    cluster.nodes[2].end()
-    cluster.nodes[2].start()
-    assert play(common_salt(), STEP_S) == before
+    before = play(salt("nobody"))
+    node.end()
+    node.start()
+    assert play(salt("nobody-else")) != before == play(salt("nobody"))

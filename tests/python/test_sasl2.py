@@ -4,6 +4,7 @@ import base64
 import hashlib
 import hmac
 import subprocess
+import time
 import urllib.request
 import uuid
 
@@ -148,6 +149,18 @@ def old_challenge(node):
     client = Client(node)
     client.open(f"<auth xmlns='{SASL}' mechanism='SCRAM-SHA-1'>{b64(b'n,,n=nobody,r=nonce')}</auth>")
     return base64.b64decode(client.next("challenge").text).decode()
+
+
+def test_an_unknown_user_has_the_same_salt_on_all_nodes(cluster):
+    def salt(node):
+        client = Client(node)
+        client.open(authenticate("SCRAM-SHA-256", b"n,,n=nobody,r=nonce"))
+        return base64.b64decode(client.next("challenge").text).split(b",")[1]
+
+    # A node that has waited long for its cluster serves a moment before it has read the secret.
+    deadline = time.monotonic() + STEP_S
+    while len({salt(node) for node in cluster.nodes}) > 1:
+        assert time.monotonic() < deadline
 
 
 def test_bind_2_loses_no_offline_message_and_enables_features(cluster):

@@ -297,6 +297,17 @@ mod tests {
     }
 
     #[test]
+    fn a_guesser_does_not_delay_the_known_users_of_its_address() {
+        let mut counts = Counts::default();
+        counts.record_login("kim", address(1));
+        for name in 0..200 {
+            log_in(&mut counts, &format!("user{name}"), 1, true, 0);
+        }
+        assert_eq!(log_in(&mut counts, "lee", 1, false, 0), None);
+        assert_eq!(log_in(&mut counts, "kim", 1, false, 0), AT_ONCE);
+    }
+
+    #[test]
     fn a_right_password_waits_as_long_as_a_wrong_one_and_does_not_count() {
         let mut counts = Counts::default();
         for _ in 0..40 {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
@@ -15,7 +15,7 @@ use althing_proto::socks5::{self, Parsed, Refusal};
 
 use crate::core::context::NodeContext;
 use crate::metrics::ProxyConnection;
-use crate::modules::proxy65::{Link, Streams, Transfer};
+use crate::modules::proxy65::{Link, Output, Streams, Transfer};
 
 /// The size of the buffer of each direction.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -39,7 +39,7 @@ enum Failure {
 }
 
 /// Serves one accepted connection to its end.
-pub async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAddr) {
+pub(super) async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAddr) {
     let (settings, streams) = (node.config().proxy65.clone(), node.state::<Streams>());
     let metrics = &node.metrics.proxy65;
     let Ok(waiting) = streams.waiting.admit(peer, settings.waiting, settings.waiting_per_ip) else {
@@ -69,7 +69,7 @@ pub async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAddr) {
     metrics.connection(ProxyConnection::Activated);
     let (mut input, output) = tcp.into_split();
     // If the other connection has ended meanwhile, the next line notices it.
-    let _ = link.own.send(output);
+    let _ = link.own.send(Box::new(output));
     let Ok(other) = link.other.await else { return };
     let idle_timeout = Duration::from_secs(settings.idle_timeout_s);
     let relayed = tokio::select! {
@@ -131,7 +131,7 @@ async fn wait_until_closed(tcp: &TcpStream) {
 async fn relay(
     node: &NodeContext,
     input: &mut OwnedReadHalf,
-    mut output: OwnedWriteHalf,
+    mut output: Output,
     transfer: &Transfer,
 ) -> io::Result<()> {
     let rate = node.config().proxy65.bytes_per_second;

@@ -34,7 +34,7 @@ use crate::core::context::{NodeContext, State};
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
 use crate::routing::components::{Component, Ending, QueuedStanza, host};
-pub use streams::{Link, Party, Streams, Transfer, activate_here};
+pub use streams::{Link, Output, Party, Streams, Transfer, activate_here};
 
 /// §4.
 const BYTESTREAMS: &str = "http://jabber.org/protocol/bytestreams";

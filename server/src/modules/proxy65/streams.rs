@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::net::tcp::OwnedWriteHalf;
+use tokio::io::AsyncWrite;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -70,12 +70,15 @@ impl Drop for Party<'_> {
     }
 }
 
+/// The sending half of a connection.
+pub type Output = Box<dyn AsyncWrite + Send + Unpin>;
+
 /// What a connection gets with its activation. Each connection reads its own socket and writes to the other one.
 pub struct Link {
     /// Hands the sending half of this connection to the other one.
-    pub own: oneshot::Sender<OwnedWriteHalf>,
+    pub own: oneshot::Sender<Output>,
     /// Receives the sending half of the other connection.
-    pub other: oneshot::Receiver<OwnedWriteHalf>,
+    pub other: oneshot::Receiver<Output>,
     /// The state of both directions.
     pub transfer: Arc<Transfer>,
 }

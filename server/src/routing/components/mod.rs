@@ -134,6 +134,11 @@ pub fn listed(node: &NodeContext, host: &str) -> Vec<(String, Option<String>)> {
             found.push((handle.domain().to_owned(), name));
         }
     }
+    // The proxy for file transfers may run on other nodes only.
+    let is_missing = |proxy: &String| !found.iter().any(|(domain, _)| domain == proxy);
+    if let Some(proxy) = config.proxy65_service(host).filter(is_missing) {
+        found.push((proxy, None));
+    }
     found.retain(|(domain, _)| is_listed_by(domain, host, &node.config().xmpp.domains));
     found.retain(|(domain, _)| node.components().is_attached(node.routes.as_ref(), domain));
     found.sort();

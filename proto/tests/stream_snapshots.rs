@@ -458,7 +458,7 @@ fn scripts() -> impl Strategy<Value = String> {
     ]);
     let good = [HEADER, AUTH_PLAIN, HEADER, BIND].map(str::to_owned);
     // Half of the scripts begin with the header alone, which leaves the choice of the profile to the steps.
-    (prop_oneof![Just(1), 0..=good.len()], prop::collection::vec(steps, 0..8))
+    (prop_oneof![Just(1_usize), 0..=good.len()], prop::collection::vec(steps, 0..8))
         .prop_map(move |(start, rest)| good[..start].concat() + &rest.concat())
 }
 

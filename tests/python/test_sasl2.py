@@ -43,20 +43,19 @@ def configure(node, text):
 def cluster(tmp_path_factory):
     started = Cluster(tmp_path_factory.mktemp("sasl2"))
     for node in started.nodes:
-        configure(node, f'max_failures = 3\nanonymous_hosts = ["{DOMAIN}"]\n[limits]\nsessions_per_account = 3')
+        limits = "[limits]\nsessions_per_account = 3" if node is started.nodes[0] else ""
+        configure(node, f'max_failures = 3\nanonymous_hosts = ["{DOMAIN}"]\n{limits}')
     started.start()
     yield started
     started.end()
 
 
-def althing(node, *words, stdin=None):
-    command = [binary(), *words, "--config", str(node.directory / "althing.toml")]
-    subprocess.run(command, input=stdin, text=True, check=True, capture_output=True, timeout=STEP_S)
-
-
 def add_user(node):
-    account = fresh("sasl2")
-    althing(node, "user", "add", account[0], "--password-stdin", stdin=account[1])
+    account, client = fresh("sasl2"), Client(node)
+    fields = f"<username>{account[0].partition('@')[0]}</username><password>{account[1]}</password>"
+    client.open(f"<iq type='set' id='r'><query xmlns='jabber:iq:register'>{fields}</query></iq>")
+    assert client.next("iq").get("type") == "result"
+    client.drop()
     return account
 
 
@@ -175,9 +174,12 @@ def test_bind_2_loses_no_offline_message_and_enables_features(cluster):
     end = desk.result.find(".//{urn:xmpp:mam:2}end").get("id")
     assert message.find("{urn:xmpp:sid:0}stanza-id").get("id") == end and desk.body() == "not archived"
 
+    account = add_user(first)
+    desk = log_in(first, account, bind(), then=[PRESENCE])
+    desk.next("presence")
     phone = log_in(second, account, bind("<enable xmlns='urn:xmpp:carbons:2'/><inactive xmlns='urn:xmpp:csi:0'/>"))
     phone.send(PRESENCE, PING)
-    phone.next("iq", skip=("presence", "message"))
+    phone.next("iq", skip=("presence",))
     # An inactive client gets only the last of several chat states, and only with the next message.
     for state in ("composing", "paused"):
         friend.send(f"<message to='{phone.jid}'><{state} xmlns='http://jabber.org/protocol/chatstates'/></message>")
@@ -214,7 +216,7 @@ def test_resources_are_stable_only_with_an_id(cluster):
     refused.open(plain(account, devices[3], bind()))
     assert refused.stream_error() == "resource-constraint"
     # A device that replaces its own session needs no further place.
-    assert log_in(second, account, devices[0], bind()).jid == sessions[0].jid
+    assert log_in(first, account, devices[0], bind()).jid == sessions[0].jid
     assert sessions[0].stream_error() == "conflict"
 
 
@@ -277,7 +279,8 @@ def test_failures(cluster):
         client.next("challenge")
         assert client.stream_error() in ("unsupported-stanza-type", "not-authorized")
 
-    althing(node, "user", "disable", other[0])
+    command = [binary(), "user", "disable", other[0], "--config", str(node.directory / "althing.toml")]
+    subprocess.run(command, check=True, capture_output=True, timeout=STEP_S)
     client = Client(node)
     client.open(plain(other, bind()), PRESENCE)
     assert client.failure() == "account-disabled" and client.stream_error() == "not-authorized"

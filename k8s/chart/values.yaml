@@ -103,7 +103,7 @@ proxyProtocol:
   # The networks of a load balancer that sends a PROXY header. Every connection from there must begin with one.
   trustedNetworks: []
 
-# WebSocket, host-meta and uploads on port 443.
+# WebSocket, BOSH, host-meta and uploads on port 443.
 ingress:
   enabled: false
   className: ""

@@ -104,6 +104,8 @@ def test_the_recipe_for_nginx_passes_and_its_mistakes_are_named(machine):
     assert "warning host-meta" in machine.check("websocket")
     machine.nginx(locations + "add_header Access-Control-Allow-Origin *;")
     assert "exactly once" in machine.check("websocket")
+    machine.nginx(locations.replace("http-bind", "other"))
+    assert "warning BOSH" in machine.check("websocket")
 
     machine.nginx(locations)
     machine.start(listen=settings.replace('trusted_proxies = ["127.0.0.1"]', ""))

@@ -253,6 +253,7 @@ def test_the_port_without_tls_is_for_the_ingress_only(everything):
     found = configuration(everything)
     assert found["upload"]["url"] == "https://chat.example.org"
     assert found["web"]["websocket_url"] == "wss://chat.example.org/xmpp-websocket"
+    assert found["web"]["bosh_url"] == "https://chat.example.org/http-bind"
     (rule,) = everything["Ingress", NAME]["spec"]["rules"]
     assert {path["backend"]["service"]["name"] for path in rule["http"]["paths"]} == {f"{NAME}-web"}
     assert [port["port"] for port in everything["Service", f"{NAME}-web"]["spec"]["ports"]] == [5282]

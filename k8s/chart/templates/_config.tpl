@@ -44,6 +44,7 @@ storage:
 {{- if .Values.ingress.enabled }}
 web:
   websocket_url: wss://{{ include "althing.webHost" . }}/xmpp-websocket
+  bosh_url: https://{{ include "althing.webHost" . }}/http-bind
   trusted_proxies: {{ toJson .Values.ingress.trustedProxies }}
 {{- end }}
 {{- if or .Values.ingress.enabled .Values.upload.bucket.url }}

@@ -35,7 +35,7 @@ spec:
     - host: {{ include "althing.webHost" . | quote }}
       http:
         paths:
-          {{- range list "/xmpp-websocket" "/upload" "/invite" "/.well-known/host-meta" "/.well-known/host-meta.json" }}
+          {{- range list "/xmpp-websocket" "/http-bind" "/upload" "/invite" "/.well-known/host-meta" "/.well-known/host-meta.json" }}
           - path: {{ . }}
             {{- /* ingress-nginx refuses a dot in paths of the other types. */}}
             pathType: {{ ternary "ImplementationSpecific" "Prefix" (contains "." .) }}

@@ -1,6 +1,7 @@
 """A BOSH client that sends exactly the requests that a test asks for, each on a new connection and to the next node."""
 
 import collections
+import functools
 import http.client
 import itertools
 import socket
@@ -17,6 +18,11 @@ XMPP = "xmlns:xmpp='urn:xmpp:xbosh'"
 CREATION = f"to='{DOMAIN}' xml:lang='en' wait='60' hold='1' content='text/xml; charset=utf-8' ver='1.6'"
 
 
+@functools.cache
+def tls_context(authority):
+    return ssl.create_default_context(cafile=authority)
+
+
 class Request:
     """A request that is sent. With `port`, it goes to that port without TLS."""
 
@@ -25,7 +31,7 @@ class Request:
         self.connection.sock = socket.create_connection((node.address, port or node.web_tls), STEP_S)
         self.connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if port is None:
-            context = ssl.create_default_context(cafile=node.authority)
+            context = tls_context(node.authority)
             self.connection.sock = context.wrap_socket(self.connection.sock, server_hostname=DOMAIN)
         self.connection.request(method, path, body.encode(), headers or {})
 

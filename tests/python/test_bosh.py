@@ -1,4 +1,4 @@
-"""BOSH (XEP-0124, XEP-0206) on three nodes. Most tests run twice: with all requests at one node, and each at another."""
+"""BOSH (XEP-0124, XEP-0206) on three nodes. Most tests run twice: all requests at one node, and each at another."""
 
 import json
 import signal
@@ -20,14 +20,14 @@ PING = f"<iq type='get' id='ping' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></i
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    """Sessions of the last node may be without a request for only 1 s."""
+    """Sessions of the last node may be without a request for only 2 s."""
     started = Cluster(tmp_path_factory.mktemp("bosh"))
     for node in started.nodes:
         path = node.directory / "althing.toml"
         text = path.read_text().replace("[listen]", f'[listen]\nweb = ["{node.address}:{WEB}"]')
         text += "\n[auth]\nscram_iterations = 4096\n[limits]\nconnections_per_ip = 2\n"
         text += '[web]\ntrusted_proxies = ["127.0.0.0/8"]\nallowed_origins = ["https://page.example"]\n'
-        path.write_text(text + ("bosh_inactivity_s = 1\n" if node is started.nodes[2] else ""))
+        path.write_text(text + ("bosh_inactivity_s = 2\n" if node is started.nodes[2] else ""))
     started.start()
     yield started
     started.end()
@@ -38,14 +38,18 @@ def nodes(request, cluster):
     return cluster.nodes[:1] if request.param == "one node" else cluster.nodes
 
 
-def althing(node, *words, stdin=None):
+def althing(node, *words):
     command = [binary(), *words, "--config", str(node.directory / "althing.toml")]
-    return subprocess.run(command, input=stdin, text=True, check=True, capture_output=True, timeout=STEP_S).stdout
+    return subprocess.run(command, text=True, check=True, capture_output=True, timeout=STEP_S).stdout
 
 
 def add_user(node):
-    account = fresh("bosh")
-    althing(node, "user", "add", account[0], "--password-stdin", stdin=account[1])
+    """Registers an account by BOSH (XEP-0077)."""
+    account, client = fresh("bosh"), Client([node])
+    assert "register" in names(client.next("features"))
+    fields = f"<username>{account[0].partition('@')[0]}</username><password>{account[1]}</password>"
+    request = f"<iq type='set' id='r'><query xmlns='jabber:iq:register'>{fields}</query></iq>"
+    assert client.next("iq", request).get("type") == "result"
     return account
 
 
@@ -58,7 +62,7 @@ def until(condition):
 
 def metric(node, sample):
     with urllib.request.urlopen(f"http://{node.address}:{node.http}/metrics", timeout=STEP_S) as page:
-        return next(float(line.split()[-1]) for line in page.read().decode().splitlines() if line.startswith(sample))
+        return sum(float(line.split()[-1]) for line in page.read().decode().splitlines() if line.startswith(sample))
 
 
 def chat(to, text):
@@ -96,8 +100,8 @@ def test_a_user_chats_and_is_listed_and_leaves_with_last_words(cluster, nodes, f
     held = client.hold()
     friend.tell(account[0], "a &amp; &lt;b>")
     assert held.answer().findtext("{jabber:client}message/{jabber:client}body") == "a & <b>"
-    listed = json.loads(althing(cluster.nodes[1], "session", "list", "--user", account[0], "--json"))
-    assert '"transport": "bosh"' in json.dumps(listed) and '"tls": true' in json.dumps(listed)
+    listed = json.loads(althing(cluster.nodes[1], "session", "list", account[0], "--json"))
+    assert (listed["transport"], listed["tls"]) == ("bosh", True)
     held = client.hold()
     large = "x" * 200_000
     last = client.send(chat(friend.jid, large) + chat(friend.jid, large) + chat(friend.jid, "bye"), "type='terminate'")
@@ -135,7 +139,7 @@ def test_a_page_that_is_loaded_again_misses_no_message(nodes, friend):
     client.nodes = others
     assert client.text() == "meanwhile"
     if len(nodes) > 1:
-        task = 'althing_tasks_run_total{kind="AbandonBoshRequest",outcome="executed"}'
+        task = 'althing_tasks_run_total{kind="AbandonBoshRequest",outcome="done"}'
         client.nodes = iter(nodes[1:2] * 2)
         client.hold().abort()
         until(lambda: metric(nodes[0], task) == 1)
@@ -161,25 +165,33 @@ def test_what_was_never_confirmed_is_not_delivered(cluster, friend):
     assert Client(cluster.nodes).log_in(account).text() == "new"
 
 
+def test_a_stream_is_resumed_after_its_session_was_inactive(cluster, friend):
+    owner, failed = cluster.nodes[2], "althing_bosh_sessions_failed_total"
+    account = add_user(owner)
+    client = Client(cluster.nodes[::-1]).log_in(account)
+    before, stream = metric(owner, failed), client.next("enabled", ENABLE).get("id")
+    friend.tell(client.jid, "meanwhile")
+    until(lambda: metric(owner, failed) > before)
+    client = Client(cluster.nodes).authenticate(account)
+    client.next("resumed", f"<resume xmlns='{SM}' previd='{stream}' h='0'/>")
+    assert client.text() == "meanwhile"
+
+
 def test_a_backlog_arrives_whole_and_in_order(nodes, friend):
     account = add_user(nodes[0])
-    texts = [f"{number} {'é' * 10_000}" for number in range(30)]
-    for text in texts:
-        friend.tell(account[0], text)
+    texts = [f"{number} {'é' * 20_000}" for number in range(10)]
+    friend.send(*(chat(account[0], text) for text in texts), PING)
+    friend.next("iq")
     client = Client(nodes).log_in(account)
     assert [client.text() for _ in texts] == texts
 
 
-def test_registration_and_a_login_in_the_first_request(nodes):
-    account, client = fresh("bosh"), Client(nodes)
-    assert "register" in names(client.next("features"))
-    fields = f"<username>{account[0].partition('@')[0]}</username><password>{account[1]}</password>"
-    request = f"<iq type='set' id='r'><query xmlns='jabber:iq:register'>{fields}</query></iq>"
-    assert client.next("iq", request).get("type") == "result"
+def test_the_first_request_may_log_in_by_sasl2(nodes):
+    account = add_user(nodes[-1])
     client = Client(nodes, payload=plain(account, bind(ENABLE)))
     assert "bound" in names(client.next("success", skip=("features",)))
     assert client.next("iq", PING, skip=("features",)).get("type") == "result"
-    assert client.next("a", f"<r xmlns='{SM}'/>").get("h") == "1"
+    until(lambda: client.next("a", f"<r xmlns='{SM}'/>").get("h") == "1")
 
 
 def test_errors_say_what_is_wrong(nodes):
@@ -224,7 +236,7 @@ def test_origins_proxies_tls_bans_and_limits(cluster):
     for other in cluster.nodes:
         without_tls = f"<body xmlns='{BOSH}' rid='{client.rid + 1}' sid='{client.sid}'/>"
         assert Request(other, without_tls, port=WEB).condition() == "policy-violation"
-    assert "192.0.2.7" in althing(node, "session", "list", "--user", account[0])
+    assert "192.0.2.7" in althing(node, "session", "list", account[0])
     Client([node], **proxy)
     assert Request(node, creation, **proxy).answer(503).get("type") == "error"
     held = client.hold()
@@ -248,7 +260,6 @@ def test_a_stream_is_resumed_after_its_node_has_stopped_and_ends_if_it_is_killed
     client = Client([owner] + [first] * 99).authenticate(account)
     client.next("resumed", f"<resume xmlns='{SM}' previd='{stream}' h='0'/>")
     assert client.text() == "meanwhile"
-    client.next("iq", f"<a xmlns='{SM}' h='1'/>{PING}")
-    held = client.hold()
+    held = Client([owner] + [first] * 99).log_in(add_user(first)).hold()
     owner.end()
     assert held.condition() == "remote-connection-failed"

@@ -82,6 +82,33 @@ async fn get(requests: &mut SendRequest<bytes::Bytes>, path: &str, field: &str) 
     (status, String::from_utf8(body).unwrap())
 }
 
+/// Sends a BOSH request, and returns its answer later.
+fn post(requests: &mut SendRequest<bytes::Bytes>, attributes: &str) -> impl Future<Output = String> + use<> {
+    let request = Request::post("https://localhost/http-bind").body(()).unwrap();
+    let (answer, mut stream) = requests.send_request(request, false).unwrap();
+    stream.send_data(format!("<body xmlns='{}' {attributes}/>", ns::BOSH).into(), true).unwrap();
+    async move {
+        let (mut data, mut body) = (answer.await.unwrap().into_body(), Vec::new());
+        while let Some(chunk) = data.data().await {
+            body.extend_from_slice(&chunk.unwrap());
+        }
+        String::from_utf8(body).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn http2_holds_a_bosh_request_longer_than_a_transfer_may_stall() {
+    let node = TestNode::start("[limits]\noutbox_stall_s = 1\n").await.unwrap();
+    let (mut requests, _connection) = http2(&node).await;
+    let created = post(&mut requests, "rid='1' to='localhost' ver='1.6' wait='2' hold='1'").await;
+    assert!(created.contains("<mechanisms"), "{created}");
+    let sid = created.split("sid='").nth(1).unwrap().split('\'').next().unwrap();
+    let released = post(&mut requests, &format!("rid='2' sid='{sid}'"));
+    let held = post(&mut requests, &format!("rid='3' sid='{sid}'"));
+    let empty = format!("<body xmlns='{}'/>", ns::BOSH);
+    assert_eq!([released.await, held.await], [empty.as_str(); 2]);
+}
+
 #[tokio::test]
 async fn http2_serves_many_requests_at_once_and_ends_when_it_is_idle() {
     let mut node = TestNode::start("[limits]\nlogin_timeout_s = 3\n").await.unwrap();

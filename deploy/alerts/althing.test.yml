@@ -573,6 +573,20 @@ tests:
               summary: "althing cannot check logins"
               runbook: deploy/alerts/README.md#althingloginsunavailable
 
+  - name: "AlthingAccountSourceFails: one request to the directory fails each minute"
+    interval: 1m
+    input_series:
+      - { series: 'althing_source_failures_total{job="althing",namespace="chat",instance="a",source="ldap"}', values: '0+0x10 0+1x60' }
+    alert_rule_test:
+      - { eval_time: 12m, alertname: AlthingAccountSourceFails, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: AlthingAccountSourceFails
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, source: ldap }
+            exp_annotations:
+              summary: "A source of accounts (ldap) of althing fails"
+              runbook: deploy/alerts/README.md#althingaccountsourcefails
+
   - name: "AlthingSessionSetupSlow: one login in ten takes more than five seconds"
     interval: 1m
     input_series:

@@ -49,9 +49,9 @@ PACKAGES = {
 INSIDE = "ALTHING_INTEROP_INSIDE"
 
 
-def install() -> None:
+def install(packages: dict[str, str] = PACKAGES) -> None:
     """Installs the missing packages. Their services are neither started nor enabled."""
-    missing = [package for package, file in PACKAGES.items() if not any(pathlib.Path("/").glob(file))]
+    missing = [package for package, file in packages.items() if not any(pathlib.Path("/").glob(file))]
     if not missing:
         return
     print("installing", *missing, flush=True)
@@ -64,7 +64,7 @@ def install() -> None:
         environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
         for words in (["update"], ["install", "-y", "--no-install-recommends", *missing]):
             subprocess.run(["apt-get", "-qq", *words], check=True, stdout=subprocess.DEVNULL, env=environment)
-    for service in {"prosody", "ejabberd"}.intersection(missing):
+    for service in {"prosody", "ejabberd", "slapd"}.intersection(missing):
         subprocess.run(["update-rc.d", service, "disable"], check=True)
 
 

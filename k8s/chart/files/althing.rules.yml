@@ -307,6 +307,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }} cannot check logins"
           runbook: deploy/alerts/README.md#althingloginsunavailable
+      - alert: AlthingAccountSourceFails
+        expr: >-
+          sum by (job, namespace, source) (increase(althing_source_failures_total{job!=""}[10m])) > 3
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A source of accounts ({{ $labels.source }}) of {{ $labels.job }} fails"
+          runbook: deploy/alerts/README.md#althingaccountsourcefails
       - alert: AlthingSessionSetupSlow
         # The start of a node does not count, as in AlthingRaftProposalSlow.
         expr: >-

@@ -49,6 +49,9 @@ impl Reference {
 /// Specifications that no module implements, because they apply before a stanza reaches the modules: name, title, source file.
 const CORE: &[(&str, &str, &str)] = &[
     ("RFC 4616", "SASL PLAIN, over TLS only", "proto/src/sasl/plain.rs"),
+    ("RFC 4511", "LDAP, as a client that checks passwords", "server/src/auth/sources/ldap.rs"),
+    ("RFC 7519", "JSON Web Tokens in place of passwords", "server/src/auth/sources/jwt.rs"),
+    ("RFC 7628", "SASL OAUTHBEARER, with JSON Web Tokens", "proto/src/sasl/oauth.rs"),
     ("RFC 4505", "SASL ANONYMOUS, as XEP-0175 has it; off by default", "server/src/auth/anonymous.rs"),
     (
         "XEP-0060",

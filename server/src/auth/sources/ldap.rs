@@ -99,7 +99,7 @@ impl Directory {
         let settings =
             LdapConnSettings::new().set_config(Arc::clone(&self.tls)).set_starttls(self.config.starttls);
         let (connection, mut ldap) =
-            LdapConnAsync::with_settings(settings, url).await.map_err(not_connected)?;
+            Box::pin(LdapConnAsync::with_settings(settings, url)).await.map_err(not_connected)?;
         let security = match (url.starts_with("ldaps:"), self.config.starttls) {
             (true, _) => "with TLS",
             (false, true) => "with StartTLS",
@@ -113,7 +113,7 @@ impl Directory {
             answer
         };
         // The connection ends when `ldap` is dropped. If it fails earlier, so does the request that waits.
-        let (_ended, answer) = join(connection.drive(), requests).await;
+        let (_ended, answer) = join(Box::pin(connection.drive()), Box::pin(requests)).await;
         answer
     }
 

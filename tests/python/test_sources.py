@@ -1,0 +1,408 @@
+"""Accounts from an issuer of JSON Web Tokens and from a web service. `tests/clients/test_ldap.py` has LDAP."""
+
+import base64
+import hashlib
+import hmac
+import http.server
+import json
+import re
+import socket
+import ssl
+import threading
+import time
+import uuid
+
+import pytest
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
+
+from node import DOMAIN, Node
+from node import SECRET as COMPONENT_SECRET
+from person import STEP_S
+from sasl2_client import FAST, STREAM, agent, authenticate, bind, names, request_token
+from source_client import SASL, Login, althing, attempt, begin_plain, configure, failing_step, metric, session
+
+JWT, FILE, DOWN, WEB = (f"{label}.{DOMAIN}" for label in ("jwt", "file", "down", "web"))
+ISSUER, DISCOVERY = "https://id.example/", "https://id.example/.well-known/openid-configuration"
+SECRET, SHARED = "the secret of the service", b"a shared secret of 32 characters"
+RSA, EC, ED = rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1()), ed25519.Ed25519PrivateKey
+OLD_ED, NEW_ED = ED.generate(), ED.generate()
+TEMPORARY, WRONG = "temporary-auth-failure", "not-authorized"
+
+
+def url64(data):
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def ed_jwk(kid, key):
+    return {"kty": "OKP", "crv": "Ed25519", "kid": kid, "x": url64(key.public_key().public_bytes_raw())}
+
+
+def published_keys():
+    # The modulus has a leading zero, as some Java libraries write it.
+    of_rsa = {"kty": "RSA", "n": url64(RSA.public_key().public_numbers().n.to_bytes(257, "big")), "e": "AQAB"}
+    point = EC.public_key().public_numbers()
+    x, y = (url64(number.to_bytes(32, "big")) for number in (point.x, point.y))
+    return [
+        # Keycloak publishes a key for encryption, and Entra ID omits `alg`.
+        {**of_rsa, "kid": "enc", "use": "enc", "alg": "RSA-OAEP"},
+        {"kty": "AKP", "kid": "future"},
+        {**of_rsa, "kid": "rsa"},
+        {"kty": "EC", "crv": "P-256", "kid": "ec", "alg": "ES256", "x": x, "y": y},
+        ed_jwk("ed", OLD_ED),
+        {"kty": "oct", "kid": "oct", "k": url64(SHARED)},
+    ]
+
+
+def sign(alg, key, data):
+    if alg.startswith("RS"):
+        return key.sign(data, padding.PKCS1v15(), getattr(hashes, f"SHA{alg[2:]}")())
+    if alg == "ES256":
+        numbers = utils.decode_dss_signature(key.sign(data, ec.ECDSA(hashes.SHA256())))
+        return b"".join(number.to_bytes(32, "big") for number in numbers)
+    if alg == "HS256":
+        return hmac.digest(key, data, "sha256")
+    return key.sign(data) if alg == "EdDSA" else b""
+
+
+def token(user, alg="RS256", kid="rsa", key=RSA, header=None, **claims):
+    """A token; a claim that is None is left out."""
+    claims = {"sub": user, "iss": ISSUER, "aud": "chat", "exp": time.time() + 600, **claims}
+    parts = [{"alg": alg, "kid": kid, **(header or {})}, claims]
+    text = ".".join(url64(json.dumps({k: v for k, v in part.items() if v is not None}).encode()) for part in parts)
+    return f"{text}.{url64(sign(alg, key, text.encode()))}"
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    """The issuer and the web service."""
+
+    def log_message(self, *_):
+        pass
+
+    def answer(self, status, body):
+        body = body if isinstance(body, bytes) else json.dumps(body).encode()
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_GET(self):
+        self.server.requests.append(self.path)
+        self.answer(*((200, {"keys": self.server.keys}) if self.path == "/keys" else (503, b"")))
+
+    def do_POST(self):
+        question = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        user, server = question["user"], self.server
+        server.requests.append((question["action"], user))
+        if self.headers["Authorization"] != f"Bearer {SECRET}" or question["domain"] != WEB:
+            return self.answer(401, b"")
+        if user.startswith("slow"):
+            server.waiting.release()
+            return server.released.wait(STEP_S)
+        if user in server.answers:
+            return self.answer(*server.answers[user])
+        is_right = question["action"] == "user_exists" or server.users.get(user) == question["password"]
+        return self.answer(200, {"ok": user in server.users and is_right, "user": user})
+
+
+class Service(http.server.ThreadingHTTPServer):
+    def __init__(self, node):
+        super().__init__(("127.0.0.1", 0), Handler)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(node.certificate, node.directory / "certs/server.key")
+        self.socket = context.wrap_socket(self.socket, server_side=True)
+        self.url = f"https://localhost:{self.server_port}"
+        self.keys, self.requests, self.users, self.answers = published_keys(), [], {}, {}
+        self.waiting, self.released = threading.Semaphore(0), threading.Event()
+
+    def handle_error(self, *_):
+        """The node closes the connection if an answer is too long."""
+
+
+def sources(node):
+    issuer = f'issuer = "{ISSUER}"\naudience = "chat"'
+    return f"""
+        [auth]
+        scram_iterations = 4096
+        [invitations]
+        enabled = true
+        [sources]
+        timeout_s = 2
+        logins_at_once = 2
+        [[sources.jwt]]
+        domain = "{JWT}"
+        keys_url = "{node.service.url}/keys"
+        ca = "certs/ca.pem"
+        discovery_url = "{DISCOVERY}"
+        {issuer}
+        [[sources.jwt]]
+        domain = "{DOWN}"
+        keys_url = "{node.service.url}/down"
+        ca = "certs/ca.pem"
+        {issuer}
+        [[sources.jwt]]
+        domain = "{FILE}"
+        keys_file = "key.json"
+        user_claim = "email"
+        {issuer}
+        [[sources.http]]
+        domain = "{WEB}"
+        url = "{node.service.url}/accounts"
+        ca = "certs/ca.pem"
+        secret_file = "secret"
+        """
+
+
+def reload(node, text):
+    configure(node, [JWT, FILE, DOWN, WEB], text)
+    return althing(node, "reload")
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    node = Node(tmp_path_factory.mktemp("sources"))
+    node.service = Service(node)
+    threading.Thread(target=node.service.serve_forever, args=[0.05], daemon=True).start()
+    (node.directory / "secret").write_text(SECRET + "\n")
+    (node.directory / "key.json").write_text(json.dumps({"kty": "oct", "k": url64(SHARED)}))
+    configure(node, [JWT, FILE, DOWN, WEB], sources(node))
+    node.start()
+    assert althing(node, "user", "add", f"local@{DOMAIN}", "--password-stdin", stdin="of local")[0]
+    yield node
+    node.end()
+    node.service.released.set()
+    node.service.shutdown()
+    for secret in (SECRET, "pass-word", "eyJ"):
+        assert secret not in node.log
+
+
+def bearer(token, authzid=""):
+    return f"n,{authzid and 'a=' + authzid},\1auth=Bearer {token}\1\1"
+
+
+def test_tokens_log_in_by_plain_and_oauthbearer(node):
+    assert Login(node, JWT).mechanisms() == {"OAUTHBEARER", "PLAIN"}
+    assert "SCRAM-SHA-256" in Login(node, DOMAIN).mechanisms()
+    for good in (
+        token("kim"),
+        token("Kim", "ES256", "ec", EC, aud=["account", "chat"]),
+        token(f"kim@{JWT}", "EdDSA", None, OLD_ED),
+        token("kim", groups=[f"group-{number}" for number in range(850)]),
+    ):
+        assert attempt(node, f"kim@{JWT}", good) == "success"
+        assert failing_step(node, f"kim@{JWT}", good) is None
+        for authzid in ("", "kim", f"kim@{JWT}"):
+            assert Login(node, JWT).begin("OAUTHBEARER", bearer(good, authzid)).result() == "success"
+    assert len(good) > 15_000 and node.service.requests.count("/keys") == 1
+    client = Login(node, JWT)
+    client.send(authenticate("OAUTHBEARER", bearer(token("lou")).encode(), bind()))
+    client.success()
+    assert client.jid.startswith(f"lou@{JWT}/")
+    # A reload keeps the keys, and a new key works at once.
+    assert althing(node, "reload")[0] and attempt(node, f"kim@{JWT}", good) == "success"
+    node.service.keys.append(ed_jwk("new", NEW_ED))
+    assert attempt(node, f"kim@{JWT}", token("kim", "EdDSA", "new", NEW_ED)) == "success"
+    assert node.service.requests.count("/keys") == 2
+
+
+def test_a_wrong_token_is_refused_and_the_check_names_the_step(node):
+    pem = RSA.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+    head, claims, _ = token("kim").split(".")
+    reads, began = node.service.requests.count("/keys"), time.monotonic()
+    for step, bad in [
+        ("token", "a password"),
+        ("token", claims),
+        ("token", token("kim", "none")),
+        ("token", token("kim", header={"crit": ["b64"]})),
+        ("signature", f"{head}.{claims}.{token('lou').split('.')[2]}"),
+        ("signature", token("kim", "HS256", key=pem)),
+        ("signature", token("kim", "RS512")),
+        ("keys", token("kim", kid="enc")),
+        ("keys", token("kim", "HS256", "oct", SHARED)),
+        *(("keys", token("kim", kid=f"unknown-{number}")) for number in range(4)),
+        ("expiry", token("kim", exp=int(time.time()) - 120)),
+        ("expiry", token("kim", nbf=int(time.time()) + 600)),
+        *(("claims", token("kim", **{claim: None})) for claim in ("exp", "iss", "aud")),
+        ("issuer", token("kim", iss=ISSUER.rstrip("/"))),
+        ("audience", token("kim", aud=["account"])),
+        *(("name", token(other)) for other in ("lou", None, "kim ", "\u212aim", "\uff4bim", f"kim@{FILE}")),
+    ]:
+        assert failing_step(node, f"kim@{JWT}", bad) == step, bad
+    assert node.service.requests.count("/keys") - reads <= 1 + (time.monotonic() - began) / 5
+    assert attempt(node, f"kim@{JWT}", token("lou")) == WRONG
+    assert attempt(node, f"kim@{JWT}", "x" * 16_385) == "malformed-request"
+    assert Login(node, JWT).begin("OAUTHBEARER", bearer(token("lou"), f"kim@{JWT}")).result() == "invalid-authzid"
+    assert Login(node, DOMAIN).begin("OAUTHBEARER", bearer(token("local"))).result() == "invalid-mechanism"
+
+
+@pytest.mark.parametrize(
+    "message",
+    ["n,,\1auth=\1\1", bearer("opaque"), bearer(token("max", exp=1)), bearer(token("max@other.example"))],
+    ids=["discovery", "opaque", "expired", "other domain"],
+)
+def test_oauthbearer_reports_its_error_in_a_challenge(node, message):
+    client = Login(node, JWT).begin("OAUTHBEARER", message)
+    error = json.loads(base64.b64decode(client.next("challenge").text))
+    assert error == {"status": "invalid_token", "openid-configuration": DISCOVERY}
+    client.send(f"<response xmlns='{SASL}'>AQ==</response>")
+    assert client.result() == WRONG
+    assert not althing(node, "user", "show", f"max@{JWT}")[0]
+
+
+def test_keys_in_a_file_and_an_issuer_that_is_down(node):
+    jid = f"kim@{FILE}"
+    assert attempt(node, jid, token("7", "HS256", None, SHARED, email=jid, email_verified=True)) == "success"
+    assert attempt(node, jid, token("7", "HS256", None, SHARED, email=jid, email_verified=False)) == WRONG
+    assert attempt(node, f"kim@{DOWN}", token("kim")) == TEMPORARY
+    assert failing_step(node, f"kim@{DOWN}", token("kim")) == "keys"
+
+
+def test_a_web_service_checks_passwords(node):
+    assert Login(node, WEB).mechanisms() == {"PLAIN"}
+    password = ' pass-word:\u20ac&="\\%20\u00a0'
+    node.service.users["ann"] = password
+    assert attempt(node, f"ann@{WEB}", "pass-word") == WRONG
+    assert failing_step(node, f"ann@{WEB}", password) is None
+    assert not althing(node, "user", "show", f"ann@{WEB}")[0]
+    assert attempt(node, f"Ann@{WEB}", password) == "success"
+    assert althing(node, "user", "disable", f"ann@{WEB}")[0]
+    assert attempt(node, f"ann@{WEB}", password) == "account-disabled"
+    assert failing_step(node, f"ann@{WEB}", password) == "account"
+    for number, (status, body, result, step) in enumerate(
+        [
+            (200, b"<html>It works: pass-word</html>", TEMPORARY, "answer"),
+            (200, {"ok": "false"}, TEMPORARY, "answer"),
+            (200, [True, None], TEMPORARY, "answer"),
+            (200, {"ok": True, "more": "x" * 300_000}, TEMPORARY, "request"),
+            (302, {"ok": True}, TEMPORARY, "request"),
+            (500, {"ok": True}, TEMPORARY, "request"),
+            (200, {"ok": True, "user": "another"}, WRONG, "name"),
+        ]
+    ):
+        node.service.answers[f"odd{number}"] = status, body
+        jid = f"odd{number}@{WEB}"
+        assert (attempt(node, jid, "pass-word"), failing_step(node, jid, "pass-word")) == (result, step)
+    assert metric(node, 'althing_source_failures_total{source="http"}') == 6
+
+
+def test_a_message_or_request_creates_the_account(node):
+    node.service.users.update(bea="pass-word", cay="pass-word", dee="pass-word")
+    sender, texts = session(node, f"local@{DOMAIN}", "of local"), [str(number) for number in range(10)]
+    sender.chat(f"bea@{WEB}", *texts)
+    sender.send(f"<presence type='subscribe' to='cay@{WEB}'/>")
+    sender.settle()
+    bea = session(node, f"bea@{WEB}", "pass-word")
+    assert [bea.body() for _ in texts] == texts
+    cay = session(node, f"cay@{WEB}", "pass-word")
+    while cay.next("presence").get("type") != "subscribe":
+        pass
+    node.service.answers["broken"] = 500, b""
+    for user, refusal in (("nobody", "service-unavailable"), ("broken", "resource-constraint")):
+        sender.chat(f"{user}@{WEB}", "one", "two")
+        assert [sender.refusal(), sender.refusal()] == [refusal, refusal]
+    assert [node.service.requests.count(("user_exists", user)) for user in ("bea", "nobody")] == [1, 1]
+    room = f"team@conference.{DOMAIN}"
+    sender.send(f"<presence to='{room}/local'/>")
+    sender.next("message", skip=("presence",))
+    invite = f"<x xmlns='http://jabber.org/protocol/muc#user'><invite to='dee@{WEB}'/></x>"
+    sender.send(f"<message to='{room}'>{invite}</message>")
+    sender.settle()
+    assert session(node, f"dee@{WEB}", "pass-word").next("message", skip=("presence",)).get("from") == room
+
+
+def test_a_message_from_a_component_creates_the_account(node):
+    node.service.users["fay"] = "pass-word"
+    gateway, texts = f"gateway.{DOMAIN}", ["one", "two", "three"]
+    with socket.create_connection((node.address, node.components), STEP_S) as stream:
+
+        def read(pattern):
+            received = ""
+            while not (found := re.search(pattern, received)):
+                data = stream.recv(4096)
+                assert data, received
+                received += data.decode()
+            return found
+
+        header = f"<stream:stream xmlns='jabber:component:accept' xmlns:stream='{STREAM}' to='{gateway}'>"
+        stream.sendall(header.encode())
+        proof = hashlib.sha1((read(r" id=.([^'\"]+)['\"]")[1] + COMPONENT_SECRET).encode()).hexdigest()
+        stream.sendall(f"<handshake>{proof}</handshake>".encode())
+        read("<handshake")
+        addresses = f"from='bot@{gateway}' to='fay@{WEB}'"
+        for text in texts:
+            stream.sendall(f"<message type='chat' {addresses}><body>{text}</body></message>".encode())
+        stream.sendall(f"<iq type='get' id='last' {addresses}><ping xmlns='urn:xmpp:ping'/></iq>".encode())
+        read("<iq")
+    fay = session(node, f"fay@{WEB}", "pass-word")
+    assert [fay.body() for _ in texts] == texts
+
+
+def test_a_slow_service_delays_nobody_else(node):
+    node.service.users["eve"] = "pass-word"
+    began = time.monotonic()
+    slow = [begin_plain(node, f"slow{number}@{WEB}", "pass-word") for number in range(12)]
+    assert node.service.waiting.acquire(timeout=STEP_S) and node.service.waiting.acquire(timeout=STEP_S)
+    assert attempt(node, f"kim@{JWT}", token("kim")) == "success"
+    sender = session(node, f"local@{DOMAIN}", "of local")
+    sender.chat(f"eve@{WEB}", "a lookup does not wait for logins")
+    sender.settle()
+    assert [login.result() for login in slow] == [TEMPORARY] * 12
+    # Two at a time, without a limit on the wait, would take 12 s.
+    assert time.monotonic() - began < 10
+    assert attempt(node, f"eve@{WEB}", "pass-word") == "success"
+
+
+def test_the_server_keeps_no_password_and_no_token_for_such_a_domain(node):
+    jid, device = f"old@{WEB}", agent(uuid.uuid4())
+    assert reload(node, "[auth]\nscram_iterations = 4096")[0]
+    assert althing(node, "user", "add", jid, "--password-stdin", stdin="local pass-word")[0]
+    before = session(node, jid, "local pass-word", device, request_token("HT-SHA-256-NONE"))
+    secret, early = before.answer.find(f"{{{FAST}}}token").get("token"), Login(node, jid)
+    node.service.users["old"] = "pass-word"
+    assert reload(node, sources(node))[0]
+    # This stream has the features from before the reload.
+    message = b"old\0" + hmac.digest(secret.encode(), b"Initiator", "sha256")
+    early.send(authenticate("HT-SHA-256-NONE", message, device, f"<fast xmlns='{FAST}' count='1'/>"))
+    assert early.failure() == "credentials-expired"
+    assert attempt(node, jid, "local pass-word") == WRONG
+    user = session(node, jid, "pass-word", device, request_token("HT-SHA-256-NONE"))
+    assert "token" not in names(user.answer)
+    stranger, query = Login(node, WEB), "<query xmlns='jabber:iq:register'>{}</query>".format
+    assert "register" not in names(stranger.features)
+    assert stranger.ask("set", query("<username>new</username><password>x</password>")) == "not-allowed"
+    assert user.ask("set", query("<username>old</username><password>x</password>")) == "not-allowed"
+    assert user.ask("set", query("<remove/>")) == "not-allowed"
+    for words in (
+        ["user", "add", f"new@{WEB}", "--password-stdin"],
+        ["user", "passwd", jid, "--password-stdin"],
+        ["invite", "create", "--domain", WEB],
+    ):
+        works, output = althing(node, *words, stdin="x")
+        assert not works and "managed outside this server" in output, output
+    works, output = althing(node, "check", "login")
+    assert works and "althing check login USER" in output, output
+    assert failing_step(node, f"local@{DOMAIN}", "of local") is None
+    assert failing_step(node, f"local@{DOMAIN}", "other") == "password"
+
+
+def test_mistakes_in_the_configuration_are_named(node):
+    ldap = f'[[sources.ldap]]\ndomain = "{DOMAIN}"\nbase = "dc=example"\nservers = ["ldap://127.0.0.1:1"]\n'
+    (node.directory / "empty").write_text("\n")
+    good = sources(node)
+    for text, words in [
+        (good.replace('"secret"', '"gone"'), "secret_file"),
+        (good.replace('"key.json"', '"secret"'), "the keys are not JSON"),
+        (good.replace('"certs/ca.pem"', '"empty"'), "has no certificate"),
+        (good.replace("https://localhost", "https://user:pass-word@localhost"), "url is invalid"),
+        (good.replace('audience = "chat"', ""), "audience"),
+        (good + ldap.replace(DOMAIN, WEB), "two sources"),
+        (ldap.replace(DOMAIN, "other.example"), "does not serve the domain"),
+        (ldap.replace("ldap://", ""), "invalid URL"),
+        (ldap + 'filter = "(uid=%u)"', "placeholder"),
+        (ldap + 'filter = "(a=b"', "filter is invalid"),
+        (ldap + 'bind_dn = "cn=chat"\nbind_password_file = "empty"', "the file is empty"),
+    ]:
+        for works, output in (reload(node, text), althing(node, "check-config")):
+            assert not works and words in output and "sources." in output, output
+    assert attempt(node, f"kim@{JWT}", token("kim")) == "success"
+    assert reload(node, good)[0]

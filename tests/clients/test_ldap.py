@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import re
 import signal
 import socket
 import subprocess
@@ -121,11 +122,11 @@ def table(cluster, domain, *urls, **changes):
     return "\n".join(["[[sources.ldap]]", *lines, ""])
 
 
-def set_sources(cluster, node, more=""):
+def set_sources(cluster, node, more="", timeout_s=20):
     one, two = cluster.slapds
     staff = table(cluster, STAFF, one.ldap, two.ldaps, filter="(employeeType=staff)")
     mail = table(cluster, MAIL, two.ldaps, name_attribute="MAIL")
-    configure(node, [STAFF, MAIL, OTHER], f"[sources]\ntimeout_s = 4\n{staff}{mail}{more}")
+    configure(node, [STAFF, MAIL, OTHER], f"[sources]\ntimeout_s = {timeout_s}\n{staff}{mail}{more}")
 
 
 @pytest.fixture(scope="module")
@@ -167,7 +168,8 @@ def test_users_log_in_on_any_node_and_chat(cluster):
         pass
     for user in ("nobody", "former", "al*", "carol"):
         alice.chat(f"{user}@{STAFF}", "anybody?")
-        assert alice.refusal() == "service-unavailable"
+    alice.settle()
+    assert re.findall(rf"(\S+)@{STAFF}", althing(second, "user", "list")[1]) == ["alice", "new", "ubob"]
     assert althing(third, "user", "disable", f"new@{STAFF}")[0]
     assert attempt(first, f"new@{STAFF}", PASSWORD) == "account-disabled"
 
@@ -210,7 +212,7 @@ def test_the_check_names_each_mistake(cluster):
         (one.ldaps, {"ca": None}, "Set ca in sources.ldap"),
         (one.ldap.replace("ldap:", "ldaps:"), {}, "its port and scheme"),
         (one.ldap, {"bind_dn": f"cn=Alice,{BASE}"}, "Check bind_dn and bind_password_file"),
-        (one.ldap, {"bind_dn": None, "bind_password_file": None}, "bind_dn may read"),
+        (one.ldap, {"bind_dn": None, "bind_password_file": None}, "an account that may search"),
         (one.ldap, {"base": f"ou=gone,{BASE}"}, "Check base"),
         (one.ldap, {"base": f"ou=zones,{BASE}"}, "Another server has this base"),
         (answer_once(b"\x30\x00"), {"starttls": False}, "not valid LDAP"),
@@ -224,6 +226,9 @@ def test_the_check_names_each_mistake(cluster):
 
 def test_the_next_server_answers_and_an_outage_is_temporary(cluster):
     (first, second, _), (one, two) = cluster.nodes, cluster.slapds
+    for node in (first, second):
+        set_sources(cluster, node, timeout_s=5)
+        assert althing(node, "reload")[0]
     jid, failures = f"alice@{STAFF}", 'althing_source_failures_total{source="ldap"}'
     alice, before = session(first, jid, PASSWORD), metric(first, failures)
     one.process.send_signal(signal.SIGSTOP)

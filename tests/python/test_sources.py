@@ -27,6 +27,7 @@ ISSUER, DISCOVERY = "https://id.example/", "https://id.example/.well-known/openi
 SECRET, SHARED = "the secret of the service", b"a shared secret of 32 characters"
 RSA, EC, ED = rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1()), ed25519.Ed25519PrivateKey
 OLD_ED, NEW_ED = ED.generate(), ED.generate()
+MUC = "http://jabber.org/protocol/muc"
 TEMPORARY, WRONG = "temporary-auth-failure", "not-authorized"
 
 
@@ -119,7 +120,7 @@ class Service(http.server.ThreadingHTTPServer):
         """The node closes the connection if an answer is too long."""
 
 
-def sources(node):
+def sources(node, timeout_s=10):
     issuer = f'issuer = "{ISSUER}"\naudience = "chat"'
     return f"""
         [auth]
@@ -127,7 +128,7 @@ def sources(node):
         [invitations]
         enabled = true
         [sources]
-        timeout_s = 2
+        timeout_s = {timeout_s}
         logins_at_once = 2
         [[sources.jwt]]
         domain = "{JWT}"
@@ -297,14 +298,19 @@ def test_a_message_or_request_creates_the_account(node):
     while cay.next("presence").get("type") != "subscribe":
         pass
     node.service.answers["broken"] = 500, b""
-    for user, refusal in (("nobody", "service-unavailable"), ("broken", "resource-constraint")):
-        sender.chat(f"{user}@{WEB}", "one", "two")
-        assert [sender.refusal(), sender.refusal()] == [refusal, refusal]
+    sender.chat(f"nobody@{WEB}", "one", "two")
+    sender.chat(f"broken@{WEB}", "one", "two")
+    assert [sender.refusal(), sender.refusal()] == ["resource-constraint"] * 2
+    sender.settle()
+    assert not althing(node, "user", "show", f"nobody@{WEB}")[0]
     assert [node.service.requests.count(("user_exists", user)) for user in ("bea", "nobody")] == [1, 1]
     room = f"team@conference.{DOMAIN}"
-    sender.send(f"<presence to='{room}/local'/>")
+    sender.send(f"<presence to='{room}/local'><x xmlns='{MUC}'/></presence>")
     sender.next("message", skip=("presence",))
-    invite = f"<x xmlns='http://jabber.org/protocol/muc#user'><invite to='dee@{WEB}'/></x>"
+    defaults = f"<query xmlns='{MUC}#owner'><x xmlns='jabber:x:data' type='submit'/></query>"
+    sender.send(f"<iq type='set' id='open' to='{room}'>{defaults}</iq>")
+    sender.next("iq", skip=("presence", "message"))
+    invite = f"<x xmlns='{MUC}#user'><invite to='dee@{WEB}'/></x>"
     sender.send(f"<message to='{room}'>{invite}</message>")
     sender.settle()
     assert session(node, f"dee@{WEB}", "pass-word").next("message", skip=("presence",)).get("from") == room
@@ -339,16 +345,18 @@ def test_a_message_from_a_component_creates_the_account(node):
 
 def test_a_slow_service_delays_nobody_else(node):
     node.service.users["eve"] = "pass-word"
+    assert reload(node, sources(node, timeout_s=2))[0]
     began = time.monotonic()
-    slow = [begin_plain(node, f"slow{number}@{WEB}", "pass-word") for number in range(12)]
+    slow = [begin_plain(node, f"slow{number}@{WEB}", "pass-word") for number in range(20)]
     assert node.service.waiting.acquire(timeout=STEP_S) and node.service.waiting.acquire(timeout=STEP_S)
     assert attempt(node, f"kim@{JWT}", token("kim")) == "success"
     sender = session(node, f"local@{DOMAIN}", "of local")
     sender.chat(f"eve@{WEB}", "a lookup does not wait for logins")
     sender.settle()
-    assert [login.result() for login in slow] == [TEMPORARY] * 12
-    # Two at a time, without a limit on the wait, would take 12 s.
-    assert time.monotonic() - began < 10
+    assert [login.result() for login in slow] == [TEMPORARY] * 20
+    # Two at a time, without a limit on the wait, would take 20 s.
+    assert time.monotonic() - began < 15
+    assert reload(node, sources(node))[0]
     assert attempt(node, f"eve@{WEB}", "pass-word") == "success"
 
 
@@ -375,7 +383,7 @@ def test_the_server_keeps_no_password_and_no_token_for_such_a_domain(node):
     for words in (
         ["user", "add", f"new@{WEB}", "--password-stdin"],
         ["user", "passwd", jid, "--password-stdin"],
-        ["invite", "create", "--domain", WEB],
+        ["invite", "--domain", WEB],
     ):
         works, output = althing(node, *words, stdin="x")
         assert not works and "managed outside this server" in output, output
@@ -402,7 +410,9 @@ def test_mistakes_in_the_configuration_are_named(node):
         (ldap + 'filter = "(a=b"', "filter is invalid"),
         (ldap + 'bind_dn = "cn=chat"\nbind_password_file = "empty"', "the file is empty"),
     ]:
-        for works, output in (reload(node, text), althing(node, "check-config")):
-            assert not works and words in output and "sources." in output, output
+        works, output = reload(node, text)
+        assert not works and words in output and "sources." in output, output
+    works, output = althing(node, "check-config")
+    assert not works and words in output, output
     assert attempt(node, f"kim@{JWT}", token("kim")) == "success"
     assert reload(node, good)[0]

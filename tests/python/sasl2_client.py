@@ -148,11 +148,12 @@ class Client:
         """The data of tls-server-end-point, for a certificate that is signed with SHA-256."""
         return hashlib.sha256(self.socket.getpeercert(binary_form=True)).digest()
 
-    def scram(self, account, *children, binding=None):
+    def scram(self, account, *children, binding=None, meanwhile=lambda: None):
         """Logs in by SCRAM-SHA-256 (-PLUS with `binding`). Returns the challenge's attributes and `<success/>`."""
         header, first = ("p=tls-server-end-point,," if binding else "n,,"), f"n={account[0].partition('@')[0]},r=nonce"
         self.send(authenticate("SCRAM-SHA-256" + ("-PLUS" if binding else ""), (header + first).encode(), *children))
         challenge = base64.b64decode(self.next("challenge").text).decode()
+        meanwhile()
         values = dict(part.split("=", 1) for part in challenge.split(","))
         salted = hashlib.pbkdf2_hmac("sha256", account[1].encode(), base64.b64decode(values["s"]), int(values["i"]))
         final = f"c={b64(header.encode() + (binding or b''))},r={values['r']}"

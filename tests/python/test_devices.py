@@ -15,6 +15,7 @@ import pytest
 
 from node import DOMAIN, Cluster, Node
 from person import STEP_S, fresh
+from sasl2_client import Client, agent, request_token
 from test_accounts import ADMIN, althing, rows
 
 NONE, ENDP = "HT-SHA-256-NONE", "HT-SHA-256-ENDP"
@@ -233,7 +234,15 @@ def test_tokens_end_with_the_password_and_with_the_account(cluster):
 
     old = phone.token
     assert phone.with_password(two).with_token(one, old) == REFUSED
-    althing(three, "user", "passwd", account[0], "--password-stdin", stdin=account[1])
+
+    def change_password():
+        althing(three, "user", "passwd", account[0], "--password-stdin", stdin=account[1])
+
+    # A login that has begun with the old password gets no token.
+    late = Client(one)
+    late.open()
+    _, success = late.scram(account, agent("late"), request_token(NONE), meanwhile=change_password)
+    assert success.find("{*}token") is None
     assert phone.stream.is_revoked() and phone.with_token(one) == REFUSED
 
     phone.with_password(two)

@@ -220,7 +220,8 @@ def test_an_operator_lists_and_revokes_devices_on_all_nodes(cluster):
     assert "2 devices revoked, 2 sessions ended" in althing(one, "user", "revoke", account[0], "--all")
     tablet.stream.send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>")
     assert tablet.stream.is_revoked() and before.is_revoked() and phone.stream.is_revoked()
-    assert plain.stream.is_open() and devices(two, account) == {}
+    assert plain.stream.is_open()
+    until(lambda: devices(two, account) == {})
 
 
 def test_tokens_end_with_the_password_and_with_the_account(cluster):
@@ -273,16 +274,17 @@ def test_users_and_administrators_revoke_with_their_clients(cluster):
     assert admin.ask(revoke, to=f"to='{account[0]}'").get("type") == "error" and others["a"].stream.is_open()
     assert own.ask(revoke).find(".//{*}password-reset-required") is not None
 
-    assert len(own.command("devices").findall(".//{*}item")) == 3
+    until(lambda: len(own.command("devices").findall(".//{*}item")) == 3)
     assert own.command("devices-revoke", ("devices", ids["b"]))[0].get("status") == "completed"
     assert own.command("user-devices").get("type") == "error"
-    assert len(admin.command("user-devices", ("accountjid", account[0])).findall(".//{*}item")) == 2
+    until(lambda: len(admin.command("user-devices", ("accountjid", account[0])).findall(".//{*}item")) == 2)
     admin.command("user-devices-revoke", ("accountjid", account[0]), ("devices", ids["c"]))
     for device in others.values():
         assert device.stream.is_revoked() and device.with_token(one) == REFUSED
     # The own device, too.
     own.send(f"<iq type='set' id='q'><revoke xmlns='urn:xmpp:cam:0' id='{ids['phone']}'/></iq>")
-    assert own.is_revoked() and devices(two, account) == {}
+    assert own.is_revoked()
+    until(lambda: devices(two, account) == {})
 
 
 def test_tokens_are_rotated_and_expire(own_node, tmp_path):

@@ -1,5 +1,5 @@
 // xmpp.js and go-sendxmpp log in by SASL2 and Bind 2, get a token (FAST), and use it on the other nodes. After the token is
-// revoked, the password gets them a new one. What they did is read from what they sent and received.
+// revoked, they log in with the password. What they did is read from what they sent and received.
 // Usage: node tokens.mjs ALTHING GO-SENDXMPP NODES_AS_JSON (USER PASSWORD){3}   (NODE_EXTRA_CA_CERTS names the authorities)
 
 import assert from "node:assert/strict";
@@ -43,8 +43,8 @@ function expectSteps(wire, expected) {
 
 /** Revokes the token of the only device of a user. */
 function revoke(node, user) {
-  const run = (...more) => execFileSync(althing, ["device", ...more, "--config", node.config], { encoding: "utf8" });
-  const devices = JSON.parse(run("list", `${user}@${DOMAIN}`, "--json"));
+  const run = (...more) => execFileSync(althing, ["user", ...more, "--config", node.config], { encoding: "utf8", stdio: "pipe" });
+  const devices = run("devices", `${user}@${DOMAIN}`, "--json").trim().split("\n").map((line) => JSON.parse(line));
   assert.equal(devices.length, 1, JSON.stringify(devices));
   run("revoke", `${user}@${DOMAIN}`, devices[0].id);
 }
@@ -57,7 +57,7 @@ async function withXmppJs(friend) {
     wire = "";
   };
   const start = async (node, password, token) => {
-    const person = new XmppJs(service(node), phone.user, password, fail, { scram: true, device });
+    const person = new XmppJs(service(node), phone.user, password, fail, { device });
     for (const event of ["send", "element"]) person.xmpp.on(event, (element) => (wire += `${element}\n`));
     await person.xmpp.fast.saveToken(token);
     await person.arrive({ asks: false });
@@ -73,7 +73,7 @@ async function withXmppJs(friend) {
   };
 
   const first = await start(nodes[0], phone.password);
-  expectLogin("SCRAM-SHA-1 challenge success bound token");
+  expectLogin("PLAIN success bound token");
   const { xmpp } = first;
   const disconnected = once(xmpp, "disconnect");
   xmpp.socket.socket.destroy();
@@ -92,7 +92,7 @@ async function withXmppJs(friend) {
 
   revoke(nodes[0], phone.user);
   const next = await finish(await start(nodes[1], phone.password, token));
-  expectLogin("HT-SHA-256-NONE failure SCRAM-SHA-1 challenge success bound token");
+  expectLogin("HT-SHA-256-NONE failure PLAIN success bound token");
   assert.notEqual(next.token, token.token);
 }
 
@@ -100,25 +100,26 @@ async function withSendxmpp(friend) {
   const config = join(home, "config");
   writeFileSync(config, `username: ${sender.user}@${DOMAIN}\npassword: ${sender.password}\n`, { mode: 0o600 });
   let count = 0;
-  /** Sends a message, which must arrive if the login succeeds. */
-  const send = async (node, expected) => {
+  /** Sends a message, which must arrive if the login succeeds. With the flags for tokens, the program only logs in. */
+  const send = async (node, expected, ...flags) => {
     const input = `number ${(count += 1)}`;
     const options = ["--debug", "--timeout", "30", "--file", config, "--jserver", `${node.address}:${node.c2s}`];
     const env = { HOME: home, XDG_DATA_HOME: home, XDG_CACHE_HOME: home, SSL_CERT_FILE: node.authority };
-    const done = spawnSync(sendxmpp, [...options, friend.bare], { input, env, encoding: "utf8", timeout: PROGRAM_MS });
+    const done = spawnSync(sendxmpp, [...options, ...flags, friend.bare], { input, env, encoding: "utf8", timeout: PROGRAM_MS });
     if (done.error) throw done.error;
     expectSteps(done.stdout + done.stderr, expected);
     if (expected.includes("failure")) return assert.notEqual(done.status, 0);
     assert.equal(done.status, 0, done.stderr);
-    assert.equal((await friend.message()).body, input);
+    if (flags.length === 0) await friend.next(`"${input}" of go-sendxmpp`, (stanza) => stanza.body === input);
   };
-  const byPassword = "SCRAM-SHA-512-PLUS challenge success bound token";
-  await send(nodes[0], byPassword);
+  const byPassword = "SCRAM-SHA-512-PLUS challenge success bound";
+  await send(nodes[0], `${byPassword} token`);
   await send(nodes[1], "HT-SHA-256-EXPR success bound");
   revoke(nodes[2], sender.user);
-  // It forgets a token that is refused, and uses the password when it is run again.
   await send(nodes[1], "HT-SHA-256-EXPR failure");
-  await send(nodes[0], byPassword);
+  // It keeps a token that is refused, until these flags delete it.
+  await send(nodes[0], byPassword, "--fast-off", "--fast-invalidate");
+  await send(nodes[2], `${byPassword} token`);
 }
 
 try {

@@ -243,7 +243,8 @@ pub(super) fn storage_failed(packet: &Packet, error: &StorageError) -> Effects {
         StorageError::Busy
         | StorageError::Unavailable { .. }
         | StorageError::NoRoom { .. }
-        | StorageError::NoRoomInGroup => StanzaCondition::ResourceConstraint,
+        | StorageError::NoRoomInGroup
+        | StorageError::DatabaseFull => StanzaCondition::ResourceConstraint,
         _ => StanzaCondition::InternalServerError,
     };
     refusal(packet, condition)

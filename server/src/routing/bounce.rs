@@ -54,7 +54,9 @@ pub fn not_stored(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> 
             let text = "nobody is there, and no more messages are kept";
             StanzaError::new(StanzaCondition::ResourceConstraint, text)
         }
-        StorageError::NoRoom { .. } | StorageError::NoRoomInGroup => return no_room(node, stanza),
+        StorageError::NoRoom { .. } | StorageError::NoRoomInGroup | StorageError::DatabaseFull => {
+            return no_room(node, stanza);
+        }
         error => {
             tracing::warn!(%error, "a message could not be kept");
             match error {

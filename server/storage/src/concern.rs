@@ -36,8 +36,12 @@ pub trait Change: Into<Command> + Send + 'static {
         Room::Enough
     }
 
+    /// Adds the keys that [`apply`](Self::apply) usually reads first, so that one round trip to PostgreSQL fetches them. Without
+    /// them a trial run finds the keys, which only takes longer.
+    fn wants(&self, _keys: &mut Vec<Vec<u8>>) {}
+
     /// Makes the change completely or not at all. It reads no clock and no random numbers, so replicas that apply the
-    /// same changes to the same rows get the same rows.
+    /// same changes to the same rows get the same rows. In PostgreSQL it may run several times, of which the last one counts.
     ///
     /// # Errors
     /// The reason why the change was not made.

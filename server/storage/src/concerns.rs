@@ -92,6 +92,13 @@ macro_rules! concerns {
                 match self { $($(Command::$change(change) => change.room(),)*)* }
             }
 
+            /// See [`Change::wants`].
+            pub(crate) fn wants(&self) -> Vec<Vec<u8>> {
+                let mut keys = Vec::new();
+                match self { $($(Command::$change(change) => change.wants(&mut keys),)*)* }
+                keys
+            }
+
             pub(crate) fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
                 match self { $($(Command::$change(change) => change.apply(rows).map(Outcome::into_reply),)*)* }
             }

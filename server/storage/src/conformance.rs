@@ -11,7 +11,6 @@ mod rosters;
 pub(crate) mod streams;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{Direction, RosterChange, RosterError, SubscriptionEvent, SubscriptionKind};
@@ -61,38 +60,13 @@ use streams::{
 };
 
 use super::*;
+// `tests/postgres/main.rs` includes these tests with places of its own.
+pub(crate) use crate::places::*;
 
 const LIMITS: RosterLimits = RosterLimits { items: 200, requests: 5 };
 
 pub(crate) fn jid(text: &str) -> BareJid {
     BareJid::new(text).unwrap()
-}
-
-#[async_trait::async_trait]
-impl<P: StorageBackend + ?Sized> StorageBackend for Arc<P> {
-    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
-        (**self).run(command).await
-    }
-
-    async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
-        (**self).ask(query).await
-    }
-}
-
-/// As [`Storage::run`], for a backend of another type.
-pub(crate) async fn run<C: Change>(
-    backend: &impl StorageBackend,
-    change: C,
-) -> Result<C::Outcome, StorageError> {
-    C::Outcome::of_reply(backend.run(change.into()).await?)
-}
-
-/// As [`Storage::ask`], for a backend of another type.
-pub(crate) async fn ask<Q: Asked>(
-    backend: &impl StorageBackend,
-    question: Q,
-) -> Result<Q::Answer, StorageError> {
-    Ok(Q::answer(backend.ask(question.into()).await?).unwrap())
 }
 
 /// A sample account. Each seed gives another one.
@@ -383,45 +357,6 @@ use profile::{
     documents_are_replaced_as_a_whole, logouts_only_become_later, no_reader_sees_a_mixture_of_documents,
     the_directory_follows_the_documents,
 };
-
-/// Defines a test of each function for each backend. Every test gets an empty store.
-macro_rules! on_every_place {
-    ($($part:ident),* $(,)?) => {
-        crate::conformance::on_every_place!(@at memory, (crate::Storage::memory(), ()), [$($part)*]);
-        crate::conformance::on_every_place!(
-            @at sled, crate::conformance::fresh_embedded(crate::StorageEngine::Sled), [$($part)*]
-        );
-        crate::conformance::on_every_place!(
-            @at fjall, crate::conformance::fresh_embedded(crate::StorageEngine::Fjall), [$($part)*]
-        );
-        crate::conformance::on_every_place!(
-            @at replicated, crate::replicated::fake::one_replica(), [$($part)*]
-        );
-        crate::conformance::on_every_place!(
-            @at replicated_elsewhere, crate::replicated::fake::without_a_replica(), [$($part)*]
-        );
-    };
-    (@at $place:ident, $make:expr, [$($part:ident)*]) => {
-        mod $place {
-            $(
-                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-                async fn $part() {
-                    let (storage, _directory) = $make;
-                    super::$part(storage).await;
-                }
-            )*
-        }
-    };
-}
-
-pub(crate) use on_every_place;
-
-pub(crate) fn fresh_embedded(engine: crate::StorageEngine) -> (Storage, Arc<tempfile::TempDir>) {
-    let directory = tempfile::tempdir().unwrap();
-    let options =
-        super::EmbeddedOptions { engine, cache_bytes: 8 << 20, ..super::EmbeddedOptions::default() };
-    (Storage::open_embedded(directory.path(), options).unwrap(), Arc::new(directory))
-}
 
 on_every_place!(
     accounts_come_and_go,

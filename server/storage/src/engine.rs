@@ -7,6 +7,7 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::store_log::RowReader;
 
 use crate::embedded::{Embedded, Memory};
+use crate::postgres::Postgres;
 use crate::replicated::Replicated;
 use crate::{Room, StorageError};
 
@@ -19,6 +20,14 @@ pub enum Engine {
     Embedded(Arc<Embedded>),
     /// On the replicas of a cluster.
     Replicated(Arc<Replicated>),
+    /// In PostgreSQL.
+    Postgres {
+        /// The database.
+        database: Arc<Postgres>,
+        /// In a cluster: the Raft group of the store, which has no rows. It knows the version of the protocol between the nodes, and
+        /// the nodes that keep copies of uploaded files.
+        group: Option<Arc<Replicated>>,
+    },
 }
 
 impl Engine {
@@ -27,16 +36,34 @@ impl Engine {
         match self {
             Engine::Memory(_) => None,
             Engine::Embedded(store) => Some(store),
-            Engine::Replicated(store) => store.local.as_ref(),
+            Engine::Replicated(_) | Engine::Postgres { .. } => self.group()?.local.as_ref(),
         }
+    }
+
+    /// The Raft group of the store, in a cluster.
+    fn group(&self) -> Option<&Arc<Replicated>> {
+        match self {
+            Engine::Memory(_) | Engine::Embedded(_) => None,
+            Engine::Replicated(store) => Some(store),
+            Engine::Postgres { group, .. } => group.as_ref(),
+        }
+    }
+
+    /// The database, if the rows are in PostgreSQL.
+    #[must_use]
+    pub fn postgres(&self) -> Option<&Arc<Postgres>> {
+        if let Engine::Postgres { database, .. } = self { Some(database) } else { None }
     }
 
     /// See [`Storage::close`](crate::Storage::close).
     pub(crate) async fn close(&self) -> Result<(), StorageError> {
         match self {
             Engine::Memory(store) => store.close(),
-            Engine::Embedded(_) => {}
-            Engine::Replicated(store) => store.close(),
+            Engine::Embedded(_) | Engine::Replicated(_) => {}
+            Engine::Postgres { database, .. } => database.close().await,
+        }
+        if let Some(group) = self.group() {
+            group.close();
         }
         if let Some(local) = self.local() { local.close().await } else { Ok(()) }
     }
@@ -50,14 +77,20 @@ impl Engine {
     /// Number of writes that wait in the queue.
     #[must_use]
     pub fn queued(&self) -> usize {
-        self.local().map_or(0, |local| local.queued())
+        match self.postgres() {
+            Some(database) => database.queued(),
+            None => self.local().map_or(0, |local| local.queued()),
+        }
     }
 
-    /// Bytes on the disk of this node.
+    /// Bytes on the disk of this node, or in the database.
     ///
     /// # Errors
     /// The same as for every read.
     pub async fn size_on_disk(&self) -> Result<u64, StorageError> {
+        if let Some(database) = self.postgres() {
+            return Ok(database.status().bytes);
+        }
         let Some(local) = self.local() else { return Ok(0) };
         local.on_reader(|rows| rows.size_on_disk()).await
     }
@@ -84,31 +117,29 @@ impl Engine {
             Engine::Memory(_) => false,
             Engine::Embedded(store) => store.space.admit(Level::Enough).is_err(),
             Engine::Replicated(store) => !store.log.has_room(),
+            Engine::Postgres { database, .. } => database.is_full(),
         }
     }
 
     /// Whether all nodes speak this version of the protocol between nodes, and so know its changes and queries.
     #[must_use]
     pub fn has_version(&self, version: u16) -> bool {
-        match self {
-            Engine::Memory(_) | Engine::Embedded(_) => true,
-            Engine::Replicated(store) => store.log.version() >= version,
-        }
+        self.group().is_none_or(|group| group.log.version() >= version)
     }
 
     /// The nodes with replicas, the leader first; `None` for a single server.
     #[must_use]
     pub fn replicas(&self) -> Option<Vec<NodeId>> {
-        match self {
-            Engine::Memory(_) | Engine::Embedded(_) => None,
-            Engine::Replicated(store) => Some(store.log.replicas()),
-        }
+        self.group().map(|group| group.log.replicas())
     }
 
     /// Whether a restore has begun and is not finished.
     #[must_use]
     pub fn is_restoring(&self) -> bool {
-        self.backup_source().is_ok_and(|rows| rows.is_restoring())
+        match self.postgres() {
+            Some(database) => database.status().is_restoring,
+            None => self.backup_source().is_ok_and(|rows| rows.is_restoring()),
+        }
     }
 
     /// The rows of this node, if they can be backed up and restored.
@@ -119,6 +150,7 @@ impl Engine {
         let rows = match self {
             Engine::Memory(_) => Err("storage.backend is \"memory\": nothing of it lasts, and it has no backups"),
             Engine::Embedded(store) => Ok(store),
+            Engine::Postgres { .. } => Err("the rows are in PostgreSQL, not on this node"),
             Engine::Replicated(store) => store.replica().ok_or(
                 "this node has no replica of the store: ask one of those that vote on it, by `althing cluster status`",
             ),
@@ -131,6 +163,9 @@ impl Engine {
     /// # Errors
     /// [`StorageError::Backup`] if no backup can be made, for example because another one is being read.
     pub async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
+        if let Some(database) = self.postgres() {
+            return database.read_rows().await;
+        }
         let rows = Arc::clone(self.backup_source()?);
         if let Engine::Replicated(store) = self {
             store

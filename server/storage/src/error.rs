@@ -52,6 +52,9 @@ pub enum StorageError {
          there is more; althing_storage_free_bytes of each node says where"
     )]
     NoRoomInGroup,
+    /// PostgreSQL has reported a full disk. Nothing was done; the request may be repeated.
+    #[error("the disk of the database is full: nothing new is kept before there is more space")]
+    DatabaseFull,
     /// The queue of the store is full. Nothing was done; the request may be repeated.
     #[error("the store is busy: its queue is full")]
     Busy,
@@ -135,14 +138,14 @@ pub enum StorageError {
         /// The reason, and what to do.
         why: String,
     },
-    /// The Raft group of the store cannot be used now. Nothing was done; the request may be repeated.
-    #[error("the store group cannot be used now: {why}; see that most of its nodes run and reach each other")]
+    /// The Raft group of the store, or the database, cannot be used now. Nothing was done; the request may be repeated.
+    #[error("the store cannot be used now: {why}")]
     Unavailable {
         /// The reason.
         why: String,
     },
     /// It is unknown whether the change was made. The caller has to read the rows before it repeats the change.
-    #[error("the store group did not answer in time: whether the change was made is unknown")]
+    #[error("the store did not answer in time: whether the change was made is unknown")]
     Unknown,
 }
 

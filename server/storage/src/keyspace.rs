@@ -12,6 +12,20 @@ use crate::embedded::fault::Fault;
 /// restore. `None`: the row is left out.
 pub(crate) type Restored = fn(&[u8], &[u8], u64) -> Result<Option<Vec<u8>>, Fault>;
 
+/// Which rows a change locks together in PostgreSQL, where several nodes write at once. Any scope gives correct results. A change
+/// that reads a range beyond one scope locks the whole store, and changes that share a scope wait for each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LockScope {
+    /// All rows of the kind.
+    Kind,
+    /// The rows of any kind whose keys go on with the same bytes up to the NUL with this number. 2 is an address.
+    Fields(usize),
+    /// The rows of any kind whose keys go on with the same bytes.
+    Key,
+    /// Rows that all changes read, and that are written only while the whole store is locked.
+    Store,
+}
+
 /// A kind of rows.
 ///
 /// Each concern declares its kinds. The declaration decides whether the rows are deleted with the account, and how they
@@ -28,6 +42,10 @@ pub(crate) struct Keyspace {
     pub(crate) has_sessions: bool,
     /// Whether the rows have private keys of the server or login tokens, which no backup may contain.
     pub(crate) has_private_keys: bool,
+    /// See [`LockScope`]. It must not change once the kind is released.
+    pub(crate) scope: LockScope,
+    /// Whether PostgreSQL has the rows in the table for those that are written once. This must not change either.
+    pub(crate) is_cold: bool,
 }
 
 impl Keyspace {
@@ -40,6 +58,8 @@ impl Keyspace {
             restored: as_it_is,
             has_sessions: false,
             has_private_keys: false,
+            scope: LockScope::Fields(2),
+            is_cold: false,
         }
     }
 
@@ -50,7 +70,27 @@ impl Keyspace {
 
     /// Rows that belong to no user.
     pub(crate) const fn of_nobody(kind: u8) -> Self {
+        Keyspace { scope: LockScope::Kind, ..Keyspace::of_addresses(kind) }
+    }
+
+    /// Rows that belong to no user, and whose keys begin with an address or with two domains.
+    pub(crate) const fn of_addresses(kind: u8) -> Self {
         Keyspace { of_users: false, goes_with_account: false, ..Keyspace::of_users(kind) }
+    }
+
+    /// Rows that belong to no user, and that changes find by their whole keys.
+    pub(crate) const fn of_ids(kind: u8) -> Self {
+        Keyspace::of_nobody(kind).locked_by(LockScope::Key)
+    }
+
+    /// Sets which rows a change locks together.
+    pub(crate) const fn locked_by(self, scope: LockScope) -> Self {
+        Keyspace { scope, ..self }
+    }
+
+    /// Marks rows that are many, and are written once.
+    pub(crate) const fn cold(self) -> Self {
+        Keyspace { is_cold: true, ..self }
     }
 
     /// Sets how a backup restores these rows.

@@ -1,4 +1,4 @@
-//! The store of the server: on disk, in memory, or on the replicas of a cluster.
+//! The store of the server: on disk, in memory, on the replicas of a cluster, or in PostgreSQL.
 //!
 //! All access goes through two methods: [`Storage::run`] makes a change, [`Storage::ask`] answers a query. Changes and
 //! queries are values. Each kind of data ("concern") has one file with its rows, changes and queries; `concerns.rs`
@@ -9,6 +9,7 @@
 //! | [`embedded::Memory`]   | tests and simulation; the rows are lost with the process          |
 //! | [`embedded`]           | a single server: a database engine below the data directory       |
 //! | [`replicated`]         | a cluster: the same rows, stored by the replicas of the store's Raft group |
+//! | [`postgres`]           | a single server or a cluster: the same rows in a PostgreSQL database |
 //!
 //! All backends pass the same tests (`conformance.rs`).
 //!
@@ -28,12 +29,15 @@ mod tagged;
 
 pub mod embedded;
 mod metered;
+pub mod postgres;
 pub mod replicated;
 
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
 mod golden;
+#[cfg(test)]
+mod places;
 
 pub use concern::{Asked, Change, Page, Paged, Question, Refusal};
 pub use concerns::*;

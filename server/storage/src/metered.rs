@@ -48,6 +48,7 @@ fn record_error(meter: &dyn Meter, error: &StorageError) {
         StorageError::TooLarge { .. } | StorageError::Full { .. } | StorageError::UnknownUser { .. } => {}
         // The metric for free space reports these.
         StorageError::NoRoom { .. } | StorageError::NoRoomInGroup => {}
+        StorageError::DatabaseFull => meter.failed(),
         StorageError::Io { .. }
         | StorageError::Corrupt { .. }
         | StorageError::UnreadableXml

@@ -18,13 +18,14 @@ use crate::metered::{Meter, Work, measure};
 use crate::reply::{Outcome as _, Reply};
 use crate::{
     EmbeddedOptions, Engine, Handled, InboxShares, MessageOwner, OwnerOutcome, StorageError, StoreMessage,
-    StoreOfflineMessage, StoreOutbound, StoreStreamMessage, embedded, replicated,
+    StoreOfflineMessage, StoreOutbound, StoreStreamMessage, embedded, postgres, replicated,
 };
 
-/// A backend that makes changes and answers queries: memory, a disk, or the replicas of a cluster.
+/// A backend that makes changes and answers queries: memory, a disk, the replicas of a cluster, or PostgreSQL.
 #[async_trait]
 pub trait StorageBackend: Send + Sync {
-    /// Makes a change. Changes are applied in the order in which the futures are first polled.
+    /// Makes a change. Changes are applied in the order in which the futures are first polled. In PostgreSQL this holds
+    /// for changes that share an account or another scope of a lock.
     ///
     /// # Errors
     /// As [`Storage::run`].
@@ -99,6 +100,18 @@ impl Storage {
     #[must_use]
     pub fn replicated(store: Arc<replicated::Replicated>) -> Self {
         Self::of(store, Engine::Replicated)
+    }
+
+    /// The store in PostgreSQL. `group` is the Raft group of the store, if the node belongs to a cluster.
+    #[must_use]
+    pub fn postgres(database: Arc<postgres::Postgres>, group: Option<Arc<replicated::Replicated>>) -> Self {
+        let backend: Arc<dyn StorageBackend> = match &group {
+            Some(group) => {
+                Arc::new(postgres::InCluster { database: Arc::clone(&database), group: Arc::clone(group) })
+            }
+            None => database.clone(),
+        };
+        Storage { backend, engine: Engine::Postgres { database, group }, meter: None }
     }
 
     fn of<S: StorageBackend + 'static>(store: Arc<S>, engine: fn(Arc<S>) -> Engine) -> Self {

@@ -229,8 +229,10 @@ impl Actor<'_> {
 
     fn facts(&self) -> Facts {
         let config = Arc::clone(&self.node.config());
-        let lacks_space =
-            matches!(self.refusal, Some(StorageError::NoRoom { .. } | StorageError::NoRoomInGroup));
+        let lacks_space = matches!(
+            self.refusal,
+            Some(StorageError::NoRoom { .. } | StorageError::NoRoomInGroup | StorageError::DatabaseFull)
+        );
         Facts {
             now: self.node.now(),
             random: self.node.random(),

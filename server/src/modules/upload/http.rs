@@ -119,7 +119,9 @@ impl From<StorageError> for Refusal {
         match error {
             StorageError::Full { .. } => Refusal::Quota,
             StorageError::UnknownUser { .. } => Refusal::Forbidden,
-            StorageError::NoRoom { .. } | StorageError::NoRoomInGroup => Refusal::NoRoom,
+            StorageError::NoRoom { .. } | StorageError::NoRoomInGroup | StorageError::DatabaseFull => {
+                Refusal::NoRoom
+            }
             _ => Refusal::Unavailable,
         }
     }

@@ -446,7 +446,7 @@ fn named(
         return Ok(BTreeSet::new());
     }
     let key = |seq| name_index_key(user, name, seq);
-    let keys = tree.range(key(low)..=key(high)).keys().rev().take(MAX_PAGE);
+    let keys = tree.range(key(low)..=key(high)).expecting(MAX_PAGE).keys().rev().take(MAX_PAGE);
     keys.map(|key| number_in(&key?)).collect()
 }
 
@@ -461,6 +461,7 @@ fn first(
 ) -> Result<u64, Fault> {
     let (mut low, mut end) = (low, high.saturating_add(1).max(low));
     while low < end {
+        tree.stop_if_incomplete()?;
         let middle = low + (end - low) / 2;
         let found = tree.range(ARCHIVES.numbered(user, middle)..ARCHIVES.numbered(user, end)).next();
         match found.transpose()? {
@@ -486,6 +487,7 @@ fn step(
     plan: &mut Plan,
     filling: &mut Filling,
 ) -> Result<(), Fault> {
+    tree.stop_if_incomplete()?;
     // One row more than requested shows whether the page is complete. In a search for one resource, many rows may
     // belong to other resources.
     let with_resource = query.with.as_ref().is_some_and(|with| with.resource().is_some());
@@ -542,7 +544,7 @@ fn numbers(
         Some(with) => contact_index_key(user, with, seq),
         None => ARCHIVES.numbered(user, seq),
     };
-    let keys = tree.range(key(plan.low)..=key(plan.high)).keys();
+    let keys = tree.range(key(plan.low)..=key(plan.high)).expecting(most).keys();
     taken(keys, backwards, most).into_iter().map(|key| number_in(&key?)).collect()
 }
 

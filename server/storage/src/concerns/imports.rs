@@ -42,7 +42,7 @@ pub(crate) use rooms::{end_imported_room, find_imported_message, forget_imported
 /// `+` user: empty. The account takes imported data. `+` user hash: empty. The data with this hash was imported.
 const MARKS: Keyspace = Keyspace::of_users(b'+');
 /// `,` hash: an account or a room was imported. The row outlasts it, so it does not contain the address. See also `rooms.rs`.
-const OWNERS: Keyspace = Keyspace::of_nobody(b',');
+const OWNERS: Keyspace = Keyspace::of_ids(b',');
 pub(crate) const ROWS: &[Keyspace] =
     &[MARKS, OWNERS, keys::WITHOUT_SHA1, keys::WITHOUT_SHA256, keys::WITHOUT_SHA512];
 

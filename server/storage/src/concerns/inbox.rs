@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::archive::find_archived;
 use super::messages::{
-    DeviceId, INBOXES, InboxDelivery, InboxQuota, MAILBOXES, MAX_PAGE, MailboxTotals, MessageOwner, PageFill,
-    Scope, change_totals, number_of, text_of,
+    ARCHIVES, DeviceId, INBOXES, InboxDelivery, InboxQuota, MAILBOXES, MAX_PAGE, MailboxTotals, MessageOwner,
+    PageFill, Scope, change_totals, number_of, text_key, text_of,
 };
 use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
 use crate::keyspace::{Keyspace, number_in};
@@ -150,6 +150,13 @@ pub struct InboxAck {
     /// The device that has received it. A message that waits for each device is deleted when the last one has received
     /// it. `None`: it is deleted at once.
     pub device: Option<DeviceId>,
+}
+
+impl InboxAck {
+    /// The rows that an acknowledgement reads first.
+    fn keys(&self) -> [Vec<u8>; 2] {
+        [text_key(self.id), MAILBOXES.of(&self.user)]
+    }
 }
 
 /// Refuses a command with too many messages.
@@ -334,6 +341,7 @@ impl Scope<'_, '_, '_> {
     /// Records that a message was received. Returns whether it was waiting for the device; `None` if it is unknown.
     fn acknowledge(&mut self, InboxAck { user, id, device }: &InboxAck) -> Result<Option<bool>, Fault> {
         let Some(seq) = number_of(&**self, user, *id)? else { return Ok(None) };
+        self.prefetch(|| ARCHIVES.numbered(user, seq))?;
         let row = self.read::<InboxRow>(&INBOXES.numbered(user, seq))?.filter(|row| row.id == *id);
         row.map_or(Ok(false), |row| self.mark_received(user, seq, row, *device)).map(Some)
     }
@@ -471,6 +479,10 @@ impl Change for AcknowledgeMessages {
         Room::Nothing
     }
 
+    fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+        keys.extend(self.messages.iter().flat_map(InboxAck::keys));
+    }
+
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {
         Scope::of(rows, |rows| {
             let mut count = 0;
@@ -499,6 +511,10 @@ impl Change for AcknowledgeEarlyMessages {
 
     fn room(&self) -> Room {
         Room::Nothing
+    }
+
+    fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+        keys.extend(self.messages.iter().flat_map(InboxAck::keys));
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<u32>, Refusal> {
@@ -684,7 +700,7 @@ impl Question for ListInbox {
             let limit = usize::try_from(self.limit).unwrap_or(usize::MAX).min(MAX_PAGE);
             let first = INBOXES.numbered(&self.user, self.after.unwrap_or(0).saturating_add(1));
             let mut found = Vec::new();
-            for entry in tree.range(first..=INBOXES.numbered(&self.user, u64::MAX)) {
+            for entry in tree.range(first..=INBOXES.numbered(&self.user, u64::MAX)).expecting(limit + 1) {
                 if found.len() >= limit {
                     break;
                 }

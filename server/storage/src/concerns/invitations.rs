@@ -18,7 +18,7 @@ use crate::keyspace::{Keyspace, push_user};
 use crate::{Query, Storage, StorageError};
 
 /// `#` `i` hash: the [`Invitation`]. `#` `n` user: the [`Reservation`] of a name.
-const INVITATIONS: Keyspace = Keyspace::of_nobody(b'#');
+const INVITATIONS: Keyspace = Keyspace::of_ids(b'#');
 /// `$` inviter hash: the time until which the invitation counts towards the limit of the inviter, if it does.
 const BY_INVITER: Keyspace = Keyspace::of_users(b'$');
 pub(crate) const ROWS: &[Keyspace] = &[INVITATIONS, BY_INVITER];

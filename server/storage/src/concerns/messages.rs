@@ -30,17 +30,17 @@ use crate::concern::{Change, Fault, ReadRows, Refusal, Tree, Tx, decode, within}
 use crate::keyspace::{Keyspace, push_user};
 
 /// `c` id: the [`BodyHead`] and the text.
-const MESSAGES: Keyspace = Keyspace::of_nobody(b'c');
+const MESSAGES: Keyspace = Keyspace::of_ids(b'c').cold();
 /// `k` id: one bit for each owner that has deleted the message. So the large text is written only once.
-const RELEASED: Keyspace = Keyspace::of_nobody(b'k');
+const RELEASED: Keyspace = Keyspace::of_ids(b'k');
 /// `u` user: the [`MailboxTotals`].
 pub(crate) const MAILBOXES: Keyspace = Keyspace::of_users(b'u');
 /// `e` user number: an [`ArchiveRow`].
-pub(crate) const ARCHIVES: Keyspace = Keyspace::of_users_with_more(b'e');
+pub(crate) const ARCHIVES: Keyspace = Keyspace::of_users_with_more(b'e').cold();
 /// `f` user contact number: empty. The index of an archive by contact.
-const ARCHIVES_WITH: Keyspace = Keyspace::of_users_with_more(b'f');
+const ARCHIVES_WITH: Keyspace = Keyspace::of_users_with_more(b'f').cold();
 /// `n` user [`MessageName`] number: empty. The index of an archive by the `id` that the client chose.
-const ARCHIVES_BY_NAME: Keyspace = Keyspace::of_users_with_more(b'n');
+const ARCHIVES_BY_NAME: Keyspace = Keyspace::of_users_with_more(b'n').cold();
 /// `g` user: the [`ArchivePreferences`].
 pub(crate) const ARCHIVE_PREFERENCES: Keyspace = Keyspace::of_users(b'g');
 /// `i` user number: an [`InboxRow`].
@@ -221,6 +221,23 @@ impl Change for StoreMessage {
     fn room(&self) -> Room {
         let is_stored = self.owners.iter().any(|owner| owner.archive.is_some() || owner.inbox.is_some());
         if is_stored { Room::Enough } else { Room::Routes }
+    }
+
+    fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+        keys.push(text_key(self.id));
+        for owner in &self.owners {
+            let user = &owner.owner;
+            keys.push(MAILBOXES.of(user));
+            if !owner.outgoing && owner.inbox.as_ref().is_none_or(|inbox| inbox.sessions.is_empty()) {
+                keys.push(DISABLED.of(user));
+            }
+            if owner.may_be_blocked() {
+                keys.push(super::privacy::PRIVACY.of(user));
+            }
+            if owner.archive == Some(ArchiveDefault::Roster) {
+                keys.push(item_key(user, &owner.peer.to_bare()));
+            }
+        }
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {

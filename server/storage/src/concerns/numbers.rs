@@ -159,6 +159,7 @@ impl ReadNumbers {
         }
         let rows = |kind: Keyspace| {
             tree.range(kind.numbered(&self.user, self.first)..=kind.numbered(&self.user, self.last))
+                .expecting(MAX_PAGE)
                 .take(MAX_PAGE)
         };
         let mut count = 0;

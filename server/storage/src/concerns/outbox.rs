@@ -20,13 +20,13 @@ use crate::concern::{Change, Fault, Page, Question, ReadRows, Refusal, Rows, Tx,
 use crate::keyspace::{Keyspace, number_in};
 
 /// `D` pair: the [`OutboxHead`].
-const HEADS: Keyspace = Keyspace::of_nobody(b'D').restored(restored_head);
+const HEADS: Keyspace = Keyspace::of_addresses(b'D').restored(restored_head);
 /// `E` pair number: a [`StoredRow`].
-const OUTBOXES: Keyspace = Keyspace::of_nobody(b'E');
+const OUTBOXES: Keyspace = Keyspace::of_addresses(b'E');
 /// `F` sender: its [`OutboxUsage`] in all outboxes. `F` sender pair: the same in one outbox.
-const SHARES: Keyspace = Keyspace::of_nobody(b'F');
+const SHARES: Keyspace = Keyspace::of_addresses(b'F');
 /// `N`: the last number. `N` id: empty, while an outbox has the message with this id and no archive has it.
-const NUMBERS: Keyspace = Keyspace::of_nobody(b'N');
+const NUMBERS: Keyspace = Keyspace::of_ids(b'N');
 
 pub(crate) const ROWS: &[Keyspace] = &[HEADS, OUTBOXES, SHARES, NUMBERS];
 

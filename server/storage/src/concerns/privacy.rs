@@ -20,7 +20,7 @@ use crate::keyspace::{Keyspace, user};
 
 /// `b` user: the [`PrivacyHead`]. `b` user number (u32) `i`: the [`Item`]s of a list. `b` user number (u32) `e`
 /// address: an [`Entry`] of a list.
-const PRIVACY: Keyspace = Keyspace::of_users(b'b').restored(restored).with_sessions();
+pub(super) const PRIVACY: Keyspace = Keyspace::of_users(b'b').restored(restored).with_sessions();
 pub(crate) const ROWS: &[Keyspace] = &[PRIVACY];
 
 fn list_key(user: &BareJid, list: u32, part: u8) -> Vec<u8> {

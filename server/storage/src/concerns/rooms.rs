@@ -27,21 +27,21 @@ pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopiesStored, RoomCopy};
 
 /// `H` room: the [`RoomHead`].
-const HEADS: Keyspace = Keyspace::of_nobody(b'H');
+const HEADS: Keyspace = Keyspace::of_addresses(b'H');
 /// `G` room: the settings.
-const SETTINGS: Keyspace = Keyspace::of_nobody(b'G');
+const SETTINGS: Keyspace = Keyspace::of_addresses(b'G');
 /// `W` room: the vCard.
-const VCARDS: Keyspace = Keyspace::of_nobody(b'W');
+const VCARDS: Keyspace = Keyspace::of_addresses(b'W');
 /// `A` room user: an affiliation.
-const AFFILIATIONS: Keyspace = Keyspace::of_nobody(b'A');
+const AFFILIATIONS: Keyspace = Keyspace::of_addresses(b'A');
 /// `O` room nickname: an occupant. No session survives the restore of a backup.
-const OCCUPANTS: Keyspace = Keyspace::of_nobody(b'O').restored(left_out).with_sessions();
+const OCCUPANTS: Keyspace = Keyspace::of_addresses(b'O').restored(left_out).with_sessions();
 /// `L` room number: the events of one commit.
-const EVENTS: Keyspace = Keyspace::of_nobody(b'L').restored(left_out).with_sessions();
+const EVENTS: Keyspace = Keyspace::of_addresses(b'L').restored(left_out).with_sessions();
 /// `M` room number: a [`RoomMessage`].
-const MESSAGES: Keyspace = Keyspace::of_nobody(b'M');
+const MESSAGES: Keyspace = Keyspace::of_addresses(b'M').cold();
 /// `P` room: the name of a public room.
-const DIRECTORY: Keyspace = Keyspace::of_nobody(b'P');
+const DIRECTORY: Keyspace = Keyspace::of_addresses(b'P');
 /// `J` user room: a room in which the user has an affiliation that ends with the account.
 pub(crate) const MEMBERSHIPS: Keyspace = Keyspace::of_users(b'J');
 /// `K` user room: empty. The user has created the room.
@@ -49,11 +49,11 @@ const CREATED: Keyspace = Keyspace::of_users(b'K');
 /// `7` user: how many rooms the user has created, and the tombstones of earlier ones.
 const CREATORS: Keyspace = Keyspace::of_users(b'7');
 /// `8` room: the number of a [`RoomTombstone`], and the tombstone.
-const TOMBSTONES: Keyspace = Keyspace::of_nobody(b'8');
+const TOMBSTONES: Keyspace = Keyspace::of_addresses(b'8');
 /// `9` number: the room that has got the tombstone with this number. `9` alone: the range of these numbers.
 const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9');
 /// `6` room: the outboxes that have refused its stanzas, until the occupants behind them have left.
-const OVERFLOWS: Keyspace = Keyspace::of_nobody(b'6').restored(left_out).with_sessions();
+const OVERFLOWS: Keyspace = Keyspace::of_addresses(b'6').restored(left_out).with_sessions();
 pub(crate) const ROWS: &[Keyspace] = &[
     HEADS,
     SETTINGS,

@@ -359,7 +359,7 @@ impl GetRosterNews {
 }
 
 /// Number of changes that are stored per roster, for clients that return with an older version.
-pub(crate) const HISTORY: u64 = 100;
+pub const HISTORY: u64 = 100;
 
 /// Larger than all versions of rosters that were never restored from a backup: these begin at the time in milliseconds
 /// since 1970.

@@ -72,6 +72,11 @@ impl Change for StoreOfflineMessage {
         self.message.check()
     }
 
+    fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+        keys.extend(self.handled.iter().map(|handled| super::streams::stream_key(&handled.key.jid)));
+        self.message.wants(keys);
+    }
+
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {
         let StoreOfflineMessage { mut message, handled, shares } = self;
         let added = Fill { messages: 1, bytes: message.xml.len() as u64 };

@@ -290,6 +290,11 @@ impl Change for StoreStreamMessage {
         self.message.check()
     }
 
+    fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+        keys.push(stream_key(&self.handled.key.jid));
+        self.message.wants(keys);
+    }
+
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {
         let StoreStreamMessage { message, handled } = self;
         let StreamKey { jid, hash } = &handled.key;

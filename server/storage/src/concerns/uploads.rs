@@ -23,11 +23,11 @@ pub use slots::{DueSlots, FindDueSlots, SettleUploadSlots, UploadSlot};
 /// `U` user id: the [`Upload`].
 pub(crate) const UPLOADS: Keyspace = Keyspace::of_users(b'U');
 /// `V` id: the user.
-const OWNERS: Keyspace = Keyspace::of_nobody(b'V');
+const OWNERS: Keyspace = Keyspace::of_ids(b'V');
 /// `T` user: the sums of the sizes, see `quota`.
 const TOTALS: Keyspace = Keyspace::of_users(b'T');
 /// `B` id: the [`UploadSlot`].
-const SLOTS: Keyspace = Keyspace::of_nobody(b'B');
+const SLOTS: Keyspace = Keyspace::of_ids(b'B');
 pub(crate) const ROWS: &[Keyspace] = &[UPLOADS, OWNERS, TOTALS, SLOTS];
 
 /// Maximum size of a file name and of a media type, in bytes.

@@ -5,7 +5,7 @@ use althing_proto::time::Timestamp;
 
 use super::super::{Account, Roster, RosterUpdates, Storage};
 use super::{LIMITS, account, change, jid, named, stanza, with_users};
-use crate::concerns::rosters::HISTORY;
+use crate::HISTORY;
 use crate::{CreateAccount, DeleteAccount, GetRosterItem, GetRosterNews, LoadRoster};
 
 pub(crate) async fn rosters_keep_what_is_set(storage: Storage) {

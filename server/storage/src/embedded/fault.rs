@@ -24,6 +24,8 @@ pub enum Fault {
     Replacing,
     /// The snapshot that is being read or written was replaced by another one.
     Superseded,
+    /// The run has ended early, because rows are not fetched from PostgreSQL yet. It is repeated.
+    Incomplete,
 }
 
 impl Fault {
@@ -56,6 +58,7 @@ impl Fault {
             Fault::Fjall(error) => StorageError::Corrupt { path, what: error.to_string() },
             Fault::Row(what) => StorageError::Corrupt { path, what },
             Fault::Later(what) => StorageError::LaterRelease { path, what },
+            Fault::Incomplete => StorageError::Unavailable { why: "rows were not fetched".to_owned() },
             Fault::Restoring => StorageError::Restoring,
             Fault::Replacing => {
                 StorageError::Unavailable { why: "a snapshot is replacing the rows of this node".to_owned() }

@@ -1,6 +1,6 @@
 //! The files and trees of the embedded store, and the keys of the rows about the store itself.
 
-use crate::keyspace::{Keyspace, left_out};
+use crate::keyspace::{Keyspace, LockScope, left_out};
 
 /// The directory of a sled store, below the data directory.
 pub(crate) const DIRECTORY: &str = "store";
@@ -27,11 +27,12 @@ pub(crate) const FORMAT_TREE: &str = "format";
 /// The key of the format number, a big-endian u32. In a sled store it is in the default tree.
 pub(crate) const FORMAT: &[u8] = b"format";
 
-/// The format that this release reads and writes. If the layout of keys or values changes, the number has to change.
+/// The format that this release reads and writes. If the layout of keys or values changes, the number has to change,
+/// and so has the format of the tables in `postgres/schema.rs`.
 pub(crate) const FORMAT_VERSION: u32 = 2;
 
 /// Rows about the store itself, without data of users.
-pub(crate) const STORE: Keyspace = Keyspace::of_nobody(b'm').restored(left_out);
+pub(crate) const STORE: Keyspace = Keyspace::of_nobody(b'm').locked_by(LockScope::Store).restored(left_out);
 
 /// An upper limit for the number of these rows.
 pub(crate) const STORE_ROWS: usize = 16;

@@ -21,16 +21,6 @@ impl Default for Memory {
     }
 }
 
-#[cfg(test)]
-impl Memory {
-    /// All rows, sorted by key.
-    pub(super) fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let rows = self.rows.read();
-        let rows = rows.as_ref().unwrap().tree().iter().map(Result::unwrap);
-        rows.map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
-    }
-}
-
 #[async_trait]
 impl StorageBackend for Memory {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
@@ -49,6 +39,15 @@ impl StorageBackend for Memory {
 }
 
 impl Memory {
+    /// All rows, sorted by key, for tests that compare stores.
+    #[must_use]
+    pub fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let rows = self.rows.read();
+        // Reading from memory does not fail.
+        let rows = rows.iter().flat_map(|rows| rows.tree().iter()).flatten();
+        rows.map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
+    }
+
     /// Drops the rows.
     pub(crate) fn close(&self) {
         drop(self.rows.write().take());

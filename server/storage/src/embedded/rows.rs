@@ -19,6 +19,7 @@ use super::view::Batch;
 use super::{EmbeddedOptions, domains, keys, replace, writer};
 use crate::StorageError;
 use crate::concerns::accounts::DELETIONS;
+use crate::postgres::remote::Remote;
 
 /// The rows of a store, in a data directory or in memory.
 pub struct Rows {
@@ -78,6 +79,11 @@ impl Rows {
     /// An empty store in memory.
     pub(crate) fn in_memory() -> Self {
         Rows::new(PathBuf::from("memory"), Tree::in_memory(), Tree::in_memory(), None)
+    }
+
+    /// The rows of one transaction in PostgreSQL.
+    pub(crate) fn remote(remote: Arc<Remote>) -> Self {
+        Rows::new(PathBuf::from("in PostgreSQL"), Tree::Remote(remote), Tree::in_memory(), None)
     }
 
     fn new(path: PathBuf, tree: Tree, spill: Tree, disk: Option<Disk>) -> Self {
@@ -298,6 +304,10 @@ impl Rows {
         key: &[u8],
         read: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, Fault> {
+        if self.tree.remote().is_some() {
+            // The cache would keep rows that are only not fetched yet, and hide the read from the locks.
+            return Ok(self.tree.get(key)?.as_deref().map(read));
+        }
         let mut recent = self.recent.lock();
         if let Some(known) = recent.get(key) {
             return Ok(known.map(read));
@@ -327,7 +337,7 @@ impl Rows {
         };
         let _reading = self.batch.read();
         let mut found = Vec::new();
-        for entry in self.tree.rest_of_prefix(prefix, start).take(limit) {
+        for entry in self.tree.rest_of_prefix(prefix, start).expecting(limit).take(limit) {
             let (key, value) = entry?;
             found.push(row(key, value)?);
         }

@@ -1,4 +1,4 @@
-//! A sorted map of rows: in memory, or a tree of a database engine.
+//! A sorted map of rows: in memory, a tree of a database engine, or the rows of a transaction in PostgreSQL.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
@@ -13,6 +13,7 @@ use super::lsm::{LsmTree, Scan};
 use super::parts;
 use super::view::Batch;
 use crate::concern::ReadRows;
+use crate::postgres::remote::{Remote, RemoteRows};
 
 /// Rows sorted by key. A clone refers to the same rows.
 #[derive(Clone)]
@@ -23,6 +24,8 @@ pub(crate) enum Tree {
     Sled(sled::Tree),
     /// A keyspace of a fjall database.
     Fjall(LsmTree),
+    /// The rows that a transaction has fetched from PostgreSQL. They are written by the transaction only.
+    Remote(Arc<Remote>),
 }
 
 /// Maximum length of a key in bytes. There are no rows with longer ones: fjall panics if it only looks for one of more than 64 KiB,
@@ -51,6 +54,7 @@ impl Tree {
                 None => None,
             },
             Tree::Fjall(tree) => tree.keyspace().get(key)?.map(|value| Bytes::copy_from_slice(&value)),
+            Tree::Remote(remote) => remote.get(key.as_ref())?,
         })
     }
 
@@ -61,7 +65,19 @@ impl Tree {
             Tree::Memory(rows) => rows.read().contains_key(key.as_ref()),
             Tree::Sled(tree) => tree.contains_key(key)?,
             Tree::Fjall(tree) => tree.keyspace().contains_key(key)?,
+            Tree::Remote(remote) => remote.get(key.as_ref())?.is_some(),
         })
+    }
+
+    /// The rows of the transaction, if the store is PostgreSQL.
+    pub(crate) fn remote(&self) -> Option<&Remote> {
+        if let Tree::Remote(remote) = self { Some(remote) } else { None }
+    }
+
+    /// Ends a query that has missed rows in PostgreSQL. It is repeated when they are fetched. A search calls this before each step,
+    /// because a step after a missed row would fetch rows that are not needed.
+    pub(crate) fn stop_if_incomplete(&self) -> Result<(), Fault> {
+        if self.remote().is_some_and(Remote::is_incomplete) { Err(Fault::Incomplete) } else { Ok(()) }
     }
 
     /// Whether the tree has no rows.
@@ -69,7 +85,7 @@ impl Tree {
         match self {
             Tree::Memory(rows) => rows.read().is_empty(),
             Tree::Sled(tree) => tree.is_empty(),
-            Tree::Fjall(_) => self.iter().next().is_none(),
+            Tree::Fjall(_) | Tree::Remote(_) => self.iter().next().is_none(),
         }
     }
 
@@ -82,7 +98,7 @@ impl Tree {
     pub(crate) fn scan_prefix(&self, prefix: impl AsRef<[u8]>) -> Rows<'_> {
         match self {
             _ if prefix.as_ref().len() > MAX_KEY_BYTES => Rows::None,
-            Tree::Memory(_) | Tree::Fjall(_) => {
+            Tree::Memory(_) | Tree::Fjall(_) | Tree::Remote(_) => {
                 self.range((Bound::Included(prefix.as_ref().to_vec()), end_of(prefix.as_ref())))
             }
             Tree::Sled(_) if prefix.as_ref().is_empty() => self.iter(),
@@ -105,6 +121,9 @@ impl Tree {
         };
         match self {
             Tree::Memory(rows) => Rows::Memory(rows, bounds()),
+            Tree::Remote(remote) => Rows::Remote(
+                remote.range(range.start_bound().map(K::as_ref), range.end_bound().map(K::as_ref)),
+            ),
             Tree::Sled(tree) => {
                 let (from, to) = bounds();
                 let from = if from == Bound::Unbounded { Bound::Included(parts::FIRST.into()) } else { from };
@@ -126,6 +145,7 @@ impl Tree {
             Tree::Memory(rows) => drop(rows.write().insert(key, value)),
             Tree::Sled(tree) => self.write_one(tree, &key, Some(&value))?,
             Tree::Fjall(tree) => tree.write([&*key], || tree.keyspace().insert(&*key, &*value))?,
+            Tree::Remote(_) => return Err(without_transaction()),
         }
         Ok(())
     }
@@ -136,6 +156,7 @@ impl Tree {
             Tree::Memory(rows) => drop(rows.write().remove(key.as_ref())),
             Tree::Sled(tree) => self.write_one(tree, key.as_ref(), None)?,
             Tree::Fjall(tree) => tree.keyspace().remove(key.as_ref())?,
+            Tree::Remote(_) => return Err(without_transaction()),
         }
         Ok(())
     }
@@ -158,6 +179,7 @@ impl Tree {
             Tree::Sled(tree) => tree.clear()?,
             // Rows are deleted one by one: if fjall clears a keyspace at once, the rows may return after a crash.
             Tree::Fjall(_) => self.iter().keys().try_for_each(|key| self.remove(key?))?,
+            Tree::Remote(_) => return Err(without_transaction()),
         }
         Ok(())
     }
@@ -169,8 +191,15 @@ impl ReadRows for Tree {
     }
 
     fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
-        self.scan_prefix(prefix).map(|row| row.map(|(key, value)| (key.to_vec(), value))).collect()
+        self.scan_prefix(prefix)
+            .expecting(usize::MAX)
+            .map(|row| row.map(|(key, value)| (key.to_vec(), value)))
+            .collect()
     }
+}
+
+fn without_transaction() -> Fault {
+    Fault::Row("rows in PostgreSQL are written by transactions only".to_owned())
 }
 
 /// Writes a batch to rows in memory.
@@ -214,11 +243,21 @@ pub(crate) enum Rows<'a> {
     Sled(sled::Iter, &'a sled::Tree),
     /// See [`Tree::Fjall`].
     Fjall(Scan<'a>),
+    /// See [`Tree::Remote`].
+    Remote(RemoteRows<'a>),
     /// An empty range, whose first key is greater than its last.
     None,
 }
 
 impl Rows<'_> {
+    /// Says how many rows the caller is going to read, so that PostgreSQL sends them at once. This does not limit the rows.
+    pub(crate) fn expecting(mut self, count: usize) -> Self {
+        if let Rows::Remote(rows) = &mut self {
+            rows.expect_rows(count);
+        }
+        self
+    }
+
     /// Only the keys.
     pub(crate) fn keys(self) -> impl DoubleEndedIterator<Item = Result<Bytes, Fault>> {
         self.map(|row| row.map(|(key, _)| key))
@@ -237,6 +276,7 @@ impl Iterator for Rows<'_> {
             }
             Rows::Sled(rows, tree) => rows.next().map(|found| row(tree, found)),
             Rows::Fjall(rows) => rows.next(),
+            Rows::Remote(rows) => rows.step(false),
             Rows::None => None,
         }
     }
@@ -252,6 +292,7 @@ impl DoubleEndedIterator for Rows<'_> {
             }
             Rows::Sled(rows, tree) => rows.next_back().map(|found| row(tree, found)),
             Rows::Fjall(rows) => rows.next_back(),
+            Rows::Remote(rows) => rows.step(true),
             Rows::None => None,
         }
     }

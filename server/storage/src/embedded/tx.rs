@@ -57,6 +57,16 @@ impl<'a, 'v> Tx<'a, 'v> {
         self.view.unfinished = Some(user);
     }
 
+    /// Whether the rows are in PostgreSQL.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.view.tree().remote().is_some()
+    }
+
+    /// Names a row that the change will probably read, so that it comes from PostgreSQL with those that are missed now.
+    pub(crate) fn prefetch(&self, key: impl FnOnce() -> Vec<u8>) -> Result<(), Fault> {
+        self.view.tree().remote().map_or(Ok(()), |remote| remote.get(&key()).map(drop))
+    }
+
     /// Writes a row.
     pub(crate) fn put<T: Serialize>(&mut self, key: Vec<u8>, value: &T) -> Result<(), Fault> {
         let value = wire::encode(value).map_err(|error| Fault::row(&key, &error))?;
@@ -78,6 +88,9 @@ impl<'a, 'v> Tx<'a, 'v> {
         if key.len() > MAX_KEY_BYTES {
             // `Change::check` refuses such a change before it is submitted.
             return;
+        }
+        if let Some(remote) = self.view.tree().remote() {
+            remote.record_write(&key, value.as_ref().map_or(0, |value| value.len()));
         }
         let key = Slice::from(key);
         let before = self.view.written.insert(key.clone(), value);
@@ -112,9 +125,20 @@ impl<'a, 'v> Tx<'a, 'v> {
         prefix: &'s [u8],
         start: Bound<&[u8]>,
     ) -> impl Iterator<Item = Result<(Vec<u8>, Bytes), Fault>> + use<'s> {
+        self.scan_expecting(prefix, start, None)
+    }
+
+    /// As [`scan`](Self::scan), with the number of rows that the caller is going to read.
+    fn scan_expecting<'s>(
+        &'s self,
+        prefix: &'s [u8],
+        start: Bound<&[u8]>,
+        count: Option<usize>,
+    ) -> impl Iterator<Item = Result<(Vec<u8>, Bytes), Fault>> + use<'s> {
         let written = self.view.written.range::<[u8], _>((start, Unbounded));
         let mut written = written.take_while(move |(key, _)| key.starts_with(prefix)).peekable();
-        let mut stored = self.view.tree().rest_of_prefix(prefix, start).peekable();
+        let stored = self.view.tree().rest_of_prefix(prefix, start);
+        let mut stored = if let Some(count) = count { stored.expecting(count) } else { stored }.peekable();
         std::iter::from_fn(move || {
             loop {
                 let order = match (written.peek(), stored.peek()) {
@@ -143,7 +167,7 @@ impl<'a, 'v> Tx<'a, 'v> {
 
     /// The first `limit` keys that begin with `prefix`.
     pub(crate) fn keys(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>, Fault> {
-        self.scan(prefix, Included(prefix)).take(limit).map(|row| Ok(row?.0)).collect()
+        self.scan_expecting(prefix, Included(prefix), Some(limit)).take(limit).map(|row| Ok(row?.0)).collect()
     }
 
     /// The first `limit` numbered rows of `user` after the number `after`, with their numbers.
@@ -154,7 +178,7 @@ impl<'a, 'v> Tx<'a, 'v> {
         limit: usize,
     ) -> Result<Vec<(u64, T)>, Fault> {
         let (prefix, after) = (kind.of(user), kind.numbered(user, after));
-        let rows = self.scan(&prefix, Excluded(&after)).take(limit);
+        let rows = self.scan_expecting(&prefix, Excluded(&after), Some(limit)).take(limit);
         rows.map(|row| row.and_then(|(key, value)| Ok((number_in(&key)?, decode(&key, &value)?)))).collect()
     }
 
@@ -176,7 +200,7 @@ impl ReadRows for Tx<'_, '_> {
     }
 
     fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
-        self.scan(prefix, Included(prefix)).collect()
+        self.scan_expecting(prefix, Included(prefix), Some(usize::MAX)).collect()
     }
 }
 

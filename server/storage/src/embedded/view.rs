@@ -52,6 +52,11 @@ impl<'a> View<'a> {
         self.written.is_empty()
     }
 
+    /// Number of rows that are to be written or deleted.
+    pub(crate) fn rows_written(&self) -> usize {
+        self.written.len()
+    }
+
     /// Whether the view has to be written before the next change is applied, because it is large, or because it has an
     /// unfinished deletion.
     pub(crate) fn is_full(&self) -> bool {
@@ -104,7 +109,12 @@ impl<'a> View<'a> {
     /// Passes the bytes of a row to `read`, if it exists.
     pub(super) fn with_row<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Fault> {
         match self.written.get(key) {
-            Some(written) => Ok(written.as_deref().map(read)),
+            Some(written) => {
+                if let Some(remote) = self.tree().remote() {
+                    remote.record_read(key);
+                }
+                Ok(written.as_deref().map(read))
+            }
             None => self.rows.read_for_write(key, read),
         }
     }

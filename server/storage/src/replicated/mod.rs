@@ -258,7 +258,7 @@ impl Replicated {
             // repetition would put it behind later messages of the same sender.
             let has_lost_position = in_order && began.elapsed() > self.deadlines.request;
             if has_lost_position || !attempts.pause().await {
-                return Err(StorageError::Unavailable { why });
+                return Err(without_group(&why));
             }
             self.check_open()?;
         }
@@ -300,7 +300,7 @@ impl StorageBackend for Replicated {
                 },
             };
             if !attempts.pause().await {
-                return Err(StorageError::Unavailable { why });
+                return Err(without_group(&why));
             }
             self.check_open()?;
         }
@@ -310,7 +310,7 @@ impl StorageBackend for Replicated {
 /// Whether the change keeps its position in the log while there is no leader. If a message was repeated after later
 /// ones of its sender, the receiver would get it after them. Therefore it waits longer than other changes, until the
 /// log gives it up. Then it is certain that it was not stored, and the sender can be told.
-fn is_in_order(command: &Command) -> bool {
+pub(crate) fn is_in_order(command: &Command) -> bool {
     matches!(
         command,
         Command::StoreMessage(_)
@@ -322,9 +322,16 @@ fn is_in_order(command: &Command) -> bool {
 }
 
 /// The error for a change or a query that nodes of an older release do not know.
-fn unknown_elsewhere(name: &str) -> StorageError {
+pub(crate) fn unknown_elsewhere(name: &str) -> StorageError {
     StorageError::Unavailable {
         why: format!("{name} has to wait until each node runs a release that knows it"),
+    }
+}
+
+/// The error for a request that the Raft group has not served in time.
+fn without_group(why: &str) -> StorageError {
+    StorageError::Unavailable {
+        why: format!("{why}; see that most nodes of the store group run and reach each other"),
     }
 }
 

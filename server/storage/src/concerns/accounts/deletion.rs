@@ -168,7 +168,10 @@ pub(super) fn delete(rows: &mut Tx<'_, '_>, user: BareJid) -> Result<bool, Fault
         return Ok(false);
     }
     documents::leave_directory(rows, &user)?;
-    if !clear(rows, &user)? {
+    if rows.is_remote() {
+        // Other nodes could change the user's rows between two transactions.
+        while !clear(rows, &user)? {}
+    } else if !clear(rows, &user)? {
         rows.put_bytes(DELETIONS.of(&user), "");
         rows.leave_unfinished(user);
     }

@@ -20,6 +20,9 @@ use crate::{
 /// Maximum number of messages that one query examines.
 const MAX_EXAMINED: usize = 2_000;
 
+/// Messages are fetched from PostgreSQL a page at a time, and at least this many.
+const MIN_FETCHED: usize = 32;
+
 /// A message in a room.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomMessage {
@@ -111,6 +114,7 @@ impl ReadRoomArchive {
         is_early: impl Fn(Timestamp) -> bool,
     ) -> Result<u64, Fault> {
         while !numbers.is_empty() {
+            rows.tree().stop_if_incomplete()?;
             let middle = numbers.start.midpoint(numbers.end);
             // The oldest messages can be deleted while the query runs.
             match self.message(rows, middle)?.is_none_or(|message| is_early(message.archived.stamp)) {
@@ -130,6 +134,9 @@ impl ReadRoomArchive {
         let query = &self.query;
         let (mut page, mut bytes) = (RoomMessages::default(), 0);
         for examined in 1..=MAX_EXAMINED {
+            if (examined - 1).is_multiple_of((query.limit as usize + 1).max(MIN_FETCHED)) {
+                rows.tree().stop_if_incomplete()?;
+            }
             let Some(number) = (if query.backwards { numbers.next_back() } else { numbers.next() }) else {
                 page.complete = true;
                 break;

@@ -1,0 +1,57 @@
+//! The store in a PostgreSQL database. Every node writes by itself, with the same changes and queries as the other stores.
+//! `docs/storage.md` explains the design.
+//!
+//! | file          | content                                                              |
+//! |---------------|----------------------------------------------------------------------|
+//! | `store`       | the handle, and what its threads share                               |
+//! | `options`     | the options                                                          |
+//! | `url`         | libpq's connection strings                                           |
+//! | `tls`         | the check of the server's certificate                                |
+//! | `connection`  | a connection to the first host that accepts writes; round trips      |
+//! | `error`       | why the database cannot be used                                      |
+//! | `schema`      | creates and upgrades the tables                                      |
+//! | `layout`      | the table and the slot of a key                                      |
+//! | `tables`      | the statements that read and write rows                              |
+//! | `remote`      | the rows that a transaction has fetched, and those that it misses    |
+//! | `queue`       | the requests that wait for a thread                                  |
+//! | `split`       | splits a change of many accounts into one for each                   |
+//! | `batch`       | applies changes to the fetched rows, and defers those without slots  |
+//! | `transaction` | the round trips of a batch                                           |
+//! | `writer`      | the thread that writes, and connects again after a failure           |
+//! | `writers`     | the row of each node: the result of an interrupted commit, and fences |
+//! | `reader`      | the threads that answer queries                                      |
+//! | `backup`      | reads all rows from one snapshot                                     |
+//! | `take_over`   | gives the database to another cluster                                |
+//! | `status`      | the state of the connection, durability and counters                 |
+//! | `inspect`     | the facts for `althing check`                                        |
+
+mod backup;
+mod batch;
+mod connection;
+mod error;
+mod inspect;
+mod layout;
+mod options;
+mod queue;
+mod reader;
+pub(crate) mod remote;
+mod schema;
+mod split;
+mod status;
+mod store;
+mod tables;
+mod take_over;
+mod tls;
+mod transaction;
+mod url;
+mod writer;
+mod writers;
+
+pub use error::DatabaseError;
+pub use inspect::{HostReport, Report, inspect};
+pub use options::{CommitObserver, PostgresOptions};
+pub use schema::FORMAT;
+pub use status::{Counters, Durability, Status};
+pub(crate) use store::InCluster;
+pub use store::Postgres;
+pub use writers::Identity;

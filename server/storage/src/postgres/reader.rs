@@ -1,0 +1,162 @@
+//! The reader threads. Each takes the waiting queries, and answers them from one snapshot with common round trips.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use super::connection::{BEGIN_SNAPSHOT, COMMIT, Call, Connection};
+use super::error::Failure;
+use super::remote::{MAX_FETCHED_BYTES, Remote};
+use super::store::Shared;
+use super::tables::{self, Wanted};
+use super::writers::Writing;
+use crate::embedded::keys;
+use crate::embedded::rows::Rows;
+use crate::{Answer, Query, StorageError};
+
+/// Maximum number of queries that share a snapshot.
+const GROUP: usize = 32;
+
+/// An idle thread wakes up this often, for nothing.
+const IDLE_TIME: Duration = Duration::from_secs(3_600);
+
+/// A query that waits.
+pub(super) struct Read {
+    pub(super) query: Query,
+    pub(super) deadline: Instant,
+    pub(super) reply: oneshot::Sender<Result<Answer, StorageError>>,
+}
+
+impl Read {
+    fn answer(self, answer: Result<Answer, StorageError>) {
+        // The caller may have stopped waiting.
+        let _gone = self.reply.send(answer);
+    }
+}
+
+/// See the module documentation.
+pub(super) struct Reader<'a> {
+    shared: &'a Shared,
+    reads: Vec<Read>,
+    /// With the [`Shared::generation`] in which it was opened.
+    connection: Option<(u64, Arc<Connection>)>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(shared: &'a Shared) -> Self {
+        Reader { shared, reads: Vec::new(), connection: None }
+    }
+
+    /// Runs until the queue is closed, and is empty or cannot be answered.
+    pub(super) fn run(mut self) {
+        let (queue, mut failures) = (&self.shared.reads, 0_u32);
+        loop {
+            let is_closed = queue.is_closed();
+            queue.take(&mut self.reads, GROUP, Instant::now() + IDLE_TIME);
+            self.reads.retain(|read| !read.reply.is_closed());
+            if is_closed && (self.reads.is_empty() || failures > 0) {
+                // Their callers learn that the store is closed.
+                return drop(queue.take_if(|_| true));
+            }
+            let Err(error) = catch_unwind(AssertUnwindSafe(|| self.step())).unwrap_or_else(|_| {
+                let error = StorageError::Unavailable { why: "a thread of the store panicked".to_owned() };
+                self.reads.drain(..).for_each(|read| read.answer(Err(error.clone())));
+                Err(error)
+            }) else {
+                failures = 0;
+                continue;
+            };
+            (self.connection, failures) = (None, failures.saturating_add(1));
+            let now = Instant::now();
+            let expired = self.reads.extract_if(.., |read| read.deadline <= now);
+            for read in expired.chain(queue.take_if(|read| read.deadline <= now)) {
+                read.answer(Err(error.clone()));
+            }
+            queue.pause(failures);
+        }
+    }
+
+    fn step(&mut self) -> Result<(), StorageError> {
+        if self.reads.is_empty() {
+            return Ok(());
+        }
+        let writing = self.shared.writing()?;
+        self.answer_all(writing).map_err(|failure| {
+            let error = StorageError::from(&failure.error);
+            if failure.is_rejection() {
+                // A damaged page. Repeating the queries would make all later ones fail with them.
+                tracing::error!(error = %failure.error, "the database refuses a query");
+                self.reads.drain(..).for_each(|read| read.answer(Err(error.clone())));
+            }
+            error
+        })
+    }
+
+    /// The open connection, unless the writer has connected since: the primary may be another server then.
+    fn connect(&mut self) -> Result<Arc<Connection>, Failure> {
+        let generation = self.shared.generation.load(Ordering::SeqCst);
+        let connection = match self.connection.take().filter(|(opened, _)| *opened == generation) {
+            Some((_, connection)) => connection,
+            None => Arc::new(self.shared.connector.connect()?),
+        };
+        self.connection = Some((generation, Arc::clone(&connection)));
+        Ok(connection)
+    }
+
+    fn answer_all(&mut self, writing: Writing) -> Result<(), Failure> {
+        let (connection, remote) = (self.connect()?, Remote::new(false));
+        let rows = Rows::remote(Arc::clone(&remote));
+        let mut begin = vec![Call::new(BEGIN_SNAPSHOT), writing.find_batch()];
+        let mut width = GROUP;
+        loop {
+            let wanted = self.run_queries(&rows, &remote, width)?;
+            if self.reads.is_empty() {
+                return connection.execute(COMMIT);
+            }
+            if wanted.is_empty() {
+                remote.reset(None);
+            } else if remote.bytes() > MAX_FETCHED_BYTES {
+                // The queries go on one at a time. One that is too large by itself waits for each of its pages.
+                remote.reset((width == 1).then(|| Arc::clone(&connection)));
+                width = 1;
+            } else {
+                let is_first = !begin.is_empty();
+                self.shared.count(|counters| {
+                    counters.query_round_trips += 1;
+                    counters.misses += u64::from(!is_first);
+                });
+                let fetched = tables::fetch(&connection, std::mem::take(&mut begin), &wanted)?;
+                if is_first {
+                    Writing::check(fetched.answers.last())?;
+                }
+                remote.add(wanted, fetched);
+            }
+        }
+    }
+
+    /// Runs the first `width` queries, and answers those that miss no row. Returns what the others miss.
+    fn run_queries(&mut self, rows: &Rows, remote: &Remote, width: usize) -> Result<Wanted, Failure> {
+        let (mut wanted, mut index) = (Wanted::default(), 0);
+        for _ in 0..width.min(self.reads.len()) {
+            let answer = match remote.get(keys::RESTORING) {
+                Ok(None) => self.reads[index].query.read(rows).map_err(|fault| rows.explain(fault, "read")),
+                _ => Err(StorageError::Restoring),
+            };
+            let trace = remote.take_trace();
+            if let Some(failure) = trace.failure {
+                return Err(failure);
+            }
+            if trace.missed.is_empty() {
+                self.shared.count(|counters| counters.queries += 1);
+                self.reads.remove(index).answer(answer);
+            } else {
+                wanted.add(trace.missed);
+                index += 1;
+            }
+        }
+        Ok(wanted)
+    }
+}

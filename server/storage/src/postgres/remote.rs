@@ -1,0 +1,283 @@
+//! The rows that a transaction has fetched, as a tree for changes and queries.
+//!
+//! Changes and queries are ordinary functions that read one row after the other. A round trip for each row would be too slow. So a
+//! row that was not fetched yet reads as missing, and is recorded. The result of such a run is discarded, all recorded rows of all
+//! requests are fetched at once, and the requests run again. The first run that misses nothing counts.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::connection::Connection;
+use super::error::Failure;
+use super::layout::{END, KeyRange, Lock, successor};
+use super::tables::{self, Fetched, Scan, Wanted};
+use crate::embedded::fault::Fault;
+
+/// Number of rows that the first page of a scan has, if the caller does not say how many it reads.
+const FIRST_PAGE_ROWS: usize = 16;
+
+/// Each further page of a range has this many times as many rows as the one before it.
+const PAGE_GROWTH: usize = 4;
+const MAX_PAGE_ROWS: usize = 1_024;
+
+/// A run ends when it has missed this many keys and ranges.
+const MAX_MISSES: usize = 2_048;
+
+/// Size in bytes of the fetched rows above which a reader discards them.
+pub(super) const MAX_FETCHED_BYTES: usize = 32 << 20;
+
+/// What one run of a change or query has used.
+#[derive(Debug, Default)]
+pub(super) struct Trace {
+    /// What was not fetched yet. Unless this is empty, the result of the run is wrong.
+    pub(super) missed: Wanted,
+    /// The locks for all that it has read and written, with repetitions.
+    pub(super) locks: Vec<Lock>,
+    /// Whether it has written a row that all transactions read.
+    pub(super) writes_store_row: bool,
+    pub(super) written_bytes: usize,
+    /// The failure of a fetch that the run has waited for.
+    pub(super) failure: Option<Failure>,
+}
+
+/// A range of which all rows are fetched.
+struct Known {
+    end: Vec<u8>,
+    /// The limit of its last page.
+    limit: usize,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` for a key that has no row.
+    rows: BTreeMap<Bytes, Option<Bytes>>,
+    /// By their first keys. They neither overlap nor touch.
+    ranges: BTreeMap<Vec<u8>, Known>,
+    bytes: usize,
+    trace: Trace,
+    /// If set, a miss waits for its rows, and old rows are discarded. This is for a query that reads more than fits into memory.
+    source: Option<Arc<Connection>>,
+}
+
+/// See the module documentation.
+pub(crate) struct Remote {
+    state: Mutex<State>,
+    /// Queries read a snapshot and need no locks.
+    records_locks: bool,
+}
+
+impl Remote {
+    /// A tree for a transaction that has fetched nothing yet.
+    pub(super) fn new(records_locks: bool) -> Arc<Self> {
+        Arc::new(Remote { state: Mutex::default(), records_locks })
+    }
+
+    /// The bytes of a row.
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.record_read(key);
+        let mut state = self.state.lock();
+        loop {
+            if let Some(known) = state.find(key) {
+                return Ok(known);
+            }
+            state.trace.missed.keys.insert(key.to_vec());
+            if !state.fetch_missed()? {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// The rows between two keys.
+    pub(crate) fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RemoteRows<'_> {
+        let start = match start {
+            Included(key) => key.to_vec(),
+            Excluded(key) => successor(key),
+            Unbounded => Vec::new(),
+        };
+        let end = match end {
+            Included(key) => successor(key),
+            Excluded(key) => key.to_vec(),
+            Unbounded => END.to_vec(),
+        };
+        let range = KeyRange { start, end };
+        if self.records_locks && range.start < range.end {
+            self.state.lock().trace.locks.push(Lock::of_range(&range));
+        }
+        RemoteRows { remote: self, range, limit: FIRST_PAGE_ROWS }
+    }
+
+    /// Records that the run has read a row, also one that an earlier change of the batch has written.
+    pub(crate) fn record_read(&self, key: &[u8]) {
+        if self.records_locks {
+            self.state.lock().trace.locks.push(Lock::of_key(key));
+        }
+    }
+
+    /// Records that the run has written a row.
+    pub(crate) fn record_write(&self, key: &[u8], bytes: usize) {
+        let (lock, trace) = (Lock::of_key(key), &mut self.state.lock().trace);
+        trace.locks.push(lock);
+        trace.writes_store_row |= lock == Lock::OwnRow;
+        trace.written_bytes += key.len() + bytes;
+    }
+
+    /// Whether the run has missed a row.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        !self.state.lock().trace.missed.is_empty()
+    }
+
+    /// Ends a run.
+    pub(super) fn take_trace(&self) -> Trace {
+        std::mem::take(&mut self.state.lock().trace)
+    }
+
+    /// Adds the answer of a round trip.
+    pub(super) fn add(&self, wanted: Wanted, fetched: Fetched) {
+        self.state.lock().add(wanted, fetched);
+    }
+
+    /// Whether a row is known to have this value already.
+    pub(super) fn has(&self, key: &[u8], value: Option<&[u8]>) -> bool {
+        self.state.lock().find(key).is_some_and(|known| known.as_deref() == value)
+    }
+
+    /// The size of the fetched rows in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.state.lock().bytes
+    }
+
+    /// Discards the fetched rows. With a `source`, each miss waits for its rows from now on.
+    pub(super) fn reset(&self, source: Option<Arc<Connection>>) {
+        *self.state.lock() = State { source, ..State::default() };
+    }
+}
+
+impl State {
+    /// The value of a key; `None` if it is not known.
+    fn find(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let is_covered = || self.range_at(key).is_some_and(|(_, known)| key < &known.end[..]);
+        self.rows.get(key).cloned().or_else(|| is_covered().then_some(None))
+    }
+
+    /// The known range that contains `key` or ends there.
+    fn range_at(&self, key: &[u8]) -> Option<(&Vec<u8>, &Known)> {
+        let before = self.ranges.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        before.filter(|(_, known)| key <= &known.end[..])
+    }
+
+    /// The first or last row of a range that is not empty, or the scan that is needed to know it.
+    fn find_end(
+        &self,
+        range: &KeyRange,
+        is_backwards: bool,
+        limit: usize,
+    ) -> Result<Option<(Bytes, Bytes)>, Scan> {
+        let Some((start, known)) = self.range_at(if is_backwards { &range.end } else { &range.start }) else {
+            return Err(Scan { range: range.clone(), is_backwards, limit });
+        };
+        let (start, end) = (start.max(&range.start), (&known.end).min(&range.end));
+        let rows = self.rows.range::<[u8], _>((Included(&start[..]), Excluded(&end[..])));
+        let mut rows = rows.filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+        if let Some(row) = if is_backwards { rows.next_back() } else { rows.next() } {
+            return Ok(Some(row));
+        }
+        let (start, end) = if is_backwards { (&range.start, start) } else { (end, &range.end) };
+        if start >= end {
+            return Ok(None);
+        }
+        let limit = limit.max(known.limit * PAGE_GROWTH).min(MAX_PAGE_ROWS);
+        Err(Scan { range: KeyRange { start: start.clone(), end: end.clone() }, is_backwards, limit })
+    }
+
+    /// Fetches what was just missed, if there is a source. Returns whether it has done so.
+    fn fetch_missed(&mut self) -> Result<bool, Fault> {
+        let Some(source) = self.source.clone().filter(|_| self.trace.failure.is_none()) else {
+            return if self.trace.missed.len() < MAX_MISSES { Ok(false) } else { Err(Fault::Incomplete) };
+        };
+        if self.bytes > MAX_FETCHED_BYTES {
+            (self.rows, self.ranges, self.bytes) = Default::default();
+        }
+        let wanted = std::mem::take(&mut self.trace.missed);
+        match tables::fetch(&source, Vec::new(), &wanted) {
+            Ok(fetched) => self.add(wanted, fetched),
+            Err(failure) => {
+                self.trace.failure = Some(failure);
+                return Err(Fault::Incomplete);
+            }
+        }
+        Ok(true)
+    }
+
+    fn add(&mut self, wanted: Wanted, fetched: Fetched) {
+        wanted.keys.into_iter().for_each(|key| self.add_row(key.into(), None));
+        fetched.rows.into_iter().for_each(|(key, value)| self.add_row(key, Some(value)));
+        for page in fetched.pages {
+            page.rows.into_iter().for_each(|(key, value)| self.add_row(key, Some(value)));
+            self.add_range(page.range, page.limit);
+        }
+    }
+
+    fn add_row(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.bytes += size_of::<(Bytes, Bytes)>() + key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.rows.insert(key, value);
+    }
+
+    /// Adds a known range, and joins it with those that it touches.
+    fn add_range(&mut self, KeyRange { mut start, mut end }: KeyRange, limit: usize) {
+        while let Some((first, known)) =
+            self.ranges.range::<[u8], _>((Unbounded, Included(&end[..]))).next_back()
+            && known.end >= start
+        {
+            let (first, last) = (first.clone(), known.end.clone());
+            self.ranges.remove(&first);
+            (start, end) = (start.min(first), end.max(last));
+        }
+        self.ranges.insert(start, Known { end, limit });
+    }
+}
+
+/// An iterator over rows, from either end. It ends where the fetched rows end.
+pub(crate) struct RemoteRows<'a> {
+    remote: &'a Remote,
+    /// The keys that are left.
+    range: KeyRange,
+    limit: usize,
+}
+
+impl RemoteRows<'_> {
+    /// Sets how many rows the caller reads at most, so that one page has them.
+    pub(crate) fn expect_rows(&mut self, rows: usize) {
+        self.limit = rows.clamp(1, MAX_PAGE_ROWS);
+    }
+
+    /// The next row from one end.
+    pub(crate) fn step(&mut self, is_backwards: bool) -> Option<Result<(Bytes, Bytes), Fault>> {
+        if self.range.start >= self.range.end {
+            return None;
+        }
+        let found = self.find(is_backwards).transpose();
+        match &found {
+            Some(Ok((key, _))) if is_backwards => self.range.end = key.to_vec(),
+            Some(Ok((key, _))) => self.range.start = successor(key),
+            _ => self.range.end.clear(),
+        }
+        found
+    }
+
+    fn find(&self, is_backwards: bool) -> Result<Option<(Bytes, Bytes)>, Fault> {
+        let mut state = self.remote.state.lock();
+        loop {
+            match state.find_end(&self.range, is_backwards, self.limit) {
+                Ok(row) => return Ok(row),
+                Err(scan) => state.trace.missed.scans.insert(scan),
+            };
+            if !state.fetch_missed()? {
+                return Ok(None);
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The state of the connection, the durability of commits, and the counters.
+
+use super::connection::{Call, Connection};
+use super::error::{DatabaseError, Failure, optional};
+
+const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('synchronous_commit'), \
+                          current_setting('synchronous_standby_names'), (SELECT count(*) FROM pg_stat_replication)";
+const SIZE: &str = "SELECT pg_total_relation_size('althing_hot') + pg_total_relation_size('althing_cold')";
+
+/// What the node knows about the database. It is updated each second.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Status {
+    /// Whether the node is attached, and its last round trip has worked.
+    pub is_connected: bool,
+    /// Why it is not; `None` before the first attempt.
+    pub problem: Option<DatabaseError>,
+    /// Name and port of the last host to which it was attached.
+    pub host: String,
+    /// `None` if the server does not tell.
+    pub durability: Option<Durability>,
+    /// Whether a backup is being restored.
+    pub is_restoring: bool,
+    /// Whether the database has reported a full disk in the last seconds.
+    pub is_full: bool,
+    /// The size of the rows with their indexes, in bytes; 0 if the server does not tell.
+    pub bytes: u64,
+    /// How often the database has come back without changes that this node had acknowledged. The numbers of these messages are
+    /// given out again.
+    pub losses: u64,
+}
+
+/// The settings of the server that decide what a commit survives.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Durability {
+    /// Whether `fsync` is on.
+    pub fsync: bool,
+    /// The value of `synchronous_commit`.
+    pub synchronous_commit: String,
+    /// Whether `synchronous_standby_names` is set.
+    pub has_synchronous_standby: bool,
+    /// Number of standbys that are connected.
+    pub standbys: u32,
+    /// Number of hosts in the URL.
+    pub hosts: usize,
+}
+
+impl Durability {
+    /// Whether a commit survives a power cut of the server.
+    #[must_use]
+    pub fn survives_crash(&self) -> bool {
+        self.fsync && self.synchronous_commit != "off"
+    }
+
+    /// Whether a commit waits for a standby.
+    #[must_use]
+    pub fn survives_failover(&self) -> bool {
+        self.has_synchronous_standby && !matches!(self.synchronous_commit.as_str(), "off" | "local")
+    }
+
+    /// The ways in which acknowledged data can be lost, each with what to do. Without a standby there is no failover.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<&'static str> {
+        let can_fail_over = self.standbys > 0 || self.hosts > 1;
+        let warnings = [
+            (!self.fsync, "a power cut of the database can lose or damage data: set fsync = on"),
+            (
+                self.synchronous_commit == "off",
+                "a crash of the database loses the last acknowledged changes: set synchronous_commit = on",
+            ),
+            (
+                can_fail_over && !self.survives_failover(),
+                "a failover loses the last acknowledged changes: set synchronous_standby_names, and synchronous_commit = on",
+            ),
+        ];
+        warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+    }
+}
+
+/// What the store has done since the process has started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Committed transactions with changes.
+    pub batches: u64,
+    /// The changes in them.
+    pub changes: u64,
+    /// Round trips of transactions with changes.
+    pub round_trips: u64,
+    /// Round trips for rows, of changes and queries, that were not the first of their transaction.
+    pub misses: u64,
+    /// How often a change was left to a later transaction, because another node held one of its slots.
+    pub deferred: u64,
+    /// Transactions that have waited for slots.
+    pub lock_waits: u64,
+    /// Transactions that have failed.
+    pub retries: u64,
+    /// Connections that the writer has opened.
+    pub connects: u64,
+    /// Answered queries.
+    pub queries: u64,
+    /// Their round trips for rows.
+    pub query_round_trips: u64,
+}
+
+/// Asks the server what its commits survive.
+pub(super) fn read_durability(connection: &Connection, hosts: usize) -> Result<Option<Durability>, Failure> {
+    let rows = optional(connection.query(Call::new(DURABILITY)))?.unwrap_or_default();
+    let Some(row) = rows.first() else { return Ok(None) };
+    Ok(Some(Durability {
+        fsync: row.try_get::<_, &str>(0)? == "on",
+        synchronous_commit: row.try_get(1)?,
+        has_synchronous_standby: !row.try_get::<_, &str>(2)?.trim().is_empty(),
+        standbys: u32::try_from(row.try_get::<_, i64>(3)?).unwrap_or(u32::MAX),
+        hosts,
+    }))
+}
+
+/// Asks the server for the size of the rows.
+pub(super) fn read_size(connection: &Connection) -> Result<u64, Failure> {
+    Ok(optional(connection.value::<Option<i64>>(SIZE))?.flatten().map_or(0, i64::unsigned_abs))
+}

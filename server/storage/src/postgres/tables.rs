@@ -1,0 +1,217 @@
+//! The statements that read and write the rows of the store.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tokio_postgres::Row;
+
+use super::connection::{Call, Connection};
+use super::error::Failure;
+use super::layout::{KeyRange, MAX_INDEXED_BYTES, Table, indexed, is_long, successor};
+
+const GET: &str = "SELECT COALESCE(long_key, k), v FROM althing_hot WHERE k = ANY($1) \
+                   UNION ALL SELECT COALESCE(long_key, k), v FROM althing_cold WHERE k = ANY($2)";
+
+/// The statements of one table.
+struct Statements {
+    put: &'static str,
+    delete: &'static str,
+    /// Forwards and backwards, in the order of the index.
+    scan: [&'static str; 2],
+    /// The same in the order of the whole keys, which needs a sort.
+    sorted_scan: [&'static str; 2],
+}
+
+macro_rules! scan {
+    ($table:literal, $order:literal) => {
+        concat!(
+            "SELECT COALESCE(long_key, k), v FROM ",
+            $table,
+            " WHERE k >= $1 AND k < $2 AND COALESCE(long_key, k) >= $3 AND COALESCE(long_key, k) < $4 ORDER BY ",
+            $order,
+            " LIMIT $5"
+        )
+    };
+}
+
+macro_rules! statements {
+    ($table:literal) => {
+        Statements {
+            put: concat!(
+                "INSERT INTO ",
+                $table,
+                " (k, long_key, v) SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bytea[]) \
+                 ON CONFLICT (k) DO UPDATE SET v = excluded.v"
+            ),
+            delete: concat!("DELETE FROM ", $table, " WHERE k = ANY($1)"),
+            scan: [scan!($table, "k"), scan!($table, "k DESC")],
+            sorted_scan: [scan!($table, "1"), scan!($table, "1 DESC")],
+        }
+    };
+}
+
+fn statements(table: Table) -> Statements {
+    match table {
+        Table::Hot => statements!("althing_hot"),
+        Table::Cold => statements!("althing_cold"),
+    }
+}
+
+/// The first or last rows of a range.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Scan {
+    pub(super) range: KeyRange,
+    pub(super) is_backwards: bool,
+    /// At least 1.
+    pub(super) limit: usize,
+}
+
+impl Scan {
+    fn call(&self, statements: [&'static str; 2]) -> Call<'_> {
+        let KeyRange { start, end } = self.range.indexed();
+        let call = Call::new(statements[usize::from(self.is_backwards)]).with(start).with(end);
+        call.with(&self.range.start).with(&self.range.end).with(self.limit as i64)
+    }
+
+    /// The part of the range up to and including `key`, in the direction of the scan.
+    fn through(&self, key: &[u8]) -> KeyRange {
+        let KeyRange { start, end } = self.range.clone();
+        match self.is_backwards {
+            true => KeyRange { start: start.max(key.to_vec()), end },
+            false => KeyRange { start, end: end.min(successor(key)) },
+        }
+    }
+
+    /// The scan that ends with the long keys that begin like `key`.
+    fn through_group(&self, key: &[u8]) -> Scan {
+        let mut bound = key.get(..MAX_INDEXED_BYTES).unwrap_or(key).to_vec();
+        if !self.is_backwards {
+            bound.resize(usize::from(u16::MAX), u8::MAX);
+        }
+        Scan { range: self.through(&bound), ..*self }
+    }
+}
+
+/// What is to be fetched.
+#[derive(Debug, Default)]
+pub(super) struct Wanted {
+    pub(super) keys: BTreeSet<Vec<u8>>,
+    pub(super) scans: BTreeSet<Scan>,
+}
+
+impl Wanted {
+    pub(super) fn len(&self) -> usize {
+        self.keys.len() + self.scans.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(super) fn add(&mut self, other: Wanted) {
+        self.keys.extend(other.keys);
+        self.scans.extend(other.scans);
+    }
+}
+
+/// The result of a scan.
+pub(super) struct Page {
+    /// A part of the range of the scan, from where it began.
+    pub(super) range: KeyRange,
+    /// All rows of that part.
+    pub(super) rows: BTreeMap<Bytes, Bytes>,
+    /// The limit of the scan.
+    pub(super) limit: usize,
+}
+
+/// The answers of a round trip.
+pub(super) struct Fetched {
+    /// The rows of each call that came before the reads.
+    pub(super) answers: Vec<Vec<Row>>,
+    /// The wanted keys that have rows.
+    pub(super) rows: Vec<(Bytes, Bytes)>,
+    pub(super) pages: Vec<Page>,
+}
+
+/// Sends `calls` and then reads what is wanted, in one round trip. Pages that end among long keys need another.
+pub(super) fn fetch<'a>(
+    connection: &Connection,
+    mut calls: Vec<Call<'a>>,
+    wanted: &'a Wanted,
+) -> Result<Fetched, Failure> {
+    let before = calls.len();
+    if !wanted.keys.is_empty() {
+        let keys = |table: Table| -> Vec<Cow<'a, [u8]>> {
+            wanted.keys.iter().filter(|key| Table::of(key) == table).map(|key| indexed(key)).collect()
+        };
+        calls.push(Call::new(GET).with(keys(Table::Hot)).with(keys(Table::Cold)));
+    }
+    for scan in &wanted.scans {
+        calls.extend(scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)));
+    }
+    let mut answers = connection.round_trip(&calls)?;
+    let mut reads = answers.split_off(before).into_iter();
+    let rows = if wanted.keys.is_empty() { Vec::new() } else { decode(&reads.next().unwrap_or_default())? };
+    let pages = wanted.scans.iter().map(|scan| read_page(connection, scan, &mut reads));
+    Ok(Fetched { answers, rows, pages: pages.collect::<Result<_, _>>()? })
+}
+
+/// Reads one page.
+pub(super) fn scan(connection: &Connection, scan: &Scan) -> Result<Page, Failure> {
+    let calls: Vec<_> = scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)).collect();
+    read_page(connection, scan, &mut connection.round_trip(&calls)?.into_iter())
+}
+
+/// Makes a page of the answers of the tables.
+fn read_page(
+    connection: &Connection,
+    scan: &Scan,
+    answers: &mut impl Iterator<Item = Vec<Row>>,
+) -> Result<Page, Failure> {
+    let (mut known, mut all) = (scan.clone(), BTreeMap::new());
+    for (table, answer) in scan.range.tables().iter().zip(answers) {
+        let mut rows = decode(&answer)?;
+        if let Some((last, _)) = rows.get(scan.limit - 1).filter(|(last, _)| is_long(last)) {
+            // The limit has cut a group that is sorted by hashes. The first rows by key are in this group or before it.
+            let narrow = scan.through_group(last);
+            rows = decode(&connection.query(narrow.call(statements(*table).sorted_scan))?)?;
+        }
+        if let Some((last, _)) = rows.get(scan.limit - 1) {
+            known.range = known.through(last);
+        }
+        all.extend(rows);
+    }
+    all.retain(|key: &Bytes, _| known.range.start[..] <= key[..] && key[..] < known.range.end[..]);
+    Ok(Page { range: known.range, rows: all, limit: scan.limit })
+}
+
+fn decode(rows: &[Row]) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+    let column = |row: &Row, index: usize| row.try_get::<_, &[u8]>(index).map(Bytes::copy_from_slice);
+    rows.iter().map(|row| Ok((column(row, 0)?, column(row, 1)?))).collect()
+}
+
+/// The calls that write rows. A row without a value is deleted.
+pub(super) fn writes<'a>(rows: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone) -> Vec<Call<'a>> {
+    let mut calls = Vec::new();
+    for table in Table::ALL {
+        let (mut keys, mut long_keys, mut values, mut deleted) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for (key, value) in rows.clone().filter(|(key, _)| Table::of(key) == table) {
+            let Some(value) = value else {
+                deleted.push(indexed(key));
+                continue;
+            };
+            keys.push(indexed(key));
+            long_keys.push(is_long(key).then_some(key));
+            values.push(value);
+        }
+        if !keys.is_empty() {
+            calls.push(Call::new(statements(table).put).with(keys).with(long_keys).with(values));
+        }
+        if !deleted.is_empty() {
+            calls.push(Call::new(statements(table).delete).with(deleted));
+        }
+    }
+    calls
+}

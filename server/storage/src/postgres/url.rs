@@ -1,0 +1,222 @@
+//! PURE: libpq's connection strings, as a URL or as `key=value` pairs ("Connection Strings" in PostgreSQL's manual).
+//!
+//! tokio-postgres reads them too, but refuses the options that verify a certificate, and cannot connect to one of several hosts
+//! with a timeout. So these options are taken out here, and it gets the others. No error quotes a value: it could be the password.
+
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::fmt;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use percent_encoding::percent_decode_str;
+use tokio_postgres::Config;
+
+use super::error::DatabaseError;
+use super::options::PostgresOptions;
+use super::tls::{Tls, TlsMode};
+
+const DEFAULT_PORT: u16 = 5432;
+
+/// The directory of the socket in Debian's packages, for a URL without a host.
+const DEFAULT_HOST: &str = "/var/run/postgresql";
+
+type Pairs = BTreeMap<String, String>;
+
+/// A server of the URL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Host {
+    /// A name, an address, or the directory of a Unix socket.
+    pub(super) name: String,
+    /// The address, if the name is not to be looked up (`hostaddr`).
+    pub(super) address: Option<IpAddr>,
+    pub(super) port: u16,
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.name.contains(':') {
+            true => write!(f, "[{}]:{}", self.name, self.port),
+            false => write!(f, "{}:{}", self.name, self.port),
+        }
+    }
+}
+
+/// All that a connection needs.
+pub(super) struct Target {
+    /// At least one.
+    pub(super) hosts: Vec<Host>,
+    /// The options that are the same for all hosts.
+    pub(super) config: Config,
+    pub(super) tls: Tls,
+    pub(super) password_file: Option<PathBuf>,
+}
+
+impl Target {
+    /// Reads the URL of the options.
+    pub(super) fn of(options: &PostgresOptions) -> Result<Self, DatabaseError> {
+        Self::read(options).map_err(|why| DatabaseError::Settings(format!("storage.url: {why}")))
+    }
+
+    fn read(options: &PostgresOptions) -> Result<Self, String> {
+        let text = options.url.trim();
+        let mut pairs = match text.split_once("://") {
+            Some(("postgres" | "postgresql", rest)) => pairs_of_url(rest)?,
+            _ => pairs_of_text(text).filter(|pairs| !pairs.is_empty()).ok_or(
+                "write it as postgresql://USER@HOST/DATABASE, or as `host=HOST user=USER dbname=DATABASE`",
+            )?,
+        };
+        pairs.retain(|_, value| !value.is_empty());
+        if !pairs.keys().all(|key| key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')) {
+            return Err("the name of an option is not valid".to_owned());
+        }
+        if pairs.contains_key("password") && options.password_file.is_some() {
+            return Err("it has a password, and storage.password_file is set too: remove one".to_owned());
+        }
+        let wanted = pairs.remove("target_session_attrs");
+        if !matches!(wanted.as_deref(), None | Some("any" | "read-write" | "primary")) {
+            return Err("target_session_attrs must be read-write: all requests go to the primary".to_owned());
+        }
+        let (hosts, tls) = (take_hosts(&mut pairs)?, take_tls(&mut pairs, options.ca.clone())?);
+        let quoted = |value: &str| value.replace('\\', "\\\\").replace('\'', "\\'");
+        let rest: Vec<_> = pairs.iter().map(|(key, value)| format!("{key}='{}'", quoted(value))).collect();
+        let config = rest.join(" ").parse::<Config>();
+        let config = config.map_err(|error| error.source().map_or(error.to_string(), ToString::to_string))?;
+        Ok(Target { hosts, config, tls, password_file: options.password_file.clone() })
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let user = self.config.get_user().map(|user| format!("{user}@")).unwrap_or_default();
+        let hosts: Vec<_> = self.hosts.iter().map(Host::to_string).collect();
+        write!(f, "{user}{}/{}", hosts.join(","), self.config.get_dbname().unwrap_or_default())
+    }
+}
+
+/// Reads `user:password@host:port,host:port/database?key=value&key=value`.
+fn pairs_of_url(url: &str) -> Result<Pairs, String> {
+    let invalid =
+        || "it is not a valid URL; encode @, /, ? and % in a password as %40, %2F, %3F and %25".to_owned();
+    let decoded =
+        |text: &str| percent_decode_str(text).decode_utf8().map(String::from).map_err(|_| invalid());
+    let (url, query) = url.split_once('?').unwrap_or((url, ""));
+    let (authority, database) = url.split_once('/').unwrap_or((url, ""));
+    if database.contains('@') {
+        return Err(invalid());
+    }
+    let (login, servers) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let (mut hosts, mut ports) = (Vec::new(), Vec::new());
+    for server in servers.split(',') {
+        let (host, port) = match server.strip_prefix('[') {
+            Some(rest) => rest.split_once(']').ok_or_else(invalid)?,
+            None => server.split_at(server.find(':').unwrap_or(server.len())),
+        };
+        hosts.push(host);
+        ports.push(if port.is_empty() { port } else { port.strip_prefix(':').ok_or_else(invalid)? });
+    }
+    let (hosts, ports) = (hosts.join(","), ports.join(","));
+    let mut pairs = Pairs::new();
+    for (key, value) in [
+        ("user", user),
+        ("password", password),
+        ("host", hosts.as_str()),
+        ("port", ports.as_str()),
+        ("dbname", database),
+    ] {
+        pairs.insert(key.to_owned(), decoded(value)?);
+    }
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        let (key, value) = pair.split_once('=').ok_or_else(invalid)?;
+        pairs.insert(decoded(key)?, decoded(value)?);
+    }
+    Ok(pairs)
+}
+
+/// Reads `key=value key='a value'`. A backslash escapes the next character.
+fn pairs_of_text(mut text: &str) -> Option<Pairs> {
+    let mut pairs = Pairs::new();
+    while !text.is_empty() {
+        let (key, rest) = text.split_once('=')?;
+        let rest = rest.trim_start();
+        let is_quoted = rest.starts_with('\'');
+        let (mut characters, mut value) = (rest.strip_prefix('\'').unwrap_or(rest).chars(), String::new());
+        loop {
+            match characters.next() {
+                None if is_quoted => return None,
+                None => break,
+                Some('\\') => value.push(characters.next()?),
+                Some('\'') if is_quoted => break,
+                Some(space) if space.is_whitespace() && !is_quoted => break,
+                Some(other) => value.push(other),
+            }
+        }
+        pairs.insert(key.trim_end().to_owned(), value);
+        text = characters.as_str().trim_start();
+    }
+    Some(pairs)
+}
+
+fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, String> {
+    let mut list = |key: &str| -> Vec<String> {
+        pairs.remove(key).map_or_else(Vec::new, |list| list.split(',').map(str::to_owned).collect())
+    };
+    let (names, addresses, ports) = (list("host"), list("hostaddr"), list("port"));
+    let count = names.len().max(addresses.len()).max(1);
+    if [&names, &addresses].iter().any(|list| !list.is_empty() && list.len() != count)
+        || (ports.len() > 1 && ports.len() != count)
+    {
+        return Err("the lists of hosts, addresses and ports differ in length".to_owned());
+    }
+    let host = |index: usize| -> Result<Host, String> {
+        let [name, address, port] =
+            [names.get(index), addresses.get(index), ports.get(index).or(ports.first())]
+                .map(|text| text.map(String::as_str).filter(|text| !text.is_empty()));
+        Ok(Host {
+            name: name.or(address).unwrap_or(DEFAULT_HOST).to_owned(),
+            address: address
+                .map(str::parse::<IpAddr>)
+                .transpose()
+                .map_err(|_| "hostaddr is not an IP address")?,
+            port: port.map_or(Ok(DEFAULT_PORT), str::parse::<u16>).map_err(|_| "a port is not a number")?,
+        })
+    };
+    (0..count).map(host).collect()
+}
+
+fn take_tls(pairs: &mut Pairs, ca: Option<PathBuf>) -> Result<Tls, String> {
+    let root = pairs.remove("sslrootcert");
+    if root.is_some() && ca.is_some() {
+        return Err("it has sslrootcert, and storage.ca is set too: remove one".to_owned());
+    }
+    let has_roots = root.is_some() || ca.is_some();
+    let ca = ca.or(root.filter(|root| root != "system").map(PathBuf::from));
+    let mode = match (pairs.remove("sslmode").as_deref(), has_roots) {
+        (None, true) | (Some("verify-full"), _) => TlsMode::VerifyFull,
+        (None | Some("prefer" | "allow"), false) => TlsMode::Prefer,
+        (Some("disable"), false) => TlsMode::Disable,
+        (Some("require"), false) => TlsMode::Require,
+        // As in libpq, `require` with a root certificate verifies the chain.
+        (Some("require" | "verify-ca"), _) if ca.is_some() => TlsMode::VerifyCa,
+        (Some("require" | "verify-ca"), _) => {
+            return Err(
+                "this sslmode needs a file in storage.ca; for the system's authorities use verify-full"
+                    .to_owned(),
+            );
+        }
+        (Some("disable" | "prefer" | "allow"), true) => {
+            return Err("this sslmode does not use the root certificate: set sslmode=verify-full".to_owned());
+        }
+        (Some(_), _) => {
+            return Err("sslmode must be disable, prefer, require, verify-ca or verify-full".to_owned());
+        }
+    };
+    match (pairs.remove("sslcert"), pairs.remove("sslkey")) {
+        (Some(certificate), Some(key)) => {
+            Ok(Tls { mode, ca, certificate: Some(certificate.into()), key: Some(key.into()) })
+        }
+        (None, None) => Ok(Tls { mode, ca, certificate: None, key: None }),
+        _ => Err("sslcert and sslkey belong together".to_owned()),
+    }
+}

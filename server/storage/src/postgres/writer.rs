@@ -1,0 +1,306 @@
+//! The writer thread. It commits the waiting changes in batches, checks the database each second, and attaches again after a
+//! failure. No failure ends it: changes wait until their deadlines.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use althing_cluster::disk::Room;
+
+use super::batch::Waiting;
+use super::connection::{BEGIN, COMMIT, Call, Connection, ROLLBACK};
+use super::error::{DatabaseError, Failure};
+use super::schema::roll_back;
+use super::status;
+use super::store::Shared;
+use super::tables::{self, Wanted};
+use super::transaction::Transaction;
+use super::writers::{Attaching, History, Identity, Writing};
+use crate::StorageError;
+use crate::embedded::keys;
+
+/// Time between two checks of the database, and between two readings of its settings and size.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long new data is refused after the database has reported a full disk.
+const FULL_TIME: Duration = Duration::from_secs(3);
+
+/// The oldest change waits for its slots after this many deferrals. Waiting earlier would make the nodes take turns.
+const MAX_DEFERRALS: u32 = 6;
+
+/// See the module documentation.
+pub(super) struct Writer<'a> {
+    shared: &'a Shared,
+    /// The oldest changes, in order.
+    changes: Vec<Waiting>,
+    identity: Option<Identity>,
+    /// Only while the node is attached.
+    connection: Option<Connection>,
+    /// `None` until this process has attached.
+    writing: Option<Writing>,
+    /// Whether a commit was interrupted, and its result is not known yet.
+    is_unsure: bool,
+    /// The batch after which lost commits were last reported.
+    lost_after: Option<i64>,
+    /// Number of failures in a row.
+    failures: u32,
+    /// Maximum number of changes in the next transaction. Failures halve it, which isolates a change that the database refuses.
+    limit: usize,
+    /// Whether the last transaction has deferred all its changes.
+    is_stalled: bool,
+    /// Whether a transaction was committed since the last check.
+    has_committed: bool,
+    next_check: Instant,
+    next_settings: Instant,
+    full_until: Instant,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(shared: &'a Shared) -> Self {
+        let now = Instant::now();
+        Writer {
+            shared,
+            changes: Vec::new(),
+            identity: None,
+            connection: None,
+            writing: None,
+            is_unsure: false,
+            lost_after: None,
+            failures: 0,
+            limit: shared.options.batch.max(1),
+            is_stalled: false,
+            has_committed: false,
+            next_check: now,
+            next_settings: now,
+            full_until: now,
+        }
+    }
+
+    /// Runs until the queue is closed, and is empty or cannot be written.
+    pub(super) fn run(mut self) {
+        let queue = &self.shared.changes;
+        loop {
+            let is_closed = queue.is_closed();
+            let until = if self.connection.is_some() { self.next_check } else { Instant::now() };
+            queue.take(&mut self.changes, self.shared.options.batch.max(1), until);
+            if is_closed && (self.changes.is_empty() || (self.connection.is_none() && self.failures > 1)) {
+                break;
+            }
+            if catch_unwind(AssertUnwindSafe(|| self.step())).is_err() {
+                let error = DatabaseError::Away("a thread of the store panicked".to_owned());
+                self.changes.drain(..).for_each(|change| change.refuse(&StorageError::from(&error)));
+                self.is_unsure = true;
+                self.detach(error);
+            }
+            if self.connection.is_none() {
+                queue.pause(self.failures);
+            }
+        }
+        self.refuse_if(|_| true, &StorageError::Closed);
+        self.shared.attach_requests.lock().clear();
+        if let (Some(connection), Some(writing)) = (&self.connection, self.writing)
+            && let Err(failure) = connection.query(writing.leave())
+        {
+            tracing::debug!(error = %failure.error, "the database has not recorded that this node stops");
+        }
+    }
+
+    fn step(&mut self) {
+        let requests = std::mem::take(&mut *self.shared.attach_requests.lock());
+        if let Some((identity, _)) = requests.last() {
+            self.identity = Some(*identity);
+        }
+        if self.connection.is_none() || !requests.is_empty() {
+            let result = self.attach();
+            for (_, reply) in requests {
+                let _gone = reply.send(result.clone());
+            }
+        }
+        let now = Instant::now();
+        if self.connection.is_none() || now >= self.next_check {
+            self.next_check = now + CHECK_INTERVAL;
+            self.refuse_if(|change| change.deadline <= now, &self.shared.unavailable());
+            match self.check(now) {
+                Err(failure) if !failure.is_contention() => self.detach(failure.error),
+                _ => {}
+            }
+        }
+        self.write();
+    }
+
+    /// Connects, and learns the result of an interrupted commit.
+    fn attach(&mut self) -> Result<(), DatabaseError> {
+        let Some(identity) = self.identity else {
+            self.failures = self.failures.saturating_add(1);
+            return Ok(());
+        };
+        let result = match self.shared.problem() {
+            Some(DatabaseError::Replaced) => Err(DatabaseError::Replaced),
+            _ => self.try_attach(identity).map_err(|failure| failure.error),
+        };
+        if let Err(error) = &result {
+            self.detach(error.clone());
+        }
+        if let Err(error @ (DatabaseError::Fenced | DatabaseError::Replaced)) = &result {
+            self.refuse_if(|change| change.incarnation <= identity.incarnation, &error.into());
+        }
+        result
+    }
+
+    fn try_attach(&mut self, mut identity: Identity) -> Result<(), Failure> {
+        // The old connection is closed first, which ends its transaction.
+        self.connection = None;
+        let connection = self.shared.connector.connect()?;
+        self.shared.count(|counters| counters.connects += 1);
+        // A database that was emptied while the node runs is not taken for a new one.
+        identity.may_claim &= self.writing.is_none();
+        let (slots, known) = (self.shared.options.slots, self.writing.map(|writing| writing.batch));
+        let attaching = Attaching::begin(&connection, identity, slots, known, self.is_unsure)?;
+        if attaching.history == History::Lost && std::mem::replace(&mut self.lost_after, known) != known {
+            tracing::error!(
+                host = connection.host,
+                "the database has lost changes that were acknowledged; use a synchronous standby, and keep fsync on"
+            );
+            self.shared.update(|status| status.losses += 1);
+        }
+        attaching.confirm(&connection)?;
+        self.settle(attaching.writing, attaching.history == History::Committed);
+        if attaching.is_fenced {
+            return Err(DatabaseError::Fenced.into());
+        }
+        let is_old = |change: &Waiting| (1..identity.incarnation.0).contains(&change.incarnation.0);
+        self.refuse_if(is_old, &(&DatabaseError::Fenced).into());
+        self.shared.generation.fetch_add(1, Ordering::SeqCst);
+        self.read_state(&connection, Vec::new())?;
+        self.read_settings(&connection)?;
+        self.shared.set_connected(&connection.host);
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    /// Answers the changes of a committed transaction, or lets those of a failed one wait again.
+    fn settle(&mut self, writing: Writing, is_committed: bool) {
+        (self.writing, self.is_unsure) = (Some(writing), false);
+        *self.shared.writing.lock() = Some(writing);
+        if !is_committed {
+            return self.changes.iter_mut().for_each(|change| change.result = None);
+        }
+        let committed: Vec<_> = self.changes.extract_if(.., |change| change.result.is_some()).collect();
+        self.shared.count(|counters| {
+            counters.batches += 1;
+            counters.changes += committed.len() as u64;
+        });
+        committed.into_iter().for_each(Waiting::answer);
+    }
+
+    /// Closes the connection.
+    fn detach(&mut self, error: DatabaseError) {
+        self.connection = None;
+        self.failures = self.failures.saturating_add(1);
+        self.shared.set_problem(error);
+    }
+
+    fn refuse_if(&mut self, is_refused: impl Fn(&Waiting) -> bool, error: &StorageError) {
+        let taken = self.changes.extract_if(.., |change| is_refused(change));
+        taken.chain(self.shared.changes.take_if(&is_refused)).for_each(|change| change.refuse(error));
+    }
+
+    /// Shows that the node runs, notices a database that accepts no writes, and updates the status.
+    fn check(&mut self, now: Instant) -> Result<(), Failure> {
+        self.shared.update(|status| status.is_full = now < self.full_until);
+        let (Some(connection), Some(writing)) = (self.connection.take(), self.writing) else { return Ok(()) };
+        let is_idle = !std::mem::take(&mut self.has_committed) && self.changes.is_empty();
+        let calls =
+            if is_idle { vec![Call::new(BEGIN), writing.touch(), Call::new(COMMIT)] } else { Vec::new() };
+        let mut result =
+            self.read_state(&connection, calls).or_else(|failure| roll_back(&connection, failure));
+        if result.is_ok() && now >= self.next_settings {
+            result = self.read_settings(&connection);
+        }
+        if result.is_ok() && is_idle {
+            self.failures = 0;
+        }
+        self.connection = Some(connection);
+        result
+    }
+
+    /// Reads whether a backup is being restored, after the transaction in `calls`, if there is one.
+    fn read_state(&self, connection: &Connection, calls: Vec<Call<'static>>) -> Result<(), Failure> {
+        let wanted = Wanted { keys: [keys::RESTORING.to_vec()].into(), ..Wanted::default() };
+        let fetched = tables::fetch(connection, calls, &wanted)?;
+        if !fetched.answers.is_empty() {
+            Writing::check(fetched.answers.get(1))?;
+        }
+        self.shared.update(|status| status.is_restoring = !fetched.rows.is_empty());
+        Ok(())
+    }
+
+    fn read_settings(&mut self, connection: &Connection) -> Result<(), Failure> {
+        self.next_settings = Instant::now() + SETTINGS_INTERVAL;
+        let durability = status::read_durability(connection, self.shared.connector.target.hosts.len())?;
+        self.shared.set_durability(durability, &connection.host);
+        let bytes = status::read_size(connection)?;
+        self.shared.update(|status| status.bytes = bytes);
+        Ok(())
+    }
+
+    /// Runs one transaction.
+    fn write(&mut self) {
+        let (Some(connection), Some(writing)) = (&self.connection, self.writing) else { return };
+        // A change of a later incarnation waits until the node has attached with it.
+        let is_current = |change: &&Waiting| change.incarnation <= writing.identity.incarnation;
+        let count = self.changes.iter().take(self.limit).take_while(is_current).count();
+        let Some(oldest) = self.changes[..count].first_mut() else { return };
+        let mut awaited = Vec::new();
+        if std::mem::take(&mut self.is_stalled) || oldest.deferrals >= MAX_DEFERRALS {
+            // If the wait times out, the next transaction serves the other changes.
+            oldest.deferrals = 0;
+            awaited.clone_from(&oldest.slots);
+            self.shared.count(|counters| counters.lock_waits += 1);
+        }
+        let transaction = Transaction { shared: self.shared, connection, writing, awaited };
+        match transaction.run(&mut self.changes[..count]) {
+            Ok(true) => {
+                self.settle(Writing { batch: writing.batch + 1, ..writing }, true);
+                (self.failures, self.has_committed) = (0, true);
+                self.limit = self.limit.saturating_mul(2).min(self.shared.options.batch.max(1));
+            }
+            Ok(false) => self.is_stalled = true,
+            Err(failure) => self.recover(failure, writing, count),
+        }
+    }
+
+    /// Handles the failure of a transaction with `count` changes.
+    fn recover(&mut self, failure: Failure, writing: Writing, count: usize) {
+        self.shared.count(|counters| counters.retries += 1);
+        if !failure.is_contention() {
+            self.limit = count.div_ceil(2);
+        }
+        if !failure.is_contention() && !failure.is_rejection() {
+            self.is_unsure = self.changes.iter().any(|change| change.result.is_some());
+            return self.detach(failure.error);
+        }
+        self.settle(writing, false);
+        if let Some(Err(broken)) = self.connection.as_ref().map(|open| open.execute(ROLLBACK)) {
+            self.detach(broken.error);
+        }
+        if failure.is_contention() {
+            return;
+        }
+        let is_full = matches!(failure.error, DatabaseError::DiskFull(_));
+        let error = if is_full { StorageError::DatabaseFull } else { (&failure.error).into() };
+        if count == 1 {
+            self.changes.remove(0).refuse(&error);
+        }
+        let now = Instant::now();
+        if (is_full && now >= self.full_until) || (!is_full && count == 1) {
+            tracing::error!(error = %failure.error, "the database refuses a change");
+        }
+        if is_full {
+            self.full_until = now + FULL_TIME;
+            self.shared.update(|status| status.is_full = true);
+            self.refuse_if(|change| change.command.room() == Room::Enough, &error);
+        }
+    }
+}

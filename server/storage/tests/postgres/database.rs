@@ -1,0 +1,148 @@
+//! An empty database for each test, as a schema of a server that all tests share, and nodes that use it.
+
+use std::io::Write as _;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_storage::postgres::{Identity, Postgres, PostgresOptions, Status};
+use althing_storage::{CreateAccount, GetAccount, Storage, StorageError};
+use tokio_postgres::{Client, NoTls};
+
+use crate::conformance::{account, jid};
+use crate::server::{self, Server};
+
+/// How long a test waits for a condition.
+pub const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The ID of the cluster in most tests.
+pub const OWNER: u128 = 7;
+
+static SERVER: LazyLock<Option<Server>> = LazyLock::new(|| {
+    // Past the capture of the test harness, so that the reason is seen.
+    let skip = |reason: String| writeln!(std::io::stderr(), "skipped: {reason}").unwrap();
+    server::programs().map_err(skip).ok().map(|_| Server::start(&["fsync = off", "max_connections = 300"]))
+});
+
+/// Whether PostgreSQL is installed. If not, says so.
+pub fn is_installed() -> bool {
+    SERVER.is_some()
+}
+
+pub struct Database {
+    pub port: u16,
+    schema: String,
+    /// A connection of the test itself.
+    pub client: Client,
+}
+
+impl Database {
+    /// `None` if PostgreSQL is not installed.
+    pub async fn create() -> Option<Database> {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let (server, schema) = (SERVER.as_ref()?, format!("s{}", COUNT.fetch_add(1, Ordering::Relaxed)));
+        let (client, connection) = tokio_postgres::connect(&server.url("postgres"), NoTls).await.unwrap();
+        tokio::spawn(connection);
+        client.batch_execute(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}")).await.unwrap();
+        Some(Database { port: server.port(), schema, client })
+    }
+
+    pub async fn sql(&self, sql: &str) {
+        self.client.batch_execute(sql).await.unwrap();
+    }
+
+    /// The options with these ports, of the server or of proxies.
+    pub fn options_at(&self, ports: &[u16]) -> PostgresOptions {
+        let hosts: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let (hosts, schema) = (hosts.join(","), &self.schema);
+        options(&format!(
+            "postgresql://althing@{hosts}/postgres?sslmode=disable&options=-csearch_path%3D{schema}"
+        ))
+    }
+
+    pub fn options(&self) -> PostgresOptions {
+        self.options_at(&[self.port])
+    }
+
+    pub async fn node(&self, number: u64) -> Node {
+        Node::attached(self.options(), number).await
+    }
+}
+
+/// Few slots, which are created quickly, and which unrelated accounts share.
+pub fn options(url: &str) -> PostgresOptions {
+    PostgresOptions { slots: 251, readers: 2, patience: DEADLINE, ..PostgresOptions::new(url) }
+}
+
+pub fn identity(number: u64) -> Identity {
+    Identity { owner: OWNER, node: NodeId::new(number), incarnation: Incarnation(1), may_claim: true }
+}
+
+pub struct Node {
+    pub database: Arc<Postgres>,
+    pub storage: Storage,
+}
+
+impl Node {
+    pub fn start(options: PostgresOptions) -> Node {
+        let database = Postgres::start(options).unwrap();
+        Node { storage: Storage::postgres(Arc::clone(&database), None), database }
+    }
+
+    pub async fn attached(options: PostgresOptions, number: u64) -> Node {
+        let node = Node::start(options);
+        node.database.attach(identity(number)).await.unwrap();
+        node
+    }
+
+    /// Creates an account. This returns `true` only the first time, so it shows a change that is made twice.
+    pub async fn create(&self, name: &str) -> Result<bool, StorageError> {
+        self.storage
+            .run(CreateAccount { user: jid(&format!("{name}@example.com")), account: account(1) })
+            .await
+    }
+
+    pub async fn has(&self, name: &str) -> Result<bool, StorageError> {
+        Ok(self.storage.ask(GetAccount { user: jid(&format!("{name}@example.com")) }).await?.is_some())
+    }
+
+    pub async fn until(&self, holds: impl FnMut(&Status) -> bool) {
+        let mut status = self.database.watch();
+        let is_met = tokio::time::timeout(DEADLINE, status.wait_for(holds)).await.is_ok();
+        assert!(is_met, "{:?}", self.database.status());
+    }
+}
+
+/// Waits for a condition.
+pub async fn until(mut holds: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !holds().await {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, waiting).await.unwrap();
+}
+
+pub fn is_unavailable<T>(result: &Result<T, StorageError>) -> bool {
+    matches!(result, Err(StorageError::Unavailable { .. }))
+}
+
+/// All rows as a backup has them.
+pub async fn rows_of(storage: &Storage) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let (mut reader, mut rows) = (storage.engine.read_rows().await.unwrap(), Vec::new());
+    while let Some(chunk) = reader.next().await.unwrap() {
+        let mut rest = &chunk[..];
+        while !rest.is_empty() {
+            rows.push((field(&mut rest), field(&mut rest)));
+        }
+    }
+    rows
+}
+
+fn field(bytes: &mut &[u8]) -> Vec<u8> {
+    let (length, rest) = bytes.split_first_chunk().unwrap();
+    let (field, rest) = rest.split_at(u32::from_be_bytes(*length) as usize);
+    *bytes = rest;
+    field.to_vec()
+}

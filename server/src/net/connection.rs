@@ -310,6 +310,8 @@ impl Connection {
                     self.machine.handle(input, self.node.now(), &mut more);
                 }
                 Action::AdmitAnonymous { user } => {
+                    // The header may have named an account, which has not logged in.
+                    self.claimant = LoginUser::Nobody;
                     let verdict = anonymous::admit(&self.node, &user, self.peer).await;
                     self.machine.handle(Input::PasswordChecked(verdict), self.node.now(), &mut more);
                 }

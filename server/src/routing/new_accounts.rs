@@ -21,6 +21,8 @@ use crate::core::effect::Effect;
 const MAX_REMEMBERED: usize = 20_000;
 /// Maximum number of invitees in one message to a room who are looked up.
 const MAX_INVITEES: usize = 16;
+/// The time that a message has to be routed after its last lookup.
+const ROUTING_MARGIN: Duration = Duration::from_secs(1);
 
 /// The result of the lookup of a recipient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,17 @@ impl NewAccounts {
         self.recent.lock().get(user).filter(|(_, until)| Instant::now() < *until).map(|(lookup, _)| *lookup)
     }
 
+    /// Keeps the results for a message until it is routed. With a slow source, the first would otherwise expire before the last
+    /// is known, and the lookups would never end.
+    fn prolong(&self, users: &[BareJid]) {
+        let (mut recent, earliest) = (self.recent.lock(), Instant::now() + ROUTING_MARGIN);
+        for user in users {
+            if let Some((_, until)) = recent.get_mut(user) {
+                *until = earliest.max(*until);
+            }
+        }
+    }
+
     fn remember(&self, user: BareJid, lookup: Lookup) {
         let (mut recent, now) = (self.recent.lock(), Instant::now());
         if recent.len() >= MAX_REMEMBERED {
@@ -118,17 +131,28 @@ pub(super) fn wait_for_recipient(node: &Arc<NodeContext>, stanza: &Stanza, is_st
     let invitations = stanza.element().get_child("x", ns::MUC_USER).into_iter().flat_map(|x| x.children());
     let invitees = invitations.take(MAX_INVITEES).filter_map(|invite| Jid::new(invite.attr("to")?).ok());
     let recipient = stanza.to().filter(|_| is_stored).map(Jid::to_bare);
-    let user = recipient.into_iter().chain(invitees.map(Jid::into_bare)).find(|user| {
-        user.node().is_some()
-            && config.sources.has(user.domain().as_str())
-            && node.routes.locate_account(user).is_empty()
-            && matches!(node.state::<NewAccounts>().get(user), None | Some(Lookup::Unavailable))
-    })?;
+    let named = recipient.into_iter().chain(invitees.map(Jid::into_bare));
+    let users: Vec<BareJid> = named
+        .filter(|user| {
+            user.node().is_some()
+                && config.sources.has(user.domain().as_str())
+                && node.routes.locate_account(user).is_empty()
+        })
+        .collect();
+    if !users
+        .iter()
+        .any(|user| matches!(node.state::<NewAccounts>().get(user), None | Some(Lookup::Unavailable)))
+    {
+        return None;
+    }
     let (node, stanza) = (Arc::clone(node), stanza.clone());
     Some(Next::Wait(Box::pin(async move {
-        match provide(&node, &user).await {
-            Lookup::Unavailable => bounce::answer(&node, &stanza, unavailable()),
-            Lookup::Exists | Lookup::Missing | Lookup::Unchecked => vec![Effect::Route(stanza)],
+        for user in &users {
+            if provide(&node, user).await == Lookup::Unavailable {
+                return bounce::answer(&node, &stanza, unavailable());
+            }
         }
+        node.state::<NewAccounts>().prolong(&users);
+        vec![Effect::Route(stanza)]
     })))
 }

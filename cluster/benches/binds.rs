@@ -144,7 +144,7 @@ fn node(number: usize, dir: &Path) {
         fresh: ClusterId(number as u128 + 1),
     };
     let listener = TcpListener::bind(address(number)).unwrap();
-    let hooks = Hooks { on_batch: Arc::new(|_, _, _| ()), on_down: Box::new(|_| ()) };
+    let hooks = Hooks { on_batch: Arc::new(|_, _, _| ()), on_down: Box::new(|_| ()), external: None };
     let nothing = Arc::new(Nothing);
     let cluster = Cluster::start(config, listener, nothing.clone(), nothing, hooks).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

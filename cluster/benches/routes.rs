@@ -131,7 +131,7 @@ fn measure_join(dir: &Path, runtime: &tokio::runtime::Runtime) {
             limits: althing_cluster::steward::MemberLimits::default(),
             fresh: ClusterId(number.into()),
         };
-        let hooks = Hooks { on_batch: Arc::new(|_, _, _| ()), on_down: Box::new(|_| ()) };
+        let hooks = Hooks { on_batch: Arc::new(|_, _, _| ()), on_down: Box::new(|_| ()), external: None };
         let cluster = Cluster::start(config, listener, Arc::new(Nothing), Arc::new(Nothing), hooks).unwrap();
         let deadline = Instant::now() + Duration::from_secs(300);
         while !cluster.lease().holds() {

@@ -2,6 +2,7 @@
 //! simultaneous logins do not delay heartbeats.
 
 mod assemble;
+mod external;
 mod farewell;
 mod founding;
 mod membership;
@@ -39,6 +40,7 @@ use crate::steward::{Fate, MemberLimits, Steward};
 use crate::store_log::{Replica, StoreLog};
 
 pub use crate::raft::GroupNumbers;
+pub use external::ExternalStore;
 pub use view::{ClusterView, MemberView};
 
 /// Number of threads of the cluster's runtime. Its tasks are short, and disk access has other threads.
@@ -85,6 +87,8 @@ pub struct Hooks {
     pub on_batch: Arc<dyn Fn(&'static str, usize, Duration) + Send + Sync>,
     /// Called when this node, as the leader, has declared another node down.
     pub on_down: Box<dyn Fn(NodeId) + Send + Sync>,
+    /// The database that has the rows; `None` if the replicas have them.
+    pub external: Option<Arc<dyn ExternalStore>>,
 }
 
 /// Why a node cannot start its part in the cluster.
@@ -123,6 +127,8 @@ struct Parts {
     leaving: watch::Sender<bool>,
     /// The nodes with low disk space.
     low: Arc<LowNodes>,
+    /// As [`Hooks::external`].
+    external: Option<Arc<dyn ExternalStore>>,
 }
 
 /// Answers on the lane `discovery`.
@@ -242,7 +248,10 @@ impl Cluster {
             (true, true) => self.steward.waits_for_seat().then(|| "its copy of the store".to_owned()),
             (true, false) => Some(match self.parts.route_group.leader() {
                 None => "a leader of the route table".to_owned(),
-                Some(_) => "an answer from the leader".to_owned(),
+                Some(_) => {
+                    let database = self.parts.external.as_ref().and_then(|store| store.waiting_for());
+                    database.unwrap_or_else(|| "an answer from the leader".to_owned())
+                }
             }),
         }
     }

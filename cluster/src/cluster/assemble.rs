@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::external::SameStore;
 use super::{ClusterConfig, ClusterError, Doorman, Hooks, LOG_CACHE, Parts, founding, membership, removed};
 use crate::disk::{Gate, Room};
 use crate::durable::create_private;
@@ -15,7 +16,7 @@ use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, Links};
 use crate::members::founder::Founder;
 use crate::members::group::{Group as MemberGroup, GroupName};
-use crate::members::{Discovery, IdentityFile, NodeAddress, Settle, SettleError};
+use crate::members::{ClusterIdentity, Discovery, IdentityFile, NodeAddress, Settle, SettleError};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::fatal;
 use crate::raft::group::GroupParts;
@@ -70,6 +71,8 @@ pub(super) async fn assemble(
     let [dir, route_dir, store_dir] = dirs;
     let identity = open(move || IdentityFile::open(&dir)).await?;
     let identity = Arc::new(identity);
+    let same_store = SameStore { file: identity.clone(), is_external: hooks.external.is_some() };
+    identity.cluster().map_or(Ok(()), |cluster| same_store.check(cluster)).map_err(ClusterError::of)?;
     let own = identity.clone();
     let incarnation = open(move || own.next_incarnation()).await?;
 
@@ -157,6 +160,7 @@ pub(super) async fn assemble(
         init: Arc::new(init),
         leaving: watch::Sender::new(false),
         low: word.low.clone(),
+        external: hooks.external.clone(),
     };
     let reach = Reach {
         links: links.clone(),
@@ -193,7 +197,7 @@ fn background(
     granting: &Late<Arc<Granting>>,
     open_door: impl FnOnce(Arc<dyn LaneService>),
 ) -> (watch::Receiver<String>, watch::Receiver<Option<String>>) {
-    let Parts { links, table, route_group, store_group, lease, leaving, .. } = parts.clone();
+    let Parts { links, table, route_group, store_group, lease, leaving, external, .. } = parts.clone();
     tokio::spawn(yield_when_low(route_group.clone(), config.node, disk.clone()));
     tokio::spawn(yield_when_low(store_group.clone(), config.node, disk.clone()));
     let groups: Vec<Arc<dyn MemberGroup>> = vec![
@@ -239,7 +243,7 @@ fn background(
         initial: config.initial.clone(),
         known: config.known.clone(),
         groups,
-        identity: identity.clone(),
+        identity: Arc::new(SameStore { file: identity.clone(), is_external: external.is_some() }),
         asker: links.clone(),
         fresh: config.fresh,
         status,
@@ -264,6 +268,7 @@ fn background(
         granting: grants.clone(),
         identity,
         disk,
+        external,
     };
     tokio::spawn(async move {
         let settled = match founder.settle(&settle).await {

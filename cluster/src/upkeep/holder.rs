@@ -8,11 +8,12 @@ use bytes::Bytes;
 
 use super::granting::Granting;
 use super::room::DiskWord;
+use crate::cluster::ExternalStore;
 use crate::executor::TaskRefusal;
 use crate::lease::{Lease, LeaseReply, LeaseRequest, Standing, boot_time};
 use crate::link::Links;
-use crate::members::IdentityFile;
 use crate::members::picture::LAST_INCARNATION;
+use crate::members::{ClusterIdentity, IdentityFile};
 use crate::node_id::Incarnation;
 use crate::raft::{AppliedRoutes, GroupHandle, RouteGroup, RouteStateMachine, ask_member};
 use crate::routes::command::NodeUp;
@@ -39,6 +40,7 @@ pub(crate) struct Holder {
     pub(crate) granting: Arc<Granting>,
     pub(crate) identity: Arc<IdentityFile>,
     pub(crate) disk: DiskWord,
+    pub(crate) external: Option<Arc<dyn ExternalStore>>,
 }
 
 impl Holder {
@@ -47,6 +49,9 @@ impl Holder {
     pub(crate) async fn run(self, first: Incarnation) {
         let mut incarnation = first;
         loop {
+            if let (Some(store), Some(cluster)) = (&self.external, self.identity.cluster()) {
+                store.prepare(cluster, incarnation).await;
+            }
             if self.come_up(incarnation).await {
                 self.serve(incarnation).await;
                 tracing::debug!(

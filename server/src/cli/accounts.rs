@@ -3,6 +3,8 @@
 use anyhow::{Context, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
+use althing_cluster::durable::create_private;
+use althing_cluster::node_id::NodeId;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 
@@ -11,7 +13,8 @@ use crate::auth::sources::MANAGED_ELSEWHERE;
 use crate::config::{Backend, Config, Sources};
 use crate::node::admin::account_address;
 use crate::node::admin::users::{UserDetails, describe};
-use crate::node::identity::ensure_alone;
+use crate::node::database::{Database, ensure_unused};
+use crate::node::identity::{Identity, ensure_alone};
 use crate::runtime::clock;
 use crate::storage::{
     Account, CreateAccount, DeleteAccount, EmbeddedOptions, ListAccounts, ListDisabled, MeasureAccount,
@@ -24,13 +27,15 @@ const PAGE: usize = 500;
 /// The accounts in a store that no node has open.
 pub(super) struct Accounts {
     storage: Storage,
+    /// `None` unless the store is PostgreSQL.
+    database: Option<Database>,
     domains: Vec<String>,
     sources: Sources,
     iterations: u32,
 }
 
 impl Accounts {
-    /// Opens the store of `config`.
+    /// Opens the store of `config`. A database also needs [`connect`](Self::connect).
     ///
     /// # Errors
     ///
@@ -47,20 +52,44 @@ impl Accounts {
         };
         let dir = &config.node.data_dir;
         // The threads of the store are started here, so all its files belong to that user.
-        let storage = as_node_user(dir, || {
-            Storage::open_embedded(dir, options).map_err(|error| match error {
-                StorageError::Locked { .. } => anyhow::Error::new(error).context(
-                    "a running node has the store open, but does not answer on its admin socket; stop it first",
-                ),
-                other => other.into(),
-            })
+        let opened = as_node_user(dir, || {
+            let Some(postgres) = config.storage.postgres() else {
+                ensure_unused(dir)?;
+                return Ok((Storage::open_embedded(dir, options)?, None));
+            };
+            create_private(dir)
+                .with_context(|| format!("node.data_dir: {} cannot be made", dir.display()))?;
+            let node = NodeId::new(Identity::load_or_create(config)?.node_id);
+            let database = Database::of_single(config, postgres, node)?;
+            Ok((Storage::postgres(database.engine(), None), Some(database)))
+        });
+        let (storage, database) = opened.map_err(|error| match error.downcast_ref::<StorageError>() {
+            Some(StorageError::Locked { .. }) => error.context(
+                "a running node has the store open, but does not answer on its admin socket; stop it first",
+            ),
+            _ => error,
         })?;
         Ok(Accounts {
             storage,
+            database,
             domains: config.xmpp.domains.clone(),
             sources: config.sources.clone(),
             iterations: config.auth.scram_iterations,
         })
+    }
+
+    /// Connects to the database, if the store is one.
+    ///
+    /// # Errors
+    ///
+    /// The database is away, or belongs to another server.
+    pub(super) async fn connect(self) -> anyhow::Result<Self> {
+        if let Some(database) = &self.database {
+            let connected = Box::pin(database.connect_single()).await;
+            connected
+                .with_context(|| format!("the node does not run, and {} cannot be used", database.name()))?;
+        }
+        Ok(self)
     }
 
     /// The store itself.

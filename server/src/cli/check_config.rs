@@ -18,6 +18,7 @@ use crate::modules::REGISTRY;
 use crate::net::servers::trust::Authorities;
 use crate::net::tls::TlsContext;
 use crate::node::component_config;
+use crate::storage::postgres::Postgres;
 
 /// Arguments of `althing check-config`.
 #[derive(Debug, Args)]
@@ -105,6 +106,10 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     }
     component_config(&config)?;
     AccountSources::load(&config)?;
+    if let Some(options) = config.storage.postgres() {
+        // This reads its files, and does not connect.
+        drop(Postgres::start(options)?);
+    }
     for module in REGISTRY {
         // A module reads its files here, and changes nothing until the result is applied.
         drop(module.reload(&config)?);

@@ -71,7 +71,7 @@ impl AccountAccess {
                  node that runs on this machine",
                 config.node.name
             ),
-            None => AccountSource::Store(Accounts::open(config)?),
+            None => AccountSource::Store(Accounts::open(config)?.connect().await?),
         };
         Ok(AccountAccess { way, domains: config.xmpp.domains.clone() })
     }

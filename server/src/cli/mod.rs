@@ -9,6 +9,7 @@ mod check;
 mod check_config;
 mod cluster;
 mod console;
+mod database;
 mod dev;
 mod devices;
 mod door;
@@ -70,7 +71,7 @@ enum Command {
     Dev(dev::DevArgs),
     /// Say whether a configuration can be used, and if not, everything that is wrong with it
     CheckConfig(check_config::CheckConfigArgs),
-    /// Test DNS, certificates, login, web clients, file upload, calls and other servers, and say what to do about defects
+    /// Test the database, DNS, certificates, login, web clients, file upload, calls and other servers, and say what to do about defects
     Check(check::CheckArgs),
     /// Make, change, list and delete accounts, through the running node; in the store of a single node that is down
     #[command(subcommand)]
@@ -86,6 +87,9 @@ enum Command {
     /// Show the cluster or change its members, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Manage the PostgreSQL database of a server
+    #[command(subcommand)]
+    Database(database::DatabaseCommand),
     /// Wait until the cluster can spare a running node, then hand its sessions, rooms and leadership over
     Drain(cluster::DrainArgs),
     /// Say where the sessions of an address are, by the route table of a running node
@@ -222,6 +226,7 @@ impl Cli {
             Command::Group(command) => group::group(command)?,
             Command::Ban(command) => ban::ban(command)?,
             Command::Cluster(command) => return cluster::cluster(&command),
+            Command::Database(command) => database::database(&command)?,
             Command::Drain(args) => cluster::drain(&args)?,
             Command::Route(args) => return route::route(&args),
             Command::Session(command) => return session::session(command),

@@ -74,6 +74,9 @@ impl Config {
                 changed.push(key.to_owned());
             }
         }
+        if self.storage.url != wanted.storage.url && !restart.iter().any(|known| known == "storage.url") {
+            restart.push("storage.url".to_owned());
+        }
         let mut config = wanted.clone();
         self.keep_fixed(&mut config);
         let findings = config.validate();

@@ -189,7 +189,7 @@ impl Config {
             found.push(finding(
                 "storage.backend",
                 "is \"memory\", but cluster.enabled is true: a node that forgets could vote twice",
-                "\"embedded\"",
+                "\"embedded\" or \"postgres\"",
             ));
         }
         self.check_initial(found);

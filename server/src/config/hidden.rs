@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use super::read_text;
+use super::section::{Described, Kind};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -35,6 +36,10 @@ impl Hidden {
             (None, None) => Ok(None),
         }
     }
+}
+
+impl Described for Hidden {
+    const KIND: Kind = Kind::Text;
 }
 
 impl From<String> for Hidden {

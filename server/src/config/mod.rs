@@ -11,6 +11,7 @@ mod change;
 mod cluster;
 mod components;
 mod contact;
+mod database;
 mod error;
 mod federation;
 mod hidden;
@@ -37,7 +38,6 @@ mod web;
 use std::path::{Path, PathBuf};
 
 use althing_proto::jid;
-use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 pub use access::{Auth, MECHANISMS, Registration, Search};
@@ -230,8 +230,7 @@ impl Config {
         if let Some(dir) = std::env::var_os(format!("{ENV_PREFIX}NODE__DATA_DIR")) {
             return Ok(base.join(dir));
         }
-        let text = sources::read_file(file)?;
-        let table: toml::Table = text.parse().with_context(|| file.display().to_string())?;
+        let table = sources::read_table(file)?;
         let dir = table.get("node").and_then(|node| node.get("data_dir")).and_then(toml::Value::as_str);
         Ok(base.join(dir.map_or_else(|| Node::default().data_dir, PathBuf::from)))
     }
@@ -300,6 +299,8 @@ impl Config {
             &mut tls.certificate,
             &mut tls.key,
             &mut self.acme.ca,
+            &mut self.storage.ca,
+            &mut self.storage.password_file,
             &mut self.federation.ca,
             &mut cluster.ca,
             &mut cluster.ca_key,

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::Hidden;
 use super::section::{section, words};
 
 section! {
@@ -32,6 +33,8 @@ words! {
         Embedded = "embedded",
         /// Nowhere: all accounts and rosters are gone when the node stops. For tests.
         Memory = "memory",
+        /// A PostgreSQL database.
+        Postgres = "postgres",
     }
 }
 
@@ -57,8 +60,19 @@ impl From<StorageEngine> for crate::storage::StorageEngine {
 section! {
     /// Storage of accounts, rosters, messages and other data.
     Storage = "storage" {
-        /// `embedded`: files below `node.data_dir`. `memory`: no files, so all data is lost when the node stops.
+        /// `embedded`: files below `node.data_dir`. `postgres`: the database in `url`. `memory`: no files, so all data is lost when
+        /// the node stops. To change it for a server with data, restore a backup into a new one.
         backend: Backend = Backend::Embedded;
+        /// The PostgreSQL database, as a URL or as the keys of libpq; the same on all nodes. Of several hosts, the node uses the
+        /// one that accepts changes.
+        url: Option<Hidden> = None, like "\"postgresql://althing@db-1.example.org,db-2.example.org/althing\"";
+        /// File with the password of the database's user. It is read for each new connection.
+        password_file: Option<PathBuf> = None, like "\"/etc/althing/database-password\"";
+        /// PEM file with the authority of the database's certificate. With it, the node requires TLS and checks the host name,
+        /// unless `url` has another `sslmode`.
+        ca: Option<PathBuf> = None, like "\"/etc/althing/database-ca.pem\"";
+        /// Number of connections of this node to PostgreSQL for queries. It has one more for changes.
+        readers: usize = 4, in 1..=64;
         /// Database engine of the embedded store: `fjall`, or `sled`, which needs more CPU time and disk space. At the
         /// first start with `fjall`, the data of an existing sled store is copied. The old store stays on the disk until
         /// you remove it. The only way back is a backup.

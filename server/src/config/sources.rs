@@ -19,10 +19,7 @@ pub(super) fn read(
     file: &Path,
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<(Config, Figment), ConfigError> {
-    let text = read_file(file)?;
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-        ConfigError::in_source(file.display().to_string(), format!("is not TOML: {}", on_line(&text, &error)))
-    })?;
+    let table = read_table(file)?;
     let variables = Variables::from(variables);
 
     let mut problems = unknown_in_file(file, &table);
@@ -37,6 +34,14 @@ pub(super) fn read(
         Ok(config) => Ok((config, figment)),
         Err(errors) => Err(ConfigError::new(errors.into_iter().map(|error| problem(&error)).collect())),
     }
+}
+
+/// The content of a configuration file. An error does not quote its line, which may have a secret.
+pub(super) fn read_table(file: &Path) -> Result<toml::Table, ConfigError> {
+    let text = read_file(file)?;
+    text.parse().map_err(|error: toml::de::Error| {
+        ConfigError::in_source(file.display().to_string(), format!("is not TOML: {}", on_line(&text, &error)))
+    })
 }
 
 /// The text of a configuration file.

@@ -65,6 +65,7 @@ impl Config {
         self.check_invitations(&mut found);
         self.check_limits(&mut found);
         self.check_cluster(&mut found);
+        self.check_database(&mut found);
         self.check_components(&mut found);
         self.federation.check(&mut found);
         self.check_services(&mut found);

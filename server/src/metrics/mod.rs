@@ -5,6 +5,7 @@
 
 mod acme;
 mod cluster;
+mod database;
 mod files;
 mod incoming;
 mod labels;
@@ -33,6 +34,7 @@ use althing_proto::time::Timestamp;
 
 pub use acme::AcmeMetrics;
 pub use cluster::{ClusterCollector, ClusterMetrics};
+pub use database::DatabaseCollector;
 pub use files::FileMetrics;
 pub use incoming::IncomingMetrics;
 pub use labels::{
@@ -49,7 +51,7 @@ pub use servers::ServerMetrics;
 pub use sources::SourceMetrics;
 pub use stored_messages::StoredMessageMetrics;
 pub use streams::StreamMetrics;
-pub use table::{CLUSTER_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
+pub use table::{CLUSTER_METRICS, DATABASE_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
 pub use turns::ThrottleMetrics;
 pub use unreadable::count_unreadable_xml;
 

@@ -539,6 +539,43 @@ const VALUES: &[(&str, &str, Values)] = &[
     ("althing_storage_duration_seconds", "op", StoreOp::VALUES),
 ];
 
+/// The additional metrics of a node whose store is PostgreSQL.
+pub const DATABASE_METRICS: &[Metric] = &[
+    gauge("althing_database_up", &[], "1 if the node reaches the primary of its database and may use it."),
+    gauge(
+        "althing_database_durable",
+        &[],
+        "0 if a crash of the database or a failover can lose acknowledged data. The log says why.",
+    ),
+    counter("althing_database_transactions_total", &[], "Committed transactions of this node."),
+    counter("althing_database_changes_total", &[], "Changes in the committed transactions."),
+    counter("althing_database_round_trips_total", &[], "Round trips to the database for changes."),
+    counter(
+        "althing_database_misses_total",
+        &[],
+        "Round trips for rows that a change or a query had not named ahead.",
+    ),
+    counter(
+        "althing_database_deferred_total",
+        &[],
+        "Changes that were put off to a later transaction, because another node had locked their rows.",
+    ),
+    counter(
+        "althing_database_lock_waits_total",
+        &[],
+        "Transactions that waited for the locks of other nodes.",
+    ),
+    counter("althing_database_retries_total", &[], "Transactions that failed and were repeated."),
+    counter("althing_database_connects_total", &[], "Connections that the node has opened for changes."),
+    counter("althing_database_queries_total", &[], "Queries of this node."),
+    counter("althing_database_query_round_trips_total", &[], "Round trips to the database for queries."),
+    counter(
+        "althing_database_lost_commits_total",
+        &[],
+        "How often the database came back without acknowledged changes, as after a failover to an asynchronous standby.",
+    ),
+];
+
 /// Metrics of the process from the `prometheus` crate: name and meaning. Only on Linux.
 pub const PROCESS_METRICS: &[(&str, &str)] = &[
     ("process_cpu_seconds_total", "CPU time of the process, in user and system mode."),
@@ -573,6 +610,8 @@ pub fn markdown<'a>(modules: impl IntoIterator<Item = (&'a str, &'a str)>) -> St
         "\nAdditional metrics of a node in a cluster. `group` is the Raft group, `peer` the other node:\n\n| name | kind | labels | meaning |\n|---|---|---|---|\n",
     );
     CLUSTER_METRICS.iter().for_each(|metric| push_row(&mut out, metric));
+    out.push_str("\nAdditional metrics of a node that uses PostgreSQL:\n\n| name | kind | labels | meaning |\n|---|---|---|---|\n");
+    DATABASE_METRICS.iter().for_each(|metric| push_row(&mut out, metric));
     out.push_str(
         "\nValues of labels. Error conditions and SASL mechanisms have the names from their RFCs. A mechanism that the server\n\
          does not support is counted as `other`.\n\n| metric | label | value | meaning |\n|---|---|---|---|\n",

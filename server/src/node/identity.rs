@@ -98,7 +98,7 @@ fn random() -> anyhow::Result<[u8; BYTES]> {
 }
 
 /// Writes the file atomically. Only its owner can read it.
-pub(super) fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+pub(crate) fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let temporary = path.with_extension("new");
     let mut options = fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;

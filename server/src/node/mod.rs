@@ -5,6 +5,7 @@ pub mod admin;
 mod admins;
 pub mod backup;
 pub mod cluster;
+pub mod database;
 pub mod drain;
 pub mod identity;
 pub(crate) mod missing_keys;
@@ -45,7 +46,7 @@ use crate::core::session_handle::SessionRegistry;
 use crate::core::statistics::Statistics;
 use crate::core::stream_records;
 use crate::core::stream_records::Records;
-use crate::metrics::{Listener, NodeMetrics};
+use crate::metrics::{DatabaseCollector, Listener, NodeMetrics};
 use crate::modules::{REGISTRY, anonymous, proxy65, rooms, upload};
 use crate::net::listener;
 use crate::routing::servers::senders;
@@ -55,6 +56,7 @@ use crate::storage::StorageError;
 use admin::members::Members;
 use admin::port::AdminPort;
 use admin::{AdminBackend, AdminSocket, Health, NodeAdmin, status};
+use database::Database;
 use drain::{Drain, DrainStage};
 use identity::Identity;
 pub(crate) use parts::component_config;
@@ -73,6 +75,8 @@ pub struct Node {
     admin: Option<AdminListeners>,
     /// `None` if the node is not part of a cluster.
     cluster: Option<Arc<Cluster>>,
+    /// `None` unless the store is PostgreSQL.
+    database: Option<Arc<Database>>,
     arbiters: Mutex<Vec<Arbiter>>,
     /// The tasks that accept connections.
     listeners: Vec<JoinHandle<()>>,
@@ -125,7 +129,7 @@ impl Node {
         warn_about_settings(&config);
         let copies = acme::Copies::load(&config);
         let tls = load_tls(&config, &copies, &metrics, &health)?;
-        if config.storage.backend == Backend::Embedded {
+        if config.storage.backend != Backend::Memory {
             let dir = &config.node.data_dir;
             create_private(dir)
                 .with_context(|| format!("node.data_dir: {} cannot be made", dir.display()))?;
@@ -133,7 +137,7 @@ impl Node {
         rejoin::discard_if_marked(&config)?;
         let identity = Identity::load_or_create(&config)?;
         let node_id = NodeId::new(identity.node_id);
-        let CoreServices { storage, executor, routes, lease, links, runtime, part } =
+        let CoreServices { storage, database, executor, routes, lease, links, runtime, part } =
             CoreServices::lay(&config, node_id, &metrics_registry).await?;
         let mut state = State::default();
         parts::add_state(&mut state, &config, &metrics, identity.decoy_secret, tls)?;
@@ -176,6 +180,10 @@ impl Node {
                 None => Ok(()),
             }
         });
+        if let Some(database) = &database {
+            metrics_registry.register(Box::new(DatabaseCollector::new(database.engine())?))?;
+            tasks.push(start_database(database, &context, &health));
+        }
 
         if let Some(part) = &part {
             health.add_condition("cluster", {
@@ -214,7 +222,7 @@ impl Node {
         });
         // A former single server has no store until `althing cluster init`, which needs the admin socket.
         let awaits_init = part.as_ref().is_some_and(|part| part.cluster.was_single_server());
-        if awaits_init || tokio::time::timeout(MAX_SECRET_WAIT, &mut learning).await.is_err() {
+        if awaits_init || !is_learned_soon(&mut learning, database.as_deref()).await {
             tasks.push(actix_rt::spawn(learning));
         } else {
             // If this fails, the next read ends the sessions that banned addresses have begun meanwhile.
@@ -276,13 +284,16 @@ impl Node {
             .map(|source| Reloader::new(Arc::clone(&context), Arc::clone(&health), source))
             .map(Arc::new);
         let drain = Drain::default();
-        let members =
-            Members { cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)), drain: drain.clone() };
+        let members = Members {
+            cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)),
+            database: database.clone(),
+            drain: drain.clone(),
+        };
         let admin_tls = part.as_ref().map(|part| part.certificate.admin.clone());
         let admin = open_admin(&context, members, reloader.clone(), admin_tls)?;
         health.set_started();
         health.set_listening(true);
-        if part.is_none() {
+        if part.is_none() && database.is_none() {
             log_serving(&context);
         }
         drop(config);
@@ -292,6 +303,7 @@ impl Node {
             http,
             admin,
             cluster: part.map(|part| part.cluster),
+            database,
             arbiters: Mutex::new(arbiters),
             listeners,
             tasks,
@@ -315,8 +327,8 @@ impl Node {
         }
     }
 
-    /// Returns the reason if this process can never serve again: its store has failed, or it cannot take part in its cluster any
-    /// more.
+    /// Returns the reason if this process can never serve again: its store has failed or belongs to another server now, or it cannot
+    /// take part in its cluster any more.
     pub async fn failed(&self) -> String {
         let out_of_cluster = async {
             if let Some(cluster) = &self.cluster {
@@ -329,8 +341,15 @@ impl Node {
             }
             std::future::pending().await
         };
+        let replaced = async {
+            match &self.database {
+                Some(database) => database.replaced().await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             reason = out_of_cluster => reason,
+            reason = replaced => reason,
             reason = stop::store_failure(&self.context) => reason,
         }
     }
@@ -394,6 +413,41 @@ impl Node {
     }
 }
 
+/// Makes readiness depend on the database, and starts its task. A node of a cluster prepares it when it has found the cluster.
+fn start_database(database: &Arc<Database>, context: &Arc<NodeContext>, health: &Health) -> JoinHandle<()> {
+    let (database, context) = (Arc::clone(database), Arc::clone(context));
+    let (probed, node) = (Arc::clone(&database), Arc::downgrade(&context));
+    health.add_condition("database", move || match probed.problem() {
+        Some(problem) => Err(problem),
+        // The start has not waited for it if the database was away.
+        None if node.upgrade().is_some_and(|node| node.stream_secret.get().is_none()) => {
+            Err("the secret of message ids is not read yet".to_owned())
+        }
+        None => Ok(()),
+    });
+    actix_rt::spawn(async move {
+        if !context.config().cluster.enabled {
+            database.prepare_single().await;
+            log_serving(&context);
+        }
+        database.follow_losses(&context).await;
+    })
+}
+
+/// Waits for the secret of message ids, unless the database cannot be used: commands then need the admin socket.
+async fn is_learned_soon(learning: impl Future<Output = ()>, database: Option<&Database>) -> bool {
+    let hindered = async {
+        match database {
+            Some(database) => database.has_obstacle().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        learned = tokio::time::timeout(MAX_SECRET_WAIT, learning) => learned.is_ok(),
+        () = hindered => false,
+    }
+}
+
 fn log_serving(context: &NodeContext) {
     let config = context.config();
     info!(node = %config.node.name, domains = ?config.xmpp.domains, "node serves");
@@ -412,6 +466,10 @@ fn open_admin(
     let status = match &members.cluster {
         Some(cluster) => cluster::source(cluster, &context.config().node.name),
         None => status::single(context),
+    };
+    let status = match members.database.clone() {
+        Some(database) => status::with_database(status, database),
+        None => status,
     };
     let backend = NodeAdmin::new(Arc::clone(context), status, reloader).with_members(members);
     let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());

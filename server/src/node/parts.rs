@@ -23,6 +23,7 @@ use super::acme::{self, Copies};
 use super::admin::Health;
 use super::backup::making::CurrentBackup;
 use super::cluster::ClusterPart;
+use super::database::{Database, ensure_unused};
 use super::identity::ensure_alone;
 use super::tasks::NodeExecutor;
 use crate::auth::anonymous::AnonymousLogins;
@@ -58,6 +59,8 @@ use crate::storage::{EmbeddedOptions, Storage};
 /// The parts that differ between a single server and a member of a cluster.
 pub(super) struct CoreServices {
     pub(super) storage: Storage,
+    /// `None` unless the store is PostgreSQL.
+    pub(super) database: Option<Arc<Database>>,
     pub(super) executor: Arc<NodeExecutor>,
     pub(super) routes: Arc<dyn Routes>,
     pub(super) lease: Lease,
@@ -72,6 +75,9 @@ impl CoreServices {
         node: NodeId,
         registry: &MetricsRegistry,
     ) -> anyhow::Result<Self> {
+        if config.storage.backend == Backend::Embedded {
+            ensure_unused(&config.node.data_dir)?;
+        }
         if config.cluster.enabled {
             let mut fresh = [0; 16];
             anyhow::ensure!(
@@ -83,6 +89,7 @@ impl CoreServices {
             let cluster = &part.cluster;
             return Ok(CoreServices {
                 storage: part.storage.clone(),
+                database: part.database.clone(),
                 executor: Arc::clone(&part.executor),
                 routes: cluster.routes(),
                 lease: cluster.lease().clone(),
@@ -93,8 +100,11 @@ impl CoreServices {
         }
         let executor = NodeExecutor::new(None);
         let tasks = Arc::clone(&executor) as Arc<_>;
+        let database = config.storage.postgres().map(|options| Database::of_single(config, options, node));
+        let database = database.transpose()?.map(Arc::new);
         Ok(CoreServices {
-            storage: open_storage(config)?,
+            storage: open_storage(config, database.as_deref())?,
+            database,
             executor,
             // Pending messages contain the bind indexes of their receivers, so an index must not be used again after a restart.
             // The indexes therefore start at the current time in microseconds: no node makes a million binds a second.
@@ -111,9 +121,10 @@ impl CoreServices {
     }
 }
 
-fn open_storage(config: &Config) -> anyhow::Result<Storage> {
+fn open_storage(config: &Config, database: Option<&Database>) -> anyhow::Result<Storage> {
     Ok(match config.storage.backend {
         Backend::Memory => Storage::memory(),
+        Backend::Postgres => Storage::postgres(database.context("storage.url is not set")?.engine(), None),
         Backend::Embedded => {
             ensure_alone(&config.node.data_dir)?;
             let options = EmbeddedOptions {

@@ -165,6 +165,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("cluster", "text", "Id of the cluster."),
     ("command", "text", "Node of the ad-hoc command (XEP-0050) that a user executes."),
     ("condition", "text", "Element name of a stream, stanza or SASL error condition."),
+    ("database", "text", "User, hosts and name of the PostgreSQL database."),
     ("deleted", "number", "Number of archived messages that were deleted because of their age or size."),
     ("direction", "text", "`in` (from the client or component) or `out` (to it)."),
     ("domain", "text", "Domain whose source of accounts was asked."),

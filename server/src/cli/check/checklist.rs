@@ -8,11 +8,12 @@ use serde::Serialize;
 
 use super::finding::{Finding, Verdict};
 use super::login::Account;
-use super::{Options, bosh, calls, certificates, login, records, upload, websocket};
+use super::{Options, bosh, calls, certificates, database, login, records, upload, websocket};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::backup::note;
 use crate::cli::console::{Format, say};
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
+use crate::config::Config;
 use crate::net::servers::resolve::Dns;
 use crate::node::admin::AdminClient;
 use crate::node::admin::certificates::CertificatesReport;
@@ -27,6 +28,7 @@ const PARTS_AT_ONCE: usize = Part::ALL.len();
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Part {
+    Database,
     Dns,
     Certificates,
     Login,
@@ -38,6 +40,7 @@ pub(super) enum Part {
 
 impl Part {
     const ALL: &[Part] = &[
+        Part::Database,
         Part::Dns,
         Part::Certificates,
         Part::Login,
@@ -49,6 +52,7 @@ impl Part {
 
     fn title(self) -> &'static str {
         match self {
+            Part::Database => "database of",
             Part::Dns => "DNS of",
             Part::Certificates => "certificates of",
             Part::Login => "login to",
@@ -72,6 +76,8 @@ pub(super) struct Context {
     pub(super) accounts: Vec<Account>,
     pub(super) certificates: Option<CertificatesReport>,
     pub(super) slots: Vec<UploadCheck>,
+    /// The findings about the database, which are the same for all domains.
+    database: Vec<Finding>,
 }
 
 /// The result of one part for one domain.
@@ -102,7 +108,14 @@ struct Line {
 pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result<()> {
     let (mut node, host) = match options.door.remote()? {
         Some(remote) => remote.connect().await.map(|node| (node.client, Some(node.address.ip())))?,
-        None => (options.door.connect().await?, None),
+        None => match options.door.connect().await {
+            Ok(node) => (node, None),
+            Err(error) if only == Some(Part::Database) && options.door.socket.is_none() => {
+                let postgres = Config::load(&options.door.config.path)?.storage.postgres().ok_or(error)?;
+                return Box::pin(database::check_alone(&postgres, options.format)).await;
+            }
+            Err(error) => return Err(error),
+        },
     };
     let http =
         HttpClient::new(options.ca.as_deref()).context("the certificate authorities cannot be read")?;
@@ -117,12 +130,28 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         }
         Err(error) => return Err(error),
     };
-    let parts: Vec<Part> = only.map_or_else(|| Part::ALL.to_vec(), |part| vec![part]);
+    let mut parts: Vec<Part> = only.map_or_else(|| Part::ALL.to_vec(), |part| vec![part]);
+    parts.retain(|part| *part != Part::Database || setup.has_database);
+    ensure!(!parts.is_empty(), "storage.backend is not \"postgres\", so nothing was tested");
+    let database =
+        if parts.contains(&Part::Database) { database::check(&mut node).await? } else { Vec::new() };
+    if database.iter().any(|finding| finding.verdict == Verdict::Failed) {
+        // The other parts need accounts.
+        parts = vec![Part::Database];
+    }
     let mut signals = EndSignals::catch()?;
     end_at_second_interrupt()?;
     let dns = Dns::without_hosts_file();
-    let mut context =
-        Context { setup, host, http, dns, accounts: Vec::new(), certificates: None, slots: Vec::new() };
+    let mut context = Context {
+        setup,
+        host,
+        http,
+        dns,
+        accounts: Vec::new(),
+        certificates: None,
+        slots: Vec::new(),
+        database,
+    };
     let outcome = async {
         // A signal does not cancel this step: the deletion could overtake the request for an account.
         prepare(&mut context, &mut node, &parts).await?;
@@ -164,6 +193,7 @@ async fn prepare(context: &mut Context, node: &mut AdminClient, parts: &[Part]) 
 async fn section(context: &Context, domain: &DomainSetup, part: Part) -> Section {
     let mut upload = None;
     let findings = match part {
+        Part::Database => context.database.clone(),
         Part::Dns => Box::pin(records::for_clients(context, domain)).await,
         Part::Certificates => Box::pin(certificates::check(context, domain)).await,
         Part::Login => vec![Box::pin(login::check(context, domain)).await],

@@ -4,6 +4,7 @@
 //! |----------------|----------------------------------------------------------|
 //! | `checklist`    | runs the parts and prints their results                  |
 //! | `finding`      | the result of one step                                   |
+//! | `database`     | the PostgreSQL database                                  |
 //! | `records`      | DNS records for clients and servers, and where they lead |
 //! | `certificates` | the certificates at the node's ports, and ACME           |
 //! | `login`        | a login and a message, with a temporary account          |
@@ -22,6 +23,7 @@ mod certificates;
 mod chat;
 mod checklist;
 mod client;
+mod database;
 mod domain;
 mod finding;
 mod login;
@@ -75,6 +77,8 @@ struct LoginArgs {
 
 #[derive(Debug, Subcommand)]
 enum CheckCommand {
+    /// Test only the PostgreSQL database; also before the node is started
+    Database(Options),
     /// Test only the DNS records for clients, and whether they lead to this server
     Dns(Options),
     /// Test only the certificates that the ports serve, and the state of ACME
@@ -101,6 +105,7 @@ enum CheckCommand {
 pub(super) fn check(args: &CheckArgs) -> anyhow::Result<()> {
     let (options, only) = match &args.command {
         None => (&args.options, None),
+        Some(CheckCommand::Database(options)) => (options, Some(Part::Database)),
         Some(CheckCommand::Dns(options)) => (options, Some(Part::Dns)),
         Some(CheckCommand::Certificates(options)) => (options, Some(Part::Certificates)),
         Some(CheckCommand::Login(LoginArgs { user: Some(user), password_stdin, options })) => {

@@ -65,6 +65,11 @@ fn text(status: &ClusterStatus) -> String {
         (Standing::Suspended, _) => {
             "suspended: no contact with a majority of the nodes; clients have to wait".to_owned()
         }
+        (Standing::Lost, _)
+            if status.database.as_ref().is_some_and(|database| database.problem.is_some()) =>
+        {
+            "not serving: clients cannot log in".to_owned()
+        }
         (Standing::Lost, _) => {
             "lost: no contact with a majority of the nodes; clients cannot log in".to_owned()
         }
@@ -72,6 +77,10 @@ fn text(status: &ClusterStatus) -> String {
     let _ = writeln!(out, "standing  {standing}");
     if let Some(what) = &status.waiting_for {
         let _ = writeln!(out, "waiting   for {what}");
+    }
+    if let Some(database) = &status.database {
+        let state = database.problem.clone().unwrap_or_else(|| format!("connected to {}", database.host));
+        let _ = writeln!(out, "database  {}: {state}", database.name);
     }
     let _ = writeln!(out, "sessions  {}", status.sessions);
     if status.groups.is_empty() {
@@ -171,6 +180,7 @@ mod tests {
             sessions: 8,
             waiting_for: None,
             replicas: Some(3),
+            database: None,
             may_fail: Some(0),
         }
     }

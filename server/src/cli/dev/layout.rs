@@ -11,7 +11,7 @@ use super::DevArgs;
 use crate::cli::cert::cluster::{self as cluster_certificates, ClusterCertificate};
 use crate::cli::cert::dev::{self as certificates, DevCertificates};
 use crate::config::{Config, read_text};
-use crate::node::identity::ensure_alone;
+use crate::node::identity::{ensure_alone, write};
 
 /// Name of the node if there is only one.
 const SINGLE: &str = "node-0";
@@ -130,7 +130,8 @@ fn prepare_node(
     let from = args.overlay.as_ref().map(|file| format!(" with {} laid over it", file.display()));
     let head = format!("# Written by `althing dev`{} at each start.\n\n", from.unwrap_or_default());
     let config_file = dir.join("althing.toml");
-    fs::write(&config_file, head + &toml::to_string(&table)?)
+    // For its owner only: it can have the password of a database.
+    write(&config_file, (head + &toml::to_string(&table)?).as_bytes())
         .with_context(|| format!("{} cannot be written", config_file.display()))?;
     let config = Config::load(&config_file)?;
     Ok(NodeFiles { name, config_file, config, log: dir.join("log"), ca: certificates.ca.clone(), was_single })
@@ -165,6 +166,10 @@ fn configuration(
             ]),
         ),
     ];
+    if let Some(url) = &args.postgres {
+        sections
+            .push(("storage", section(vec![("backend", "postgres".into()), ("url", url.expose().into())])));
+    }
     if args.plaintext {
         sections.push(("auth", section(vec![("allow_plaintext", true.into())])));
     }

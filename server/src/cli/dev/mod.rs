@@ -18,6 +18,7 @@ use althing_proto::sasl::Secret;
 use super::console::say;
 use super::door::AccountAccess;
 use super::signals::EndSignals;
+use crate::config::Hidden;
 use crate::node::admin::AdminClient;
 use crate::node::admin::protocol::{Answer, Request};
 use child::Child;
@@ -67,6 +68,9 @@ pub(super) struct DevArgs {
     /// Federate with other servers: ports 5269 and 5270; loopback targets are permitted, and SSL_CERT_FILE is trusted
     #[arg(long)]
     federation: bool,
+    /// Keep the data in this PostgreSQL database, such as postgresql://USER@localhost/DATABASE
+    #[arg(long, value_name = "URL")]
+    postgres: Option<Hidden>,
     /// Make the accounts alice and bob, password "althing-demo"
     #[arg(long)]
     demo: bool,
@@ -109,8 +113,7 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> 
     if args.demo {
         check_loopback(nodes)?;
     }
-    // The store of a single node is not open yet. In a cluster, the accounts are created through a running node.
-    if args.demo && nodes.len() == 1 {
+    if args.demo && has_own_store(nodes) {
         make_demo_accounts(args, nodes).await?;
     }
     let mut children = Vec::new();
@@ -136,6 +139,11 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> 
         _ = signals.next() => {}
     }
     outcome
+}
+
+/// Whether the store can be opened before the start. Otherwise accounts are created through a running node.
+fn has_own_store(nodes: &[NodeFiles]) -> bool {
+    matches!(nodes, [node] if node.config.storage.postgres().is_none())
 }
 
 /// Waits until all nodes are ready and reports this. Then restarts nodes that end, until one ends that cannot be restarted.
@@ -171,7 +179,7 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
         ready = ready::wait(nodes, START) => ready?,
         never = init_cluster(nodes) => match never {},
     }
-    if args.demo && nodes.len() > 1 {
+    if args.demo && !has_own_store(nodes) {
         make_demo_accounts(args, nodes).await.context("the demo accounts cannot be made")?;
     }
     introduce(args, nodes)?;

@@ -36,7 +36,7 @@ pub(crate) struct Copies {
 impl Copies {
     /// Reads the files of the configured names. A damaged one is logged, and replaced from the store later. Blocks.
     pub(crate) fn load(config: &Config) -> Copies {
-        let folder = (config.storage.backend == Backend::Embedded).then(|| config.node.data_dir.join(FOLDER));
+        let folder = (config.storage.backend != Backend::Memory).then(|| config.node.data_dir.join(FOLDER));
         let mut copies = Copies { folder, ..Copies::default() };
         for name in config.acme_names() {
             let Some(path) = copies.path(&name) else { break };

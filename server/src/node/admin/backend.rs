@@ -120,6 +120,10 @@ impl NodeAdmin {
                 tracing::info!("cluster founded by an operator");
                 Answer::Done { changed: true }
             }
+            Request::DatabaseTakeOver { force } => {
+                self.members.database()?.take_over(&self.context, force).await?
+            }
+            Request::DatabaseCheck => Answer::Database(Box::new(self.members.database()?.report().await?)),
             Request::Reload => {
                 let reloader =
                     self.reloader.as_ref().context("nobody knows where the configuration came from")?;

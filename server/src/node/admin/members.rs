@@ -10,6 +10,7 @@ use althing_cluster::steward::{Petition, Verdict};
 
 use super::protocol::Answer;
 use crate::core::context::NodeContext;
+use crate::node::database::Database;
 use crate::node::drain::{Drain, DrainStage};
 
 /// The parts of a node that these requests need.
@@ -17,11 +18,18 @@ use crate::node::drain::{Drain, DrainStage};
 pub struct Members {
     /// `None` for a single server.
     pub cluster: Option<Arc<Cluster>>,
+    /// `None` unless the store is PostgreSQL.
+    pub database: Option<Arc<Database>>,
     /// The stage of the node.
     pub drain: Drain,
 }
 
 impl Members {
+    /// The database, for a request that needs one.
+    pub(super) fn database(&self) -> anyhow::Result<&Arc<Database>> {
+        self.database.as_ref().context("this server has no database: storage.backend is not \"postgres\"")
+    }
+
     /// Removes the member with this ID.
     pub(super) async fn remove(&self, id: &str) -> anyhow::Result<Answer> {
         let node =

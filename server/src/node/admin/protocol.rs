@@ -17,6 +17,7 @@ use crate::auth::devices::{DeviceList, Revoked};
 use crate::modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use crate::modules::upload::Absence;
 use crate::node::backup::file::Head;
+use crate::node::database::report::DatabaseReport;
 use crate::storage::{DiskFile, Usage};
 
 /// Name of the socket's file in `node.data_dir`.
@@ -117,6 +118,15 @@ pub enum Request {
     /// Founds a cluster from the data of a single server: [`Answer::Done`].
     #[serde(rename = "cluster_init.1")]
     ClusterInit,
+    /// Gives the PostgreSQL database to this server: [`Answer::Progress`] while that runs, then [`Answer::Done`].
+    #[serde(rename = "database_take_over.1")]
+    DatabaseTakeOver {
+        /// Whether that is done also if its owner still uses it.
+        force: bool,
+    },
+    /// Tests the PostgreSQL database: [`Answer::Database`].
+    #[serde(rename = "database_check.1")]
+    DatabaseCheck,
     /// Reads the configuration again: [`Answer::Reloaded`].
     #[serde(rename = "reload.1")]
     Reload,
@@ -358,6 +368,9 @@ pub enum Answer {
         /// What is missing, for the operator. `None` if it is done.
         waiting_for: Option<String>,
     },
+    /// To [`Request::DatabaseCheck`].
+    #[serde(rename = "database.1")]
+    Database(Box<DatabaseReport>),
     /// To [`Request::Route`].
     #[serde(rename = "route.1")]
     Route(RouteReport),

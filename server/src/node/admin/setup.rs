@@ -34,6 +34,9 @@ pub struct Setup {
     pub has_unbound_mechanism: bool,
     /// `upload.enabled`.
     pub is_upload_enabled: bool,
+    /// Whether the store is PostgreSQL.
+    #[serde(default)]
+    pub has_database: bool,
 }
 
 /// The addresses at which a node serves one protocol.
@@ -122,6 +125,7 @@ pub(super) fn describe(node: &NodeContext) -> Setup {
         has_websocket_url: config.web.websocket_url.is_some(),
         has_services: !config.services.external.is_empty(),
         has_unbound_mechanism: config.auth.mechanisms.iter().any(is_unbound),
+        has_database: node.storage.engine.postgres().is_some(),
         is_upload_enabled: config.upload.enabled,
     }
 }

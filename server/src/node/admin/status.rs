@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use althing_cluster::lease;
 
 use crate::core::context::NodeContext;
+use crate::node::database::Database;
 
 /// Called for each status request. It must not block.
 pub type StatusSource = Arc<dyn Fn() -> ClusterStatus + Send + Sync>;
@@ -30,6 +31,20 @@ pub struct ClusterStatus {
     /// How many replicas may still fail; negative without a majority. `None` if the node is not part of a cluster.
     #[serde(default)]
     pub may_fail: Option<isize>,
+    /// `None` unless the store is PostgreSQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<DatabaseStatus>,
+}
+
+/// The PostgreSQL database, as one node sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseStatus {
+    /// User, hosts and name of the database.
+    pub name: String,
+    /// The `host:port` of the last connection.
+    pub host: String,
+    /// Why the node cannot use the database now.
+    pub problem: Option<String>,
 }
 
 impl ClusterStatus {
@@ -37,6 +52,7 @@ impl ClusterStatus {
     #[must_use]
     pub fn settled(&self) -> bool {
         self.node.standing == Standing::Serving
+            && self.database.as_ref().is_none_or(|database| database.problem.is_none())
             && self.groups.iter().all(|group| group.leader.is_some() || group.is_foreign())
     }
 
@@ -190,6 +206,18 @@ pub fn single(context: &Arc<NodeContext>) -> StatusSource {
             waiting_for: None,
             replicas: None,
             may_fail: None,
+            database: None,
+        }
+    })
+}
+
+/// Adds the state of the database to the status from `source`.
+pub(crate) fn with_database(source: StatusSource, database: Arc<Database>) -> StatusSource {
+    Arc::new(move || {
+        let (name, host) = (database.name(), database.engine().status().host);
+        ClusterStatus {
+            database: Some(DatabaseStatus { name, host, problem: database.problem() }),
+            ..source()
         }
     })
 }

@@ -24,13 +24,15 @@ const ROWS_TIMEOUT: Duration = Duration::from_secs(25);
 pub struct BackupSources(Mutex<HashMap<u64, NodeId>>);
 
 impl BackupSources {
-    /// Begins a backup with the number `id`, on this node if it has a replica.
+    /// Begins a backup with the number `id`, on this node if it has a replica or a database.
     ///
     /// # Errors
     /// See [`CurrentBackup::begin`]; no replica accepts.
     pub async fn begin(&self, node: &NodeContext, id: u64) -> anyhow::Result<Head> {
         let engine = &node.storage.engine;
-        let is_remote = engine.backup_source().is_err() && engine.has_version(TaskKind::BeginBackup.since());
+        let is_remote = engine.postgres().is_none()
+            && engine.backup_source().is_err()
+            && engine.has_version(TaskKind::BeginBackup.since());
         let Some(mut replicas) = engine.replicas().filter(|_| is_remote) else {
             return Ok(node.state::<CurrentBackup>().begin(node, id).await?);
         };

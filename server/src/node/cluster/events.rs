@@ -14,6 +14,7 @@ use althing_proto::stream::error::StreamCondition;
 
 use crate::core::context::NodeContext;
 use crate::core::session_handle::EndReason;
+use crate::node::database::Fences;
 use crate::session::node_loss;
 
 /// Maximum number of lost nodes of which the sessions are not notified yet. Beyond that, the events of the log wait.
@@ -26,6 +27,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
     actix_rt::spawn(node_loss::announce(Arc::clone(&node), ended));
     let lease = cluster.lease().clone();
     let (mut serves, mut told) = (Box::pin(lease.held()), NodeStateLog::default());
+    let mut fences = Fences::default();
     loop {
         let event = tokio::select! {
             biased;
@@ -56,10 +58,14 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
                         }
                     }
                 }
-                if matches!(node.routes.node_state(ended.node), Some(NodeState::Down(_))) {
+                if let Some(NodeState::Down(through)) = node.routes.node_state(ended.node) {
                     // Requests to this node fail now. The links connect to it again, because it may come back.
                     node.routing().overflow.forget(ended.node);
                     cluster.redial(ended.node);
+                    // A node that is up again has fenced its earlier incarnations itself.
+                    if !ended.is_orderly && ended.node != node.node_id {
+                        fences.set(&node, ended.node, through).await;
+                    }
                 }
                 if sender.send(ended).await.is_err() {
                     return;

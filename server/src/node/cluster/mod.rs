@@ -14,20 +14,22 @@ use std::net::TcpListener;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use async_trait::async_trait;
 use prometheus::Registry as MetricsRegistry;
 use tracing::warn;
 
-use althing_cluster::cluster::{Cluster, ClusterConfig, Hooks};
+use althing_cluster::cluster::{Cluster, ClusterConfig, ExternalStore, Hooks};
 use althing_cluster::lease::LeaseTimes;
 use althing_cluster::link::LinkTls;
 use althing_cluster::link::hello::ClusterId;
-use althing_cluster::members::Seed;
+use althing_cluster::members::{ClusterIdentity, IdentityFile, Seed};
 use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::GroupTimes;
 use althing_cluster::steward::{Holdings, MemberLimits};
+use althing_cluster::store_log::Replica;
 
+use super::database::{Database, MOVE};
 use super::identity::CLUSTER_DIRECTORY;
 use super::tasks::NodeExecutor;
 use crate::config::Config;
@@ -47,8 +49,10 @@ pub(crate) use waiting::log_waiting;
 pub(crate) struct ClusterPart {
     /// The cluster, as this node takes part in it.
     pub(crate) cluster: Arc<Cluster>,
-    /// The replicated store.
+    /// The store.
     pub(crate) storage: Storage,
+    /// `None` unless the store is PostgreSQL.
+    pub(crate) database: Option<Arc<Database>>,
     /// Executes tasks of other nodes. Its node is not set yet.
     pub(crate) executor: Arc<NodeExecutor>,
     /// The metrics of the cluster.
@@ -77,6 +81,8 @@ impl ClusterPart {
         };
         let embedded = Arc::new(Embedded::open(&config.node.data_dir, options)?);
         let replica = Arc::new(EmbeddedReplica::new(Arc::clone(&embedded)));
+        let fresh = if config.storage.postgres().is_some() { fresh.with_external_store() } else { fresh };
+        let database = open_database(config, node, fresh, &replica).await?;
         let late = Arc::new(store::StoreSlot::default());
         let executor = NodeExecutor::new(Some(Arc::clone(&late) as Arc<_>));
         let metrics = ClusterMetrics::register(registry)?;
@@ -91,6 +97,7 @@ impl ClusterPart {
         let hooks = Hooks {
             on_batch: Arc::new(move |group, commands, took| batches.batch(group, commands, took)),
             on_down: Box::new(move |_| downs.node_down()),
+            external: database.clone().map(|database| database as Arc<dyn ExternalStore>),
         };
         let part = cluster_config(config, node, fresh, certificate.tls.clone())?;
         let tasks = Arc::clone(&executor);
@@ -102,8 +109,30 @@ impl ClusterPart {
         let remote = Arc::new(store::LinkStore(Arc::clone(cluster.links())));
         let replicated = Arc::new(Replicated::new(cluster.store_log(), Some(embedded), remote));
         late.set(Arc::clone(&replicated));
-        Ok(ClusterPart { cluster, storage: Storage::replicated(replicated), executor, metrics, certificate })
+        let storage = match &database {
+            Some(database) => Storage::postgres(database.engine(), Some(replicated)),
+            None => Storage::replicated(replicated),
+        };
+        Ok(ClusterPart { cluster, storage, database, executor, metrics, certificate })
     }
+}
+
+/// Starts the engine for PostgreSQL, if that is the store. The replica then stays empty.
+async fn open_database(
+    config: &Config,
+    node: NodeId,
+    fresh: ClusterId,
+    replica: &EmbeddedReplica,
+) -> anyhow::Result<Option<Arc<Database>>> {
+    let Some(options) = config.storage.postgres() else { return Ok(None) };
+    let dir = &config.node.data_dir;
+    ensure!(
+        !replica.has_unlogged_rows().await?,
+        "{} has an embedded store, but storage.backend is \"postgres\". {MOVE}",
+        dir.display()
+    );
+    let is_new = IdentityFile::open(&dir.join(CLUSTER_DIRECTORY))?.cluster().is_none();
+    Ok(Some(Arc::new(Database::of_member(config, options, node, is_new.then_some(fresh))?)))
 }
 
 /// The uploaded files, which a replica needs besides the rows.

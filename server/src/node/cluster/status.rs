@@ -43,6 +43,7 @@ fn show(view: &ClusterView, own: &str) -> ClusterStatus {
         waiting_for: view.waiting_for.clone(),
         replicas: roster.has_begun().then_some(roster.replicas),
         may_fail: view.may_fail,
+        database: None,
     }
 }
 

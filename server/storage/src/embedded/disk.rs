@@ -216,6 +216,20 @@ pub fn discard(dir: &Path) -> Result<(), StorageError> {
     unused.map_err(|error| io(&dir.join(keys::LOCK_FILE), "write", &error))
 }
 
+/// Whether a data directory has an embedded store.
+#[must_use]
+pub fn exists(dir: &Path) -> bool {
+    [StorageEngine::Sled, StorageEngine::Fjall].into_iter().any(|engine| folder(dir, engine).exists())
+}
+
+/// Keeps other processes out of a data directory without an embedded store, until the file is closed.
+///
+/// # Errors
+/// [`StorageError::Locked`], or [`StorageError::Io`].
+pub fn lock_directory(dir: &Path) -> Result<File, StorageError> {
+    lock(dir, dir)
+}
+
 /// The folder in which an engine keeps the store of a data directory.
 fn folder(dir: &Path, engine: StorageEngine) -> PathBuf {
     dir.join(match engine {

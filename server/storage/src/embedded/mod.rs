@@ -59,7 +59,7 @@ mod samples;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use disk::discard;
+pub use disk::{discard, exists, lock_directory};
 pub use memory::Memory;
 pub use replica::EmbeddedReplica;
 pub use store::{Embedded, EmbeddedOptions, StorageEngine};

@@ -32,7 +32,10 @@ pub enum DatabaseError {
     #[error("the disk of the database is full: {0}")]
     DiskFull(String),
     /// The database belongs to nobody, and this node may not claim it.
-    #[error("the database has no data of this cluster; check storage.url, or restore the database")]
+    #[error(
+        "the database has no data of this server; check storage.url, which has to be the same on all nodes. If the data is \
+         lost, `althing database take-over` begins with the empty database"
+    )]
     Unclaimed,
     /// The database belongs to another cluster or single server.
     #[error(

@@ -1,0 +1,159 @@
+//! The part of `althing check` for PostgreSQL: connection, TLS, rights, owner and durability.
+
+use std::net::IpAddr;
+
+use anyhow::{bail, ensure};
+use serde_json::json;
+
+use super::finding::{Finding, Verdict};
+use crate::cli::OTHER_ANSWER;
+use crate::cli::console::Format;
+use crate::node::admin::AdminClient;
+use crate::node::admin::protocol::{Answer, Request};
+use crate::node::database::report::{DatabaseReport, Failure, Host, Ownership, Server, Step};
+use crate::storage::postgres::{FORMAT, PostgresOptions};
+
+/// A change takes three round trips. Above this time, in microseconds, users notice them.
+const SLOW_ROUND_TRIP_US: u64 = 20_000;
+
+/// Has the node test its database.
+pub(super) async fn check(node: &mut AdminClient) -> anyhow::Result<Vec<Finding>> {
+    let Answer::Database(report) = node.ask(&Request::DatabaseCheck).await? else { bail!(OTHER_ANSWER) };
+    Ok(findings(&report))
+}
+
+/// Tests the database of a node that does not run, and prints the result. Returns an error if a step has failed.
+pub(super) async fn check_alone(options: &PostgresOptions, format: Format) -> anyhow::Result<()> {
+    let findings = findings(&DatabaseReport::read(options, |_| Ownership::Unknown).await?);
+    let works = findings.iter().all(|finding| finding.verdict != Verdict::Failed);
+    format.print(&json!({ "works": works, "checks": findings }), || {
+        let lines: Vec<String> = findings.iter().map(Finding::lines).collect();
+        format!("database in the configuration; the node does not run\n{}", lines.join("\n"))
+    })?;
+    ensure!(works, "the database cannot be used");
+    Ok(())
+}
+
+/// PURE.
+fn findings(report: &DatabaseReport) -> Vec<Finding> {
+    let servers = report.hosts.iter().filter_map(|host| host.answer.as_ref().ok());
+    let (answers, primaries) = (servers.clone().count(), servers.filter(|server| server.is_primary).count());
+    let mut findings = Vec::new();
+    for Host { address, answer } in &report.hosts {
+        match answer {
+            Ok(server) => {
+                findings.extend([role(address, server), tls(address, server)]);
+                if server.is_primary {
+                    findings.push(tables(server));
+                    findings.extend(owner(server.ownership).into_iter().chain(durability(server)));
+                }
+            }
+            Err(failure) => {
+                let mut finding = unreached(address, failure);
+                if primaries > 0 {
+                    // It is needed only after a failover.
+                    finding.soften();
+                }
+                findings.push(finding);
+            }
+        }
+    }
+    if primaries == 0 && answers > 0 {
+        let cure = "Promote a standby, or add the primary to storage.url.";
+        findings.push(Verdict::Failed.of("primary", "no host accepts changes").cure(cure));
+    } else if primaries > 1 {
+        let cure = "Unless these are names of one distributed database, stop the former primary: nodes can write to either.";
+        findings.push(Verdict::Warning.of("primary", "several hosts accept changes").cure(cure));
+    }
+    if findings.iter().all(|finding| finding.verdict != Verdict::Failed) {
+        findings.extend(report.problem.iter().map(|problem| Verdict::Failed.of("node", problem.clone())));
+    }
+    findings
+}
+
+fn unreached(address: &str, failure: &Failure) -> Finding {
+    let (step, cure) = match failure.step {
+        Step::Connection => {
+            ("connection", "Start PostgreSQL there. Check storage.url, its listen_addresses, and firewalls.")
+        }
+        Step::Tls => (
+            "TLS",
+            "The server needs ssl = on, and a certificate for this host from the authority in storage.ca.",
+        ),
+        Step::Login => ("login", "Check the user in storage.url, storage.password_file, and pg_hba.conf."),
+        Step::Database => {
+            ("database", "The user has to own the database in storage.url: createdb --owner USER NAME")
+        }
+    };
+    let text = match failure.text.contains(address) {
+        true => failure.text.clone(),
+        false => format!("{address}: {}", failure.text),
+    };
+    Verdict::Failed.of(step, text).cure(cure)
+}
+
+fn role(address: &str, server: &Server) -> Finding {
+    let (step, tenths) =
+        (if server.is_primary { "primary" } else { "standby" }, server.round_trip_us.div_ceil(100));
+    let text =
+        format!("{address}, PostgreSQL {}, answers in {}.{} ms", server.version, tenths / 10, tenths % 10);
+    match server.round_trip_us > SLOW_ROUND_TRIP_US {
+        true => Verdict::Warning
+            .of(step, text)
+            .cure("Run the nodes close to the database, or give it more capacity."),
+        false => Verdict::Ok.of(step, text),
+    }
+}
+
+fn tls(address: &str, server: &Server) -> Finding {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let is_loopback =
+        host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
+    if server.is_encrypted {
+        Verdict::Ok.of("TLS", "")
+    } else if is_loopback || host == "localhost" || host.starts_with('/') {
+        Verdict::Off.of("TLS", "the database is on the machine of the node")
+    } else {
+        Verdict::Warning
+            .of("TLS", "messages and password hashes cross the network without encryption")
+            .cure("Set ssl = on in PostgreSQL, and name the authority of its certificate in storage.ca.")
+    }
+}
+
+fn tables(server: &Server) -> Finding {
+    const CURE: &str = "Make the user of storage.url the owner: ALTER DATABASE NAME OWNER TO USER";
+    match (server.format, server.can_create_tables) {
+        (Some(format), _) if format > FORMAT => Verdict::Failed
+            .of("tables", format!("they have format {format}, and this release reads up to {FORMAT}"))
+            .cure("Start the release that has written them."),
+        (Some(_), true) => Verdict::Ok.of("tables", ""),
+        (None, true) => Verdict::Ok.of("tables", "there are none yet, and the user may create them"),
+        (Some(_), false) => {
+            Verdict::Warning.of("tables", "the user may not create tables, as an upgrade can need").cure(CURE)
+        }
+        (None, false) => {
+            Verdict::Failed.of("tables", "there are none, and the user may not create them").cure(CURE)
+        }
+    }
+}
+
+fn owner(ownership: Ownership) -> Option<Finding> {
+    match ownership.obstacle() {
+        Some((what, cure)) => Some(Verdict::Failed.of("owner", what).cure(format!("{cure}."))),
+        None => (ownership == Ownership::Own).then(|| Verdict::Ok.of("owner", "this server")),
+    }
+}
+
+fn durability(primary: &Server) -> Vec<Finding> {
+    const STEP: &str = "durability";
+    match primary.standbys {
+        _ if !primary.warnings.is_empty() => {
+            primary.warnings.iter().map(|warning| Verdict::Warning.of(STEP, warning.clone())).collect()
+        }
+        None => vec![Verdict::Warning.of(STEP, "the database does not tell whether commits survive a crash")],
+        Some(0) => vec![Verdict::Ok.of(STEP, "commits survive a crash; no standby is connected")],
+        Some(_) => {
+            vec![Verdict::Ok.of(STEP, "commits survive a crash, and a failover to a synchronous standby")]
+        }
+    }
+}

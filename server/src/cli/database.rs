@@ -1,0 +1,48 @@
+//! `althing database`: commands for a server that keeps its data in PostgreSQL.
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+
+use super::backup::Progress;
+use super::console::say;
+use super::{NodeDoor, OTHER_ANSWER};
+use crate::node::admin::protocol::{Answer, Request};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum DatabaseCommand {
+    /// Give the database of a lost server or cluster to this one, through any running node
+    ///
+    /// All accounts and messages stay. The former owner cannot use the database afterwards, and its streams cannot be resumed.
+    TakeOver(TakeOverArgs),
+}
+
+/// Arguments of `althing database take-over`.
+#[derive(Debug, Args)]
+pub(super) struct TakeOverArgs {
+    #[command(flatten)]
+    door: NodeDoor,
+    /// Also if nodes of the former owner still use the database; they end then
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
+    let DatabaseCommand::TakeOver(args) = command;
+    actix_rt::System::new().block_on(async {
+        let (mut node, mut progress) = (args.door.connect().await?, Progress::default());
+        let changed = loop {
+            match node.ask(&Request::DatabaseTakeOver { force: args.force }).await? {
+                Answer::Progress { waiting_for: Some(what) } => {
+                    progress.tell(|| format!("waiting for {what}"))
+                }
+                Answer::Done { changed } => break changed,
+                _ => bail!(OTHER_ANSWER),
+            }
+        };
+        drop(progress);
+        Ok(say(match changed {
+            true => "the database is taken over: the nodes begin to serve",
+            false => "the database belongs to this server already",
+        })?)
+    })
+}

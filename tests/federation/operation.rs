@@ -50,6 +50,9 @@ async fn slow_a_restored_server_sends_the_outboxes_of_its_backup() {
 
     north.kill_all().unwrap();
     std::fs::remove_dir_all(north.node(0).setup().data()).unwrap();
+    if let Some(database) = &north.node(0).setup().database {
+        database.clear();
+    }
     north.start_all().await.unwrap();
     let peer = network.peer(PEER).await.unwrap();
     let (code, output) = north.node(0).run(&["restore", &file]).await.unwrap();

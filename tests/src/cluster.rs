@@ -12,6 +12,7 @@ use crate::admin::{self, ClusterStatus, RouteReport};
 use crate::deadline::{step, within_time};
 use crate::endpoint::Endpoint;
 use crate::node::{POLL, START, TestNode};
+use crate::postgres::Database;
 use crate::setup::{Membership, Setup, client_certificates, cluster_certificates, free_address};
 
 /// The timeouts of a cluster with [`SHORT_TIMES`], the shortest first.
@@ -92,6 +93,7 @@ impl TestCluster {
         cluster_certificates(&place("peers"), &names)?;
         let addresses = hosts.iter().map(|(address, _)| *address);
         let initial: Vec<_> = names.iter().cloned().zip(addresses).take(founders).collect();
+        let database = Database::for_nodes(overlay)?;
         let prepare = |(name, (address, namespace)): (&String, &(IpAddr, Option<String>))| {
             TestNode::prepare(Setup {
                 name: name.clone(),
@@ -101,6 +103,7 @@ impl TestCluster {
                 overlay: overlay.to_owned(),
                 namespace: namespace.clone(),
                 cluster: Some(Membership { initial: initial.clone(), certificates: place("peers") }),
+                database: database.clone(),
             })
         };
         let nodes = names.iter().zip(hosts).map(prepare).collect::<Result<_>>()?;

@@ -27,6 +27,7 @@ use crate::endpoint::Endpoint;
 use crate::friends::subscribe;
 use crate::login::{Account, connect, register_at};
 use crate::node::{POLL, START, TestNode};
+use crate::postgres::Database;
 use crate::setup::{COMPONENT_SECRET, Membership, Setup, cluster_certificates, free_address, lay_over};
 
 /// The domain of the first server.
@@ -181,6 +182,7 @@ impl Network {
         if let Some(cluster) = &cluster {
             cluster_certificates(&cluster.certificates, &names)?;
         }
+        let database = Database::for_nodes(overlay)?;
         let mut nodes = Vec::new();
         for (name, address) in initial {
             let mut table: Table = self.settings(domain, address).parse()?;
@@ -196,6 +198,7 @@ impl Network {
                 overlay: table.to_string(),
                 namespace: None,
                 cluster: cluster.clone(),
+                database: database.clone(),
             })?;
             node.set_domain(domain);
             nodes.push(node);

@@ -76,6 +76,12 @@ impl Lab {
         (1..=self.nodes).map(|host| (address(host), Some(self.host(host)))).collect()
     }
 
+    /// The address of host 0, on which the test runs.
+    #[must_use]
+    pub fn client_address(&self) -> IpAddr {
+        address(0)
+    }
+
     /// Drops all frames from node `from` to node `to`.
     ///
     /// # Errors

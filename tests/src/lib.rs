@@ -9,6 +9,7 @@
 //! | `members`  | changes the members of a cluster with the command line                   |
 //! | `founding` | a single server that becomes a cluster                                    |
 //! | `lab`      | network namespaces for the nodes, with a network that can be disturbed    |
+//! | `postgres` | PostgreSQL as the store of the nodes, also with a standby                 |
 //! | `admin`    | requests to the admin socket of a node                                    |
 //! | `endpoint` | addresses of a node                                                       |
 //! | `stream`   | a client's XML stream: header, STARTTLS, bytes                            |
@@ -56,6 +57,7 @@ pub mod members;
 pub mod metrics_used;
 pub mod nemesis;
 pub mod node;
+pub mod postgres;
 pub mod random;
 pub mod resumption;
 pub mod rooms;

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::deadline::{within, within_time};
 use crate::endpoint::Endpoint;
+use crate::postgres::Database;
 use crate::setup::{
     COMPONENTS, COMPONENTS_TLS, DOMAIN, Setup, binary, binary_of, client_certificates, free_address,
 };
@@ -63,6 +64,7 @@ impl TestNode {
             overlay: overlay.to_owned(),
             namespace: None,
             cluster: None,
+            database: Database::for_nodes(overlay)?,
         };
         client_certificates(&setup.certificates)?;
         let mut node = TestNode::prepare(setup)?;

@@ -3,10 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 use toml::{Table, Value};
+
+use crate::postgres::Database;
 
 /// The domain of all test nodes.
 pub const DOMAIN: &str = "localhost";
@@ -41,6 +44,8 @@ pub struct Setup {
     pub namespace: Option<String>,
     /// The settings for a cluster; `None` for a single node.
     pub cluster: Option<Membership>,
+    /// The database that the nodes of a server share; `None` for the embedded store, or for the one that `overlay` names.
+    pub database: Option<Arc<Database>>,
 }
 
 /// The settings that only a node of a cluster has.
@@ -105,6 +110,9 @@ impl Setup {
         let mut table: Table = components.fold(base, |base, component| base + &component).parse()?;
         if let Some(cluster) = &self.cluster {
             table.insert("cluster".to_owned(), Value::Table(cluster.section(name, address)));
+        }
+        if let Some(database) = &self.database {
+            lay_over(&mut table, database.overlay().parse()?);
         }
         lay_over(&mut table, self.overlay.parse().context("the overlay is no TOML")?);
         Ok(table.to_string())
@@ -227,6 +235,7 @@ mod tests {
             overlay: overlay.to_owned(),
             namespace: None,
             cluster: None,
+            database: None,
         }
     }
 

@@ -1,6 +1,8 @@
 //! Runs all scripts in `tests/wire` on a single node and on a cluster of three, where each client of a script uses
 //! another node: `cargo test -p althing-tests --test wire -- NAME`. The tests are called `one::NAME` and `three::NAME`.
 //!
+//! With `ALTHING_TEST_STORE=postgres`, the nodes use PostgreSQL, or the scripts are skipped if it is not installed.
+//!
 //! With `ALTHING_WIRE_ENDPOINT=C2S,C2S_TLS,CA.pem`, the scripts run against a server that is already running, for comparison.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
@@ -12,6 +14,7 @@ use althing_tests::admin::add_user;
 use althing_tests::cluster::TestCluster;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::node::TestNode;
+use althing_tests::postgres;
 use althing_tests::script::{parser, runner};
 use althing_tests::setup::DOMAIN;
 use futures_util::future::join_all;
@@ -31,6 +34,11 @@ fn main() -> ExitCode {
     println!("\nrunning {} tests", cases.len());
     if arguments.iter().any(|word| word == "--list") {
         cases.iter().for_each(|case| println!("{}: test", case.name));
+        return ExitCode::SUCCESS;
+    }
+    if let (Ok(true), Err(reason)) = (postgres::is_chosen(), postgres::programs()) {
+        println!("test wire ... ignored, {reason}");
+        println!("\ntest result: ok. 0 passed; 0 failed; {} ignored\n", cases.len());
         return ExitCode::SUCCESS;
     }
     let runtime = match tokio::runtime::Runtime::new() {
@@ -127,6 +135,8 @@ impl Stage {
         if let Some(node) = stage.first() {
             let admin = runner::administrator();
             add_user(&node.setup().data(), &admin.bare(DOMAIN), &admin.password).await?;
+            let has_database = node.metrics().await?.contains_key("althing_database_up");
+            anyhow::ensure!(has_database == postgres::is_chosen()?, "the node uses the wrong store");
         }
         Ok(stage)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::dice::Dice;
 
-/// A fault of a node.
+/// A fault of a node, or of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// SIGKILL, then a restart with the same data.
@@ -31,6 +31,16 @@ pub enum Kind {
     RemoveAndKill,
     /// `althing cluster replicas` with the other number, and the node is killed in the middle of it.
     ReplicasAndKill,
+    /// SIGKILL for the primary of the database, and a restart at once.
+    RestartDatabase,
+    /// SIGKILL for the primary, and a restart after some seconds.
+    KillDatabase,
+    /// As `KillDatabase`, and the node is killed with it. So the others cannot fence the node when they declare it down.
+    KillDatabaseAndNode,
+    /// SIGKILL for the synchronous standby, and a restart after some seconds. All commits wait meanwhile.
+    KillStandby,
+    /// SIGKILL for the primary, and the standby takes its place. No plan has it, because a run has only one.
+    Failover,
 }
 
 /// Faults that need no network namespaces.
@@ -42,7 +52,19 @@ const NETWORK: [Kind; 3] = [Kind::Cut, Kind::Mute, Kind::Deaf];
 const MEMBERS: [Kind; 6] =
     [Kind::Drain, Kind::Wipe, Kind::Bury, Kind::Remove, Kind::RemoveAndKill, Kind::ReplicasAndKill];
 
+/// Faults of the database that can be repeated.
+const DATABASE: [Kind; 4] =
+    [Kind::RestartDatabase, Kind::KillDatabase, Kind::KillDatabaseAndNode, Kind::KillStandby];
+/// With a database, one of this many faults is one of its own.
+const DATABASE_INTERVAL: usize = 3;
+
 impl Kind {
+    /// Whether the database has the fault.
+    #[must_use]
+    pub fn is_of_database(self) -> bool {
+        self == Kind::Failover || DATABASE.contains(&self)
+    }
+
     /// Whether the fault is a change of the members, or a drain.
     #[must_use]
     pub fn changes_members(self) -> bool {
@@ -68,8 +90,27 @@ pub struct Fault {
 pub struct Plan {
     dice: Dice,
     nodes: usize,
+    of_nodes: Rounds,
+    of_database: Option<Rounds>,
+    /// Number of faults so far.
+    count: usize,
+}
+
+/// Kinds of faults, and those that are left in this round.
+#[derive(Debug, Clone)]
+struct Rounds {
     kinds: Vec<Kind>,
-    round: Vec<Kind>,
+    left: Vec<Kind>,
+}
+
+impl Rounds {
+    fn draw(&mut self, dice: &mut Dice) -> Option<Kind> {
+        if self.left.is_empty() {
+            self.left.clone_from(&self.kinds);
+            dice.shuffle(&mut self.left);
+        }
+        self.left.pop()
+    }
 }
 
 impl Plan {
@@ -80,13 +121,21 @@ impl Plan {
         if network {
             kinds.extend(NETWORK);
         }
-        Plan { dice: Dice::new(seed, u64::MAX), nodes, kinds, round: Vec::new() }
+        let of_nodes = Rounds { kinds, left: Vec::new() };
+        Plan { dice: Dice::new(seed, u64::MAX), nodes, of_nodes, of_database: None, count: 0 }
     }
 
     /// Adds the faults that change the members. They need five nodes.
     #[must_use]
     pub fn with_members(mut self) -> Plan {
-        self.kinds.extend(MEMBERS);
+        self.of_nodes.kinds.extend(MEMBERS);
+        self
+    }
+
+    /// Adds the faults of the database. They have rounds of their own, so that a short run has some.
+    #[must_use]
+    pub fn with_database(mut self) -> Plan {
+        self.of_database = Some(Rounds { kinds: DATABASE.to_vec(), left: Vec::new() });
         self
     }
 }
@@ -95,11 +144,9 @@ impl Iterator for Plan {
     type Item = Fault;
 
     fn next(&mut self) -> Option<Fault> {
-        if self.round.is_empty() {
-            self.round.clone_from(&self.kinds);
-            self.dice.shuffle(&mut self.round);
-        }
-        let kind = self.round.pop()?;
+        let of_database = self.of_database.as_mut().filter(|_| self.count.is_multiple_of(DATABASE_INTERVAL));
+        let kind = of_database.unwrap_or(&mut self.of_nodes).draw(&mut self.dice)?;
+        self.count += 1;
         let mut millis = |least, range| Duration::from_millis(least + self.dice.below(range));
         let (peace, hold) = (millis(500, 2_000), millis(200, 1_500));
         Some(Fault { peace, kind, node: self.dice.index(self.nodes), hold })
@@ -123,6 +170,10 @@ mod tests {
             assert_eq!(
                 kinds(&Plan::new(seed, 5, true).with_members().take(12).collect::<Vec<_>>()).len(),
                 12
+            );
+            assert_eq!(
+                kinds(&Plan::new(seed, 3, true).with_database().take(10).collect::<Vec<_>>()).len(),
+                10
             );
             assert_eq!(kinds(&faults(seed, false)), BTreeSet::from(ANYWHERE));
             assert!(faults(seed, true).iter().all(|fault| fault.node < 3));

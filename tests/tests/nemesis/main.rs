@@ -4,9 +4,11 @@
 //!
 //! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults. With
 //! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `journey` the cluster grows and shrinks by a script.
+//! With `ALTHING_TEST_STORE=postgres` the store is a PostgreSQL with a standby, which has faults too.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
+mod database;
 mod journey;
 mod members;
 
@@ -29,11 +31,14 @@ use althing_tests::nemesis::person::Person;
 use althing_tests::nemesis::plan::{Fault, Kind, Plan};
 use althing_tests::nemesis::room_checker::Report;
 use althing_tests::nemesis::room_log::check_at_rest;
+use althing_tests::postgres::{self, ReplicatedDatabase};
 use althing_tests::rooms;
 use althing_tests::setup::DOMAIN;
 use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+
+use self::database::DatabaseFaults;
 
 const CLIENTS: usize = 9;
 /// Number of clients that also talk in rooms. A room without a node delays all their stanzas; the others keep sending meanwhile.
@@ -58,6 +63,7 @@ const PROGRESS: Duration = Duration::from_secs(5);
 const SETTLE_MS: u64 = 4_000;
 /// Maximum number of violations of each kind that are printed.
 const SHOWN: usize = 6;
+const FAILOVER: Fault = Fault { peace: Duration::ZERO, kind: Kind::Failover, node: 0, hold: Duration::ZERO };
 
 /// What happens to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +126,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
     let seed = number("ALTHING_NEMESIS_SEED", 1) as u64;
     let seconds = number("ALTHING_NEMESIS_SECONDS", 60) as u64;
     let began = Instant::now();
-    let mut in_rooms = Report::default();
+    let (mut in_rooms, mut of_database) = (Report::default(), None);
     let (faults, outcome) = match Scene::open(network, seed).await {
         Ok(mut scene) => {
             let outcome = Box::pin(scene.run(Duration::from_secs(seconds))).await;
@@ -131,6 +137,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
                 println!("the logs of the nodes cannot be written: {error}");
             }
             in_rooms = std::mem::take(&mut scene.in_rooms);
+            of_database = scene.database_faults;
             (std::mem::take(&mut scene.faults), outcome)
         }
         Err(error) => (Vec::new(), Err(error)),
@@ -147,7 +154,8 @@ async fn report(network: Option<Lab>) -> ExitCode {
             }
             let enough = faults.len() >= LEAST_FAULTS
                 && figures.acknowledged >= LEAST_ACKNOWLEDGED
-                && in_rooms.acknowledged >= LEAST_ACKNOWLEDGED_IN_ROOMS;
+                && in_rooms.acknowledged >= LEAST_ACKNOWLEDGED_IN_ROOMS
+                && of_database.is_none_or(DatabaseFaults::is_enough);
             if !enough {
                 println!(
                     "too little happened: {} faults, {} acknowledged, {} in rooms",
@@ -165,7 +173,10 @@ async fn report(network: Option<Lab>) -> ExitCode {
     };
     let word = if held { "held" } else { "FAILED" };
     let (time, faults) = (began.elapsed().as_secs(), faults.len());
-    println!("nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}");
+    let of_database = of_database.map(|faults| format!("; database: {faults}")).unwrap_or_default();
+    println!(
+        "nemesis {word}: seed {seed} seconds {time} faults {faults} {figures}; in rooms: {in_rooms}{of_database}"
+    );
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -217,6 +228,9 @@ fn write(logs: &[Log]) -> Result<()> {
 struct Scene {
     network: Option<Lab>,
     cluster: TestCluster,
+    /// The database, if it is to have faults.
+    database: Option<ReplicatedDatabase>,
+    database_faults: Option<DatabaseFaults>,
     crowd: Arc<Crowd>,
     stage: watch::Sender<Stage>,
     people: Vec<JoinHandle<Log>>,
@@ -244,7 +258,12 @@ impl Scene {
     async fn open(network: Option<Lab>, seed: u64) -> Result<Scene> {
         let script = Script::chosen();
         let keys = if script == Script::Journey { journey::KEYS } else { "" };
-        let overlay = format!("{SHORT_TIMES}{keys}{}", rooms::UNLIMITED);
+        let database = match postgres::is_chosen()? && script != Script::Journey {
+            true => Some(ReplicatedDatabase::start().await?),
+            false => None,
+        };
+        let storage = database.as_ref().map(ReplicatedDatabase::overlay).unwrap_or_default();
+        let overlay = format!("{storage}{SHORT_TIMES}{keys}{}", rooms::UNLIMITED);
         let cluster = if script == Script::Journey {
             TestCluster::start_single(script.nodes(), &overlay).await?
         } else {
@@ -282,9 +301,12 @@ impl Scene {
         });
         let plan = Plan::new(seed, script.nodes(), network.is_some());
         let plan = if script == Script::Members { plan.with_members() } else { plan };
+        let plan = if database.is_some() { plan.with_database() } else { plan };
         let mut scene = Scene {
             network,
             cluster,
+            database_faults: database.is_some().then(DatabaseFaults::default),
+            database,
             crowd,
             stage,
             people,
@@ -300,7 +322,7 @@ impl Scene {
         Ok(scene)
     }
 
-    /// Causes faults until the time is over.
+    /// Causes faults until the time is over. A database fails over after half of it.
     async fn disturb(&mut self, time: Duration) -> Result<()> {
         let began = Instant::now();
         let is_enough = |faults, crowd: &Crowd| {
@@ -308,8 +330,12 @@ impl Scene {
         };
         while began.elapsed() < time
             || (!is_enough(self.faults.len(), &self.crowd) && began.elapsed() < 2 * time)
+            || self.database_faults.is_some_and(|faults| !faults.is_enough())
         {
-            let fault = self.plan.next().context("no more faults")?;
+            let fault = match self.database_faults {
+                Some(faults) if !faults.has_failed_over() && began.elapsed() >= time / 2 => FAILOVER,
+                _ => self.plan.next().context("no more faults")?,
+            };
             tokio::time::sleep(fault.peace).await;
             let struck = self.crowd.now();
             self.strike(fault).await.with_context(|| format!("{fault:?}"))?;
@@ -362,7 +388,12 @@ impl Scene {
 
     async fn strike(&mut self, fault: Fault) -> Result<()> {
         let Fault { kind, node, hold, .. } = fault;
-        println!("{:>4} s  {kind:?} node-{node}", self.crowd.now() / 1_000);
+        let has_node = !kind.is_of_database() || kind == Kind::KillDatabaseAndNode;
+        let place = if has_node { format!(" node-{node}") } else { String::new() };
+        println!("{:>4} s  {kind:?}{place}", self.crowd.now() / 1_000);
+        if kind.is_of_database() {
+            return self.strike_database(fault).await;
+        }
         if kind.changes_members() {
             return self.change_members(fault).await;
         }
@@ -442,6 +473,9 @@ impl Scene {
         let Some(folder) = folder() else { return Ok(()) };
         for node in 0..Script::chosen().nodes() {
             std::fs::write(folder.join(format!("node-{node}")), self.cluster.node(node).log())?;
+        }
+        if let Some(database) = &self.database {
+            std::fs::write(folder.join("primary"), database.primary.log())?;
         }
         for log in self.crowd.room_logs() {
             let lines: Vec<String> =

@@ -366,3 +366,17 @@ def test_a_member_who_has_left_a_group_does_not_come_back(own_node, tmp_path):
     althing(node, "group", "remove", "Verona", JULIET)
     assert new_data(node, path) == {}
     assert JULIET not in romeo.roster()
+
+
+def test_an_anonymous_login_does_not_count_for_the_account_in_its_header(tmp_path):
+    """While accounts lack keys, the server looks up the `from` of the header for its offer."""
+    node = Node(tmp_path / "node", cluster=f'[auth]\nanonymous_hosts = ["{DOMAIN}"]')
+    althing(node, "import", source(tmp_path / "old.xml", f"<user name='juliet'>{sha1_credentials()}</user>"))
+    with running(node):
+        client = Client(node, JULIET)
+        assert client.sasl("auth mechanism='ANONYMOUS'", "trace").tag.endswith("success")
+        deadline = time.monotonic() + 20
+        while not (logged := re.search(".*login succeeded.*", node.log)):
+            assert time.monotonic() < deadline
+            time.sleep(0.02)
+        assert "ANONYMOUS" in logged[0] and JULIET not in logged[0]

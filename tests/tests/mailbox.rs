@@ -19,7 +19,7 @@ async fn accepted(sender: &mut Client, to: &str, count: usize) -> usize {
             format!("<message to='{to}' id='m{number}' type='chat'><body>{number}</body></message>");
         sender.send(&message).await.unwrap();
     }
-    // The answer follows the errors for earlier messages (RFC 6120 §10.1).
+    // The answer follows the errors for earlier messages (RFC 6120 §10.1), if the sender has sent presence.
     sender.send("<iq type='get' id='last'><ping xmlns='urn:xmpp:ping'/></iq>").await.unwrap();
     let mut refused = 0;
     loop {
@@ -59,6 +59,7 @@ async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
     let mut spammers = Vec::new();
     for (node, share) in [(0, 20), (1, 20), (2, 0)] {
         let mut spammer = newcomer(&cluster.endpoint(node), "spammer").await.unwrap();
+        spammer.come_online().await.unwrap();
         assert_eq!(accepted(&mut spammer, &to, 120).await, share);
         spammers.push(spammer.bare().to_owned());
     }

@@ -223,6 +223,7 @@ def test_a_wrong_token_is_refused_and_the_check_names_the_step(node):
         *(("keys", token("kim", kid=f"unknown-{number}")) for number in range(4)),
         ("expiry", token("kim", exp=int(time.time()) - 120)),
         ("expiry", token("kim", nbf=int(time.time()) + 600)),
+        ("expiry", token("kim", nbf="99999999999")),
         *(("claims", token("kim", **{claim: None})) for claim in ("exp", "iss", "aud")),
         ("issuer", token("kim", iss=ISSUER.rstrip("/"))),
         ("audience", token("kim", aud=["account"])),

@@ -88,6 +88,10 @@ impl Issuer {
             keys.iter().filter(|key| key.algorithm == header.alg && key.has_id(header.kid.as_deref()));
         for key in fitting.take(MAX_KEYS_TRIED) {
             match jsonwebtoken::decode::<Claims>(token, &key.material, &validation) {
+                // The library skips a start time that it cannot read.
+                Ok(verified) if verified.claims.get("nbf").is_some_and(|start| !is_time(start)) => {
+                    return Err(refusal(&ErrorKind::ImmatureSignature, token));
+                }
                 Ok(verified) => return Ok(verified.claims),
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
                 Err(error) => return Err(refusal(error.kind(), token)),
@@ -111,6 +115,11 @@ impl Issuer {
         }
         Ok(())
     }
+}
+
+/// Whether a claim is a number of seconds that the library compares with the clock (RFC 7519 §2).
+fn is_time(claim: &Value) -> bool {
+    claim.as_f64().is_some_and(|seconds| (0.0..1e18).contains(&seconds))
 }
 
 fn describe(claims: &Claims, name: &str) -> String {

@@ -72,8 +72,10 @@ pub struct Bosh {
     waiting: Mutex<HashMap<u64, oneshot::Sender<Answer>>>,
     next_id: AtomicU64,
     on_links: Arc<Semaphore>,
-    /// For large requests and answers on HTTP connections.
-    pub(super) budget: SendBudget,
+    /// The memory for large requests on HTTP connections.
+    pub(super) requests: SendBudget,
+    /// The memory for large answers. It is separate, because anybody can begin a request.
+    pub(super) answers: SendBudget,
 }
 
 impl Default for Bosh {
@@ -84,7 +86,8 @@ impl Default for Bosh {
             // Another node may still answer a request that an earlier process has numbered.
             next_id: AtomicU64::new(clock::now().as_millis() << 20),
             on_links: Arc::new(Semaphore::new(MAX_LINK_BYTES)),
-            budget: SendBudget::new(NODE_SEND_BYTES),
+            requests: SendBudget::new(NODE_SEND_BYTES),
+            answers: SendBudget::new(NODE_SEND_BYTES),
         }
     }
 }

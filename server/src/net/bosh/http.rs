@@ -96,7 +96,7 @@ async fn post(
     if answer.body.len() <= SMALL_BYTES {
         return (kind, answer);
     }
-    match reserve(node, budget, answer.body.len().min(most_bytes(node))) {
+    match reserve(&node.state::<Bosh>().answers, budget, answer.body.len().min(most_bytes(node))) {
         Some(reservation) => (kind, Answer { status: answer.status, body: reservation.attach(answer.body) }),
         // The session keeps the answer for the repetition.
         None => (WebAnswer::BoshBusy, Answer::busy()),
@@ -114,7 +114,7 @@ async fn read(node: &NodeContext, budget: &SendBudget, mut body: Incoming) -> Op
         let Ok(mut data) = frame.ok()?.into_data() else { continue };
         data.truncate(most - bytes.len());
         while reserved < bytes.len() + data.len() {
-            reservations.push(reserve(node, budget, SMALL_BYTES)?);
+            reservations.push(reserve(&node.state::<Bosh>().requests, budget, SMALL_BYTES)?);
             reserved += SMALL_BYTES;
         }
         bytes.extend_from_slice(&data);
@@ -124,8 +124,8 @@ async fn read(node: &NodeContext, budget: &SendBudget, mut body: Incoming) -> Op
     Some(bytes.into())
 }
 
-fn reserve(node: &NodeContext, budget: &SendBudget, bytes: usize) -> Option<Reservation> {
-    Reservation::take(budget, &node.state::<Bosh>().budget, u32::try_from(bytes).ok()?)
+fn reserve(of_node: &SendBudget, of_connection: &SendBudget, bytes: usize) -> Option<Reservation> {
+    Reservation::take(of_connection, of_node, u32::try_from(bytes).ok()?)
 }
 
 fn response(status: StatusCode, content: &'static str, body: Bytes) -> Response<Bytes> {

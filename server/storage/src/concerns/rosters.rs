@@ -125,6 +125,14 @@ impl Change for ChangeRoster {
         if matches!(self.change, RosterChange::Remove) { Room::Routes } else { Room::Enough }
     }
 
+    fn wants(&self, keys: &mut Vec<Vec<u8>>) {
+        keys.extend([
+            ACCOUNTS.of(&self.owner),
+            ROSTERS.of(&self.owner),
+            item_key(&self.owner, &self.contact),
+        ]);
+    }
+
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {
         let ChangeRoster { owner, contact, change, limits } = self;
         rows.need_account(&owner)?;

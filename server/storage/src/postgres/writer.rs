@@ -26,6 +26,10 @@ const SETTINGS_INTERVAL: Duration = Duration::from_secs(5);
 /// How long new data is refused after the database has reported a full disk.
 const FULL_TIME: Duration = Duration::from_secs(3);
 
+/// After a transaction with several changes, the next begins at least this long after it began. A transaction costs as much
+/// processor time as several messages, so a fast disk would otherwise keep both sides busy with tiny batches.
+const BATCH_INTERVAL: Duration = Duration::from_millis(5);
+
 /// The oldest change waits for its slots after this many deferrals. Waiting earlier would make the nodes take turns.
 const MAX_DEFERRALS: u32 = 6;
 
@@ -260,11 +264,15 @@ impl<'a> Writer<'a> {
             self.shared.count(|counters| counters.lock_waits += 1);
         }
         let transaction = Transaction { shared: self.shared, connection, writing, awaited };
+        let began = Instant::now();
         match transaction.run(&mut self.changes[..count]) {
             Ok(true) => {
                 self.settle(Writing { batch: writing.batch + 1, ..writing }, true);
                 (self.failures, self.has_committed) = (0, true);
                 self.limit = self.limit.saturating_mul(2).min(self.shared.options.batch.max(1));
+                if count > 1 && self.changes.len() + self.shared.changes.len() < self.limit {
+                    std::thread::sleep(BATCH_INTERVAL.saturating_sub(began.elapsed()));
+                }
             }
             Ok(false) => self.is_stalled = true,
             Err(failure) => self.recover(failure, writing, count),
@@ -290,9 +298,6 @@ impl<'a> Writer<'a> {
         }
         let is_full = matches!(failure.error, DatabaseError::DiskFull(_));
         let error = if is_full { StorageError::DatabaseFull } else { (&failure.error).into() };
-        if count == 1 {
-            self.changes.remove(0).refuse(&error);
-        }
         let now = Instant::now();
         if (is_full && now >= self.full_until) || (!is_full && count == 1) {
             tracing::error!(error = %failure.error, "the database refuses a change");
@@ -300,6 +305,11 @@ impl<'a> Writer<'a> {
         if is_full {
             self.full_until = now + FULL_TIME;
             self.shared.update(|status| status.is_full = true);
+        }
+        if count == 1 {
+            self.changes.remove(0).refuse(&error);
+        }
+        if is_full {
             self.refuse_if(|change| change.command.room() == Room::Enough, &error);
         }
     }

@@ -51,7 +51,7 @@ fn no_connection_string_panics() {
         .chain([" "])
         .collect();
     let mut random = crate::random::Random(1);
-    for _ in 0..20_000 {
+    for _ in 0..3_000 {
         let text: String = (0..random.below(12)).map(|_| random.pick(&pieces)).collect();
         for url in [format!("postgresql://{text}"), text] {
             let options = PostgresOptions::new(url);

@@ -1,12 +1,12 @@
 //! The database breaks connections, stops answering, fails over, loses commits, or refuses data.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use althing_storage::postgres::{PostgresOptions, inspect};
 use althing_storage::{DeleteAccount, GetLastNumber, OwnerOutcome, PutPrivate, StorageError};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 
 use crate::conformance::messages::{JULIET, message};
@@ -61,6 +61,27 @@ async fn the_result_is_unknown_while_the_database_cannot_tell() {
     proxy.switches.is_frozen.store(false, Ordering::SeqCst);
     node.until(|status| status.is_connected).await;
     assert_eq!(node.has("unsure").await, Ok(false));
+}
+
+#[tokio::test]
+async fn a_paused_node_loses_its_locks_and_repeats_its_change() {
+    let Some(database) = Database::create().await else { return };
+    let (is_paused, pause) = (Arc::new(AtomicBool::new(false)), Arc::new(tokio::sync::Mutex::new(())));
+    let (paused, held) = (Arc::clone(&is_paused), Arc::clone(&pause));
+    let mut options = database.options();
+    options.observer = Some(Arc::new(move |_, _| {
+        paused.store(true, Ordering::SeqCst);
+        drop(held.blocking_lock());
+    }));
+    let (slow, other) = (Node::attached(options, 1).await, database.node(2).await);
+    let pause = pause.lock().await;
+    let overtake = async {
+        until(async || is_paused.load(Ordering::SeqCst)).await;
+        let created = other.create("juliet").await;
+        drop(pause);
+        created
+    };
+    assert_eq!(join(slow.create("juliet"), overtake).await, (Ok(false), Ok(true)));
 }
 
 #[tokio::test]

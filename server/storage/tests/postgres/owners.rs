@@ -32,7 +32,8 @@ async fn a_later_format_and_an_emptied_database_are_refused() {
     let Some(database) = Database::create().await else { return };
     let node = database.node(1).await;
     database.sql("UPDATE althing_meta SET format = 99").await;
-    let refused = Node::start(database.options()).database.attach(identity(2)).await;
+    let joining = Identity { may_claim: false, ..identity(2) };
+    let refused = Node::start(database.options()).database.attach(joining).await;
     assert_eq!(refused, Err(DatabaseError::Format { found: 99 }));
     database.sql("DROP TABLE althing_meta, althing_writers, althing_slots, althing_hot, althing_cold").await;
     node.until(|status| status.problem == Some(DatabaseError::Unclaimed)).await;

@@ -74,7 +74,7 @@ async fn messages_and_pages_need_few_round_trips() {
         assert!(page.messages.len() == 250 && trips <= most, "{trips}");
     }
     node.storage.ask(Login { user: jid(JULIET), documents: vec!["vcard".to_owned()] }).await.unwrap();
-    assert_eq!(taken(), 1);
+    assert_eq!(taken(), 2);
 }
 
 /// Restores a backup of `from` in `to`. `meanwhile` runs before the last step.

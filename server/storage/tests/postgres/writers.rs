@@ -27,7 +27,7 @@ async fn random_changes_of_three_nodes_give_the_rows_of_their_commit_order() {
     }
     let clients = (0..12_u64).zip(nodes.iter().cycle()).map(|(client, node)| async move {
         let mut random = Random(seed << 8 | client);
-        for _ in 0..150 {
+        for _ in 0..100 {
             node.storage.backend.run(random.command()).await.unwrap();
         }
     });

@@ -1,17 +1,21 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster test-federation test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help run test test-cluster test-federation test-postgres test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
 SECONDS ?= 60
 SEED ?= 1
+STORE ?= $(or $(ALTHING_TEST_STORE),embedded)
 FUZZ_TARGETS := xml_reader own_xml socks5 stream_machine bosh jid server_outgoing server_incoming foreign_lua foreign_erlang foreign_xml stun oauth_bearer
 VENV := .venv
 ALTHING := target/debug/althing
 REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md log-fields:docs/reference/log-fields.md \
               queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
+
+# The wire scripts that `make test` also plays on PostgreSQL.
+QUICK_ON_POSTGRES := three::
 
 # `cargo fmt` does not see files that a macro declares.
 MODULES = $(shell find server/src/modules -name '*.rs')
@@ -31,7 +35,9 @@ run: first-build ## run a development cluster with the accounts alice and bob
 	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
 
 test: first-build $(ALTHING) $(VENV)/.installed ## run the usual tests: Rust, wire scripts and slixmpp
-	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_' slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
+	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_' \
+		postgres='ALTHING_TEST_STORE=postgres $(CARGO) test --workspace --test wire -- $(QUICK_ON_POSTGRES)' \
+		slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
 
 test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, an idle machine); ONLY selects tests
 	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster -- $(ONLY)' \
@@ -39,6 +45,12 @@ test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, 
 
 test-federation: $(ALTHING) ## test federation while nodes crash (several minutes)
 	@tests/steps federation='$(CARGO) test --workspace --no-fail-fast --test federation -- ::slow_ --test-threads 1'
+
+test-postgres: $(ALTHING) ## run the wire scripts, the tests of servers and a short fault test on PostgreSQL
+	@ALTHING_TEST_STORE=postgres tests/steps \
+		wire='$(CARGO) test --workspace --test wire' \
+		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
+		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
 
 verify: ## check format, lints, project rules and dependencies; changes nothing
 	$(CARGO) fmt --all --check
@@ -105,8 +117,9 @@ fuzz: ## fuzz each parser for SECONDS (default 60); needs nightly Rust
 			-max_total_time=$(SECONDS) -max_len=65536) || exit 1; \
 	done
 
-nemesis: $(ALTHING) ## test message delivery while nodes fail; SEED (default 1), SECONDS (default 60)
-	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test nemesis
+nemesis: $(ALTHING) ## test message delivery while nodes fail; SEED (default 1), SECONDS (default 60), STORE=postgres
+	@ALTHING_TEST_STORE=$(STORE) ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) \
+		$(CARGO) test -q --workspace --test nemesis
 
 nemesis-federation: $(ALTHING) ## run that fault test between two clusters that federate
 	@ALTHING_NEMESIS_SEED=$(SEED) ALTHING_NEMESIS_SECONDS=$(SECONDS) $(CARGO) test -q --workspace --test federation -- nemesis:: --nocapture

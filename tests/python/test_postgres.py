@@ -11,7 +11,6 @@ import urllib.parse
 import urllib.request
 
 import pytest
-from slixmpp.exceptions import IqError
 
 from database import PASSWORD, PORT, Postgres, programs
 from node import START_S, Cluster, Node, binary

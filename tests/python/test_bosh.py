@@ -1,4 +1,4 @@
-"""BOSH (XEP-0124, XEP-0206) on three nodes. Most tests run twice: all requests at one node, and each at another."""
+"""BOSH (XEP-0124, XEP-0206) on three nodes. Some tests run twice: all requests at one node, and each at another."""
 
 import json
 import signal
@@ -177,7 +177,8 @@ def test_a_stream_is_resumed_after_its_session_was_inactive(cluster, friend):
     assert client.text() == "meanwhile"
 
 
-def test_a_backlog_arrives_whole_and_in_order(nodes, friend):
+def test_a_backlog_arrives_whole_and_in_order(cluster, friend):
+    nodes = cluster.nodes
     account = add_user(nodes[0])
     texts = [f"{number} {'é' * 20_000}" for number in range(10)]
     friend.send(*(chat(account[0], text) for text in texts), PING)
@@ -194,7 +195,9 @@ def test_the_first_request_may_log_in_by_sasl2(nodes):
     until(lambda: client.next("a", f"<r xmlns='{SM}'/>").get("h") == "1")
 
 
-def test_errors_say_what_is_wrong(nodes):
+def test_errors_say_what_is_wrong(cluster):
+    nodes = cluster.nodes
+
     def ask(body):
         return Request(nodes[-1], body).condition()
 

@@ -2,7 +2,7 @@
 #   promtool test rules deploy/alerts/althing.test.yml
 rule_files: [althing.rules.yml]
 evaluation_interval: 1m
-group_eval_order: [althing.recording, althing.raft, althing.cluster, althing.service, althing.store]
+group_eval_order: [althing.recording, althing.raft, althing.cluster, althing.service, althing.store, althing.database]
 
 tests:
   - name: "AlthingRaftNoLeader: the last node loses sight of the leader"
@@ -743,11 +743,13 @@ tests:
               summary: "Reads or writes of the store fail on a"
               runbook: deploy/alerts/README.md#althingstorageerrors
 
-  - name: "AlthingStorageUnavailable: lasting timeouts, but not those of a start"
+  - name: "AlthingStorageUnavailable: lasting timeouts, but not those of a start or of a database that is away"
     interval: 1m
     input_series:
       - { series: 'althing_storage_unavailable_total{job="althing",namespace="chat",instance="a"}', values: '0+60x20' }
       - { series: 'althing_storage_unavailable_total{job="althing",namespace="chat",instance="b"}', values: '0 200x20' }
+      - { series: 'althing_storage_unavailable_total{job="althing",namespace="chat",instance="c"}', values: '0+60x20' }
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="c"}', values: '0x20' }
     alert_rule_test:
       - { eval_time: 9m, alertname: AlthingStorageUnavailable, exp_alerts: [] }
       - eval_time: 15m
@@ -755,7 +757,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
-              summary: "a gets no answers from the replicas of the store"
+              summary: "a gets no answers from the store"
               runbook: deploy/alerts/README.md#althingstorageunavailable
 
   - name: "AlthingStorageFull: the reserve is reached, and given back"
@@ -866,3 +868,141 @@ tests:
             exp_annotations:
               summary: "a uses more than 80% of its file descriptors"
               runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit
+
+  - name: "AlthingDatabaseUnavailable: not a failover, and not one node"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="a"}', values: '1 1 0 1 0x10 1x5' }
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="b"}', values: '1 1 0 1x5 0x5 1x5' }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
+      - { eval_time: 3m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
+      - { eval_time: 8m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
+      - eval_time: 11m
+        alertname: AlthingDatabaseUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "No node of althing can use its database"
+              runbook: deploy/alerts/README.md#althingdatabaseunavailable
+      - { eval_time: 16m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
+
+  - name: "AlthingDatabaseUnavailable: a new cluster gets five minutes"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="a"}', values: '0x10' }
+      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x10' }
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x10' }
+      - { series: 'process_start_time_seconds{job="althing",namespace="chat",instance="a"}', values: '0x10' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
+      - eval_time: 7m
+        alertname: AlthingDatabaseUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "No node of althing can use its database"
+              runbook: deploy/alerts/README.md#althingdatabaseunavailable
+
+  - name: "AlthingNodeWithoutDatabase: one node, but not all of them"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="a"}', values: '1 0x20' }
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="b"}', values: '1x9 0x10' }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: AlthingNodeWithoutDatabase, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: AlthingNodeWithoutDatabase
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a cannot use the database, but other nodes can"
+              runbook: deploy/alerts/README.md#althingnodewithoutdatabase
+      - { eval_time: 15m, alertname: AlthingNodeWithoutDatabase, exp_alerts: [] }
+
+  - name: "AlthingDatabaseLostCommits: a failover to a standby that was behind"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_lost_commits_total{job="althing",namespace="chat",instance="a"}', values: '0x5 1x70' }
+      - { series: 'althing_database_lost_commits_total{job="althing",namespace="chat",instance="b"}', values: '0x75' }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: AlthingDatabaseLostCommits, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: AlthingDatabaseLostCommits
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "The database of althing has lost acknowledged data"
+              runbook: deploy/alerts/README.md#althingdatabaselostcommits
+      - eval_time: 1h
+        alertname: AlthingDatabaseLostCommits
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "The database of althing has lost acknowledged data"
+              runbook: deploy/alerts/README.md#althingdatabaselostcommits
+      - { eval_time: 70m, alertname: AlthingDatabaseLostCommits, exp_alerts: [] }
+
+  - name: "AlthingDatabaseNotDurable: for long, but not just after a failover"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_durable{job="althing",namespace="chat",instance="a"}', values: '1 0x9 1x5 0x20' }
+      - { series: 'althing_database_durable{job="althing",namespace="chat",instance="b"}', values: '1x37' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: AlthingDatabaseNotDurable, exp_alerts: [] }
+      - { eval_time: 20m, alertname: AlthingDatabaseNotDurable, exp_alerts: [] }
+      - eval_time: 35m
+        alertname: AlthingDatabaseNotDurable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "A crash or a failover of the database of althing can lose acknowledged data"
+              runbook: deploy/alerts/README.md#althingdatabasenotdurable
+
+  - name: "AlthingDatabaseRetries: all the time, but not in one failover"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_retries_total{job="althing",namespace="chat",instance="a"}', values: '0+30x20' }
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="a"}', values: '1x20' }
+      - { series: 'althing_database_retries_total{job="althing",namespace="chat",instance="b"}', values: '0 200x20' }
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="b"}', values: '1x20' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: AlthingDatabaseRetries, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: AlthingDatabaseRetries
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "Transactions of a keep failing"
+              runbook: deploy/alerts/README.md#althingdatabaseretries
+
+  - name: "AlthingDatabaseConnectionFlapping: not while a node waits for a take-over, and not after it"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_connects_total{job="althing",namespace="chat",instance="a"}', values: '0+1x30' }
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="a"}', values: '1x30' }
+      - { series: 'althing_database_connects_total{job="althing",namespace="chat",instance="b"}', values: '0+60x15 900x15' }
+      - { series: 'althing_database_up{job="althing",namespace="chat",instance="b"}', values: '0x15 1x15' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: AlthingDatabaseConnectionFlapping, exp_alerts: [] }
+      - eval_time: 15m
+        alertname: AlthingDatabaseConnectionFlapping
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a keeps reconnecting to the database"
+              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
+      - eval_time: 19m
+        alertname: AlthingDatabaseConnectionFlapping
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a keeps reconnecting to the database"
+              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
+      - eval_time: 28m
+        alertname: AlthingDatabaseConnectionFlapping
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a keeps reconnecting to the database"
+              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping

@@ -57,6 +57,20 @@ clusterCA:
 # Lets the jobs (helm test, backup, restore) administer the nodes on port 5276, with a certificate of the cluster's CA.
 remoteAdmin: true
 
+# Keeps the data in your PostgreSQL database instead of the volumes: docs/postgresql.md. The pods still need their volumes.
+# An installation cannot change its store by an upgrade: restore a backup into a new one.
+postgresql:
+  # postgresql://USER@HOST/DATABASE, without the password. Several hosts: USER@HOST-1,HOST-2.
+  url: ""
+  # Or a Secret with the URL, which may contain the password. The pods read it when they start.
+  urlSecret: { name: "", key: uri }
+  # A Secret with the password. A change needs no restart.
+  passwordSecret: { name: "", key: password }
+  # A Secret with the CA of the database's certificate. With it, the pods require TLS and check the host name.
+  caSecret: { name: "", key: ca.crt }
+  # The NetworkPolicy opens this port, and those in `url`. Behind a Service, it is the port of the database's pods.
+  port: 5432
+
 # The volume of each pod. Kubernetes does not allow changing these values later.
 persistence:
   size: 20Gi
@@ -161,7 +175,7 @@ networkPolicy:
   monitoringNamespace: monitoring
   # The namespace of the Ingress controller. Empty: all namespaces.
   ingressNamespace: ""
-  # Further rules. The ports in the URLs of the buckets are open already.
+  # Further rules. The ports of the buckets and of PostgreSQL are open already.
   extraIngress: []
   extraEgress: []
 

@@ -5,7 +5,8 @@
     tests/ops/live.py --single 127.0.0.1:5280
 
 Fails when an expression or a rule is refused, or when a panel stays empty. With --single the panels of the rows
-"Cluster", "Balance" and "Links and tasks" may be empty. Needs `prometheus` (tests/ops/tools).
+"Cluster", "Balance" and "Links and tasks" may be empty, and without --postgres those of the row "PostgreSQL".
+Needs `prometheus` (tests/ops/tools).
 """
 
 import argparse
@@ -91,7 +92,7 @@ def until(what, condition):
     return found
 
 
-def check(prometheus, nodes, single):
+def check(prometheus, nodes, optional_rows):
     """What is wrong, a line each."""
 
     def scraped():
@@ -114,7 +115,7 @@ def check(prometheus, nodes, single):
             wrong.append(f"panel {title}: {found}\n    {expression}")
         filled[row, title] = filled.get((row, title), False) or bool(found)
     empty = [(row, title) for (row, title), some in filled.items() if not some]
-    wrong += [f"panel {title}: no data" for row, title in empty if not (single and row in OF_THE_CLUSTER)]
+    wrong += [f"panel {title}: no data" for row, title in empty if row not in optional_rows]
     print(f"{len(filled)} panels, {len(empty)} empty; {len(rules)} rules evaluated")
     return wrong
 
@@ -122,12 +123,14 @@ def check(prometheus, nodes, single):
 def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--single", action="store_true")
+    parser.add_argument("--postgres", action="store_true")
     parser.add_argument("nodes", nargs="+", metavar="HOST:PORT")
     options = parser.parse_args()
+    optional_rows = (OF_THE_CLUSTER if options.single else set()) | (set() if options.postgres else {"PostgreSQL"})
     with tempfile.TemporaryDirectory(prefix="althing-ops-") as folder:
         prometheus = Prometheus(pathlib.Path(folder), options.nodes)
         try:
-            wrong = check(prometheus, options.nodes, options.single)
+            wrong = check(prometheus, options.nodes, optional_rows)
         finally:
             prometheus.end()
     if wrong:

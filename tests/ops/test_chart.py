@@ -13,6 +13,7 @@ from conftest import KUBERNETES, ROOT, run
 CHART = ROOT / "k8s/chart"
 NAME = "chat-althing"
 TO_VOLUME = {"backup": {"enabled": True}, "restore": {"from": "old.backup"}}
+DATABASE = "postgresql://althing@db-1.example.org:5433,[2001:db8::1]:5434,db-3/althing"
 EVERYTHING = {
     "extraDomains": ["example.net"],
     "extraSecrets": ["gateway"],
@@ -23,6 +24,7 @@ EVERYTHING = {
     "antiAffinity": "preferred",
     "tls": {"existingSecret": "public"},
     "clusterCA": {"existingSecret": "own", "certificateKey": "tls.crt", "privateKeyKey": "tls.key"},
+    "postgresql": {"url": DATABASE, "passwordSecret": {"name": "db-app"}, "caSecret": {"name": "db-ca"}},
     "autoscaling": {"enabled": True},
     "proxyProtocol": {"trustedNetworks": ["192.0.2.0/24"]},
     "ingress": {"enabled": True, "host": "chat.example.org", "className": "nginx"},
@@ -116,6 +118,12 @@ def test_schemas_hold(to_volume, everything, with_components, version):
         ({"upload": {"bucket": {"url": "https://example.org/a"}}}, "upload.bucket.existingSecret"),
         ({"backup": {"enabled": True}, "remoteAdmin": False}, "remoteAdmin=true"),
         ({"config": {"federation": {"enabled": False}}}, "set federation.enabled"),
+        ({"postgresql": {"url": "db.example.org"}}, "url"),
+        ({"postgresql": {"url": DATABASE, "urlSecret": {"name": "a"}}}, "either"),
+        ({"postgresql": {"url": "postgresql://althing:secret@db/althing"}}, "has a password"),
+        ({"postgresql": {"url": "host=db password=secret"}}, "has a password"),
+        ({"postgresql": {"passwordSecret": {"name": "a"}}}, "need postgresql.url"),
+        ({"postgresql": {"url": DATABASE}, "config": {"storage": {"backend": "embedded"}}}, "config.storage.backend"),
     ],
 )
 def test_mistakes_are_named(values, message):
@@ -227,13 +235,45 @@ def test_numbers_stay_texts_and_the_platform_can_choose_the_user():
     assert configuration(objects)["cluster"]["listen"] == "[::]:5275"
 
 
-def test_servers_and_jobs_reach_their_own_buckets(default, everything):
+def test_servers_and_jobs_reach_their_own_buckets_and_database(default, everything):
     assert open_ports(default["NetworkPolicy", NAME]) == {53}
-    assert open_ports(everything["NetworkPolicy", NAME]) == {53, 443}
+    assert open_ports(everything["NetworkPolicy", NAME]) == {53, 443, 5432, 5433, 5434}
     assert open_ports(everything["NetworkPolicy", f"{NAME}-jobs"]) == {53, 9000}
     commands = {name: pod["spec"]["containers"][0]["args"] for name, pod in job_pods(everything).items()}
     assert commands[f"{NAME}-backup"] == ["backup", "--keep", "7", "s3://backups/chat"]
     assert commands[f"{NAME}-restore"] == ["restore", "s3://backups/chat/old.backup"]
+
+
+def test_only_the_servers_get_the_database_and_its_secrets(everything):
+    pod = everything["StatefulSet", NAME]["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    variables = {one["name"].removeprefix("ALTHING__STORAGE__"): one.get("value") for one in container["env"]}
+    (folder,) = [one["mountPath"] for one in container["volumeMounts"] if one["name"] == "database"]
+    (sources,) = [one["projected"]["sources"] for one in pod["volumes"] if one["name"] == "database"]
+    secrets = [source["secret"] for source in sources]
+    files = {f"{folder}/{item['path']}": (one["name"], item["key"]) for one in secrets for item in one["items"]}
+    assert (variables["BACKEND"], variables["URL"]) == ("postgres", DATABASE)
+    assert files == {variables["PASSWORD_FILE"]: ("db-app", "password"), variables["CA"]: ("db-ca", "ca.crt")}
+    assert "db-" not in json.dumps([job_pods(everything), configuration(everything)])
+
+
+def test_the_url_of_the_database_can_be_a_secret():
+    objects = render({"postgresql": {"urlSecret": {"name": "db-app"}, "port": 25060}})
+    pod = objects["StatefulSet", NAME]["spec"]["template"]["spec"]
+    variables = {one["name"]: one for one in pod["containers"][0]["env"] if "STORAGE" in one["name"]}
+    assert list(variables) == ["ALTHING__STORAGE__BACKEND", "ALTHING__STORAGE__URL"]
+    assert variables["ALTHING__STORAGE__URL"]["valueFrom"] == {"secretKeyRef": {"name": "db-app", "key": "uri"}}
+    assert "database" not in {one["name"] for one in pod["volumes"] + pod["containers"][0]["volumeMounts"]}
+    assert open_ports(objects["NetworkPolicy", NAME]) == {53, 25060}
+
+
+@pytest.mark.parametrize("url", ["host=a,b port=6432,6433 user=u1", "postgres://u1@a,b/db?port=6432,6433"])
+def test_ports_in_the_options_of_the_database_are_open(url):
+    assert open_ports(render({"postgresql": {"url": url}})["NetworkPolicy", NAME]) == {53, 5432, 6432, 6433}
+
+
+def test_values_without_a_section_for_the_database_change_nothing(default):
+    assert render({"postgresql": None})["StatefulSet", NAME] == default["StatefulSet", NAME]
 
 
 def test_other_servers_reach_the_pods_and_the_pods_reach_public_addresses_only(default):

@@ -25,6 +25,7 @@ def test_each_row_has_panels():
         "Cluster",
         "Balance",
         "Store",
+        "PostgreSQL",
         "Links and tasks",
         "Rooms",
         "Uploads",

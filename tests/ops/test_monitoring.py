@@ -99,6 +99,10 @@ def planned_operations() -> list[dict]:
                 'althing_raft_voters{group="routes",': 3 * has_joined,
                 'althing_raft_is_voter{group="routes",': has_joined and pod < 3,
                 'althing_raft_leader_changes_total{group="routes",': min(step - life.start, 3),
+                "althing_database_up{": has_joined,
+                "althing_database_durable{": 1,
+                "althing_database_connects_total{": has_joined,
+                "althing_database_lost_commits_total{": 0,
                 "althing_storage_unavailable_total{": min(step - life.start, 2),
                 # The only write is the first one, which waits for the cluster.
                 'althing_storage_duration_seconds_bucket{op="write",le="1",': 0,

@@ -82,6 +82,13 @@ spec:
     - ports:
         - { protocol: TCP, port: {{ include "althing.urlPort" . }} }
     {{- end }}
+    {{- with include "althing.database" . | fromJson }}
+    # PostgreSQL.
+    - ports:
+        {{- range include "althing.databasePorts" . | splitList "," }}
+        - { protocol: TCP, port: {{ . }} }
+        {{- end }}
+    {{- end }}
     {{- with $policy.extraEgress }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -1,5 +1,7 @@
 {{- $name := include "althing.fullname" . -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $database := include "althing.database" . | fromJson -}}
+{{- $hasDatabaseFiles := and $database (or $database.passwordSecret.name $database.caSecret.name) -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -80,6 +82,9 @@ spec:
               value: $(POD_NAME)
             - name: ALTHING__CLUSTER__ADVERTISE
               value: $(POD_NAME).{{ $name }}-headless:5275
+            {{- with $database }}
+            {{- include "althing.databaseEnv" . | nindent 12 }}
+            {{- end }}
           ports:
             - { name: c2s, containerPort: 5222 }
             - { name: c2s-tls, containerPort: 5223 }
@@ -134,8 +139,14 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/althing }
             {{- include "althing.mounts" . | nindent 12 }}
+            {{- if $hasDatabaseFiles }}
+            - { name: database, mountPath: /etc/althing/database, readOnly: true }
+            {{- end }}
       volumes:
         {{- include "althing.volumes" . | nindent 8 }}
+        {{- if $hasDatabaseFiles }}
+        {{- include "althing.databaseVolume" $database | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

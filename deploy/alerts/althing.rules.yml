@@ -497,6 +497,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use the database, but other nodes can"
           runbook: deploy/alerts/README.md#althingnodewithoutdatabase
+      - alert: AlthingDatabaseFull
+        # A node knows it only for some seconds after a refused change.
+        expr: >-
+          max by (job, namespace) (max_over_time(althing_database_full{job!=""}[5m])) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of the database of {{ $labels.job }} is full"
+          runbook: deploy/alerts/README.md#althingdatabasefull
       - alert: AlthingDatabaseLostCommits
         expr: >-
           sum by (job, namespace) (increase(althing_database_lost_commits_total{job!=""}[1h])) > 0

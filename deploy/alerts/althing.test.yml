@@ -920,6 +920,22 @@ tests:
               runbook: deploy/alerts/README.md#althingnodewithoutdatabase
       - { eval_time: 15m, alertname: AlthingNodeWithoutDatabase, exp_alerts: [] }
 
+  - name: "AlthingDatabaseFull: one node notices it now and then"
+    interval: 1m
+    input_series:
+      - { series: 'althing_database_full{job="althing",namespace="chat",instance="a"}', values: '0x4 1 0 0 1 0x10' }
+      - { series: 'althing_database_full{job="althing",namespace="chat",instance="b"}', values: '0x20' }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: AlthingDatabaseFull, exp_alerts: [] }
+      - eval_time: 7m
+        alertname: AlthingDatabaseFull
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "The disk of the database of althing is full"
+              runbook: deploy/alerts/README.md#althingdatabasefull
+      - { eval_time: 15m, alertname: AlthingDatabaseFull, exp_alerts: [] }
+
   - name: "AlthingDatabaseLostCommits: a failover to a standby that was behind"
     interval: 1m
     input_series:

@@ -90,6 +90,8 @@ async fn alerts_and_dashboard_ask_for_metrics_that_a_node_has() {
     let unknown: Vec<String> = missing(&used, &[answer])
         .into_iter()
         .filter(|line| !OF_THE_CLUSTER.iter().any(|start| line.starts_with(start)))
+        // `cluster_metrics.rs` checks those of PostgreSQL.
+        .filter(|line| !line.starts_with("althing_database_"))
         .collect();
     assert!(unknown.is_empty(), "{}", unknown.join("\n"));
 }

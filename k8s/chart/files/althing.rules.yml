@@ -403,13 +403,14 @@ groups:
           summary: "Reads or writes of the store fail on {{ $labels.instance }}"
           runbook: deploy/alerts/README.md#althingstorageerrors
       - alert: AlthingStorageUnavailable
-        # A few requests get no result while a node starts or the leader changes.
+        # A few requests get no result while a node starts or the leader changes. A database that is away has its own alerts.
         expr: >-
           rate(althing_storage_unavailable_total{job!=""}[5m]) > 0.1
+          unless on (job, namespace, instance) althing_database_up{job!=""} == 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} gets no answers from the replicas of the store"
+          summary: "{{ $labels.instance }} gets no answers from the store"
           runbook: deploy/alerts/README.md#althingstorageunavailable
       - alert: AlthingStorageFull
         expr: >-
@@ -473,3 +474,69 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses more than 80% of its file descriptors"
           runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit
+
+  - name: althing.database
+    rules:
+      - alert: AlthingDatabaseUnavailable
+        # A failover takes less than a minute. The nodes of a new cluster use the database when they have found each other.
+        expr: >-
+          max by (job, namespace) (althing_database_up{job!=""}) == 0
+          unless on (job, namespace) job:althing:first_start{job!=""}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node of {{ $labels.job }} can use its database"
+          runbook: deploy/alerts/README.md#althingdatabaseunavailable
+      - alert: AlthingNodeWithoutDatabase
+        expr: >-
+          althing_database_up{job!=""} == 0
+          and on (job, namespace) max by (job, namespace) (althing_database_up{job!=""}) == 1
+          unless on (job, namespace, instance) instance:althing:uptime_seconds{job!=""} < 300
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the database, but other nodes can"
+          runbook: deploy/alerts/README.md#althingnodewithoutdatabase
+      - alert: AlthingDatabaseFull
+        # A node knows it only for some seconds after a refused change.
+        expr: >-
+          max by (job, namespace) (max_over_time(althing_database_full{job!=""}[5m])) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of the database of {{ $labels.job }} is full"
+          runbook: deploy/alerts/README.md#althingdatabasefull
+      - alert: AlthingDatabaseLostCommits
+        expr: >-
+          sum by (job, namespace) (increase(althing_database_lost_commits_total{job!=""}[1h])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The database of {{ $labels.job }} has lost acknowledged data"
+          runbook: deploy/alerts/README.md#althingdatabaselostcommits
+      - alert: AlthingDatabaseNotDurable
+        # After a failover, the new primary needs some minutes to get a synchronous standby.
+        expr: >-
+          min by (job, namespace) (althing_database_durable{job!=""}) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A crash or a failover of the database of {{ $labels.job }} can lose acknowledged data"
+          runbook: deploy/alerts/README.md#althingdatabasenotdurable
+      - alert: AlthingDatabaseRetries
+        expr: >-
+          rate(althing_database_retries_total{job!=""}[5m]) > 0.1
+          and on (job, namespace, instance) max_over_time(althing_database_up{job!=""}[5m]) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Transactions of {{ $labels.instance }} keep failing"
+          runbook: deploy/alerts/README.md#althingdatabaseretries
+      - alert: AlthingDatabaseConnectionFlapping
+        # A node that the database refuses connects every second. That is one of the first two alerts.
+        expr: >-
+          increase(althing_database_connects_total{job!=""}[5m]) > 3
+          and on (job, namespace, instance) max_over_time(althing_database_up{job!=""}[5m]) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps reconnecting to the database"
+          runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping

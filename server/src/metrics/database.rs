@@ -20,7 +20,7 @@ pub struct DatabaseCollector {
     database: Arc<Postgres>,
     /// Permits one scrape at a time.
     scraping: Mutex<()>,
-    flags: [(IntGauge, ReadFlag); 2],
+    flags: [(IntGauge, ReadFlag); 3],
     counters: [(IntCounter, ReadCount); 11],
 }
 
@@ -46,6 +46,7 @@ impl DatabaseCollector {
                 (gauge("althing_database_durable")?, |status| {
                     status.durability.as_ref().is_none_or(|durability| durability.warnings().is_empty())
                 }),
+                (gauge("althing_database_full")?, |status| status.is_full),
             ],
             counters: [
                 (counter("althing_database_transactions_total")?, |counts, _| counts.batches),

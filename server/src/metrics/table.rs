@@ -547,6 +547,7 @@ pub const DATABASE_METRICS: &[Metric] = &[
         &[],
         "0 if a crash of the database or a failover can lose acknowledged data. The log says why.",
     ),
+    gauge("althing_database_full", &[], "1 if the database has reported a full disk in the last seconds."),
     counter("althing_database_transactions_total", &[], "Committed transactions of this node."),
     counter("althing_database_changes_total", &[], "Changes in the committed transactions."),
     counter("althing_database_round_trips_total", &[], "Round trips to the database for changes."),

@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster test-federation test-postgres test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help run test test-cluster test-federation test-postgres test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -21,7 +21,7 @@ QUICK_ON_POSTGRES := three::
 MODULES = $(shell find server/src/modules -name '*.rs')
 
 # Python that is no test, and all shell scripts.
-TOOLS := tests/ops/live.py tests/image tests/benches/logins.py
+TOOLS := tests/ops/live.py tests/image
 SHELL_SCRIPTS = $(shell git grep -lE '^\#!.*(bash|/sh)')
 
 # Tables between marks in pages that are written by hand.
@@ -70,6 +70,7 @@ scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and she
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/interop
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/package
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/moving
+	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/benches
 	$(VENV)/bin/mypy tests/kubernetes
 	shellcheck $(SHELL_SCRIPTS)
 
@@ -160,6 +161,10 @@ bench-federation: $(VENV)/.installed ## compare the CPU time of a federated mess
 bench-logins: ## compare the round trips and the CPU time of logins by token and by password
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(PYTHON) tests/benches/logins.py
+
+bench-postgres: ## compare the CPU time of a stored message with that of ejabberd, and four nodes with one (root)
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(PYTHON) tests/benches/postgres.py $(ONLY)
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
 	tests/clients/run

@@ -21,7 +21,7 @@ from lab import Place, Server
 
 STEP_S = 60
 # Clients that log in or query at the same time.
-THREADS = 32
+THREADS = 12
 # After this time without data, the server has no more requests for acknowledgements.
 QUIET_S = 0.3
 PASSWORD = "benchmark"
@@ -67,7 +67,7 @@ class Client:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.unread = b""
         # The counts of XEP-0198.
-        self.sent = self.handled = 0
+        self.sent = self.handled = self.acknowledged = 0
         # Messages that it has sent and received.
         self.messages = 0
         # Its burst is done when these arrivals and the acknowledgement have come.
@@ -94,6 +94,10 @@ class Client:
         if not chunk:
             raise ConnectionError(f"{self.jid!r} was disconnected: {self.unread!r}")
         return chunk
+
+    def acknowledge(self) -> None:
+        self.socket.sendall(b"<a %s h='%d'/>" % (MANAGEMENT, self.handled))
+        self.acknowledged = self.handled
 
     def _ask(self, text: str, answer: str) -> re.Match[bytes]:
         """Sends the text, and drops all up to the end of the answer."""
@@ -166,6 +170,9 @@ class Crowd:
             self._read(QUIET_S, begin, result)
         while self._read(QUIET_S, begin, result):
             pass
+        for client in self.clients:
+            if client.acknowledged < client.handled:
+                client.acknowledge()
         result.messages, result.per_second = self.messages - first, done / seconds
         return result
 
@@ -208,7 +215,7 @@ class Crowd:
                             client.is_acknowledged = True
                             self._release(client)
                     case "request":
-                        client.socket.sendall(b"<a %s h='%d'/>" % (MANAGEMENT, client.handled))
+                        client.acknowledge()
                     case "other":
                         client.handled += 1
                     case "error":

@@ -11,8 +11,8 @@ import statistics
 import sys
 import time
 
-from lab import INSIDE, Server, enter_namespaces, install
-from load import Crowd, Load
+from lab import INSIDE, POLL_S, Server, enter_namespaces, install
+from load import STEP_S, Crowd, Load
 from servers import DATABASE_PACKAGES, BenchLab, Database, cpu_s, metric, stop
 
 SECONDS = float(os.environ.get("ALTHING_BENCH_SECONDS", "3"))
@@ -54,11 +54,21 @@ class Subject:
     # Counts the messages in the database.
     count: str = COUNT_ALTHING
 
+    def unsettled(self) -> float:
+        """The messages whose arrival Althing has not stored yet. ejabberd stores no arrivals."""
+        is_althing = self.count == COUNT_ALTHING
+        return self.crowd.messages - metric(self.server, "althing_messages_settled_total") if is_althing else 0
+
     def cpu_s(self) -> tuple[float, float]:
         """The processor time of the server, and of PostgreSQL if the server uses it."""
         return cpu_s(self.server.processes), cpu_s([self.database.process]) if self.database else 0
 
-    def vacuum(self) -> None:
+    def finish(self) -> None:
+        """Completes the work that the messages so far cause later."""
+        deadline = time.monotonic() + STEP_S
+        while unsettled := self.unsettled():
+            assert time.monotonic() < deadline, f"{unsettled} messages stay pending"
+            time.sleep(POLL_S)
         if self.database:
             self.database.vacuum()
 
@@ -91,7 +101,7 @@ def report(progress: str) -> None:
 def measure_cost(subject: Subject, load: Load) -> Cost:
     before = (*subject.cpu_s(), time.process_time())
     result = subject.crowd.run(load, SECONDS)
-    subject.vacuum()
+    subject.finish()
     after = (*subject.cpu_s(), time.process_time())
     server, database, generator = ((end - start) * 1e6 / result.messages for start, end in zip(before, after))
     latency_ms = statistics.median(result.latencies) * 1000
@@ -111,7 +121,7 @@ def compare_costs(lab: BenchLab, postgres: Database) -> None:
             server = lab.start_althing(database=ours)
             subject = Subject(server, Crowd(server, COST_ACCOUNTS), ours)
         subject.crowd.run(Load(COST_IN_FLIGHT), WARM_UP_S)
-        subject.vacuum()
+        subject.finish()
         subjects[name] = subject
     print(f"Processor time for a message, in µs; {COST_ACCOUNTS} clients; medians of {ROUNDS} times {SECONDS:g} s")
     for title, load in COST_LOADS.items():
@@ -150,10 +160,11 @@ def measure_nodes(lab: BenchLab, postgres: Database, nodes: int) -> tuple[float,
     before = counts()
     result = subject.crowd.run(SCALING_LOAD, ROUNDS * 2 * SECONDS, 2 * WARM_UP_S)
     transactions, changes, deferred, waits, used_s, seconds = (end - start for start, end in zip(before, counts()))
+    pending = subject.unsettled() / result.messages
     subject.check_and_stop()
     return result.per_second, (
         f"{nodes * BATCH / DELAY_S:7.0f}{changes / transactions:15.0f}{deferred / changes:19.2f}"
-        f"{waits / transactions:19.2f}{used_s / seconds:7.2f}"
+        f"{waits / transactions:19.2f}{pending:15.0%}{used_s / seconds:7.2f}"
     )
 
 
@@ -163,10 +174,11 @@ def compare_nodes(lab: BenchLab, postgres: Database) -> None:
         f"Stored messages with {DELAY_S * 1000:g} ms for each commit; {ACCOUNTS} clients with {SCALING_LOAD.in_flight}"
         f" messages on their way, in bursts of {SCALING_LOAD.burst}; {ROUNDS * 2 * SECONDS:g} s"
     )
-    print("  nodes  messages/s  ratio  limit  changes/commit  deferrals/change  lock waits/commit  cores")
+    print("  nodes  messages/s  ratio  limit  changes/commit  deferrals/change  lock waits/commit  still pending  cores")
     for nodes, (per_second, others) in figures.items():
         print(f"  {nodes:5}{per_second:12.0f}{per_second / figures[1][0]:7.2f}{others}")
     print(f"  limit: a node commits one transaction at a time, with at most {BATCH} changes")
+    print("  still pending: messages that had arrived at the end, but whose arrival was not stored yet")
     print(f"  cores: used by nodes, PostgreSQL and generator; near {os.cpu_count()}, raise ALTHING_BENCH_DELAY_MS")
     print("  aim: a ratio of at least 2.00")
 

@@ -135,6 +135,7 @@ class BenchLab(Lab):
                 [cluster]
                 enabled = true
                 listen = "{address}:5275"
+                advertise = "{address}:5275"
                 initial = {[f"{one}={at}:5275" for one, at in addresses.items()][:3]}
                 ca = "{peers}/ca.pem"
                 certificate = "{peers / name}.pem"

@@ -88,6 +88,8 @@ pub(super) struct Batch<'a> {
     is_deferred: Vec<bool>,
     /// Changes from this index on are left for the next transaction.
     end: usize,
+    /// Maximum number of changes that are applied.
+    limit: usize,
     fetches: usize,
 }
 
@@ -105,7 +107,7 @@ struct Run {
 }
 
 impl<'a> Batch<'a> {
-    pub(super) fn new(changes: &'a mut [Waiting], slot_count: Option<u32>) -> Self {
+    pub(super) fn new(changes: &'a mut [Waiting], limit: usize, slot_count: Option<u32>) -> Self {
         let (remote, end) = (Remote::new(true), changes.len());
         Batch {
             changes,
@@ -116,6 +118,7 @@ impl<'a> Batch<'a> {
             busy: HashSet::default(),
             is_deferred: vec![false; end],
             end,
+            limit,
             fetches: 0,
         }
     }
@@ -197,7 +200,9 @@ impl<'a> Batch<'a> {
             }
             run.wanted.add(trace.missed);
             bytes += trace.written_bytes;
-            if bytes >= MAX_WRITTEN_BYTES || view.rows_written() >= MAX_WRITTEN_ROWS {
+            // The first run does not know yet which changes are deferred.
+            let is_full = self.fetches > 0 && run.results.len() >= self.limit;
+            if is_full || bytes >= MAX_WRITTEN_BYTES || view.rows_written() >= MAX_WRITTEN_ROWS {
                 self.end = index + 1;
                 break;
             }

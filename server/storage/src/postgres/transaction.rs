@@ -33,7 +33,8 @@ impl Transaction<'_> {
     pub(super) fn run(&self, changes: &mut [Waiting]) -> Result<bool, Failure> {
         let mut locks_store = false;
         loop {
-            let mut batch = Batch::new(changes, (!locks_store).then_some(self.writing.slots));
+            let mut batch =
+                Batch::new(changes, self.shared.options.batch, (!locks_store).then_some(self.writing.slots));
             if let Some(is_committed) = self.run_batch(&mut batch, locks_store)? {
                 return Ok(is_committed);
             }

@@ -87,7 +87,8 @@ impl<'a> Writer<'a> {
         loop {
             let is_closed = queue.is_closed();
             let until = if self.connection.is_some() { self.next_check } else { Instant::now() };
-            queue.take(&mut self.changes, self.shared.options.batch.max(1), until);
+            let window = self.window();
+            queue.take(&mut self.changes, window, until);
             if is_closed && (self.changes.is_empty() || (self.connection.is_none() && self.failures > 1)) {
                 break;
             }
@@ -108,6 +109,15 @@ impl<'a> Writer<'a> {
         {
             tracing::debug!(error = %failure.error, "the database has not recorded that this node stops");
         }
+    }
+
+    /// Number of changes that the next transaction looks at. About as many will be deferred as before, and further ones take their
+    /// places, so that a slow commit still has a full batch.
+    fn window(&self) -> usize {
+        if self.limit < self.shared.options.batch.max(2) {
+            return self.limit;
+        }
+        self.limit + self.changes.iter().filter(|change| change.deferrals > 0).count().min(self.limit)
     }
 
     fn step(&mut self) {
@@ -254,7 +264,7 @@ impl<'a> Writer<'a> {
         let (Some(connection), Some(writing)) = (&self.connection, self.writing) else { return };
         // A change of a later incarnation waits until the node has attached with it.
         let is_current = |change: &&Waiting| change.incarnation <= writing.identity.incarnation;
-        let count = self.changes.iter().take(self.limit).take_while(is_current).count();
+        let count = self.changes.iter().take(self.window()).take_while(is_current).count();
         let Some(oldest) = self.changes[..count].first_mut() else { return };
         let mut awaited = Vec::new();
         if std::mem::take(&mut self.is_stalled) || oldest.deferrals >= MAX_DEFERRALS {
@@ -283,7 +293,7 @@ impl<'a> Writer<'a> {
     fn recover(&mut self, failure: Failure, writing: Writing, count: usize) {
         self.shared.count(|counters| counters.retries += 1);
         if !failure.is_contention() {
-            self.limit = count.div_ceil(2);
+            self.limit = count.min(self.limit).div_ceil(2);
         }
         if !failure.is_contention() && !failure.is_rejection() {
             self.is_unsure = self.changes.iter().any(|change| change.result.is_some());

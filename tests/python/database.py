@@ -21,11 +21,17 @@ def programs():
     return max((path.parent for path in found), key=lambda path: float(path.parent.name), default=None)
 
 
+def fast_directory():
+    """A folder in memory if there is room, since a server flushes each new database; otherwise `None`."""
+    memory = pathlib.Path("/dev/shm")
+    return memory if memory.is_dir() and shutil.disk_usage(memory).free > 1 << 30 else None
+
+
 class Postgres:
     """A server with TLS. The user `chat` has a password, and owns the databases. With `primary` it is a standby."""
 
     def __init__(self, primary=None):
-        self.directory = pathlib.Path(tempfile.mkdtemp(prefix="althing-postgres-"))
+        self.directory = pathlib.Path(tempfile.mkdtemp(prefix="althing-postgres-", dir=fast_directory()))
         self.address, self.data, self.process = free_address(), self.directory / "data", None
         self.authority, self._names = self.directory / "ca.pem", itertools.count()
         # PostgreSQL refuses to run as root.

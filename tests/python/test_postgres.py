@@ -152,8 +152,8 @@ def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, no
     node = nodes(postgres.url(postgres.create("OWNER chat TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'")))
     postgres.stop()
     node.spawn()
-    waits_for(node, "database ")
-    assert metric(node, "althing_database_up") == 0
+    waits_for(node, "Connection refused")
+    assert metric(node, "althing_database_up") == 0 and "FAILED   connection" in run(node, "check", code=1)
     postgres.start()
     node.until_ready()
 
@@ -166,7 +166,7 @@ def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, no
         texts = [f"\N{SNOWMAN}'; -- {number}" for number in range(20)]
         for text in texts:
             alice.send_message(mto=bob.boundjid, mbody=text, mtype="chat")
-        await asyncio.to_thread(waits_for, node, "database ")
+        await asyncio.to_thread(waits_for, node, "is not available")
         await bob.plugin["xep_0199"].ping(timeout=STEP_S)
         await asyncio.to_thread(postgres.start)
         assert [(await bob.message())["body"] for _ in texts] == texts
@@ -176,7 +176,7 @@ def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, no
     play(conversation())
     node.until_ready()
     assert metric(node, "althing_database_up") == 1 and metric(node, "althing_database_changes_total") > 20
-    assert "ok: this server" in run(node, "check", "--ca", node.authority)
+    assert "ok: this server" in run(node, "check", "database")
 
 
 def test_data_moves_to_postgresql_and_back(postgres, nodes, play, tmp_path):
@@ -219,7 +219,8 @@ def test_a_database_has_one_owner(postgres, nodes, play):
 
 
 def test_a_single_server_becomes_a_cluster_whose_nodes_agree_on_the_store(postgres, nodes, play, tmp_path):
-    url = postgres.url(postgres.create())
+    name = postgres.create()
+    url = postgres.url(name)
     single = nodes(url)
     receiver = add(single)
     single.start()
@@ -246,7 +247,7 @@ def test_a_single_server_becomes_a_cluster_whose_nodes_agree_on_the_store(postgr
     second.end()
     play(finds_message(first, receiver, "from the lost node", path))
     run(third, "backup", tmp_path / "backup")
-    run(first, "cluster", "status", code=None)
+    until(lambda: postgres.sql("SELECT count(*) FROM althing_writers WHERE fenced >= incarnation", name) == "1")
 
 
 def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, play):
@@ -264,8 +265,9 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, play):
 
         async def conversation():
             bob = await Person(node, receiver).arrive()
+            alice = await Person(node, fresh("alice"), register=True).arrive()
             await asyncio.to_thread(standby.stop)
-            bob.send_message(mto=bob.boundjid, mbody="this commit is lost", mtype="chat")
+            alice.send_message(mto=bob.boundjid, mbody="this commit is lost", mtype="chat")
             await bob.message()
             gone = bob.disconnected
             await asyncio.to_thread(postgres.stop, signal.SIGQUIT)

@@ -50,4 +50,5 @@ pub use space::Room;
 pub use storage::{Storage, StorageBackend, StoreMessageFuture, StoreOptions};
 
 /// The log filter for the database engines: only warnings and errors, which is what operators need.
-pub const QUIET_LOG: &str = "fjall=warn,lsm_tree=warn";
+/// `tokio_postgres` would log the parameters of statements, which are the data of users.
+pub const QUIET_LOG: &str = "fjall=warn,lsm_tree=warn,tokio_postgres=warn";

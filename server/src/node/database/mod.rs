@@ -27,7 +27,7 @@ use anyhow::ensure;
 use async_trait::async_trait;
 use tokio::sync::Notify;
 use tokio::sync::watch::Sender;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use althing_cluster::cluster::ExternalStore;
@@ -44,6 +44,8 @@ pub(crate) use fences::Fences;
 
 /// First and maximum delay between two attempts to use the database.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// How long a node of a cluster waits without a warning for the founder to claim the database.
+const QUIET_TIME: Duration = Duration::from_secs(20);
 
 /// The database of a node.
 pub struct Database {
@@ -206,13 +208,18 @@ impl Database {
 #[async_trait]
 impl ExternalStore for Database {
     async fn prepare(&self, cluster: ClusterId, incarnation: Incarnation) {
-        let mut delay = RETRY_DELAYS.0;
+        let (began, mut delay, mut logged) = (Instant::now(), RETRY_DELAYS.0, None);
         while let Err(error) = Box::pin(self.attempt(cluster, incarnation)).await {
             let reason = Some(format!("{error:#}"));
-            // The engine logs its own errors.
-            if self.obstacle.send_replace(reason.clone()) != reason && !error.is::<DatabaseError>() {
-                warn!(reason, "this node cannot use its database");
+            // The engine logs its other errors.
+            let is_due = error.downcast_ref::<DatabaseError>().is_none_or(|error| {
+                error.is_of_owner() && (began.elapsed() >= QUIET_TIME || cluster == single_owner(self.node))
+            });
+            if is_due && logged != reason {
+                warn!(database = self.name(), reason, "this node cannot use its database");
+                logged.clone_from(&reason);
             }
+            self.obstacle.send_replace(reason);
             // Both the timeout and the notification start an attempt.
             let _ = timeout(delay, self.retry.notified()).await;
             delay = (delay * 2).min(RETRY_DELAYS.1);

@@ -69,6 +69,14 @@ pub enum DatabaseError {
     Replaced,
 }
 
+impl DatabaseError {
+    /// Whether the database works, but does not belong to this server, or not yet.
+    #[must_use]
+    pub fn is_of_owner(&self) -> bool {
+        matches!(self, DatabaseError::Unclaimed | DatabaseError::Foreign { .. } | DatabaseError::TakingOver)
+    }
+}
+
 impl From<&DatabaseError> for StorageError {
     fn from(error: &DatabaseError) -> Self {
         StorageError::Unavailable { why: error.to_string() }

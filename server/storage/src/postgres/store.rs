@@ -90,7 +90,9 @@ impl Shared {
         if matches!(error, Unclaimed | Foreign { .. } | TakingOver | Format { .. } | Replaced) {
             *self.writing.lock() = None;
         }
-        if self.problem().as_ref() != Some(&error) {
+        // The caller of `attach` reports it if it lasts: a new node may be just ahead of the one that claims the database.
+        let is_early = error.is_of_owner() && self.status.borrow().host.is_empty();
+        if !is_early && self.problem().as_ref() != Some(&error) {
             tracing::warn!(%error, "the database cannot be used; requests wait");
         }
         self.update(|status| (status.is_connected, status.problem) = (false, Some(error)));

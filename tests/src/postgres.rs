@@ -39,13 +39,13 @@ pub fn is_chosen() -> Result<bool> {
     }
 }
 
-/// Reports the current test as skipped if the nodes use PostgreSQL, and returns whether it has. `subject` is the part of the
-/// embedded store that the test is about.
+/// Reports the current test as skipped if the nodes use PostgreSQL, and returns whether it has. `reason` says what the test
+/// needs the embedded store for.
 #[must_use]
-pub fn skip_unless_embedded(subject: &str) -> bool {
+pub fn skip_unless_embedded(reason: &str) -> bool {
     let is_skipped = matches!(is_chosen(), Ok(true));
     if is_skipped {
-        skip(&format!("needs the embedded store: {subject}"));
+        skip(&format!("needs the embedded store: {reason}"));
     }
     is_skipped
 }

@@ -89,7 +89,8 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
             }
         };
         let text = said(&made);
-        assert!(made.status.success() && text.contains("of the store group"), "{text}");
+        assert!(made.status.success(), "{text}");
+        assert_eq!(text.contains("of the store group"), cluster.node(2).setup().database.is_none(), "{text}");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let again = althing(cluster.node(2), "backup", &[name]).await.unwrap();
         assert!(!again.status.success() && said(&again).contains("Use --replace"), "{}", said(&again));

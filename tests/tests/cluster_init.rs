@@ -5,6 +5,7 @@
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::login::{Account, connect, register_at};
 use althing_tests::node::TestNode;
+use althing_tests::postgres::skip_unless_embedded;
 
 async fn refusal(node: &TestNode) -> String {
     let (code, said) = node.cluster_init().await.unwrap();
@@ -26,6 +27,9 @@ async fn until_waits(cluster: &mut TestCluster, node: usize, what: &str) {
 /// C3: the way back stays open until the command has run, and the accounts are there on both ways.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn c3_a_single_server_waits_for_the_command_and_can_go_back() {
+    if skip_unless_embedded("only it needs `althing cluster init`") {
+        return;
+    }
     let mut cluster = TestCluster::start_single(3, SHORT_TIMES).await.unwrap();
     let (alice, bob) = (Account::fresh("alice"), Account::fresh("bob"));
     register_at(&cluster.endpoint(0), &alice).await.unwrap();
@@ -61,6 +65,9 @@ async fn c3_a_single_server_waits_for_the_command_and_can_go_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_of_a_single_server_is_never_mixed_with_other_data() {
+    if skip_unless_embedded("only it needs `althing cluster init`") {
+        return;
+    }
     let mut cluster = TestCluster::start_single(2, SHORT_TIMES).await.unwrap();
     let alice = Account::fresh("alice");
     cluster.node_mut(1).set_membership(None).unwrap();

@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use althing_tests::cluster::TestCluster;
 use althing_tests::node::TestNode;
+use althing_tests::postgres::skip_unless_embedded;
 use althing_tests::setup::binary;
 
 /// Runs `althing` with the node's configuration and a password on standard input. Returns the exit code and the output.
@@ -28,6 +29,9 @@ const ALONE: &str = "[cluster]\nenabled = false\n";
 /// Otherwise, changes that the node makes on its own would remain when it belongs to the cluster again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_directory_of_a_cluster_is_no_single_nodes_and_the_other_way_round() {
+    if skip_unless_embedded("rows in the data directory") {
+        return;
+    }
     let mut cluster = TestCluster::start(1, "").await.unwrap();
     let node = cluster.node_mut(0);
     assert_eq!(althing(node, ADD).await.0, 0);

@@ -55,9 +55,8 @@ impl Database {
         });
         let up: Vec<_> = up.collect();
         node.lease.lose();
-        for (peer, incarnation) in up {
-            fences::insist(&self.engine, peer, incarnation).await;
-        }
+        let fence = |(peer, incarnation)| fences::insist(&self.engine, peer, incarnation);
+        join_all(up.into_iter().map(fence)).await;
     }
 
     /// Returns the reason when another server has taken the place of this one. Its sessions could only fail from then on.

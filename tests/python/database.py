@@ -1,5 +1,8 @@
 """Debian's PostgreSQL as a process of the test, in a temporary folder."""
 
+import base64
+import hashlib
+import hmac
 import itertools
 import os
 import pathlib
@@ -27,6 +30,15 @@ def fast_directory():
     return memory if memory.is_dir() and shutil.disk_usage(memory).free > 1 << 30 else None
 
 
+def verifier(password):
+    """The SCRAM keys of a password (RFC 5803), with one round: a debug build is slow at PostgreSQL's 4,096."""
+    salt = b"salt of the test"
+    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, 1)
+    stored = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    parts = (salt, stored, hmac.digest(salted, b"Server Key", "sha256"))
+    return "SCRAM-SHA-256$1:{}${}:{}".format(*(base64.b64encode(part).decode() for part in parts))
+
+
 class Postgres:
     """A server with TLS. The user `chat` has a password, and owns the databases. With `primary` it is a standby."""
 
@@ -47,7 +59,7 @@ class Postgres:
             self._run("initdb", "-D", self.data, "-Uadmin", "-N", "--auth-host=scram-sha-256", "--auth-local=trust")
         self.start()
         if not primary:
-            self.sql(f"CREATE ROLE chat LOGIN PASSWORD '{PASSWORD}'")
+            self.sql(f"CREATE ROLE chat LOGIN PASSWORD '{verifier(PASSWORD)}'")
 
     def _run(self, program, *arguments):
         command = [programs() / program, *arguments]

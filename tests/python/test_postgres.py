@@ -142,6 +142,7 @@ def test_mistakes_in_the_settings_are_named_without_the_password(postgres, nodes
     assert failed(named, f'ca = "{postgres.authority}"') == []
     assert failed(named, f'ca = "{node.authority}"') == ["TLS"]
     assert failed(named.replace("db.test", "other.test"), f'ca = "{postgres.authority}"') == ["TLS"]
+    assert failed(f"host={postgres.directory} user=chat dbname={name}", "") == []
     assert failed(url.replace("chat@", "chat:wrong@"), "") == ["login"]
     assert failed(postgres.url("nothing")) == ["database"]
     assert failed(url.replace(postgres.address, node.address)) == ["connection"]
@@ -149,12 +150,16 @@ def test_mistakes_in_the_settings_are_named_without_the_password(postgres, nodes
 
 
 def test_sessions_outlast_the_database_and_a_node_starts_without_it(postgres, nodes, play):
-    node = nodes(postgres.url(postgres.create("OWNER chat TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'")))
+    url = postgres.url(postgres.create("OWNER chat TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'"))
+    node = nodes(url)
     postgres.stop()
+    (node.directory / "password").write_text("an old one")
     node.spawn()
     waits_for(node, "Connection refused")
     assert metric(node, "althing_database_up") == 0 and "FAILED   connection" in run(node, "check", code=1)
     postgres.start()
+    waits_for(node, "refuses the login")
+    use(node, url)
     node.until_ready()
 
     async def conversation():

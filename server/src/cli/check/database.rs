@@ -13,7 +13,7 @@ use crate::node::admin::protocol::{Answer, Request};
 use crate::node::database::report::{DatabaseReport, Failure, Host, Ownership, Server, Step};
 use crate::storage::postgres::{FORMAT, PostgresOptions};
 
-/// A change takes three round trips. Above this time, in microseconds, users notice them.
+/// A change takes two or three round trips. Above this time, in microseconds, users notice them.
 const SLOW_ROUND_TRIP_US: u64 = 20_000;
 
 /// Has the node test its database.

@@ -128,13 +128,15 @@ impl Server {
 
 impl From<DatabaseError> for Failure {
     fn from(error: DatabaseError) -> Self {
-        let step = match error {
-            DatabaseError::Away(_) => Step::Connection,
-            DatabaseError::Tls(_) => Step::Tls,
-            DatabaseError::Login(_) => Step::Login,
-            _ => Step::Database,
+        // Without the cure in the text of the error: the checklist has its own.
+        let (step, text) = match error {
+            DatabaseError::Away(why) => (Step::Connection, why),
+            DatabaseError::Tls(why) => (Step::Tls, why),
+            DatabaseError::Login(why) => (Step::Login, why),
+            DatabaseError::NoDatabase(why) | DatabaseError::NoRights(why) => (Step::Database, why),
+            other => (Step::Database, other.to_string()),
         };
-        Failure { step, text: error.to_string() }
+        Failure { step, text }
     }
 }
 

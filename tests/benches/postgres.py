@@ -21,8 +21,10 @@ RATE = int(os.environ.get("ALTHING_BENCH_RATE", "300"))
 DELAY_S = int(os.environ.get("ALTHING_BENCH_DELAY_MS", "500")) / 1000
 ROUNDS = 3
 WARM_UP_S = 2
-COST_ACCOUNTS = ACCOUNTS // 2
-COST_IN_FLIGHT = COST_ACCOUNTS // 5
+SCALING_S = 4 * SECONDS
+# Each account costs the server some 20 ms, for the keys of its password.
+COST_ACCOUNTS = ACCOUNTS // 4
+COST_IN_FLIGHT = ACCOUNTS // 10
 COST_LOADS = {
     f"{COST_IN_FLIGHT} messages on their way": Load(COST_IN_FLIGHT),
     f"{RATE} messages a second": Load(COST_IN_FLIGHT, RATE),
@@ -158,13 +160,13 @@ def measure_nodes(lab: BenchLab, postgres: Database, nodes: int) -> tuple[float,
         return [*(metric(server, one) for one in series), sum(subject.cpu_s()) + time.process_time(), time.monotonic()]
 
     before = counts()
-    result = subject.crowd.run(SCALING_LOAD, ROUNDS * 2 * SECONDS, 2 * WARM_UP_S)
+    result = subject.crowd.run(SCALING_LOAD, SCALING_S, 2 * WARM_UP_S)
     transactions, changes, deferred, waits, used_s, seconds = (end - start for start, end in zip(before, counts()))
     pending = subject.unsettled() / result.messages
     subject.check_and_stop()
     return result.per_second, (
         f"{nodes * BATCH / DELAY_S:7.0f}{changes / transactions:15.0f}{deferred / changes:19.2f}"
-        f"{waits / transactions:19.2f}{pending:15.0%}{used_s / seconds:7.2f}"
+        f"{waits / transactions:19.2f}{pending:9.0%}{used_s / seconds:7.2f}"
     )
 
 
@@ -172,13 +174,13 @@ def compare_nodes(lab: BenchLab, postgres: Database) -> None:
     figures = {nodes: measure_nodes(lab, postgres, nodes) for nodes in (1, 4)}
     print(
         f"Stored messages with {DELAY_S * 1000:g} ms for each commit; {ACCOUNTS} clients with {SCALING_LOAD.in_flight}"
-        f" messages on their way, in bursts of {SCALING_LOAD.burst}; {ROUNDS * 2 * SECONDS:g} s"
+        f" messages on their way, in bursts of {SCALING_LOAD.burst}; {SCALING_S:g} s"
     )
-    print("  nodes  messages/s  ratio  limit  changes/commit  deferrals/change  lock waits/commit  still pending  cores")
+    print("  nodes  messages/s  ratio  limit  changes/commit  deferrals/change  lock waits/commit  pending  cores")
     for nodes, (per_second, others) in figures.items():
         print(f"  {nodes:5}{per_second:12.0f}{per_second / figures[1][0]:7.2f}{others}")
     print(f"  limit: a node commits one transaction at a time, with at most {BATCH} changes")
-    print("  still pending: messages that had arrived at the end, but whose arrival was not stored yet")
+    print("  pending: messages that had arrived at the end, but whose arrival was not stored yet")
     print(f"  cores: used by nodes, PostgreSQL and generator; near {os.cpu_count()}, raise ALTHING_BENCH_DELAY_MS")
     print("  aim: a ratio of at least 2.00")
 

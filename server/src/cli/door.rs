@@ -36,7 +36,7 @@ pub(super) enum AccountSource {
     /// Through the running node.
     Node(AdminClient),
     /// In the store, because the node is not running.
-    Store(Accounts),
+    Store(Box<Accounts>),
 }
 
 /// Open access to the accounts.
@@ -71,7 +71,7 @@ impl AccountAccess {
                  node that runs on this machine",
                 config.node.name
             ),
-            None => AccountSource::Store(Accounts::open(config)?.connect().await?),
+            None => AccountSource::Store(Box::new(Accounts::open(config)?.connect().await?)),
         };
         Ok(AccountAccess { way, domains: config.xmpp.domains.clone() })
     }

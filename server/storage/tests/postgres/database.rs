@@ -19,15 +19,17 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// The ID of the cluster in most tests.
 pub const OWNER: u128 = 7;
 
-static SERVER: LazyLock<Option<Server>> = LazyLock::new(|| {
-    // Past the capture of the test harness, so that the reason is seen.
-    let skip = |reason: String| writeln!(std::io::stderr(), "skipped: {reason}").unwrap();
-    server::programs().map_err(skip).ok().map(|_| Server::start(&["fsync = off", "max_connections = 300"]))
-});
+static SERVER: LazyLock<Result<Server, String>> =
+    LazyLock::new(|| server::programs().map(|_| Server::start(&["fsync = off", "max_connections = 300"])));
 
-/// Whether PostgreSQL is installed. If not, says so.
+/// Whether PostgreSQL is installed. If not, reports the test as skipped, in the form that `tests/steps` counts.
 pub fn is_installed() -> bool {
-    SERVER.is_some()
+    if let Err(reason) = &*SERVER {
+        let line = format!("\nSKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("test"));
+        // The harness would hide the output of `eprintln!`.
+        std::io::stderr().write_all(line.as_bytes()).unwrap();
+    }
+    SERVER.is_ok()
 }
 
 pub struct Database {
@@ -41,7 +43,7 @@ impl Database {
     /// `None` if PostgreSQL is not installed.
     pub async fn create() -> Option<Database> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let (server, schema) = (SERVER.as_ref()?, format!("s{}", COUNT.fetch_add(1, Ordering::Relaxed)));
+        let (server, schema) = (SERVER.as_ref().ok()?, format!("s{}", COUNT.fetch_add(1, Ordering::Relaxed)));
         let (client, connection) = tokio_postgres::connect(&server.url("postgres"), NoTls).await.unwrap();
         tokio::spawn(connection);
         client.batch_execute(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}")).await.unwrap();

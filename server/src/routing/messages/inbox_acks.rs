@@ -11,6 +11,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -29,6 +30,9 @@ const MAX_WAITING: usize = 65_536;
 
 /// How long acknowledgements are collected for one change, unless a caller waits for them.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
+
+/// How many changes are submitted together. One alone would fall behind the messages with which it shares a busy store.
+const CHANGES_AT_ONCE: usize = 8;
 
 /// The number of attempts while the store is unavailable, and the pause between them.
 const ATTEMPTS: u32 = 5;
@@ -124,9 +128,9 @@ impl State {
         }
     }
 
-    /// Takes the acknowledgements for the next change. If there are none, the writer has to end.
+    /// Takes the acknowledgements for the next changes. If there are none, the writer has to end.
     fn take_batch(&mut self) -> Option<Vec<InboxAck>> {
-        let count = self.waiting.len().min(MAX_PAGE);
+        let count = self.waiting.len().min(MAX_PAGE * CHANGES_AT_ONCE);
         self.is_writing = count > 0;
         self.is_writing.then(|| self.waiting.drain(..count).collect())
     }
@@ -155,11 +159,13 @@ async fn write(node: Arc<NodeContext>) {
             let _is_early = timeout(BATCH_DELAY, acks.write_now.notified()).await;
         }
         let Some(batch) = acks.state.lock().take_batch() else { return };
-        let unknown = write_batch(&node, &batch).await;
-        node.metrics.stored_messages.add_received(batch.len().saturating_sub(unknown.len()) as u64);
+        let unknown = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change))).await;
+        let known = batch.len().saturating_sub(unknown.iter().map(Vec::len).sum());
+        node.metrics.stored_messages.add_received(known as u64);
         let mut state = acks.state.lock();
-        for (index, ack) in (0..).zip(batch) {
-            if let Some(delay) = state.finish(&ack, unknown.binary_search(&index).is_ok()) {
+        for (index, ack) in batch.into_iter().enumerate() {
+            let is_unknown = unknown[index / MAX_PAGE].binary_search(&((index % MAX_PAGE) as u32)).is_ok();
+            if let Some(delay) = state.finish(&ack, is_unknown) {
                 let own = Arc::clone(&node);
                 node.runtime.spawn(async move {
                     sleep(delay).await;

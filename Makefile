@@ -15,7 +15,7 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
               queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
 
 # The wire scripts that `make test` also plays on PostgreSQL.
-QUICK_ON_POSTGRES := three::
+QUICK_ON_POSTGRES := $(addprefix three::,archive offline roster blocking stream_management_resume rooms_archive pubsub_service)
 
 # `cargo fmt` does not see files that a macro declares.
 MODULES = $(shell find server/src/modules -name '*.rs')

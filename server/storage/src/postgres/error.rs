@@ -107,9 +107,9 @@ impl Failure {
     }
 
     /// Whether the server has refused the data of a transaction, which is rolled back: for a value, a constraint, a full disk, a
-    /// limit or a damaged page.
+    /// limit of size, memory or time, or a damaged page.
     pub(super) fn is_rejection(&self) -> bool {
-        self.has_code(&["22", "23", "53100", "54", "XX001", "XX002"])
+        self.has_code(&["22", "23", "53100", "53200", "54", "57014", "XX001", "XX002"])
     }
 
     /// Whether a table does not exist.

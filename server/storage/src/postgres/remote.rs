@@ -212,7 +212,10 @@ impl State {
         Ok(true)
     }
 
-    fn add(&mut self, wanted: Wanted, fetched: Fetched) {
+    fn add(&mut self, mut wanted: Wanted, fetched: Fetched) {
+        for key in &fetched.postponed {
+            wanted.keys.remove(&key[..]);
+        }
         wanted.keys.into_iter().for_each(|key| self.add_row(key.into(), None));
         fetched.rows.into_iter().for_each(|(key, value)| self.add_row(key, Some(value)));
         for page in fetched.pages {

@@ -10,8 +10,14 @@ use super::connection::{Call, Connection};
 use super::error::Failure;
 use super::layout::{KeyRange, MAX_INDEXED_BYTES, Table, indexed, is_long, successor};
 
-const GET: &str = "SELECT COALESCE(long_key, k), v FROM althing_hot WHERE k = ANY($1) \
-                   UNION ALL SELECT COALESCE(long_key, k), v FROM althing_cold WHERE k = ANY($2)";
+/// The values after the first `$3` bytes are null: a run asks for all keys that it may need, without knowing their sizes.
+const GET: &str = "SELECT COALESCE(long_key, k), \
+                   CASE WHEN sum(octet_length(v)) OVER (ROWS UNBOUNDED PRECEDING) - octet_length(v) < $3::bigint THEN v END \
+                   FROM (SELECT k, long_key, v FROM althing_hot WHERE k = ANY($1) \
+                   UNION ALL SELECT k, long_key, v FROM althing_cold WHERE k = ANY($2)) AS found";
+
+/// The bytes of values that one round trip fetches by key, apart from the last value.
+const MAX_VALUE_BYTES: i64 = 8 << 20;
 
 /// The statements of one table.
 struct Statements {
@@ -131,6 +137,8 @@ pub(super) struct Fetched {
     pub(super) answers: Vec<Vec<Row>>,
     /// The wanted keys that have rows.
     pub(super) rows: Vec<(Bytes, Bytes)>,
+    /// The wanted keys whose rows did not fit into the round trip.
+    pub(super) postponed: Vec<Bytes>,
     pub(super) pages: Vec<Page>,
 }
 
@@ -145,16 +153,23 @@ pub(super) fn fetch<'a>(
         let keys = |table: Table| -> Vec<Cow<'a, [u8]>> {
             wanted.keys.iter().filter(|key| Table::of(key) == table).map(|key| indexed(key)).collect()
         };
-        calls.push(Call::new(GET).with(keys(Table::Hot)).with(keys(Table::Cold)));
+        calls.push(Call::new(GET).with(keys(Table::Hot)).with(keys(Table::Cold)).with(MAX_VALUE_BYTES));
     }
     for scan in &wanted.scans {
         calls.extend(scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)));
     }
     let mut answers = connection.round_trip(&calls)?;
     let mut reads = answers.split_off(before).into_iter();
-    let rows = if wanted.keys.is_empty() { Vec::new() } else { decode(&reads.next().unwrap_or_default())? };
+    let (mut rows, mut postponed) = (Vec::new(), Vec::new());
+    for row in if wanted.keys.is_empty() { Vec::new() } else { reads.next().unwrap_or_default() } {
+        let key = Bytes::copy_from_slice(row.try_get(0)?);
+        match row.try_get::<_, Option<&[u8]>>(1)? {
+            Some(value) => rows.push((key, Bytes::copy_from_slice(value))),
+            None => postponed.push(key),
+        }
+    }
     let pages = wanted.scans.iter().map(|scan| read_page(connection, scan, &mut reads));
-    Ok(Fetched { answers, rows, pages: pages.collect::<Result<_, _>>()? })
+    Ok(Fetched { answers, rows, postponed, pages: pages.collect::<Result<_, _>>()? })
 }
 
 /// Reads one page.

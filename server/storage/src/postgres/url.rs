@@ -70,6 +70,14 @@ impl Target {
         if !pairs.keys().all(|key| key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')) {
             return Err("the name of an option is not valid".to_owned());
         }
+        // These values are logged. psql takes a URL as the name of a database, and `dbname= password=…` is one value.
+        for key in ["dbname", "user", "host"] {
+            if pairs.get(key).is_some_and(|value| value.contains("://") || value.contains("password=")) {
+                return Err(format!(
+                    "{key} contains a URL or a password: write the URL alone, and no empty value"
+                ));
+            }
+        }
         if pairs.contains_key("password") && options.password_file.is_some() {
             return Err("it has a password, and storage.password_file is set too: remove one".to_owned());
         }

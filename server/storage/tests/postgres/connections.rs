@@ -37,6 +37,8 @@ fn errors_never_quote_the_password() {
         "postgresql://u:secret@a/d?target_session_attrs=standby",
         "host=a,b port=1,2,3 password=secret",
         "host=a password='secret",
+        "host=a dbname=postgresql://u:secret@a/d",
+        "host=a dbname= password=secret",
     ] {
         let options = PostgresOptions::new(url);
         let text = format!("{} {options:?}", options.check().unwrap_err());

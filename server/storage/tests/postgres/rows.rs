@@ -42,13 +42,19 @@ async fn keys_that_are_too_long_for_the_index_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_query_may_read_more_than_a_reader_keeps() {
+async fn requests_may_read_more_than_fits_into_memory_or_a_round_trip() {
     let Some(database) = Database::create().await else { return };
     let storage = database.node(1).await.storage;
     with_users(&storage).await;
     join_all((0..600).map(|number| storage.run(put(format!("{number:03}"), vec![7; 60_000])))).await;
     let usage = storage.ask(MeasureAccount { user: jid(JULIET) }).await.unwrap();
     assert_eq!(usage.iter().find(|usage| usage.concern == "private").unwrap().rows, 600);
+    // The values of these changes do not fit into one round trip, and none of them may read as missing.
+    let deleted = join_all((0..600).map(|number| {
+        let PutPrivate { user, namespace, key, .. } = put(format!("{number:03}"), Vec::new());
+        storage.run(DeletePrivate { user, namespace, key })
+    }));
+    assert!(deleted.await.iter().all(|existed| *existed == Ok(true)));
 }
 
 #[tokio::test]

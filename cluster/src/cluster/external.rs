@@ -23,7 +23,7 @@ pub trait ExternalStore: Send + Sync {
     /// only then: the others give rooms and sessions to each node that is up.
     async fn prepare(&self, cluster: ClusterId, incarnation: Incarnation);
 
-    /// What [`prepare`](Self::prepare) waits for, as text for the operator; `None` if it does not wait.
+    /// The reason why [`prepare`](Self::prepare) waits, as text for the operator; `None` if it does not wait.
     fn waiting_for(&self) -> Option<String>;
 }
 

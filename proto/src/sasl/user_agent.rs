@@ -1,4 +1,4 @@
-//! What a client says about itself when it logs in (XEP-0388 §2.3).
+//! The description that a client gives of itself when it logs in (XEP-0388 §2.3).
 
 use std::fmt;
 

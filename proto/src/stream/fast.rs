@@ -23,7 +23,7 @@ pub struct TokenAttempt {
     pub agent: UserAgent,
     /// The proof that the client has the token.
     pub proof: TokenProof,
-    /// What else the client has sent about its token.
+    /// The other attributes that the client has sent with its token.
     pub fast: FastRequest,
 }
 

@@ -53,7 +53,7 @@ pub struct TokenLogin {
     pub request: Option<TokenMechanism>,
 }
 
-/// What the client gets after a login with a valid token.
+/// The answer after a login with a valid token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenAccepted {
     /// The additional data of `<success/>`.
@@ -169,7 +169,7 @@ enum Write {
     Required,
 }
 
-/// What a login with a valid token leads to.
+/// The consequences of a login with a valid token.
 struct Plan {
     /// The secret of the token that was used.
     secret: [u8; 32],

@@ -189,7 +189,7 @@ impl Sources {
     }
 }
 
-/// What is wrong with a table, and what is allowed instead.
+/// A mistake in a table, with the allowed values.
 type Mistake = (&'static str, &'static str);
 
 const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";

@@ -75,7 +75,7 @@ labels! {
         /// `proxy65.waiting` or `proxy65.waiting_per_ip` was reached.
         Limit = "limit",
     }
-    /// What happened to a login after too many wrong passwords.
+    /// The treatment of a login after too many wrong passwords.
     pub Slowed {
         /// The client got the result after a delay.
         Delayed = "delayed",

@@ -72,7 +72,7 @@ pub(super) async fn serve_bosh(node: Arc<NodeContext>, pipe: Pipe, client: Clien
     }
 }
 
-/// Who has opened a stream, and when.
+/// The client that has opened a stream, and the time.
 struct Start {
     peer: IpAddr,
     port: Option<u16>,

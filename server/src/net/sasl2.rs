@@ -18,7 +18,7 @@ use crate::core::session_handle::{ClientConnection, SessionHandle};
 use crate::modules;
 use crate::session::outbox::Outbox;
 
-/// What a connection knows about the token of its client.
+/// The token of a connection's client.
 #[derive(Default)]
 pub(super) struct ConnectionToken {
     /// Identifies the password that the login is checked against. No token is issued if the password has changed since.

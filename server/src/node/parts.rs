@@ -233,7 +233,7 @@ pub(super) fn stream_config(
     })
 }
 
-/// What streams need to know of the sources of accounts.
+/// The settings of streams that depend on the sources of accounts.
 fn account_sources(config: &Config) -> anyhow::Result<Vec<AccountSource>> {
     let describe = |domain: &String| -> anyhow::Result<AccountSource> {
         let issuer = config.sources.jwt.iter().find(|issuer| issuer.domain == *domain);

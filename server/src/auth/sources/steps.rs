@@ -26,7 +26,7 @@ pub struct Step {
     pub result: StepResult,
     /// The observation.
     pub text: String,
-    /// What the operator can do; empty if the step has passed.
+    /// Advice for the operator; empty if the step has passed.
     pub cure: String,
 }
 

@@ -1,4 +1,4 @@
-//! What the sources share of TLS, HTTP and files with secrets.
+//! TLS, HTTP and files with secrets, for all sources.
 
 use std::path::Path;
 use std::time::Duration;

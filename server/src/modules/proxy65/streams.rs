@@ -73,7 +73,7 @@ impl Drop for Party<'_> {
 /// The sending half of a connection.
 pub type Output = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// What a connection gets with its activation. Each connection reads its own socket and writes to the other one.
+/// The result of an activation for one connection. Each connection reads its own socket and writes to the other one.
 pub struct Link {
     /// Hands the sending half of this connection to the other one.
     pub own: oneshot::Sender<Output>,

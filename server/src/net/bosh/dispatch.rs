@@ -51,7 +51,7 @@ pub(super) struct Requester {
     id: u64,
 }
 
-/// What a session is told.
+/// An event for a session.
 pub(super) enum Event {
     /// A request with its body.
     Request(Requester, Bytes),

@@ -1,4 +1,4 @@
-//! What the stream of a BOSH session has in place of a socket.
+//! The substitute for a socket in the stream of a BOSH session.
 
 use std::io;
 use std::pin::Pin;

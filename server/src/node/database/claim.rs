@@ -20,7 +20,7 @@ const USED: &str = "used";
 pub(crate) const MOVE: &str = "To change the store, make a backup with the former settings, and restore it into a server with an \
                                empty node.data_dir";
 
-/// What a node has done with a database.
+/// A node's record of its use of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
     /// It has used none, and may claim one if this becomes the ID of its cluster, or is its ID as a single server.

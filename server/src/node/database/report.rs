@@ -58,7 +58,7 @@ pub struct DatabaseReport {
 pub struct Host {
     /// Its `host:port`, or the path of its socket.
     pub address: String,
-    /// What it has answered, or why it has not.
+    /// Its answer, or the reason why there is none.
     pub answer: Result<Server, Failure>,
 }
 

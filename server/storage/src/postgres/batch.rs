@@ -65,7 +65,7 @@ impl Waiting {
     }
 }
 
-/// What a transaction has to do next.
+/// The next step of a transaction.
 pub(super) enum Next {
     /// Try to lock these slots, then fetch these rows.
     Fetch { slots: Vec<i64>, wanted: Wanted },

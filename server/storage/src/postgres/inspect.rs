@@ -34,7 +34,7 @@ pub struct Report {
     pub round_trip: Duration,
     /// How many connections it accepts.
     pub max_connections: Option<u32>,
-    /// What its commits survive.
+    /// The durability of its commits.
     pub durability: Option<Durability>,
     /// Whether the user may create tables.
     pub can_create_tables: bool,

@@ -99,7 +99,7 @@ impl Table {
     }
 }
 
-/// What a transaction has to hold before it uses a row or a range.
+/// The lock that a transaction has to hold before it uses a row or a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lock {
     /// The row of `althing_slots` with this hash, modulo their number.

@@ -30,10 +30,10 @@ const MAX_MISSES: usize = 2_048;
 /// Size in bytes of the fetched rows above which a reader discards them.
 pub(super) const MAX_FETCHED_BYTES: usize = 32 << 20;
 
-/// What one run of a change or query has used.
+/// The rows and locks that one run of a change or query has used.
 #[derive(Debug, Default)]
 pub(super) struct Trace {
-    /// What was not fetched yet. Unless this is empty, the result of the run is wrong.
+    /// The keys and ranges that were not fetched yet. Unless this is empty, the result of the run is wrong.
     pub(super) missed: Wanted,
     /// The locks for all that it has read and written, with repetitions.
     pub(super) locks: Vec<Lock>,

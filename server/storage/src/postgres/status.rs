@@ -7,7 +7,7 @@ const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('sync
                           current_setting('synchronous_standby_names'), (SELECT count(*) FROM pg_stat_replication)";
 const SIZE: &str = "SELECT pg_total_relation_size('althing_hot') + pg_total_relation_size('althing_cold')";
 
-/// What the node knows about the database. It is updated each second.
+/// The state of the database, as this node sees it. It is updated each second.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
     /// Whether the node is attached, and its last round trip has worked.
@@ -76,7 +76,7 @@ impl Durability {
     }
 }
 
-/// What the store has done since the process has started.
+/// Totals since the start of the process.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Committed transactions with changes.

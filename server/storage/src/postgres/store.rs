@@ -30,7 +30,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A caller of [`Postgres::attach`].
 type AttachRequest = (Identity, oneshot::Sender<Result<(), DatabaseError>>);
 
-/// What the handle and the threads share.
+/// The state that the handle and the threads share.
 pub(super) struct Shared {
     pub(super) options: PostgresOptions,
     pub(super) connector: Connector,
@@ -196,7 +196,7 @@ impl Postgres {
         self.on_own_connection(writers::last_seen).await
     }
 
-    /// What the node knows about the database.
+    /// The state of the database, as this node sees it.
     #[must_use]
     pub fn status(&self) -> Status {
         self.shared.status.borrow().clone()
@@ -208,7 +208,7 @@ impl Postgres {
         self.shared.status.subscribe()
     }
 
-    /// What the store has done so far.
+    /// The totals so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
         *self.shared.counters.lock()

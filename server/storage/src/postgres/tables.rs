@@ -99,7 +99,7 @@ impl Scan {
     }
 }
 
-/// What is to be fetched.
+/// The keys and ranges that are to be fetched.
 #[derive(Debug, Default)]
 pub(super) struct Wanted {
     pub(super) keys: BTreeSet<Vec<u8>>,

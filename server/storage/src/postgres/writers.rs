@@ -31,7 +31,7 @@ pub(super) const LOCK_ALL_WRITERS: &str = "SELECT node FROM althing_writers ORDE
 /// A new process adds this to `batch`. The process before it cannot take that for a commit of its own.
 const NEW_PROCESS_STEP: i64 = 2;
 
-/// Who uses the database.
+/// The node that uses the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// The ID of the cluster, or of the single server. A database serves one.
@@ -48,7 +48,7 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// What a node knows when it has attached.
+/// The state of a node that has attached.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Writing {
     pub(super) identity: Identity,
@@ -96,7 +96,7 @@ impl Writing {
     }
 }
 
-/// What has happened to the transactions of this process.
+/// The fate of the transactions of this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum History {
     /// The database has the acknowledged ones, and no other.

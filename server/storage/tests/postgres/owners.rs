@@ -1,4 +1,4 @@
-//! Who may use a database: the first start, other clusters, take-overs, fences and second processes.
+//! The owner of a database: the first start, other clusters, take-overs, fences and second processes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// What happens to the next request. The client sees its connection end in each case.
+/// The fault for the next request. The client sees its connection end in each case.
 #[derive(Debug, Clone, Copy)]
 pub enum Cut {
     /// The server gets none of it.

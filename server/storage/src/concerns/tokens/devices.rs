@@ -18,10 +18,10 @@ use crate::{Query, Storage};
 /// `/` user device: a [`DeviceRecord`]. Backups leave it out, like the tokens.
 pub(super) const DEVICES: Keyspace = Keyspace::of_users(b'/').with_private_keys();
 
-/// What is known about a device that has got a token.
+/// The record of a device that has got a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceRecord {
-    /// What the device has said about itself.
+    /// The device's own description.
     pub agent: UserAgent,
     /// The password that the device has shown.
     pub stamp: PasswordStamp,

@@ -238,6 +238,8 @@ async fn a_killed_server_withdraws_each_session_once_and_not_its_successor() {
     join(&mut phone, "alice").await;
     phone.send(&format!("<presence to='{}'/>", stranger.jid())).await.unwrap();
     presence_of(&mut stranger, phone.jid(), None).await;
+    phone.send(&chat(bob.jid(), "before the crash")).await.unwrap();
+    before(&mut bob, "before the crash").await;
 
     north.kill_all().unwrap();
     north.start_all().await.unwrap();

@@ -161,7 +161,7 @@ mod tests {
         for section in SECTIONS {
             for key in section.keys {
                 assert!(joined(key.text).len() > 10, "{}.{}", section.name, key.name);
-                let shown = [format!("\n{} = ", key.name), format!("\n# {} = \"", key.name)];
+                let shown = [format!("\n{} = ", key.name), format!("\n# {} = ", key.name)];
                 assert!(shown.iter().any(|line| example().contains(line)), "{}.{}", section.name, key.name);
             }
         }

@@ -96,7 +96,10 @@ class Client:
             socket.create_connection((node.address, node.c2s_tls), 20), server_hostname=DOMAIN
         )
         self.others = []
-        self.mechanisms = [mechanism.text for mechanism in self.open(claims).findall(".//{*}mechanism")]
+        features = self.open(claims)
+        self.mechanisms = [mechanism.text for mechanism in features.findall("{*}mechanisms/{*}mechanism")]
+        in_sasl2 = [mechanism.text for mechanism in features.findall("{*}authentication/{*}mechanism")]
+        assert in_sasl2 == self.mechanisms
 
     def open(self, claims=None):
         self.parser, self.depth = ET.XMLPullParser(["start", "end"]), 0

@@ -6,14 +6,15 @@
 import collections
 import dataclasses
 import os
-import resource
 import statistics
 import sys
 import time
 
-from lab import INSIDE, POLL_S, Server, enter_namespaces, install
-from load import STEP_S, Crowd, Load
-from servers import DATABASE_PACKAGES, BenchLab, Database, cpu_s, metric, stop
+from client import STEP_S, register
+from lab import POLL_S, Server
+from load import Crowd, Load
+from servers import DATABASE_PACKAGES, BenchLab, Database, enter_lab, metric, report, stop
+from usage import cpu_s
 
 SECONDS = float(os.environ.get("ALTHING_BENCH_SECONDS", "3"))
 ACCOUNTS = int(os.environ.get("ALTHING_BENCH_ACCOUNTS", "2000"))
@@ -96,8 +97,9 @@ class Cost:
     latency_ms: float
 
 
-def report(progress: str) -> None:
-    print(f"({progress})", file=sys.stderr, flush=True)
+def new_crowd(server: Server, accounts: int) -> Crowd:
+    register(server, accounts)
+    return Crowd(server, accounts)
 
 
 def measure_cost(subject: Subject, load: Load) -> Cost:
@@ -117,11 +119,11 @@ def compare_costs(lab: BenchLab, postgres: Database) -> None:
         if name == EJABBERD:
             theirs = postgres.create_another("ejabberd")
             server = lab.start_ejabberd(theirs)
-            subject = Subject(server, Crowd(server, COST_ACCOUNTS), theirs, COUNT_EJABBERD)
+            subject = Subject(server, new_crowd(server, COST_ACCOUNTS), theirs, COUNT_EJABBERD)
         else:
             ours = postgres.create_another("althing") if name == POSTGRES else None
             server = lab.start_althing(database=ours)
-            subject = Subject(server, Crowd(server, COST_ACCOUNTS), ours)
+            subject = Subject(server, new_crowd(server, COST_ACCOUNTS), ours)
         subject.crowd.run(Load(COST_IN_FLIGHT), WARM_UP_S)
         subject.finish()
         subjects[name] = subject
@@ -152,7 +154,7 @@ def measure_nodes(lab: BenchLab, postgres: Database, nodes: int) -> tuple[float,
     report(f"nodes: {nodes}; {ACCOUNTS} clients log in")
     database = postgres.create_another(f"nodes{nodes}")
     server = lab.start_althing(nodes, database)
-    subject = Subject(server, Crowd(server, ACCOUNTS), database)
+    subject = Subject(server, new_crowd(server, ACCOUNTS), database)
     database.sql(DELAY_COMMITS)
 
     def counts() -> list[float]:
@@ -186,11 +188,7 @@ def compare_nodes(lab: BenchLab, postgres: Database) -> None:
 
 
 def main() -> None:
-    if os.geteuid() == 0 and INSIDE not in os.environ:
-        install(DATABASE_PACKAGES)
-    enter_namespaces()
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    enter_lab(DATABASE_PACKAGES)
     parts = {"costs": compare_costs, "nodes": compare_nodes}
     with BenchLab.open("certs") as lab, lab.start_postgres() as postgres:
         try:

@@ -1,16 +1,20 @@
-"""Starts the servers of a benchmark, and measures their processor time. Clients need no TLS and meet no rate limits."""
+"""Starts the servers of a benchmark. Clients need no TLS and meet no rate limits."""
 
 import contextlib
 import dataclasses
+import functools
 import itertools
 import os
 import pathlib
+import resource
 import signal
 import subprocess
+import sys
 import time
+import typing
 from collections.abc import Callable, Iterator
 
-from lab import POLL_S, START_S, Lab, Place, Server, get, is_answering
+from lab import INSIDE, POLL_S, START_S, Lab, Place, Server, enter_namespaces, get, install, is_answering
 from node import binary
 
 # A file of each Debian package that the lab itself does not need.
@@ -23,21 +27,17 @@ DATABASE_USER = "bench"
 _addresses = (f"127.0.1.{number}" for number in itertools.count(1))
 
 
-def cpu_s(processes: list[subprocess.Popen[bytes]]) -> float:
-    """The user and system time of these processes and of all their descendants, also the ended ones (proc(5))."""
-    stats: dict[int, list[str]] = {}
-    # The time of a process moves to its parent when it ends. If that happens meanwhile, all are read again.
-    while (ids := {int(name) for name in os.listdir("/proc") if name.isdigit()}) != set(stats):
-        stats = {}
-        for pid in ids:
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                stats[pid] = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+def enter_lab(packages: dict[str, str]) -> None:
+    """Installs these packages, enters the namespaces of the lab, and allows as many sockets as the system does."""
+    if os.geteuid() == 0 and INSIDE not in os.environ:
+        install(packages)
+    enter_namespaces()
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
-    def ticks(pid: int) -> int:
-        children = [child for child, fields in stats.items() if int(fields[1]) == pid]
-        return sum(map(int, stats[pid][11:15])) + sum(map(ticks, children))
 
-    return sum(ticks(process.pid) for process in processes) / os.sysconf("SC_CLK_TCK")
+def report(progress: str) -> None:
+    print(f"({progress})", file=sys.stderr, flush=True)
 
 
 def metric(server: Server, series: str) -> float:
@@ -82,6 +82,15 @@ class Database:
         self.sql(f"VACUUM {tables}; CHECKPOINT")
 
 
+@dataclasses.dataclass
+class BenchServer(Server):
+    """A server that can be started again with its data."""
+
+    # Each starts one of its processes.
+    launchers: list[Callable[[], subprocess.Popen[bytes]]]
+    is_serving: Callable[[], bool]
+
+
 class BenchLab(Lab):
     """Each method returns when its server serves. Several can run side by side."""
 
@@ -91,6 +100,18 @@ class BenchLab(Lab):
             if any(process.poll() is not None for process in processes) or time.monotonic() > deadline:
                 raise RuntimeError(f"a server does not serve\n{self.log_ends()}")
             time.sleep(POLL_S)
+
+    def _start(self, server: BenchServer) -> BenchServer:
+        server.processes = [launch() for launch in server.launchers]
+        self._until(server.is_serving, server.processes)
+        return server
+
+    def restart(self, server: BenchServer) -> None:
+        for process in server.processes:
+            process.terminate()
+        for process in server.processes:
+            process.wait(START_S)
+        self._start(server)
 
     @contextlib.contextmanager
     def start_postgres(self) -> Iterator[Database]:
@@ -107,14 +128,21 @@ class BenchLab(Lab):
             database.process.send_signal(signal.SIGQUIT)
             database.process.wait()
 
-    def start_althing(self, nodes: int = 1, database: Database | None = None) -> Server:
-        """Althing with the embedded store, or with this database."""
-        domain, program = "althing.test", os.path.abspath(binary())
+    def start_althing(
+        self,
+        nodes: int = 1,
+        database: Database | None = None,
+        program: str | None = None,
+        variables: dict[str, str] | None = None,
+    ) -> BenchServer:
+        """Althing with the embedded store, or with this database. The program can be that of an earlier release."""
+        domain, program = "althing.test", os.path.abspath(program or binary())
+        keys = subprocess.run([program, "reference", "config"], check=True, capture_output=True, text=True).stdout
         addresses = {f"node-{address.rpartition('.')[2]}": address for address in itertools.islice(_addresses, nodes)}
         peers = self.directory / f"peers-{next(iter(addresses))}"
         command = [program, "cert", "cluster", "--dir", str(peers), "--name", *addresses]
         subprocess.run(command, check=True, capture_output=True)
-        processes = []
+        launchers: list[Callable[[], subprocess.Popen[bytes]]] = []
         for name, address in addresses.items():
             storage = f'storage = {{ backend = "postgres", url = "{database.url}" }}' if database else ""
             config = f"""
@@ -141,14 +169,43 @@ class BenchLab(Lab):
                 certificate = "{peers / name}.pem"
                 key = "{peers / name}.key"
                 # The clients do not reconnect.
-                balance = false
+                {"balance = false" if "| `balance`" in keys else ""}
                 """
             path = self._write(f"{name}.toml", config + (cluster if nodes > 1 else ""))
-            processes.append(self._spawn(name, [program, "run", "--config", str(path)]))
-        self._until(lambda: all(get(address, "/readyz") is not None for address in addresses.values()), processes)
-        return Server(domain, [Place(address, str(self.issuer)) for address in addresses.values()], processes)
+            command = [program, "run", "--config", str(path)]
+            launchers.append(functools.partial(self._spawn, name, command, None, **variables or {}))
+        places = [Place(address, str(self.issuer)) for address in addresses.values()]
+        is_ready = lambda: all(get(place.address, "/readyz") is not None for place in places)
+        return self._start(BenchServer(domain, places, [], launchers, is_ready))
 
-    def start_ejabberd(self, database: Database) -> Server:
+    def start_prosody(self) -> BenchServer:
+        """Prosody with its archive in files, which it does not flush."""
+        domain, address = "prosody.test", next(_addresses)
+        name = f"prosody-{address}"
+        modules = "roster saslauth disco ping register carbons blocklist smacks mam".split()
+        config = f"""
+            data_path = "{self.directory / name}"
+            certificates = "{self.certificates}"
+            log = {{ warn = "*stdout" }}
+            interfaces = {{ "{address}" }}
+            modules_enabled = {{ {", ".join(map(repr, modules))} }}
+            modules_disabled = {{ "s2s" }}
+            authentication = "internal_hashed"
+            default_iteration_count = 4096
+            allow_registration = true
+            c2s_require_encryption = false
+            -- Nagle's algorithm would delay some messages by 40 ms.
+            network_settings = {{ nagle = false }}
+            VirtualHost "{domain}"
+            """
+        command = ["prosody", "-F", "--config", str(self._write(f"{name}.lua", config))]
+        return self._start_peer(domain, address, functools.partial(self._spawn, name, command, "prosody"))
+
+    def _start_peer(self, domain: str, address: str, launch: Callable[[], subprocess.Popen[bytes]]) -> BenchServer:
+        places = [Place(address, str(self.issuer))]
+        return self._start(BenchServer(domain, places, [], [launch], lambda: is_answering(address)))
+
+    def start_ejabberd(self, database: Database) -> BenchServer:
         """ejabberd with its archive in this database. All other data stays in Mnesia, where it costs least."""
         domain, address = "ejabberd.test", next(_addresses)
         database.sql(pathlib.Path("/usr/share/ejabberd/sql/pg.sql").read_text())
@@ -158,6 +215,7 @@ class BenchLab(Lab):
             acme: {{auto: false}}
             certfiles: [{self.certificates / domain}.crt, {self.certificates / domain}.key]
             registration_timeout: infinity
+            auth_password_format: scram
             sql_type: pgsql
             sql_server: {DATABASE_ADDRESS}
             sql_database: {database.name}
@@ -171,7 +229,8 @@ class BenchLab(Lab):
         name = f"ejabberd-{address}"
         # Idle schedulers would spin, which counts as processor time.
         command = "erl -noinput +sbwt none +sbwtdcpu none +sbwtdio none -s ejabberd -mnesia dir".split()
-        process = self._spawn(
+        launch = functools.partial(
+            self._spawn,
             name,
             [*command, '"spool"'],
             "ejabberd",
@@ -179,8 +238,15 @@ class BenchLab(Lab):
             EJABBERD_CONFIG_PATH=str(self._write(f"{name}.yml", config)),
             EJABBERD_LOG_PATH=str(self.directory / name / "ejabberd.log"),
         )
-        self._until(lambda: is_answering(address), [process])
-        return Server(domain, [Place(address, str(self.issuer))], [process])
+        return self._start_peer(domain, address, launch)
+
+
+def administer(server: Server, command: str, *arguments: str) -> None:
+    """Runs a command of `althing` with the program and the configuration of the first node."""
+    program, _, *config = typing.cast(list[str], server.processes[0].args)
+    done = subprocess.run([program, command, *config, *arguments], capture_output=True, text=True)
+    if done.returncode != 0:
+        raise RuntimeError(f"{program} {command} has failed: {done.stderr}")
 
 
 def stop(server: Server) -> None:

@@ -219,9 +219,9 @@ class Lab:
     def _spawn(
         self, name: str, command: list[str], user: str | None = None, **variables: str
     ) -> subprocess.Popen[bytes]:
-        """Starts a process in a new directory."""
+        """Starts a process in a directory of its own."""
         home = self.directory / name
-        home.mkdir()
+        home.mkdir(exist_ok=True)
         if user:
             shutil.chown(home, user, user)
         with open(home / "log", "wb") as log:

@@ -1,0 +1,57 @@
+"""What processes use, read from /proc (proc(5))."""
+
+import contextlib
+import os
+import pathlib
+import subprocess
+import time
+
+Process = subprocess.Popen[bytes]
+
+
+def cpu_clock(pid: int) -> int:
+    """What clock_getcpuclockid(3) returns on Linux. The clock counts nanoseconds, and includes ended threads."""
+    return ~pid << 3 | 2
+
+
+def cpu_s(processes: list[Process]) -> float:
+    """The user and system time of these processes and of all their descendants, also the ended ones."""
+    parents: dict[int, int] = {}
+    seconds: dict[int, float] = {}
+    # The time of a process moves to its parent when it ends. If that happens meanwhile, all are read again.
+    while (ids := {int(name) for name in os.listdir("/proc") if name.isdigit()}) != set(parents):
+        parents = {}
+        for pid in ids:
+            with contextlib.suppress(OSError):
+                fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+                ended_s = sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
+                seconds[pid] = time.clock_gettime(cpu_clock(pid)) + ended_s
+                parents[pid] = int(fields[1])
+
+    def total(pid: int) -> float:
+        return seconds[pid] + sum(total(child) for child, parent in parents.items() if parent == pid)
+
+    return sum(total(process.pid) for process in processes)
+
+
+def resident_bytes(process: Process) -> int:
+    """The resident set size (RSS)."""
+    return int(pathlib.Path(f"/proc/{process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+def descriptors(process: Process) -> int:
+    return len(os.listdir(f"/proc/{process.pid}/fd"))
+
+
+def threads(process: Process) -> int:
+    return len(os.listdir(f"/proc/{process.pid}/task"))
+
+
+def disk_bytes(process: Process) -> int:
+    """The space that the files below its working directory take."""
+    total = 0
+    for folder, _, names in os.walk(f"/proc/{process.pid}/cwd/"):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                total += os.lstat(os.path.join(folder, name)).st_blocks * 512
+    return total

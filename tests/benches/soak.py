@@ -1,0 +1,193 @@
+"""Checks that memory, descriptors and latency do not grow under a steady load, and that no message is lost. Needs root.
+
+The load consists of chat messages at a fixed rate and of the visits in `visits.py`. Messages expire after a day at the
+earliest, so libfaketime advances the nodes' time of day by a day each minute. Their monotonic clock, and with it each
+timer, is unchanged: the nodes delete expired messages every ten minutes.
+"""
+
+import argparse
+import dataclasses
+import multiprocessing
+import pathlib
+import statistics
+import sys
+import threading
+import time
+from collections.abc import Callable
+
+import usage
+import visits
+from client import STEP_S, Client, in_parallel, register
+from lab import Server
+from load import Crowd
+from servers import BenchLab, enter_lab, metric, report
+
+FAKETIME = "usr/lib/*/faketime/libfaketimeMT.so.1"
+CLIENTS = 200
+# The real time in which a day passes for the nodes.
+DAY_S = 60
+# `ROUND_INTERVAL` in server/src/node/retention.rs, and a minute for the round itself.
+FIRST_DELETION_S = 11 * 60
+EXPIRED = 'althing_stanzas_dropped_total{reason="expired"}'
+SETTINGS = {
+    "ALTHING__OFFLINE__EXPIRY_DAYS": "1",
+    "ALTHING__ARCHIVE__RETENTION_DAYS": "1",
+    "ALTHING__OFFLINE__MESSAGES": "100000",
+}
+
+
+@dataclasses.dataclass(frozen=True)
+class Tolerance:
+    """The growth of a median from the middle third to the last third that passes: a share of it, plus a constant."""
+
+    share: float
+    constant: float
+
+
+MEMORY_MIB = Tolerance(0.10, 8)
+DESCRIPTORS = Tolerance(0.10, 10)
+P99_MS = Tolerance(0.50, 2)
+
+
+@dataclasses.dataclass
+class Sample:
+    """One minute. The lists have a value for each node."""
+
+    memory_mib: list[int]
+    descriptors: list[int]
+    threads: list[int]
+    disk_mib: list[int]
+    p99_ms: float
+    expired: int
+
+    @classmethod
+    def take(cls, server: Server, p99_ms: float) -> "Sample":
+        nodes = server.processes
+        return cls(
+            memory_mib=[usage.resident_bytes(node) >> 20 for node in nodes],
+            descriptors=[usage.descriptors(node) for node in nodes],
+            threads=[usage.threads(node) for node in nodes],
+            disk_mib=[usage.disk_bytes(node) >> 20 for node in nodes],
+            p99_ms=p99_ms,
+            expired=int(metric(server, EXPIRED)),
+        )
+
+    def __str__(self) -> str:
+        each = lambda values: " ".join(map(str, values))
+        return (
+            f"RSS {each(self.memory_mib)} MiB; descriptors {each(self.descriptors)}; threads {each(self.threads)}; "
+            f"disk {each(self.disk_mib)} MiB; p99 {self.p99_ms:.1f} ms; expired {self.expired}"
+        )
+
+
+class FastClock:
+    """A file with the offset of the time of day, which libfaketime reads each second."""
+
+    def __init__(self, path: pathlib.Path) -> None:
+        self.path = path
+        self._write(0)
+
+    def variables(self) -> dict[str, str]:
+        """The environment of a process that has this clock."""
+        return {
+            "LD_PRELOAD": str(next(pathlib.Path("/").glob(FAKETIME))),
+            "FAKETIME_TIMESTAMP_FILE": str(self.path),
+            "FAKETIME_CACHE_DURATION": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "NO_FAKE_STAT": "1",
+        }
+
+    def run(self) -> None:
+        start = time.monotonic()
+        while self.path.exists():
+            self._write((time.monotonic() - start) / DAY_S * 24 * 60 * 60)
+            time.sleep(1)
+
+    def _write(self, offset_s: float) -> None:
+        new = self.path.with_suffix(".new")
+        new.write_text(f"+{offset_s:.0f}\n")
+        new.replace(self.path)
+
+
+def check_growth(samples: list[Sample]) -> list[str]:
+    """Prints the comparison of the last two thirds. Returns the names of the figures that have grown too much."""
+    third, grown = len(samples) // 3, []
+
+    def compare(name: str, tolerance: Tolerance, value: Callable[[Sample], float]) -> None:
+        middle = statistics.median(map(value, samples[-2 * third : -third]))
+        last = statistics.median(map(value, samples[-third:]))
+        limit = middle * (1 + tolerance.share) + tolerance.constant
+        rule = f"+{tolerance.share:.0%} +{tolerance.constant:g}"
+        print(f"  {name:24}{middle:12.1f}{last:12.1f}{limit:10.1f} ({rule})")
+        if last > limit:
+            grown.append(name)
+
+    def compare_node(node: int) -> None:
+        compare(f"RSS of node {node + 1}, MiB", MEMORY_MIB, lambda sample: sample.memory_mib[node])
+        compare(f"descriptors of node {node + 1}", DESCRIPTORS, lambda sample: sample.descriptors[node])
+
+    print(f"{'medians':26}middle third  last third     limit")
+    for node in range(len(samples[0].memory_mib)):
+        compare_node(node)
+    compare("p99, ms", P99_MS, lambda sample: sample.p99_ms)
+    return grown
+
+
+def soak(lab: BenchLab, options: argparse.Namespace) -> list[str]:
+    """Returns the failures. A lost message or an error raises an exception."""
+    clock = FastClock(lab.directory / "clock")
+    server = lab.start_althing(options.nodes, variables=SETTINGS | clock.variables())
+    register(server, CLIENTS + visits.ACCOUNTS)
+    seconds, samples = options.minutes * options.interval, []
+    # In the process of the generator, the visits would add to the latency.
+    with multiprocessing.Pool(1) as pool:
+        crowd = Crowd(server, CLIENTS, options.management)
+        address = Server(server.domain, server.places, [])
+        visited = pool.apply_async(visits.run_visits, (address, CLIENTS, seconds, DAY_S / 2))
+        threading.Thread(target=clock.run, daemon=True).start()
+        report(f"nodes: {options.nodes}; {CLIENTS} clients send {options.rate} messages a second")
+        for minute in range(1, options.minutes + 1):
+            result = crowd.run_open(options.rate, options.interval, backlog_s=30)
+            assert result.messages >= round(options.rate * options.interval), "the server does not keep the rate"
+            samples.append(Sample.take(server, result.percentile_ms(99)))
+            print(f"minute {minute:2}: {samples[-1]}", flush=True)
+            if visited.ready():
+                visited.get()
+        visits_done = visited.get(2 * STEP_S)
+        print(f"All {crowd.messages} chat messages have arrived once, and those of {visits_done} visits too.")
+    archived = sum(in_parallel(Client.count_archive, crowd.clients)) // 2
+    print(f"{archived} chat messages are still archived; {samples[-1].expired} messages for absent users have expired.")
+    failures = [f"{name} has grown" for name in check_growth(samples)]
+    if archived < options.rate * min(seconds, DAY_S / 2) - 1:
+        failures.append("the archives lack recent messages")
+    if seconds < FIRST_DELETION_S:
+        print(f"Expiry was not checked: that needs {FIRST_DELETION_S // 60} minutes.")
+    elif not samples[-1].expired or archived >= crowd.messages:
+        failures.append("old messages were not deleted")
+    return failures
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("--minutes", type=int, default=30, help="at least 3")
+    parser.add_argument("--nodes", type=int, default=3, help="nodes of Althing")
+    parser.add_argument("--rate", type=int, default=1000, help="chat messages a second")
+    parser.add_argument("--interval", type=float, default=60, help="seconds in a minute; fewer to try the script")
+    parser.add_argument("--management", action="store_true", help="chat with stream management (XEP-0198)")
+    options = parser.parse_args()
+    if options.minutes < 3 or min(options.nodes, options.rate, options.interval) <= 0:
+        parser.error("it needs at least 3 minutes, and the other numbers must be positive")
+    enter_lab({"libfaketime": FAKETIME})
+    with BenchLab.open("certs") as lab:
+        try:
+            failures = soak(lab, options)
+        except (AssertionError, OSError):
+            print(lab.log_ends(), file=sys.stderr)
+            raise
+    if failures:
+        sys.exit(f"FAILED: {'; '.join(failures)}")
+    print("passed")
+
+
+if __name__ == "__main__":
+    main()

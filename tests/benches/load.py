@@ -186,6 +186,10 @@ class Crowd:
         if sender.is_acknowledged and not sender.awaited:
             self._idle.append(sender)
 
+    def open_archive(self) -> None:
+        """ejabberd connects to its database at the first use, and does not archive other messages meanwhile."""
+        self.clients[0].count_archive()
+
     def check_archives(self) -> None:
         """Fails unless the archive of each account has all messages that it has sent and received."""
         for client, count in zip(self.clients, in_parallel(Client.count_archive, self.clients)):

@@ -32,6 +32,8 @@ ROUNDS = 3
 WARM_UP_S = 0.5
 # The time before memory is read, so that a start or the last login is complete.
 SETTLE_S = 2
+# ejabberd frees memory of its start for longer.
+EJABBERD_SETTLE_S = 12
 LOGINS_IN_FLIGHT = 50
 # A server does not keep a rate if the messages of this time are on their way,
 BACKLOG_S = 2
@@ -82,6 +84,9 @@ class Subject:
     def resident_bytes(self) -> int:
         """Of all nodes, without the database."""
         return sum(map(resident_bytes, self.server.processes))
+
+    def wait_after_start(self) -> None:
+        time.sleep(EJABBERD_SETTLE_S if self.name == SERVERS["ejabberd"] else SETTLE_S)
 
     def keeps_up(self) -> bool:
         """Whether it has kept all rates so far."""
@@ -150,7 +155,7 @@ class Comparison:
             for subject in subjects:
                 cleanup.callback(stop, subject.server)
             if "memory" in rows:
-                time.sleep(SETTLE_S)
+                subjects[0].wait_after_start()
                 for subject in subjects:
                     subject.figures.idle_node_mib = subject.resident_bytes() / len(subject.server.places) / 2**20
             for subject in subjects:
@@ -201,7 +206,7 @@ class Comparison:
         """A heap that has grown before would hide the sessions, so the server is started again."""
         for subject in subjects:
             self.lab.restart(subject.server)
-            time.sleep(SETTLE_S)
+            subject.wait_after_start()
             before = subject.resident_bytes()
             with contextlib.closing(Crowd(subject.server, self.options.sessions, self.options.management)) as crowd:
                 time.sleep(SETTLE_S)
@@ -235,6 +240,8 @@ class Comparison:
 
     def _measure_messages(self, subjects: list[Subject]) -> None:
         crowds = [Crowd(subject.server, self.options.clients, self.options.management) for subject in subjects]
+        for crowd in crowds:
+            crowd.open_archive()
         for rate in self.options.rates:
             trials = [Trial(subject, crowd, rate) for subject, crowd in zip(subjects, crowds) if subject.keeps_up()]
             for trial in trials * ROUNDS:
@@ -252,6 +259,7 @@ class Comparison:
         for subject in filter(Subject.keeps_up, subjects):
             report(f"{subject.name}: {self.options.crowd} clients log in")
             with contextlib.closing(Crowd(subject.server, self.options.crowd, self.options.management)) as crowd:
+                crowd.open_archive()
                 trial = Trial(subject, crowd, self.options.rates[-1])
                 for _ in range(ROUNDS):
                     trial.run_round(self.options.seconds / ROUNDS)

@@ -99,7 +99,9 @@ class Cost:
 
 def new_crowd(server: Server, accounts: int) -> Crowd:
     register(server, accounts)
-    return Crowd(server, accounts)
+    crowd = Crowd(server, accounts)
+    crowd.open_archive()
+    return crowd
 
 
 def measure_cost(subject: Subject, load: Load) -> Cost:

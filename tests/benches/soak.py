@@ -1,8 +1,8 @@
 """Checks that memory, descriptors and latency do not grow under a steady load, and that no message is lost. Needs root.
 
 The load consists of chat messages at a fixed rate and of the visits in `visits.py`. Messages expire after a day at the
-earliest, so libfaketime advances the nodes' time of day by a day each minute. Their monotonic clock, and with it each
-timer, is unchanged: the nodes delete expired messages every ten minutes.
+earliest, so libfaketime advances the nodes' time of day by a day in five minutes. Their monotonic clock is
+unchanged, so they delete expired messages every ten minutes.
 """
 
 import argparse
@@ -25,7 +25,7 @@ from servers import BenchLab, enter_lab, metric, report
 FAKETIME = "usr/lib/*/faketime/libfaketimeMT.so.1"
 CLIENTS = 200
 # The real time in which a day passes for the nodes.
-DAY_S = 60
+DAY_S = 300
 # `ROUND_INTERVAL` in server/src/node/retention.rs, and a minute for the round itself.
 FIRST_DELETION_S = 11 * 60
 EXPIRED = 'althing_stanzas_dropped_total{reason="expired"}'
@@ -33,6 +33,8 @@ SETTINGS = {
     "ALTHING__OFFLINE__EXPIRY_DAYS": "1",
     "ALTHING__ARCHIVE__RETENTION_DAYS": "1",
     "ALTHING__OFFLINE__MESSAGES": "100000",
+    # This limit follows the time of day, so it is 12 real seconds.
+    "ALTHING__LIMITS__LOGIN_TIMEOUT_S": "3600",
 }
 
 

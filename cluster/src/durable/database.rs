@@ -111,6 +111,25 @@ impl Database {
         })
     }
 
+    /// Writes one row of the default tree. A crash undoes only the latest writes, so single rows keep their order.
+    ///
+    /// This is much cheaper than a batch, before and after which sled writes and syncs its buffer. Each such write wakes
+    /// all its I/O threads.
+    ///
+    /// # Errors
+    /// As [`Database::apply`].
+    pub fn put(&self, key: &[u8], value: &[u8]) -> sled::Result<()> {
+        if self.unsynced.load(Ordering::Relaxed) > MOST_UNSYNCED {
+            self.flush()?;
+        }
+        self.finish(|| {
+            self.db.insert(key, value)?;
+            self.blobs.sync()?;
+            self.unsynced.fetch_add(key.len() + value.len() + ROW_COST, Ordering::Relaxed);
+            Ok(())
+        })
+    }
+
     /// Returns when all earlier writes are on disk.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The log and the vote of one Raft group, in a separate database.
 //!
-//! One thread writes, in the order of the calls. It takes all waiting jobs, writes one batch, flushes once, and then
+//! One thread writes, in the order of the calls. It takes all waiting jobs, writes them, flushes once, and then
 //! reports that the jobs are done. Entries that are not on disk yet, and a limited number of those that are, can be
 //! read from memory. Other reads run on the blocking threads. So no worker of the runtime ever waits for the disk.
 
@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::disk::Gate;
 pub(crate) use acknowledged::Loss;
 use disk::{COMMITTED_KEY, Disk, PURGED_KEY, VOTE_KEY, decode, encode, gap, read};
-use writer::{Done, Job, Writer};
+use writer::{Committed, Done, Job, Writer};
 
 /// Maximum number of waiting jobs. Beyond it, callers wait too.
 const QUEUE: usize = 4_096;
@@ -54,6 +54,8 @@ impl Default for LogOptions {
 pub struct LogStore<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
     jobs: mpsc::Sender<Job<C>>,
+    /// A new commit index. It goes with the next job, since waking the writer for it would gain nothing.
+    unsent: Option<Committed>,
     appends: u64,
     appended_bytes: Arc<AtomicU64>,
 }
@@ -123,7 +125,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
         let (jobs, queue) = mpsc::channel(QUEUE);
         let writer = Writer { disk, shared: shared.clone(), options, purging: purged, failure: None, gate };
         std::thread::Builder::new().name("raft-log".to_owned()).spawn(move || writer.run(queue))?;
-        Ok(LogStore { shared, jobs, appends: 0, appended_bytes: Arc::default() })
+        Ok(LogStore { shared, jobs, unsent: None, appends: 0, appended_bytes: Arc::default() })
     }
 
     /// Records that this log has lost entries, if other nodes notice that.
@@ -136,14 +138,26 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
         Arc::clone(&self.appended_bytes)
     }
 
-    async fn send(&self, job: Job<C>) -> io::Result<()> {
-        self.jobs.send(job).await.map_err(|_| gone())
+    async fn send(&mut self, job: Job<C>) -> io::Result<()> {
+        for job in self.unsent.take().map(Job::Committed).into_iter().chain([job]) {
+            self.jobs.send(job).await.map_err(|_| gone())?;
+        }
+        Ok(())
     }
 
-    async fn perform(&self, job: impl FnOnce(Done) -> Job<C>) -> io::Result<()> {
+    async fn perform(&mut self, job: impl FnOnce(Done) -> Job<C>) -> io::Result<()> {
         let (done, answer) = oneshot::channel();
         self.send(job(done)).await?;
         answer.await.map_err(|_| gone())?
+    }
+}
+
+impl<C: RaftTypeConfig> Drop for LogStore<C> {
+    fn drop(&mut self) {
+        if let Some(value) = self.unsent.take() {
+            // After an error, the next start has an older commit index, as after a crash.
+            let _is_full = self.jobs.try_send(Job::Committed(value));
+        }
     }
 }
 
@@ -302,7 +316,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
     /// wait until the group has recovered.
     async fn save_committed(&mut self, committed: Option<LogIdOf<C>>) -> io::Result<()> {
         let value = committed.as_ref().map(encode).transpose()?;
-        self.send(Job::Committed(value)).await?;
+        self.unsent = Some(value);
         self.shared.state.write().committed = committed;
         Ok(())
     }

@@ -50,6 +50,18 @@ impl Disk {
         Ok(Disk { db, acknowledged })
     }
 
+    /// Writes entries, each with its index. A crash leaves no gap and no part of an entry.
+    pub(super) fn append(&self, rows: &[(u64, Vec<u8>)]) -> io::Result<()> {
+        if rows.iter().all(|(_, bytes)| entries::is_one_row(bytes)) {
+            return Ok(rows
+                .iter()
+                .try_for_each(|(index, bytes)| self.db.put(&entries::key(*index), bytes))?);
+        }
+        let mut batch = Batch::default();
+        rows.iter().for_each(|(index, bytes)| entries::insert(&mut batch, *index, bytes));
+        Ok(self.db.apply(&self.db, batch, || ())?)
+    }
+
     /// Returns when all earlier writes are on disk and can be acknowledged.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.acknowledged.begin()?;

@@ -43,6 +43,11 @@ fn is_rest(key: &[u8]) -> bool {
     key.len() > WHOLE
 }
 
+/// Whether an entry needs only one row.
+pub(super) fn is_one_row(bytes: &[u8]) -> bool {
+    bytes.len() <= PART_BYTES
+}
+
 /// Adds an entry to the batch.
 pub(super) fn insert(batch: &mut Batch, index: u64, bytes: &[u8]) {
     let (first, rest) = bytes.split_at(bytes.len().min(PART_BYTES));

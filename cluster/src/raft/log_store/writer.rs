@@ -1,4 +1,4 @@
-//! The thread that writes a log: one batch and one flush for all waiting jobs.
+//! The thread that writes a log: one flush for all waiting jobs.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,9 +10,8 @@ use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
 use super::disk::{COMMITTED_KEY, Disk, PURGED_KEY, invalid};
-use super::{LogOptions, Shared, entries};
+use super::{LogOptions, Shared};
 use crate::disk::Gate;
-use crate::durable::Batch;
 
 /// Maximum number of jobs that share a flush.
 const GROUP: usize = 1_024;
@@ -31,7 +30,7 @@ pub(super) enum Job<C: RaftTypeConfig> {
         done: Done,
     },
     /// This needs no flush of its own.
-    Committed(Option<Vec<u8>>),
+    Committed(Committed),
     Truncate {
         from: u64,
         done: Done,
@@ -42,6 +41,9 @@ pub(super) enum Job<C: RaftTypeConfig> {
         done: Done,
     },
 }
+
+/// The encoded ID of the last committed entry, if there is one.
+pub(super) type Committed = Option<Vec<u8>>;
 
 /// Gets the result when the job and all earlier ones are on disk.
 pub(super) type Done = oneshot::Sender<io::Result<()>>;
@@ -124,26 +126,20 @@ impl<C: RaftTypeConfig> Writer<C> {
     }
 
     fn write(&mut self, group: &[Job<C>]) -> io::Result<()> {
-        let mut batch = Batch::default();
+        let db = &self.disk.db;
         for job in group {
             match job {
-                Job::Append { rows, .. } => {
-                    rows.iter().for_each(|(index, bytes)| entries::insert(&mut batch, *index, bytes));
-                }
-                Job::Put { key, value, .. } => batch.insert(key, value.as_slice()),
-                Job::Committed(Some(value)) => batch.insert(COMMITTED_KEY, value.as_slice()),
-                Job::Committed(None) => batch.remove(COMMITTED_KEY),
-                Job::Truncate { from, .. } => {
-                    self.disk.db.apply(&self.disk.db, std::mem::take(&mut batch), || ())?;
-                    while self.disk.remove_latest(*from)? {}
-                }
+                Job::Append { rows, .. } => self.disk.append(rows)?,
+                Job::Put { key, value, .. } => db.put(key, value)?,
+                Job::Committed(Some(value)) => db.put(COMMITTED_KEY, value)?,
+                Job::Committed(None) => drop(db.remove(COMMITTED_KEY)?),
+                Job::Truncate { from, .. } => while self.disk.remove_latest(*from)? {},
                 Job::Purge { through, marker, .. } => {
-                    batch.insert(PURGED_KEY, marker.as_slice());
+                    db.put(PURGED_KEY, marker)?;
                     self.purging = self.purging.max(Some(*through));
                 }
             }
         }
-        self.disk.db.apply(&self.disk.db, batch, || ())?;
         if group.iter().any(|job| !matches!(job, Job::Committed(_))) {
             self.disk.flush()?;
         }

@@ -46,6 +46,14 @@ pub trait StoreLog: Send + Sync {
     /// [`StoreLogError`].
     async fn write(&self, command: Bytes) -> Result<Bytes, StoreLogError>;
 
+    /// As [`StoreLog::write`], for a command that can wait some milliseconds to share a commit with the next one.
+    ///
+    /// # Errors
+    /// [`StoreLogError`].
+    async fn write_unhurried(&self, command: Bytes) -> Result<Bytes, StoreLogError> {
+        self.write(command).await
+    }
+
     /// As [`StoreLog::write`], for a command whose order among those of this node matters. Its place is determined
     /// when the future is first polled. The command is given up at `deadline`, if that is still possible.
     ///

@@ -15,6 +15,7 @@ use crate::link::{LaneStatus, Links};
 use crate::node_id::NodeId;
 use crate::raft::{
     AppliedRoutes, GroupHandle, ProposeError, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
+    Urgency,
 };
 use crate::routes::NodeState;
 use crate::store_log::{StoreLog, StoreLogError};
@@ -40,8 +41,7 @@ impl StoreLog for ClusterStore {
     fn is_replica(&self) -> bool {
         // The log of `store` is outdated on a node that was down when it lost its seat.
         let seats = self.table.seats();
-        self.group.metrics().membership_config.voter_ids().any(|voter| voter == self.node)
-            && (seats.is_empty() || seats.contains(&self.node))
+        self.group.is_voter(self.node) && (seats.is_empty() || seats.contains(&self.node))
     }
 
     fn replicas(&self) -> Vec<NodeId> {
@@ -73,11 +73,16 @@ impl StoreLog for ClusterStore {
     }
 
     async fn write(&self, command: Bytes) -> Result<Bytes, StoreLogError> {
-        self.propose(command, DEADLINE).await
+        self.propose(Urgency::Now, command, DEADLINE).await
+    }
+
+    async fn write_unhurried(&self, command: Bytes) -> Result<Bytes, StoreLogError> {
+        self.propose(Urgency::Unhurried, command, DEADLINE).await
     }
 
     async fn write_in_order(&self, command: Bytes, deadline: Instant) -> Result<Bytes, StoreLogError> {
-        self.propose(command, deadline.saturating_duration_since(Instant::now()).min(IN_ORDER)).await
+        self.propose(Urgency::Now, command, deadline.saturating_duration_since(Instant::now()).min(IN_ORDER))
+            .await
     }
 
     fn is_behind(&self) -> bool {
@@ -113,8 +118,13 @@ impl StoreLog for ClusterStore {
 }
 
 impl ClusterStore {
-    async fn propose(&self, command: Bytes, deadline: Duration) -> Result<Bytes, StoreLogError> {
-        self.group.proposer.propose(command, deadline).await.map_err(|error| match error {
+    async fn propose(
+        &self,
+        urgency: Urgency,
+        command: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, StoreLogError> {
+        self.group.proposer.propose_with(urgency, command, deadline).await.map_err(|error| match error {
             ProposeError::Unknown(_) => StoreLogError::Unknown,
             other => StoreLogError::Unavailable(other.to_string()),
         })

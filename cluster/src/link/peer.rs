@@ -21,7 +21,7 @@ use crate::link::frame::{FrameKind, Lane};
 use crate::link::hello::{ClusterId, Refusal};
 use crate::link::io::{BATCH, FrameSource, send, write_bare};
 use crate::link::outbox::{Entry, Outbox, OutboxLimits};
-use crate::link::{Context, LinkTimes, Peer, wake};
+use crate::link::{Context, LinkTimes, Peer, next_beat, wake};
 use crate::node_id::Incarnation;
 
 /// The receiver of the reply to a request.
@@ -412,7 +412,7 @@ impl Line {
             }
             if Instant::now() >= beat {
                 write_bare(&mut out, version, self.lane, FrameKind::Heartbeat, lowest);
-                beat = Instant::now() + times.heartbeat;
+                beat = next_beat(times.heartbeat);
             }
             if out.is_empty() {
                 wake(&self.wake, beat).await;

@@ -23,7 +23,7 @@ use crate::link::inbox::{Arrival, Inbox};
 use crate::link::io::{BATCH, FrameSource, read_first, send, send_first, tune, write_bare};
 use crate::link::tls::bears_name;
 use crate::link::worker::{Done, Job, Runner};
-use crate::link::{Context, wake};
+use crate::link::{Context, next_beat, wake};
 use crate::node_id::{Incarnation, NodeId};
 use crate::task::{Run, TaskReply};
 
@@ -352,7 +352,7 @@ impl Accepted<'_> {
             }
             if Instant::now() >= beat {
                 write_bare(&mut out, self.version, self.lane, FrameKind::Heartbeat, 0);
-                beat = Instant::now() + times.heartbeat;
+                beat = next_beat(times.heartbeat);
             }
             if out.is_empty() {
                 wake(&self.sender.wake, beat).await;

@@ -9,16 +9,11 @@ use super::types::Group;
 
 /// Returns the reason once the group has stopped because of an error. Does not return after an orderly stop.
 pub(crate) async fn stopped<C: Group, M: RaftStateMachine<C>>(raft: Raft<C, M>) -> String {
-    let mut metrics = raft.metrics();
-    let fatal = loop {
-        if let Err(fatal) = &metrics.borrow_watched().running_state {
-            break fatal.clone();
-        }
-        // openraft reports the reason before it stops, unless it has panicked.
-        if metrics.changed().await.is_err() && metrics.borrow_watched().running_state.is_ok() {
-            break Fatal::Panicked;
-        }
-    };
+    // This channel closes with the group, and changes far less often than the one with the reason.
+    let mut running = raft.server_metrics();
+    while running.changed().await.is_ok() {}
+    // openraft reports the reason before it stops, unless it has panicked.
+    let fatal = raft.metrics().borrow_watched().running_state.clone().err().unwrap_or(Fatal::Panicked);
     match fatal {
         Fatal::Stopped => std::future::pending().await,
         fatal => format!("the {} group has stopped: {fatal}", C::NAME),

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::answers::{OwnAnswers, TellsAnswers};
 use super::barrier::Barrier;
+use super::commit_notices::Awaited;
 use super::compaction::{Compaction, Compactor, LogLimits};
 use super::leader::Leader;
 use super::log_store::{LogStore, Loss};
@@ -33,6 +34,9 @@ use crate::node_id::{Incarnation, NodeId};
 
 /// Maximum number of entries in one message to a follower. The log limits their size.
 const MAX_PAYLOAD: u64 = 1_024;
+
+/// Interval between two checks that there are links to all members.
+const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time settings of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -195,7 +199,9 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             compaction: compaction.clone(),
             failures: failures.clone(),
         };
-        let network = Network { links: links.clone(), snapshots };
+        // The route table is read without asking the leader.
+        let awaited = if is_store { Awaited::by_reads() } else { Awaited::always() };
+        let network = Network { links: links.clone(), snapshots, awaited: awaited.clone() };
         let answers = OwnAnswers::new(links.node(), start);
         machine.tell_answers(answers.clone());
         let (loss, appended_bytes) = (log.loss(), log.appended_bytes());
@@ -231,6 +237,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             takes_in: Arc::default(),
             received: Mutex::default(),
             loss: loss.clone(),
+            awaited,
         };
         let handle = GroupHandle {
             raft,
@@ -252,6 +259,12 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// Whether a node votes in the latest membership that this node knows.
+    #[must_use]
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.raft.metrics().borrow_watched().membership_config.voter_ids().any(|voter| voter == node)
     }
 
     /// Stops heartbeats and elections of this node while its disk has too little space, so that the others elect a
@@ -384,7 +397,8 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
     links: Arc<Links>,
     changes: Arc<AtomicU64>,
 ) {
-    let mut metrics = raft.metrics();
+    // The other metrics change many times with each commit.
+    let mut metrics = raft.server_metrics();
     let mut known = None;
     loop {
         let (membership, leader) = {
@@ -398,7 +412,7 @@ async fn follow<C: Group, M: RaftStateMachine<C>>(
         for (node, member) in membership.nodes() {
             dial::<C>(&links, *node, member);
         }
-        if metrics.changed().await.is_err() {
+        if let Ok(Err(_)) = tokio::time::timeout(DIAL_INTERVAL, metrics.changed()).await {
             return;
         }
     }

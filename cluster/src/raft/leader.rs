@@ -43,7 +43,7 @@ impl<C: Group, M: RaftStateMachine<C>> Clone for Leader<C, M> {
 impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
     /// The leader, as far as this node knows.
     pub(crate) fn id(&self) -> Option<NodeId> {
-        let of_raft = self.raft.metrics().borrow_watched().current_leader;
+        let of_raft = self.raft.server_metrics().borrow_watched().current_leader;
         self.search.leader(of_raft)
     }
 
@@ -150,7 +150,7 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
 
     /// Waits until `is_so` accepts the leader that this node knows.
     async fn until(&self, is_so: impl Fn(Option<NodeId>) -> bool) {
-        let (mut metrics, mut found) = (self.raft.metrics(), self.search.watch());
+        let (mut metrics, mut found) = (self.raft.server_metrics(), self.search.watch());
         while !is_so(self.id()) {
             let is_running = tokio::select! {
                 changed = metrics.changed() => changed.is_ok(),

@@ -2,6 +2,7 @@
 
 mod answers;
 pub mod barrier;
+mod commit_notices;
 mod compaction;
 pub(crate) mod fatal;
 pub mod group;
@@ -34,7 +35,7 @@ pub use group::{GroupError, GroupHandle, GroupNumbers, GroupTimes};
 pub use log_store::{LogOptions, LogReader, LogStore};
 pub use membership::RaftGroup;
 pub(crate) use network::ask_member;
-pub use proposer::{ProposeError, Proposer};
+pub use proposer::{ProposeError, Proposer, Urgency};
 pub use raft_routes::RaftRoutes;
 pub use spool::{Progress, Spool, SpoolFile};
 pub use state_machine::{AppliedRoutes, RouteSnapshot, RouteStateMachine};

@@ -7,17 +7,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use openraft::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::entry::RaftEntry as _;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
-use openraft::network::{Backoff, RPCOption};
+use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 
+use super::commit_notices::Awaited;
 use super::compaction::{Compaction, HeldLog};
 use super::pace::{Failure, Paces};
 use super::rpc::{
@@ -45,6 +49,7 @@ const INSTALLATION_POLL: Duration = Duration::from_millis(500);
 pub(crate) struct Network<S> {
     pub(crate) links: Arc<Links>,
     pub(crate) snapshots: Snapshots<S>,
+    pub(crate) awaited: Awaited,
 }
 
 /// The data that is needed to send snapshots. Cheap to clone.
@@ -66,6 +71,7 @@ pub(crate) struct Way<S> {
     links: Arc<Links>,
     target: NodeId,
     snapshots: Snapshots<S>,
+    awaited: Awaited,
     /// The index of the last entry that the node has acknowledged to this leader. Each term of a leader has new
     /// connections.
     acknowledged: Option<u64>,
@@ -105,7 +111,8 @@ impl<C: Group, S: Spool<C>> RaftNetworkFactory<C> for Network<S> {
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> Way<S> {
         dial::<C>(&self.links, target, node);
-        Way { links: self.links.clone(), target, snapshots: self.snapshots.clone(), acknowledged: None }
+        let (snapshots, awaited) = (self.snapshots.clone(), self.awaited.clone());
+        Way { links: self.links.clone(), target, snapshots, awaited, acknowledged: None }
     }
 }
 
@@ -198,6 +205,18 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for Way<S> {
             _ => {}
         }
         Ok(reply)
+    }
+
+    fn stream_append<'s, R>(
+        &'s mut self,
+        requests: R,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    where
+        R: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
+    {
+        let requests = Box::pin(self.awaited.merge_notices(requests));
+        stream_append_sequential(self, requests, option)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {

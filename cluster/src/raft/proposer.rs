@@ -39,6 +39,18 @@ const BUSY: usize = 4;
 /// Time for which a batch then collects commands.
 const GATHERS: Duration = Duration::from_millis(4);
 
+/// The longest time for which an unhurried command waits for another one.
+pub(super) const UNHURRIED_WAIT: Duration = Duration::from_millis(30);
+
+/// Whether a command starts a batch at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// A client waits for the command.
+    Now,
+    /// The command waits a moment for another one, so that both share the writes to the disks of all nodes.
+    Unhurried,
+}
+
 /// Why a command has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -98,6 +110,7 @@ impl Drop for Wanted {
 
 struct Job<C: Group> {
     command: C::Command,
+    urgency: Urgency,
     stage: Stage,
     /// The time after which the command is not put into a batch any more.
     until: Option<Instant>,
@@ -140,13 +153,26 @@ impl<C: Group> Proposer<C> {
     /// # Errors
     /// [`ProposeError`].
     pub async fn propose(&self, command: C::Command, deadline: Duration) -> Result<C::Reply, ProposeError> {
+        self.propose_with(Urgency::Now, command, deadline).await
+    }
+
+    /// As [`propose`](Self::propose). Commands keep their order, whatever their urgency.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn propose_with(
+        &self,
+        urgency: Urgency,
+        command: C::Command,
+        deadline: Duration,
+    ) -> Result<C::Reply, ProposeError> {
         if C::size(&command) > MAX_COMMAND_BYTES {
             return Err(ProposeError::Unfit);
         }
         let (reply, mut answer) = oneshot::channel();
         let stage = Stage::default();
         let until = C::GIVES_UP.then(|| Instant::now() + deadline);
-        let job = Job { command, stage: stage.clone(), until, reply: Some(reply) };
+        let job = Job { command, urgency, stage: stage.clone(), until, reply: Some(reply) };
         let _wanted = C::GIVES_UP.then(|| Wanted(stage.clone()));
         let all = async {
             self.jobs.send(job).await.map_err(|_| ProposeError::Stopped)?;
@@ -196,7 +222,7 @@ impl<C: Group> Gathered<C> {
 
     /// Adds a command, unless it was given up or its time has passed.
     fn take(&mut self, job: Job<C>, now: Instant) {
-        let Job { command, stage, until, reply } = job;
+        let Job { command, stage, until, reply, .. } = job;
         if until.is_some_and(|until| until <= now) {
             stage.give_up();
         }
@@ -228,7 +254,13 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                     None => return,
                 },
             };
-            let pause = gathers_for(previous, queue.len() + 1);
+            let mut second = match first.urgency {
+                Urgency::Now => None,
+                Urgency::Unhurried => {
+                    tokio::time::timeout(UNHURRIED_WAIT, queue.recv()).await.unwrap_or(None)
+                }
+            };
+            let pause = gathers_for(previous, queue.len() + 1 + usize::from(second.is_some()));
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
@@ -243,7 +275,7 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                 }
                 gathered.take(job, now);
                 if gathered.commands.len() < C::MAX_COMMANDS {
-                    next = queue.try_recv().ok();
+                    next = second.take().or_else(|| queue.try_recv().ok());
                 }
             }
             previous = gathered.commands.len();
@@ -291,8 +323,8 @@ impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
                 {
                     // There is no deadline, because otherwise the table would keep a session that nobody has. An
                     // error means that the node stops.
-                    let _ =
-                        jobs.send(Job { command, stage: Stage::default(), until: None, reply: None }).await;
+                    let (urgency, stage) = (Urgency::Now, Stage::default());
+                    let _ = jobs.send(Job { command, urgency, stage, until: None, reply: None }).await;
                 }
             }
         });

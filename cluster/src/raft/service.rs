@@ -19,6 +19,7 @@ use openraft::{Raft, ReadPolicy};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::commit_notices::Awaited;
 use super::log_store::Loss;
 use super::rpc::{Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
 use super::spool::{INCOMING, Progress, REPORT_INTERVAL, Spool};
@@ -75,6 +76,7 @@ pub(crate) struct Service<C: Group, M: RaftStateMachine<C>, S> {
     pub(crate) received: Mutex<Option<Received>>,
     /// Records that this node has lost entries that it had acknowledged.
     pub(crate) loss: Loss,
+    pub(crate) awaited: Awaited,
 }
 
 /// An incoming snapshot.
@@ -167,6 +169,7 @@ where
             }
             Request::ReadIndex => {
                 let (index, _) = self.raft.get_read_log_id(ReadPolicy::LeaseRead).await.map_err(failed)?;
+                self.awaited.raise(index.log_id().index);
                 Reply::ReadIndex(index.log_id().index)
             }
             Request::Member(bytes) => Reply::Member(self.members.answer(from, C::LANE, bytes).await?),

@@ -21,7 +21,7 @@ use super::service::{Groups, Late};
 use super::state_machine::{RouteEvents, RouteSpool};
 use super::{
     LogOptions, LogStore, Member, ProposeError, RaftRoutes, RouteGroup, RouteStateMachine, StoreGroup,
-    StoreMachine, StoreSpool,
+    StoreMachine, StoreSpool, Urgency,
 };
 use crate::disk::tests::TestDisk;
 use crate::disk::{Gate, Room};
@@ -474,4 +474,20 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
     let numbers: Vec<_> = rows.iter().map(number).collect();
     assert!(numbers.is_sorted_by(|one, next| one < next), "out of order: {numbers:?}");
     assert!((0..900).eq(numbers.into_iter().take(900)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unhurried_command_waits_for_the_next_one_and_stays_before_it() {
+    let (nodes, _dirs, _ca) = cluster().await;
+    let proposer = &nodes[0].store_group.proposer;
+    let propose = |urgency, row| proposer.propose_with(urgency, Bytes::from_static(row), PATIENCE);
+    let began = tokio::time::Instant::now();
+    propose(Urgency::Unhurried, b"alone").await.unwrap();
+    assert!(began.elapsed() >= super::proposer::UNHURRIED_WAIT);
+    let replies = join_all([propose(Urgency::Unhurried, b"first"), propose(Urgency::Now, b"second")]).await;
+    assert!(replies.iter().all(Result::is_ok), "{replies:?}");
+    for node in &nodes {
+        assert!(node.store_group.barrier.pass(PATIENCE).await);
+        assert_eq!(node.rows.0.lock().0, ["alone", "first", "second"]);
+    }
 }

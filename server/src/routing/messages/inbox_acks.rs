@@ -11,6 +11,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -31,6 +32,9 @@ const MAX_WAITING: usize = 65_536;
 /// How long acknowledgements are collected for one change, unless a caller waits for them.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
+/// This many acknowledgements are written at once. Messages wait while the store applies a change, so it should be short.
+const ENOUGH: usize = 16;
+
 /// How many changes are submitted together. One alone would fall behind the messages with which it shares a busy store.
 const CHANGES_AT_ONCE: usize = 8;
 
@@ -49,7 +53,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct InboxAcks {
     state: Mutex<State>,
-    /// Wakes the writer early: a caller waits, or there are enough acknowledgements for a full change.
+    /// Wakes the writer early: a caller waits, or there are [`ENOUGH`] acknowledgements.
     write_now: Notify,
     written: Notify,
 }
@@ -123,7 +127,7 @@ impl State {
         self.waiting.push_back(ack);
         if !std::mem::replace(&mut self.is_writing, true) {
             node.runtime.spawn(write(Arc::clone(node)));
-        } else if self.waiting.len() == MAX_PAGE {
+        } else if self.waiting.len() == ENOUGH {
             node.routing().acks.write_now.notify_one();
         }
     }
@@ -155,9 +159,11 @@ impl State {
 async fn write(node: Arc<NodeContext>) {
     let acks = &node.routing().acks;
     loop {
-        if acks.state.lock().waiting.len() < MAX_PAGE {
+        if acks.state.lock().waiting.len() < ENOUGH {
             let _is_early = timeout(BATCH_DELAY, acks.write_now.notified()).await;
         }
+        // This batch answers all calls so far. One that stayed would cut the next wait short.
+        let _is_called = acks.write_now.notified().now_or_never();
         let Some(batch) = acks.state.lock().take_batch() else { return };
         let unknown = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change))).await;
         let known = batch.len().saturating_sub(unknown.iter().map(Vec::len).sum());

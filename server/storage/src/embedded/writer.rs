@@ -141,7 +141,7 @@ pub(crate) fn apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Resu
 fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<Bytes>, Fault> {
     let applied_before = rows.commands_after_mark()?;
     let mut replies = Vec::with_capacity(commands.len());
-    let mut view = View::new(rows);
+    let (mut view, mut has_count) = (View::new(rows), applied_before > 0);
     for (number, command) in (1_u64..).zip(commands) {
         let reply = match Command::decode(command) {
             _ if number <= applied_before => Reply::Lost(()),
@@ -151,6 +151,7 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
         };
         replies.push(reply.encode().map_err(|error| Fault::Row(format!("a reply has no form: {error}")))?);
         if view.is_full() {
+            has_count = true;
             view.put(keys::APPLIED_AFTER_MARK, Some(number.to_be_bytes().to_vec().into()));
             write(rows, std::mem::replace(&mut view, View::new(rows)))?;
         }
@@ -158,7 +159,9 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
     // If more commands were applied before than this call has, the new mark covers only some of them.
     let given = u64::try_from(commands.len()).unwrap_or(u64::MAX);
     let left = applied_before.saturating_sub(given);
-    view.put(keys::APPLIED_AFTER_MARK, (left > 0).then(|| left.to_be_bytes().to_vec().into()));
+    if has_count {
+        view.put(keys::APPLIED_AFTER_MARK, (left > 0).then(|| left.to_be_bytes().to_vec().into()));
+    }
     view.put(keys::MARK, Some(seal(&replies)));
     write(rows, view)?;
     Ok(replies)

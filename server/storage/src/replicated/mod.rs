@@ -247,6 +247,7 @@ impl Replicated {
         loop {
             let written = match in_order {
                 true => self.log.write_in_order(bytes.clone(), deadline - ANSWERING),
+                false if is_unhurried(&command) => self.log.write_unhurried(bytes.clone()),
                 false => self.log.write(bytes.clone()),
             };
             let why = match timeout_at(deadline, written).await {
@@ -319,6 +320,12 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
             | Command::StoreOutbound(_)
             | Command::ChangeStreams(_)
     )
+}
+
+/// Whether the change waits a moment for the commit of another one. Otherwise, under light load, each message would need a second
+/// commit for its acknowledgement.
+fn is_unhurried(command: &Command) -> bool {
+    matches!(command, Command::AcknowledgeEarlyMessages(_))
 }
 
 /// The error for a change or a query that nodes of an older release do not know.

@@ -1,4 +1,4 @@
-//! XEP-0199: XMPP Ping. The server, its services and the own account answer. `server/src/net/connection.rs` sends pings to silent clients.
+//! XEP-0199: XMPP Ping. The server, its services and the own account answer. `server/src/net/connection/silence.rs` sends pings to silent clients.
 
 use althing_proto::ns;
 

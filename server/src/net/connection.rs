@@ -1,53 +1,50 @@
-//! One client connection from accept to close: the only file that reads and writes its socket.
+//! One client connection from accept to close. This file has the login; `established` reads after it, and `writer` writes.
+
+mod established;
+mod silence;
+pub(crate) mod writer;
 
 use std::collections::VecDeque;
 use std::io;
-use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use minidom::Element;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{Sleep, sleep, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use althing_proto::jid::{BareJid, FullJid, Jid};
-use althing_proto::ns;
+use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
-use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::{
     Action, CredentialsReply, Input, PasswordVerdict, Resumption, StreamMachine, TlsInfo, Transport,
 };
 use althing_proto::time::Timestamp;
-use althing_proto::xml::build::BuilderExt;
-use althing_proto::xml::name;
 
 use super::bosh::pipe::Pipe;
 use super::login::LoginUser;
 use super::sasl2::{self, ConnectionToken};
-use super::socket::{Socket, close, linger, prepare, read_with, skip_whitespace};
+use super::socket::{Socket, close, prepare, read_with, skip_whitespace};
 use super::web::request::Client;
 use super::web::{Accepted, WebSocket};
 use super::{login, resume, web};
 use crate::auth::anonymous;
 use crate::auth::slowdown::Attempt;
-use crate::config::Limits;
 use crate::core::context::NodeContext;
-use crate::core::effect::effects_after_close;
 use crate::core::pressure::Pressure;
-use crate::core::session_handle::{ClientConnection, EndReason, Progress, SessionHandle, Work};
-use crate::metrics::{Direction, Listener};
+use crate::core::session_handle::{ClientConnection, EndReason, SessionHandle, Work};
+use crate::metrics::Listener;
 use crate::runtime::connections::ByAddress;
 use crate::runtime::throttle::BurstThrottle;
 use crate::session::bans;
-use crate::session::outbox::{Entry, Outbox};
-use crate::{auth, modules, routing};
+use crate::session::outbox::Outbox;
+use crate::{auth, modules};
+use established::{Established, advance};
 
 /// Timeout if the state machine has set no timer. It is longer than any login.
 const NEVER: Duration = Duration::from_secs(24 * 3_600);
@@ -56,9 +53,7 @@ const NEVER: Duration = Duration::from_secs(24 * 3_600);
 pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) {
     let peer = source.ip();
     debug!(%peer, listener = listener.name(), "connection accepted");
-    if let Err(error) = Connection::run(node, tcp, source, listener).await {
-        debug!(%peer, %error, "connection lost");
-    }
+    serve_after(Box::pin(Connection::open(node, tcp, source, listener)), peer).await;
 }
 
 /// Serves the stream of a BOSH session to its end.
@@ -67,8 +62,22 @@ pub(super) async fn serve_bosh(node: Arc<NodeContext>, pipe: Pipe, client: Clien
     debug!(%peer, "bosh session created");
     let start = Start { peer, port: None, began: Instant::now(), opened: node.now(), by_address: None };
     let transport = Transport::Bosh { is_encrypted: client.secured };
-    if let Err(error) = Connection::run_stream(node, Socket::Bosh(pipe), transport, start, Vec::new()).await {
-        debug!(%peer, %error, "connection lost");
+    serve_after(
+        Box::pin(Connection::open_stream(node, Socket::Bosh(pipe), transport, start, Vec::new())),
+        peer,
+    )
+    .await;
+}
+
+/// The result of a login: `None` if the stream has ended during it.
+type Opened = io::Result<Option<Box<Established>>>;
+
+/// Awaits the login, and then serves the session. The future of a login is large, so it is boxed and freed first.
+async fn serve_after(login: Pin<Box<impl Future<Output = Opened>>>, peer: IpAddr) {
+    match login.await {
+        Ok(Some(established)) => established.run().await,
+        Ok(None) => {}
+        Err(error) => debug!(%peer, %error, "connection lost"),
     }
 }
 
@@ -104,16 +113,12 @@ struct Connection {
     /// Bytes that were read while the node was suspended. The state machine has not processed them yet.
     kept: Vec<u8>,
     /// Counts the connection for the client's address, if the address of the socket is that of a proxy.
-    _by_address: Option<ByAddress>,
+    by_address: Option<ByAddress>,
 }
 
 impl Connection {
-    async fn run(
-        node: Arc<NodeContext>,
-        tcp: TcpStream,
-        source: SocketAddr,
-        listener: Listener,
-    ) -> io::Result<()> {
+    /// Serves a socket until a resource is bound.
+    async fn open(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) -> Opened {
         let (mut began, mut opened) = (Instant::now(), node.now());
         let config = Arc::clone(&node.config());
         let limits = &config.limits;
@@ -145,7 +150,7 @@ impl Connection {
                 };
                 // Boxed, so that it uses no memory afterwards.
                 let Some(websocket) = Box::pin(web::serve(&node, socket, accepted)).await? else {
-                    return Ok(());
+                    return Ok(None);
                 };
                 let WebSocket { upgraded, .. } = websocket;
                 (socket, first, by_address) = (websocket.socket, websocket.early, upgraded.by_address);
@@ -162,7 +167,7 @@ impl Connection {
             (_, Some(info)) => Transport::DirectTls(info),
             (_, None) => Transport::Plain,
         };
-        Connection::run_stream(
+        Connection::open_stream(
             node,
             socket,
             transport,
@@ -172,14 +177,14 @@ impl Connection {
         .await
     }
 
-    /// Serves the stream on a socket that is ready for it. `first` has the bytes that are already read.
-    async fn run_stream(
+    /// As [`open`](Self::open), on a socket that is ready for the stream. `first` has the bytes that are already read.
+    async fn open_stream(
         node: Arc<NodeContext>,
         socket: Socket,
         transport: Transport,
         Start { peer, port, began, opened, by_address }: Start,
         first: Vec<u8>,
-    ) -> io::Result<()> {
+    ) -> Opened {
         let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
         let machine = StreamMachine::new(node.stream_config(), transport, seed, opened);
         let pressure = Arc::new(Pressure::new(node.bounds.mailbox_bytes.clone()));
@@ -205,11 +210,10 @@ impl Connection {
             in_order: false,
             early,
             kept: Vec::new(),
-            _by_address: by_address,
+            by_address,
         };
         let turns = BurstThrottle::here(&connection.node.metrics.turns);
         let result = turns.each(connection.log_in(&first)).await;
-        drop(first);
         match connection.session.take() {
             Some(session) if result.is_ok() && connection.machine.is_established() => {
                 if let Socket::Bosh(pipe) = &connection.socket {
@@ -219,8 +223,7 @@ impl Connection {
                 if connection.node.is_banned(connection.peer) {
                     Box::pin(session.end(bans::end_reason())).await;
                 }
-                connection.run_session(session).await;
-                Ok(())
+                Ok(Some(Established::new(connection, session)))
             }
             Some(session) => {
                 // Elements right after the bind are processed, even if the same read contained the end of the stream.
@@ -229,11 +232,11 @@ impl Connection {
                 if connection.in_order || !session.detach().await {
                     session.end(EndReason::ClientGone).await;
                 }
-                result
+                result.map(|()| None)
             }
             None => {
                 result?;
-                close(&mut connection.socket).await
+                close(&mut connection.socket).await.map(|()| None)
             }
         }
     }
@@ -435,91 +438,6 @@ impl Connection {
         self.machine.handle(Input::TlsEstablished(info), self.node.now(), more);
         Ok(())
     }
-
-    /// Passes elements to the session, and bytes of the session to the socket, until one side ends.
-    async fn run_session(self, session: Arc<SessionHandle>) {
-        let Connection { node, mut machine, socket, peer, outbox, early, mut in_order, mut kept, .. } = self;
-        let (mut reader, write_half) = tokio::io::split(socket);
-        let writer = {
-            let (node, outbox) = (Arc::clone(&node), Rc::clone(&outbox));
-            actix_rt::spawn(async move { run(&node, write_half, outbox).await })
-        };
-        let mut silence = Silence::new(&node.config().limits);
-        let mut elements = early;
-        for element in &elements {
-            log_arrival(element, &session);
-        }
-        loop {
-            if !elements.is_empty() {
-                let work = Work { elements: std::mem::take(&mut elements), ..Work::default() };
-                if !advance(&node, &session, work).await {
-                    break;
-                }
-            }
-            let mut actions = Vec::new();
-            tokio::select! {
-                // Received data is checked before the silence, because the process may have stood still.
-                biased;
-                () = outbox.ended() => break,
-                read = read(&node, &mut reader, &mut machine, &mut kept, &mut actions) => {
-                    silence.heard();
-                    if read.unwrap_or(0) == 0 {
-                        // All clients may lose their connections at the same moment.
-                        BurstThrottle::here(&node.metrics.turns).next().await;
-                        machine.handle(Input::PeerClosed, node.now(), &mut actions);
-                    }
-                }
-                noticed = silence.noticed(&node) => {
-                    // A suspended node reads nothing, so it does not know whether the client is silent.
-                    if !node.lease.holds() {
-                        silence.heard();
-                    } else if !ask(&node, &session, &outbox, noticed).await {
-                        break;
-                    }
-                }
-            }
-            let mut last_words = BytesMut::new();
-            for action in actions {
-                match action {
-                    Action::Element(element) => {
-                        log_arrival(&element, &session);
-                        elements.push_back(element);
-                    }
-                    Action::StreamFailed(condition) => {
-                        in_order = true;
-                        login::failed(&node, peer, condition);
-                    }
-                    Action::StreamClosed => in_order = true,
-                    Action::Send(bytes) => last_words.extend_from_slice(&bytes),
-                    // The machine returns no other actions after the bind.
-                    _ => {}
-                }
-            }
-            if !machine.is_ended() && !last_words.is_empty() {
-                // The machine's answer to a ping of the WebSocket.
-                if outbox.push_ready(last_words.split().freeze()).is_err() {
-                    outbox.hang_up();
-                }
-            }
-            if machine.is_ended() {
-                advance(&node, &session, Work { elements, ..Work::default() }).await;
-                if in_order || !outbox.is_managed() {
-                    outbox.close(last_words.freeze());
-                } else {
-                    outbox.detach(last_words.freeze());
-                }
-                break;
-            }
-        }
-        // All clients may lose their connections at the same moment.
-        BurstThrottle::here(&node.metrics.turns).next().await;
-        if in_order || !session.detach().await {
-            session.end(EndReason::ClientGone).await;
-        }
-        // The writer ends by itself: all its waits are limited.
-        let _ = writer.await;
-        linger(&mut reader).await;
-    }
 }
 
 /// Reads once and passes the bytes to the state machine. Returns 0 at the end of the stream.
@@ -557,275 +475,22 @@ async fn read(
     Ok(count)
 }
 
-/// Sends a ping to a silent client, or ends its stream if it has not answered. Returns `false` if the stream ends.
-pub(crate) async fn ask(
-    node: &NodeContext,
-    session: &SessionHandle,
-    outbox: &Outbox,
-    noticed: SilenceAction,
-) -> bool {
-    match noticed {
-        SilenceAction::Silent => {
-            let ping = ping(&session.jid);
-            if outbox.push(Entry::Stanza(None), ping.to_bytes()).is_ok() {
-                node.metrics.stanza(ping.kind(), Direction::Out);
-            }
-            true
-        }
-        SilenceAction::Gone => {
-            let error = StreamError::new(
-                StreamCondition::ConnectionTimeout,
-                "nothing was heard for limits.client_ping_s, nor an answer in limits.client_ping_timeout_s",
-            );
-            if outbox.is_managed() {
-                // The client may resume the stream.
-                node.metrics.stream_error(error.condition);
-                outbox.detach(outbox.last_words(Some(&error)));
-            } else {
-                session.end(EndReason::Error(error)).await;
-            }
-            false
-        }
-    }
-}
-
-/// Logs the first stop of a stanza. There is no span yet, so the event contains its fields.
-pub(crate) fn log_arrival(element: &Element, session: &SessionHandle) {
-    let (kind, id, jid) = (element.name(), element.attr("id"), &session.jid);
-    debug!(stop = "stream.connection", direction = "in", kind, id, %jid);
-}
-
-/// Lets the session process the work, and awaits the futures that it returns. Returns `false` if the session has ended.
-pub(crate) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> bool {
-    loop {
-        match session.advance(work).await {
-            Ok(Progress::Done) => return true,
-            Ok(Progress::Waiting(future, mut rest)) => {
-                for effect in future.await.into_iter().rev() {
-                    rest.effects.push_front(effect);
-                }
-                if node.sessions.get(session.index).is_none() {
-                    // The mailbox of the session may be closed, and the effects would be lost with it.
-                    routing::drive(node, effects_after_close(rest.effects, &session.jid)).await;
-                    return false;
-                }
-                work = rest;
-            }
-            Ok(Progress::Ended) | Err(_) => return false,
-        }
-    }
-}
-
-/// What to do about a silent client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SilenceAction {
-    /// Send a ping.
-    Silent,
-    /// End the stream: the client has not answered the ping.
-    Gone,
-}
-
-/// Interval for reading the configuration again if pings are disabled.
-const DISABLED_PING_INTERVAL: Duration = Duration::from_secs(600);
-
-/// PURE: measures how long a client has been silent, and decides what to do.
-struct Watch {
-    heard: tokio::time::Instant,
-    asked: Option<tokio::time::Instant>,
-}
-
-impl Watch {
-    fn heard(&mut self, now: tokio::time::Instant) {
-        self.heard = now;
-        self.asked = None;
-    }
-
-    /// Returns when to check again, and what to do now. A ping is due after `patience` without data, or never if that is `None`.
-    /// The client has the time `answer` to react.
-    fn look(
-        &mut self,
-        now: tokio::time::Instant,
-        patience: Option<Duration>,
-        answer: Duration,
-    ) -> (tokio::time::Instant, Option<SilenceAction>) {
-        let Some(patience) = patience else {
-            self.asked = None;
-            return (now + DISABLED_PING_INTERVAL, None);
-        };
-        let due = self.asked.map_or(self.heard + patience, |asked| asked + answer);
-        if now < due {
-            (due, None)
-        } else if self.asked.is_some() {
-            (due, Some(SilenceAction::Gone))
-        } else {
-            self.asked = Some(now);
-            (now + answer, Some(SilenceAction::Silent))
-        }
-    }
-}
-
-/// Watches one client for silence.
-pub(crate) struct Silence {
-    watch: Watch,
-    timer: Pin<Box<Sleep>>,
-}
-
-impl Silence {
-    /// Starts now, with `limits.client_ping_s` and `limits.client_ping_timeout_s`.
-    pub(crate) fn new(limits: &Limits) -> Self {
-        let watch = Watch { heard: tokio::time::Instant::now(), asked: None };
-        Silence { watch, timer: Box::pin(sleep(limits.client_ping().unwrap_or(DISABLED_PING_INTERVAL))) }
-    }
-
-    /// Called when the client has sent anything. Even an error as the answer to a ping shows that it is there.
-    pub(crate) fn heard(&mut self) {
-        self.watch.heard(tokio::time::Instant::now());
-    }
-
-    /// Returns when there is something to do. Reads the configuration when the timer fires, so a reload applies from the next
-    /// check on. Cancel safe.
-    pub(crate) async fn noticed(&mut self, node: &NodeContext) -> SilenceAction {
-        loop {
-            self.timer.as_mut().await;
-            let (patience, answer) = {
-                let config = node.config();
-                (config.limits.client_ping(), Duration::from_secs(config.limits.client_ping_timeout_s))
-            };
-            let (again, noticed) = self.watch.look(tokio::time::Instant::now(), patience, answer);
-            self.timer.as_mut().reset(again);
-            if let Some(noticed) = noticed {
-                return noticed;
-            }
-        }
-    }
-}
-
-/// A ping for the client (XEP-0199). Nothing waits for its answer, because any data of the client counts as one.
-pub(crate) fn ping(to: &FullJid) -> Stanza {
-    let iq = Element::builder("iq", ns::CLIENT)
-        .set(name!("type"), IqType::Get.name())
-        .set(name!("id"), "are-you-there")
-        .append(Element::bare("ping", ns::PING))
-        .build();
-    let from = Jid::from_parts(None, to.domain(), None);
-    Stanza::from_parts(Kind::Iq(IqType::Get), Some(from), Some(to.clone().into()), iq)
-}
-
-/// If the write buffer is larger than this, it is shrunk when it is empty.
-const KEPT_BYTES: usize = 16 * 1024;
-
-/// Timeout for sending the end of the stream and closing TLS.
-const GOODBYE: Duration = Duration::from_secs(5);
-
-/// Writes until the outbox is closed and empty, or the client reads nothing for `limits.outbox_stall_s`. Waits while the node is
-/// suspended, because only the owner of the session may write.
-pub async fn run(node: &NodeContext, mut socket: impl AsyncWrite + Unpin, outbox: Rc<Outbox>) {
-    let mut buffer = Vec::new();
-    let mut alarm = Alarm(None);
-    while take(node, &outbox, &mut buffer, &mut alarm).await {
-        if !node.lease.holds() && !node.lease.serving().await && outbox.is_open() {
-            // Without a lease, only the end of the stream is written, which is about to come.
-            buffer.clear();
-            continue;
-        }
-        let stall = Duration::from_secs(node.config().limits.outbox_stall_s);
-        let patience = if outbox.is_open() { stall } else { GOODBYE.min(stall) };
-        if let Err(error) = write(&mut socket, &mut buffer, &outbox, patience).await {
-            // This timeout is the server's, not the kernel's. After the latter, the host is unreachable, not slow.
-            let out_of_patience = error.kind() == ErrorKind::TimedOut && error.raw_os_error().is_none();
-            if out_of_patience && outbox.is_open() {
-                node.metrics.slow_consumer();
-            }
-            outbox.hang_up();
-            return;
-        }
-    }
-    // The peer may be gone already.
-    let _ = timeout(GOODBYE, socket.shutdown()).await;
-}
-
-/// Takes the next data to write. Returns `false` if there will be no more. Also asks the client for acknowledgements (XEP-0198
-/// §4), and closes the connection if there is no answer.
-async fn take(node: &NodeContext, outbox: &Outbox, buffer: &mut Vec<u8>, alarm: &mut Alarm) -> bool {
-    loop {
-        if outbox.take_now(buffer) {
-            return true;
-        }
-        if !outbox.is_open() {
-            return false;
-        }
-        let patience = Duration::from_secs(node.config().limits.ack_timeout_s);
-        alarm.set(outbox.next_check(patience));
-        tokio::select! {
-            () = outbox.filled() => {}
-            () = alarm.rings() => {
-                if !outbox.is_overdue(patience) {
-                } else if node.lease.holds() {
-                    let text = "nothing was acknowledged in limits.ack_timeout_s";
-                    let error = StreamError::new(StreamCondition::ConnectionTimeout, text);
-                    node.metrics.stream_error(error.condition);
-                    outbox.detach(outbox.last_words(Some(&error)));
-                } else {
-                    // A suspended node receives nothing.
-                    outbox.restart_timeout();
-                }
-            }
-        }
-    }
-}
-
-/// A timer that is only ever moved to an earlier time. If it is no longer needed, it fires without effect.
-struct Alarm(Option<Pin<Box<Sleep>>>);
-
-impl Alarm {
-    fn set(&mut self, at: Option<tokio::time::Instant>) {
-        match (at, &mut self.0) {
-            (None, _) => {}
-            (Some(at), None) => self.0 = Some(Box::pin(sleep_until(at))),
-            (Some(at), Some(timer)) if timer.is_elapsed() || at < timer.deadline() => {
-                timer.as_mut().reset(at)
-            }
-            _ => {}
-        }
-    }
-
-    async fn rings(&mut self) {
-        match &mut self.0 {
-            Some(timer) if !timer.is_elapsed() => timer.as_mut().await,
-            _ => std::future::pending().await,
-        }
-    }
-}
-
-/// Writes the whole buffer. The timeout applies to each single write.
-async fn write(
-    socket: &mut (impl AsyncWrite + Unpin),
-    buffer: &mut Vec<u8>,
-    outbox: &Outbox,
-    patience: Duration,
-) -> std::io::Result<()> {
-    let mut rest: &[u8] = buffer;
-    while !rest.is_empty() {
-        let count = timeout(patience, socket.write(rest)).await??;
-        if count == 0 {
-            return Err(ErrorKind::WriteZero.into());
-        }
-        outbox.written(count);
-        rest = rest.get(count..).unwrap_or_default();
-    }
-    timeout(patience, socket.flush()).await??;
-    buffer.clear();
-    buffer.shrink_to(KEPT_BYTES);
-    Ok(())
-}
-
 #[cfg(test)]
-mod connection_tests {
+mod tests {
     use tokio::io::duplex;
 
     use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
 
     use super::*;
+
+    /// This future is in memory for each connection, however idle.
+    #[test]
+    fn the_future_of_a_connection_is_small() {
+        fn size<A, B, C, D, F>(_: impl Fn(A, B, C, D) -> F) -> usize {
+            size_of::<F>()
+        }
+        assert!(size(serve) <= 1_024, "{} bytes: box the step that has grown", size(serve));
+    }
 
     /// Without a lease, the node keeps what a client has sent, and does not process it.
     #[actix_rt::test]
@@ -854,41 +519,5 @@ mod connection_tests {
             assert_eq!(read.unwrap(), part);
         }
         assert!(matches!(actions.first(), Some(Action::Send(_))), "the stream's header is not answered");
-    }
-}
-
-#[cfg(test)]
-mod silence_tests {
-    use super::*;
-
-    #[test]
-    fn silence_is_asked_about_and_then_the_end() {
-        let begun = tokio::time::Instant::now();
-        let at = |seconds| begun + Duration::from_secs(seconds);
-        let (patience, answer) = (Some(Duration::from_secs(180)), Duration::from_secs(60));
-        let mut watch = Watch { heard: begun, asked: None };
-        assert_eq!(watch.look(at(179), patience, answer), (at(180), None));
-        assert_eq!(watch.look(at(181), patience, answer), (at(241), Some(SilenceAction::Silent)));
-        assert_eq!(watch.look(at(240), patience, answer), (at(241), None));
-        watch.heard(at(240));
-        assert_eq!(watch.look(at(241), patience, answer), (at(420), None), "a word begins the wait anew");
-        assert_eq!(watch.look(at(420), patience, answer), (at(480), Some(SilenceAction::Silent)));
-        assert_eq!(watch.look(at(480), patience, answer).1, Some(SilenceAction::Gone));
-    }
-
-    /// Changed times apply to open streams: longer ones, disabled pings, and pings that are enabled again.
-    #[actix_rt::test]
-    async fn the_times_are_those_of_now() {
-        let node = NodeContext::for_tests();
-        node.configure(|config| config.limits.client_ping_s = 1);
-        let mut silence = Silence::new(&node.config().limits);
-        let began = tokio::time::Instant::now();
-        node.configure(|config| config.limits.client_ping_s = 2);
-        assert_eq!(silence.noticed(&node).await, SilenceAction::Silent);
-        assert!(began.elapsed() >= Duration::from_secs(2), "by the old time");
-        let at = |seconds| began + Duration::from_secs(seconds);
-        let answer = Duration::from_secs(9);
-        assert_eq!(silence.watch.look(at(100), None, answer), (at(700), None), "nobody is asked any more");
-        assert_eq!(silence.watch.look(at(700), Some(answer), answer).1, Some(SilenceAction::Silent));
     }
 }

@@ -542,6 +542,11 @@ impl RecentIds {
             self.order.pop_front();
             self.known.remove(&first);
         }
+        // The memory of a burst is freed with its ids.
+        if self.order.capacity() > 4 * self.order.len() {
+            self.order.shrink_to_fit();
+            self.known.shrink_to_fit();
+        }
         true
     }
 

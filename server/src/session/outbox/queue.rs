@@ -227,6 +227,8 @@ impl<T> Queue<T> {
                 return;
             }
         }
+        // Most clients are idle most of the time, and then need no memory here.
+        self.ready.shrink_to_fit();
         let mut taken = 0;
         while taken < LATE_BYTES && self.inactive.is_none() {
             let Some((_, Deferred { sort, from, piece, length })) = self.late.pop_first() else { break };

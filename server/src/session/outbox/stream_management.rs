@@ -390,6 +390,8 @@ impl<T> SentStanzas<T> {
             stanza
         });
         stanzas.for_each(on_acknowledged);
+        // An idle session keeps no memory of its last burst.
+        self.unacknowledged.shrink_to(self.unacknowledged.len() * 4);
         self.bytes -= bytes;
         self.requested = None;
         Ok(())

@@ -299,18 +299,24 @@ impl Client {
         }
     }
 
-    /// Reads until `text` has occurred `times` times.
+    /// Reads until `text` has occurred `times` times. The time limit applies to each occurrence.
     pub(crate) async fn until(&mut self, text: &str, times: usize) {
-        let reading = async {
-            while self.read.matches(text).count() < times {
-                let mut bytes = Vec::new();
-                assert!(self.outbox.take(&mut bytes).await, "{} ended before {text}", self.read);
-                self.outbox.written(bytes.len());
-                self.read.push_str(std::str::from_utf8(&bytes).unwrap());
-            }
-        };
-        let read = tokio::time::timeout(PATIENCE, reading).await;
-        assert!(read.is_ok(), "{text} did not come: {}", self.read);
+        let mut searched = 0;
+        for _ in 0..times {
+            let reading = async {
+                loop {
+                    if let Some(start) = self.read[searched..].find(text) {
+                        return searched + start + text.len();
+                    }
+                    let mut bytes = Vec::new();
+                    assert!(self.outbox.take(&mut bytes).await, "{} ended before {text}", self.read);
+                    self.outbox.written(bytes.len());
+                    self.read.push_str(std::str::from_utf8(&bytes).unwrap());
+                }
+            };
+            let read = tokio::time::timeout(PATIENCE, reading).await;
+            searched = read.unwrap_or_else(|_| panic!("{text} did not come: {}", self.read));
+        }
     }
 
     /// Reads what is available, without waiting.

@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster test-federation test-postgres test-check verify scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -52,11 +52,12 @@ test-postgres: $(ALTHING) ## run the wire scripts, the tests of servers and a sh
 		servers='$(CARGO) test --workspace --no-fail-fast --test server --test federation -- --skip=::slow_' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis STORE=postgres SECONDS=60'
 
-verify: ## check format, lints, project rules and dependencies; changes nothing
+verify: lints tidy ## check format, lints, project rules and dependencies; changes nothing
+
+lints:
 	$(CARGO) fmt --all --check
 	rustfmt --check $(MODULES)
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
-	$(CARGO) test -q --workspace --test tidy
 	@if command -v cargo-deny >/dev/null; then \
 		$(CARGO) deny check bans licenses sources; \
 	else \

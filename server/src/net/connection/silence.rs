@@ -19,7 +19,7 @@ use crate::core::session_handle::{EndReason, SessionHandle};
 use crate::metrics::Direction;
 use crate::session::outbox::{Entry, Outbox};
 
-/// What to do about a silent client.
+/// The next step for a silent client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SilenceAction {
     /// Send a ping.

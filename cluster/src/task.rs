@@ -228,7 +228,8 @@ cluster_tasks! {
         query: Bytes,
     } -> Bytes, since 1, Aside;
 
-    /// Writes to the store for a node of an older release. Command and reply are in the store's own encoding.
+    /// Writes to the store for a node of protocol version 3 that has no replica. Command and reply are in the store's own
+    /// encoding.
     12 WriteStore {
         /// The encoded command.
         command: Bytes,

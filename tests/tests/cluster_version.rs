@@ -1,4 +1,4 @@
-//! A node of a cluster finds data of another release. It refuses to start and says what to do, while the other nodes
+//! A node of a cluster finds data or nodes of a release that it cannot work with. It says what to do, while the other nodes
 //! continue. With the right release, the node works again, and nothing is lost.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
@@ -11,6 +11,7 @@ use althing_tests::away::{Writer, take};
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, register_at};
+use althing_tests::skip::skip;
 use anyhow::{Context, Result};
 
 const REFUSES: usize = 2;
@@ -66,10 +67,10 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
         };
         within_time(LATE, "its end", ended).await.unwrap();
         let log = cluster.node(REFUSES).log();
-        let said = log.get(before..).unwrap_or_default();
+        let logged = log.get(before..).unwrap_or_default();
         let named = ["format 7", "start the release that made it", data.to_str().unwrap()];
-        assert!(said.lines().any(|line| named.iter().all(|word| line.contains(word))), "{place}: {said}");
-        assert!(!said.contains("panicked"), "{place}: {said}");
+        assert!(logged.lines().any(|line| named.iter().all(|word| line.contains(word))), "{place}: {logged}");
+        assert!(!logged.contains("panicked"), "{place}: {logged}");
         let mut writer = Writer::come(&cluster.endpoint(0), LATE).await.unwrap();
         let to = account.bare(writer.client.domain());
         writer.write(&to, written..written + MESSAGES).await.unwrap();
@@ -82,4 +83,40 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
         cluster.until_settled().await.unwrap();
     }
     take(&cluster.endpoint(REFUSES), &account, written, LATE).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_of_the_first_release_are_refused_and_their_data_opens_after_a_stop_of_all() {
+    const TOO_OLD: &str = "too old for an upgrade node by node: stop all nodes";
+    let Some(first) = std::env::var_os("ALTHING_FIRST_RELEASE") else {
+        return skip("needs ALTHING_FIRST_RELEASE, the binary of release 0.1.0");
+    };
+    let mut cluster = TestCluster::prepare(3, "").await.unwrap();
+    cluster.nodes_mut().iter_mut().for_each(|node| node.set_binary(Some(first.clone().into())));
+    cluster.start_all().await.unwrap();
+    let account = Account::fresh("owner");
+    register_at(&cluster.endpoint(0), &account).await.unwrap();
+    let mut writer = Writer::come(&cluster.endpoint(0), LATE).await.unwrap();
+    let to = account.bare(writer.client.domain());
+    writer.write(&to, 0..MESSAGES).await.unwrap();
+
+    assert!(cluster.node_mut(REFUSES).terminate().await.unwrap());
+    cluster.node_mut(REFUSES).set_binary(None);
+    cluster.node_mut(REFUSES).spawn().unwrap();
+    let others = cluster.others(REFUSES);
+    for other in &others {
+        let member = format!("member=\"node-{other}\"");
+        cluster.node(REFUSES).until_logged(&["ERROR", TOO_OLD, &member]).await.unwrap();
+    }
+    // The other nodes are still a majority.
+    writer.write(&to, MESSAGES..2 * MESSAGES).await.unwrap();
+    let log = cluster.node(REFUSES).log();
+    assert_eq!(log.matches(TOO_OLD).count(), others.len(), "one line for each node: {log}");
+
+    for node in cluster.nodes_mut() {
+        assert!(node.terminate().await.unwrap());
+        node.set_binary(None);
+    }
+    cluster.start_all().await.unwrap();
+    take(&cluster.endpoint(REFUSES), &account, 2 * MESSAGES, LATE).await.unwrap();
 }

@@ -1,14 +1,14 @@
 //! A rolling upgrade: the nodes of a cluster change from an earlier release to this one, one after another, while
-//! clients exchange messages. If the earlier release has chat rooms and personal eventing, clients use these too.
+//! clients exchange messages, talk in chat rooms and use personal eventing.
 //!
-//! `ALTHING_RELEASED=BINARY cargo test -p althing-tests --test upgrade` needs the binary of the earlier release.
+//! `ALTHING_RELEASED=BINARY cargo test -p althing-tests --test upgrade` needs the binary of 0.2.0 or a later release.
 //! Without it, the test is skipped. `ALTHING_UPGRADE_NODES=5` upgrades five nodes instead of three.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
 use std::cell::Cell;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use althing_proto::ns;
@@ -66,22 +66,6 @@ async fn until_caught_up(cluster: &mut TestCluster) -> Result<()> {
     cluster.wait_until(step(), "replicas that have caught up", has_all).await.map(drop)
 }
 
-/// The features of the earlier release, according to its list of specifications.
-#[derive(Debug, Clone, Copy)]
-struct Features {
-    rooms: bool,
-    eventing: bool,
-}
-
-impl Features {
-    fn of(binary: &Path) -> Result<Features> {
-        let output = Command::new(binary).args(["reference", "xeps"]).output().context("no binary")?;
-        let table = String::from_utf8_lossy(&output.stdout);
-        ensure!(table.contains("| XEP-0198 "), "no list of specifications: {output:?}");
-        Ok(Features { rooms: table.contains("| XEP-0045 "), eventing: table.contains("| XEP-0163 ") })
-    }
-}
-
 /// One occupant of all rooms on each of two nodes.
 struct Occupants([Client; 2]);
 
@@ -98,11 +82,11 @@ impl Occupants {
         Ok(Occupants([join(nodes[0]).await?, join(nodes[1]).await?]))
     }
 
-    /// Each occupant sends a message to each room, which must be the next message for both. `said` counts the messages of one room.
-    async fn talk(&mut self, said: &mut usize) -> Result<()> {
+    /// Each occupant sends a message to each room, which must be the next message for both. `sent` counts the messages of one room.
+    async fn talk(&mut self, sent: &mut usize) -> Result<()> {
         for speaker in 0..2 {
             for room in 0..ROOMS {
-                let id = format!("m{said}");
+                let id = format!("m{sent}");
                 self.0[speaker].send(&rooms::message(room, &id)).await?;
                 for client in &mut self.0 {
                     let next = client.recv_until(|stanza| stanza.name() == "message").await?;
@@ -110,19 +94,19 @@ impl Occupants {
                     ensure!(is_right && rooms::room_of(&next) == Some(room), "not {id} in {room}: {next:?}");
                 }
             }
-            *said += 1;
+            *sent += 1;
         }
         Ok(())
     }
 
     /// Checks that the archive of each room has all messages, in order.
-    async fn check_archives(&mut self, said: usize) -> Result<()> {
+    async fn check_archives(&mut self, sent: usize) -> Result<()> {
         for room in 0..ROOMS {
             let archived = catch_up_at(&mut self.0[0], Some(&rooms::address(room)), None).await?.archived;
             let texts = archived.iter().filter_map(|(_, message)| message.get_child("body", ns::CLIENT));
             let texts: Vec<_> = texts.map(Element::text).collect();
-            let is_whole = texts.iter().cloned().eq((0..said).map(|number| format!("m{number}")));
-            ensure!(is_whole, "room {room} has not {said} messages in order: {texts:?}");
+            let is_whole = texts.iter().cloned().eq((0..sent).map(|number| format!("m{number}")));
+            ensure!(is_whole, "room {room} has not {sent} messages in order: {texts:?}");
         }
         Ok(())
     }
@@ -201,21 +185,16 @@ impl LastItem {
 #[derive(Default)]
 struct Stored {
     /// Number of messages in each room.
-    said: usize,
+    sent: usize,
     items: Vec<LastItem>,
 }
 
 /// Upgrades a node while clients of the two others talk, write to rooms and publish.
-async fn upgrade_in_use(
-    cluster: &mut TestCluster,
-    node: usize,
-    features: Features,
-    stored: &mut Stored,
-) -> Result<()> {
+async fn upgrade_in_use(cluster: &mut TestCluster, node: usize, stored: &mut Stored) -> Result<()> {
     let others = [(node + 1) % nodes(), (node + 2) % nodes()];
     let (mut alice, mut bob) = speakers(cluster, others[0], others[1]).await?;
-    let mut occupants = if features.rooms { Some(Occupants::join(cluster, others).await?) } else { None };
-    let mut feed = if features.eventing { Some(Feed::start(cluster, others).await?) } else { None };
+    let mut occupants = Occupants::join(cluster, others).await?;
+    let mut feed = Feed::start(cluster, others).await?;
     let is_upgraded = Cell::new(false);
     let upgrading = async {
         upgrade(cluster, node).await?;
@@ -230,14 +209,14 @@ async fn upgrade_in_use(
         anyhow::Ok(())
     };
     let in_rooms = async {
-        while let Some(occupants) = occupants.as_mut().filter(|_| !is_upgraded.get()) {
-            occupants.talk(&mut stored.said).await.context("rooms")?;
+        while !is_upgraded.get() {
+            occupants.talk(&mut stored.sent).await.context("rooms")?;
             sleep(PAUSE).await;
         }
         Ok(())
     };
     let publishing = async {
-        while let Some(feed) = feed.as_mut().filter(|_| !is_upgraded.get()) {
+        while !is_upgraded.get() {
             feed.publish().await.context("personal eventing")?;
             sleep(PAUSE).await;
         }
@@ -245,23 +224,18 @@ async fn upgrade_in_use(
     };
     tokio::try_join!(upgrading, talking, in_rooms, publishing)?;
     until_caught_up(cluster).await?;
-    stored.items.extend(feed.as_ref().map(Feed::last_item));
-    let published = feed.map_or(0, |feed| feed.published);
+    stored.items.push(feed.last_item());
+    let published = feed.published;
     println!(
         "node {node} is upgraded; meanwhile {} messages each way and {published} items, so far {} messages in each room",
         alice.received(),
-        stored.said
+        stored.sent
     );
     Ok(())
 }
 
 /// Checks that new clients of an upgraded node and of another one work together, and find what was stored before.
-async fn check_pair(
-    cluster: &TestCluster,
-    [node, other]: [usize; 2],
-    features: Features,
-    stored: &mut Stored,
-) -> Result<()> {
+async fn check_pair(cluster: &TestCluster, [node, other]: [usize; 2], stored: &mut Stored) -> Result<()> {
     // The first messages to a new session may be routed before the sender's node knows it.
     for _ in 0..NEW_SESSIONS {
         let (mut alice, mut bob) = speakers(cluster, node, other).await?;
@@ -270,17 +244,13 @@ async fn check_pair(
     let (mut alice, mut bob) = speakers(cluster, node, other).await?;
     round(&mut alice, &mut bob, 10 * ROUND).await?;
     let mut readers = [alice.finish().await?, bob.finish().await?];
-    if features.rooms {
-        let mut occupants = Occupants::join(cluster, [node, other]).await.context("rooms")?;
-        occupants.talk(&mut stored.said).await.context("rooms")?;
-        occupants.check_archives(stored.said).await?;
-    }
-    if features.eventing {
-        for nodes in [[node, other], [other, node]] {
-            let mut feed = Feed::start(cluster, nodes).await?;
-            feed.publish().await.context("personal eventing")?;
-            stored.items.push(feed.last_item());
-        }
+    let mut occupants = Occupants::join(cluster, [node, other]).await.context("rooms")?;
+    occupants.talk(&mut stored.sent).await.context("rooms")?;
+    occupants.check_archives(stored.sent).await?;
+    for nodes in [[node, other], [other, node]] {
+        let mut feed = Feed::start(cluster, nodes).await?;
+        feed.publish().await.context("personal eventing")?;
+        stored.items.push(feed.last_item());
     }
     for reader in &mut readers {
         for item in &stored.items {
@@ -290,20 +260,18 @@ async fn check_pair(
     Ok(())
 }
 
-async fn upgrade_all(cluster: &mut TestCluster, features: Features) -> Result<()> {
+async fn upgrade_all(cluster: &mut TestCluster) -> Result<()> {
     cluster.start_all().await?;
-    if features.rooms {
-        let mut owner = newcomer(&cluster.endpoint(0), "owner").await?;
-        for room in 0..ROOMS {
-            rooms::create(&mut owner, room).await?;
-        }
+    let mut owner = newcomer(&cluster.endpoint(0), "owner").await?;
+    for room in 0..ROOMS {
+        rooms::create(&mut owner, room).await?;
     }
     let mut stored = Stored::default();
     for node in 0..nodes() {
-        let upgraded = Box::pin(upgrade_in_use(cluster, node, features, &mut stored)).await;
+        let upgraded = Box::pin(upgrade_in_use(cluster, node, &mut stored)).await;
         upgraded.with_context(|| format!("during the upgrade of node {node}"))?;
         for other in [(node + 1) % nodes(), (node + nodes() - 1) % nodes()] {
-            let checked = Box::pin(check_pair(cluster, [node, other], features, &mut stored)).await;
+            let checked = Box::pin(check_pair(cluster, [node, other], &mut stored)).await;
             checked.with_context(|| format!("after the upgrade of node {node}, with node {other}"))?;
         }
     }
@@ -312,21 +280,16 @@ async fn upgrade_all(cluster: &mut TestCluster, features: Features) -> Result<()
     cluster.until_members(&all, &all).await?;
     cluster.operate(0, &["cluster", "replicas", "3"]).await?;
     cluster.until_members(&all, &all[..3]).await?;
-    Box::pin(check_pair(cluster, [0, nodes() - 1], features, &mut stored))
-        .await
-        .context("with three replicas")
+    Box::pin(check_pair(cluster, [0, nodes() - 1], &mut stored)).await.context("with three replicas")
 }
 
 async fn run(released: PathBuf) -> Result<()> {
-    let features = Features::of(&released)?;
-    println!("upgrading from {}: {features:?}", released.display());
-    // A release without rooms refuses their configuration.
-    let mut cluster =
-        TestCluster::prepare(nodes(), if features.rooms { rooms::UNLIMITED } else { "" }).await?;
+    println!("upgrading from {}", released.display());
+    let mut cluster = TestCluster::prepare(nodes(), rooms::UNLIMITED).await?;
     for node in cluster.nodes_mut() {
         node.set_binary(Some(released.clone()));
     }
-    let result = Box::pin(upgrade_all(&mut cluster, features)).await;
+    let result = Box::pin(upgrade_all(&mut cluster)).await;
     if result.is_err() {
         (0..nodes()).for_each(|node| {
             println!("the end of the log of node {node}:\n{}", cluster.node(node).log_end())

@@ -75,8 +75,17 @@ pub(crate) async fn dial(
     send_first(&mut writer, lane, FrameKind::Hello, ours, times.silence).await?;
     let first = timeout_at(deadline, source.next(times.connect)).await.map_err(in_time)??;
     match first.kind {
-        FrameKind::Hello => Ok(Dialed { writer, theirs: read_first(&first)?, source, address }),
-        FrameKind::Refusal => Err(ConnectError::Refused(read_first(&first)?)),
+        FrameKind::Hello => {
+            context.mismatches.forget(target.name);
+            Ok(Dialed { writer, theirs: read_first(&first)?, source, address })
+        }
+        FrameKind::Refusal => {
+            let refusal = read_first(&first)?;
+            if let Refusal::Version { min, max } = refusal {
+                context.mismatches.report(ours, target.name, min..=max);
+            }
+            Err(ConnectError::Refused(refusal))
+        }
         _ => Err(ConnectError::Unexpected),
     }
 }

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::node_id::{Incarnation, NodeId};
 
-/// The oldest protocol version that this release knows.
-pub const VERSION_MIN: u16 = 1;
+/// The oldest protocol version of a node that this release works with. Logs and snapshots of all versions are read.
+pub const VERSION_MIN: u16 = 3;
 /// The newest protocol version that this release knows.
 pub const VERSION_MAX: u16 = 4;
 

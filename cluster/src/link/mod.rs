@@ -31,6 +31,7 @@ pub mod hello;
 mod inbox;
 mod io;
 mod links;
+mod mismatch;
 mod outbox;
 mod peer;
 mod server;
@@ -52,6 +53,7 @@ pub use tls::LinkTls;
 use crate::node_id::NodeId;
 use callers::Callers;
 use hello::{ClusterId, Hello};
+use mismatch::VersionMismatches;
 
 /// Time limits of links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,12 +123,20 @@ pub(crate) struct Context {
     pub(crate) tls: LinkTls,
     pub(crate) times: LinkTimes,
     pub(crate) callers: Callers,
+    pub(crate) mismatches: VersionMismatches,
 }
 
 impl Context {
     pub(crate) fn new(hello: Hello, tls: LinkTls, times: LinkTimes) -> Self {
         let cluster = watch::Sender::new(hello.cluster);
-        Context { hello, cluster, tls, times, callers: Callers::default() }
+        Context {
+            hello,
+            cluster,
+            tls,
+            times,
+            callers: Callers::default(),
+            mismatches: VersionMismatches::default(),
+        }
     }
 
     /// The present hello of this node.

@@ -170,7 +170,8 @@ impl Server {
         }
         let lane = first.lane;
         let ours = self.context.hello();
-        let admitted = admit_hello(&ours, &first, chain.as_deref())
+        let admitted = self
+            .admit_hello(&ours, &first, chain.as_deref())
             .and_then(|(theirs, version)| Ok((self.sender(lane, &theirs)?, theirs, version)));
         let (sender, theirs, version) = match admitted {
             Ok(admitted) => admitted,
@@ -199,6 +200,27 @@ impl Server {
         }
     }
 
+    /// Checks the hello and the certificate of another node. Returns the hello and the agreed version.
+    fn admit_hello(
+        &self,
+        ours: &Hello,
+        first: &Frame,
+        chain: Option<&[CertificateDer<'_>]>,
+    ) -> Result<(Hello, u16), Refusal> {
+        let theirs: Hello = read_first(first).map_err(|_| Refusal::Malformed)?;
+        let agreed = match first.lane {
+            Lane::Discovery => ours.agree_on_version(&theirs),
+            _ => ours.agree(&theirs),
+        };
+        if !bears_name(chain, &theirs.name) {
+            return Err(agreed.err().unwrap_or(Refusal::WrongName));
+        }
+        if matches!(agreed, Err(Refusal::Version { .. })) {
+            self.context.mismatches.report(ours, &theirs.name, theirs.min..=theirs.max);
+        }
+        Ok((theirs, agreed?))
+    }
+
     /// The record for a node that sends on `lane`. Only on the lane `tasks` it is kept for later connections.
     fn sender(&self, lane: Lane, hello: &Hello) -> Result<Arc<Sender>, Refusal> {
         if lane != Lane::Tasks {
@@ -223,23 +245,6 @@ impl Server {
         senders.insert(hello.node, sender.clone());
         Ok(sender)
     }
-}
-
-/// Checks the hello and the certificate of another node. Returns the hello and the agreed version.
-fn admit_hello(
-    ours: &Hello,
-    first: &Frame,
-    chain: Option<&[CertificateDer<'_>]>,
-) -> Result<(Hello, u16), Refusal> {
-    let theirs: Hello = read_first(first).map_err(|_| Refusal::Malformed)?;
-    let version = match first.lane {
-        Lane::Discovery => ours.agree_on_version(&theirs)?,
-        _ => ours.agree(&theirs)?,
-    };
-    if !bears_name(chain, &theirs.name) {
-        return Err(Refusal::WrongName);
-    }
-    Ok((theirs, version))
 }
 
 /// An accepted connection after the hellos.

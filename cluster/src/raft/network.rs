@@ -198,7 +198,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for Way<S> {
         match (&reply, previous) {
             (AppendEntriesResponse::Success, _) => self.acknowledged = self.acknowledged.max(last),
             (AppendEntriesResponse::Conflict, Some(lost)) if previous <= self.acknowledged => {
-                // The node is refused once. If it does not agree, or has an older release, it gets the entries again.
+                // The node is refused once. If it does not agree, it gets the entries again.
                 self.acknowledged = None;
                 return Err(failed(self.refuse::<C>(lost).await));
             }

@@ -415,8 +415,7 @@ mod tests {
         }
     }
 
-    /// Nodes of the first releases stop if they cannot decode an address in the log, so the emoji is encoded in a
-    /// form that they accept.
+    /// Logs contain addresses that stringprep refuses in this form.
     #[test]
     fn golden_bytes_of_an_address_with_an_emoji() {
         let command = Unbind { jid: FullJid::new("a@b/\u{1f40e}").unwrap(), index: BindIndex(1) }.into();

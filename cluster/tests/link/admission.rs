@@ -87,6 +87,25 @@ async fn another_cluster_node_or_version_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_of_version_1_is_refused_in_both_directions_and_one_of_version_3_is_not() {
+    let ca = Ca::new();
+    let of_versions = |number, max| {
+        let mut setup = Setup::new(number, &ca);
+        (setup.hello.min, setup.hello.max) = (1, max);
+        setup.start()
+    };
+    let (own, first, third) = (Node::start(1, &ca).await, of_versions(2, 1).await, of_versions(3, 3).await);
+    let refused = |min, max| ConnectError::Refused(Refusal::Version { min, max });
+    assert_eq!(refusal(&first, &own, &own.at(own.address)).await, refused(VERSION_MIN, VERSION_MAX));
+    assert_eq!(refusal(&own, &first, &first.at(first.address)).await, refused(1, 1));
+    assert_eq!(own.links.spoken(), VERSION_MIN, "the refused node holds no feature back");
+    for (from, to) in [(&own, &third), (&third, &own)] {
+        from.dial(to);
+        from.until(to, |lane| lane.version == Some(3)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_is_closed_and_harms_nobody() {
     let ca = Ca::new();
     let (a, b) = (Node::start(1, &ca).await, Node::start(2, &ca).await);

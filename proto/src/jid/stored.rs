@@ -1,7 +1,7 @@
 //! PURE: the form of addresses in the store and between nodes.
 //!
-//! An address is stored as its text, except for parts that stringprep refuses: the first releases cannot parse these,
-//! and a replica stops at a log entry that it cannot read. Such a part is stored in ASCII: a domain in its DNS form,
+//! An address is stored as its text, except for parts that stringprep refuses. Keys of rows depend on this form, so it
+//! never changes. Such a part is stored in ASCII: a domain in its DNS form,
 //! other parts as punycode after the prefix [`MARK`].
 
 use std::borrow::Cow;

@@ -20,6 +20,7 @@
 //! | [`task`]        | the table of all tasks that a node can send to another one                  |
 //! | [`wire`]        | encodes and decodes values                                                  |
 
+mod blocking;
 pub mod cluster;
 pub mod descriptors;
 pub mod disk;

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use super::external::SameStore;
 use super::{ClusterConfig, ClusterError, Doorman, Hooks, LOG_CACHE, Parts, founding, membership, removed};
+use crate::blocking;
 use crate::disk::{Gate, Room};
 use crate::durable::create_private;
 use crate::executor::{LaneService, TaskExecutor};
@@ -49,7 +50,7 @@ pub(super) struct Assembled {
 async fn open<T: Send + 'static>(
     what: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, ClusterError> {
-    tokio::task::spawn_blocking(what).await.map_err(ClusterError::of)?.map_err(ClusterError::of)
+    blocking::run(what).await.map_err(ClusterError::of)?.map_err(ClusterError::of)
 }
 
 fn log_options() -> LogOptions {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::{Cluster, ClusterError};
+use crate::blocking;
 use crate::members::founder::{Founder, FounderStore, Init, InitError};
 use crate::members::{ClusterIdentity, GroupError, IdentityFile};
 use crate::raft::{GroupHandle, StoreGroup, StoreMachine};
@@ -22,7 +23,7 @@ pub(super) async fn prepare(dir: &Path, replica: &dyn Replica) -> Result<bool, C
         return Ok(false);
     }
     let dir = dir.to_owned();
-    let discarded = tokio::task::spawn_blocking(move || discard_logs(&dir)).await;
+    let discarded = blocking::run(move || discard_logs(&dir)).await;
     discarded.map_err(ClusterError::of)?.map_err(ClusterError::of)?;
     Ok(true)
 }

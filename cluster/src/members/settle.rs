@@ -14,6 +14,7 @@ use super::group::{Change, Group, GroupError, GroupName};
 use super::identity::ClusterIdentity;
 use super::message::{Answer, Join, NodeAddress, Question};
 use super::plan::{self, Own, Plan, PlanError, Said};
+use crate::blocking;
 use crate::link::Links;
 use crate::link::hello::ClusterId;
 use crate::node_id::{Incarnation, NodeId};
@@ -193,7 +194,7 @@ impl Settle {
     /// Stores the cluster ID before other nodes learn it.
     async fn adopt(&self, cluster: ClusterId) -> Result<(), SettleError> {
         let identity = self.identity.clone();
-        tokio::task::spawn_blocking(move || identity.store(cluster)).await.map_err(io::Error::other)??;
+        blocking::run(move || identity.store(cluster)).await??;
         self.asker.set_cluster(cluster);
         Ok(())
     }

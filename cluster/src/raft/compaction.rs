@@ -15,6 +15,7 @@ use openraft::storage::RaftStateMachine;
 use parking_lot::Mutex;
 
 use super::types::Group;
+use crate::blocking;
 use crate::disk::Gate;
 use crate::lease::boot_time;
 use crate::link::Links;
@@ -279,11 +280,11 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
             && (snapshot != facts.snapshot || facts.snapshot_bytes.is_none())
         {
             let size = move || std::fs::metadata(file).map_or(0, |file| file.len());
-            facts.snapshot_bytes = Some(tokio::task::spawn_blocking(size).await.ok()?);
+            facts.snapshot_bytes = Some(blocking::run(size).await.ok()?);
         }
         let (has_holds, room) = (!self.compaction.lock().holds.is_empty(), self.room.clone());
         facts.spare_bytes =
-            if has_holds { tokio::task::spawn_blocking(move || room.spare()).await.ok()? } else { u64::MAX };
+            if has_holds { blocking::run(move || room.spare()).await.ok()? } else { u64::MAX };
         let progress = metrics.replication.iter().flatten();
         facts.matched = progress.map(|(node, id)| (*node, id.as_ref().map_or(0, |id| id.index))).collect();
         facts.now = boot_time();

@@ -26,6 +26,7 @@ use super::search::LeaderSearch;
 use super::service::{Serve, Service};
 use super::spool::{Spool, remove_left_over};
 use super::types::Group;
+use crate::blocking;
 use crate::disk::{Gate, Room};
 use crate::executor::LaneService;
 use crate::link::Links;
@@ -184,7 +185,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         let failed = |why: String| GroupError { group: C::NAME, why };
         let config = config::<C>(times).validate().map_err(|error| failed(error.to_string()))?;
         let left = dir.clone();
-        let removed = tokio::task::spawn_blocking(move || remove_left_over(&left)).await;
+        let removed = blocking::run(move || remove_left_over(&left)).await;
         removed.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
         let is_store = C::LANE == Lane::Store;
         // A copy of the store must leave the space free that other data may need.

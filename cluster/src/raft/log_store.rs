@@ -25,6 +25,7 @@ use parking_lot::RwLock;
 use sled::Db;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::blocking;
 use crate::disk::Gate;
 pub(crate) use acknowledged::Loss;
 use disk::{COMMITTED_KEY, Disk, PURGED_KEY, VOTE_KEY, decode, encode, gap, read};
@@ -229,8 +230,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> Shared<C> {
         if range.start < from_disk {
             let shared = self.clone();
             let disk = range.start..from_disk;
-            let read = tokio::task::spawn_blocking(move || shared.read(disk, limit));
-            let (older, is_whole) = read.await.map_err(io::Error::other)??;
+            let read = blocking::run(move || shared.read(disk, limit));
+            let (older, is_whole) = read.await??;
             if !is_whole {
                 rows.clear();
                 end = older.last().map_or(range.start, |(index, _)| index + 1);
@@ -384,6 +385,7 @@ fn gone() -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use openraft::EntryPayload;
     use openraft::alias::EntryOf;
     use openraft::impls::leader_id_adv::LeaderId;
@@ -410,6 +412,27 @@ mod tests {
         let error = reader.try_get_log_entries(2..7).await.err().unwrap();
         assert!(error.to_string().contains("entry 4"), "{error}");
         assert_eq!(reader.try_get_log_entries(5..).await.unwrap().len(), 4);
+    }
+
+    /// Replication may still read when the runtime of a stopped node shuts down. openraft logs each error of a read.
+    #[test]
+    fn a_read_that_the_end_of_the_runtime_cancels_is_no_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || LogStore::<RouteGroup>::open(dir.path(), LogOptions::default()).unwrap();
+        let leader = LeaderId { term: 1, node_id: NodeId::new(7) };
+        let entries = (0..9).map(|index| EntryOf::<RouteGroup> {
+            log_id: LogIdOf::<RouteGroup>::new(leader, index),
+            payload: EntryPayload::Blank,
+        });
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(open().blocking_append(entries)).unwrap();
+        // A log that was just opened has no entries in memory.
+        let mut reader = runtime.block_on(open().get_log_reader());
+        let handle = runtime.handle().clone();
+        runtime.shutdown_background();
+        let _entered = handle.enter();
+        let read = reader.try_get_log_entries(2..7).now_or_never();
+        assert!(read.is_none(), "{read:?}");
     }
 
     /// Photos and long messages are written and purged for a long time. sled never releases some large pages.

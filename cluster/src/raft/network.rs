@@ -29,6 +29,7 @@ use super::rpc::{
 };
 use super::spool::{OUTGOING, REPORT_INTERVAL, Spool, SpoolFile, with_reports};
 use super::types::{Group, Member};
+use crate::blocking;
 use crate::disk::Gate;
 use crate::lease::boot_time;
 use crate::link::frame::Lane;
@@ -351,13 +352,13 @@ impl<S> Way<S> {
                 reported = Instant::now();
                 tracing::info!(group, member, bytes = offset, total = length, "a snapshot is being sent");
             }
-            let read = tokio::task::spawn_blocking(move || {
+            let read = blocking::run(move || {
                 let mut bytes = Vec::new();
                 file.by_ref().take(PIECE as u64).read_to_end(&mut bytes)?;
                 io::Result::Ok((file, Bytes::from(bytes)))
             });
             let bytes;
-            (file, bytes) = read.await.map_err(io::Error::other)??;
+            (file, bytes) = read.await??;
             let end = offset + bytes.len() as u64;
             let is_last = end >= length;
             let last = is_last.then(|| last.clone());
@@ -450,8 +451,8 @@ impl<S> Way<S> {
         let number = boot_time().as_nanos();
         let path = self.snapshots.dir.join(format!("{OUTGOING}{}-{number}", self.target));
         let room = self.snapshots.room.clone();
-        let created = tokio::task::spawn_blocking(move || SpoolFile::create(&path, room, size));
-        let file = created.await.map_err(io::Error::other)??;
+        let created = blocking::run(move || SpoolFile::create(&path, room, size));
+        let file = created.await??;
         let written = file.written();
         held.set_snapshot_bytes(Arc::clone(&written));
         let (group, member) = (C::NAME, self.links.name(self.target));

@@ -24,6 +24,7 @@ use super::log_store::Loss;
 use super::rpc::{Installation, PIECE, Reply, Request, SnapshotAsk, SnapshotPiece, SnapshotRequest};
 use super::spool::{INCOMING, Progress, REPORT_INTERVAL, Spool};
 use super::types::Group;
+use crate::blocking;
 use crate::disk::Gate;
 use crate::executor::{LaneService, TaskRefusal};
 use crate::link::frame::Lane;
@@ -199,7 +200,7 @@ where
             is_running
         });
         let gate = self.gate.clone();
-        let spare = tokio::task::spawn_blocking(move || gate.spare()).await.map_err(failed)?;
+        let spare = blocking::run(move || gate.spare()).await.map_err(failed)?;
         // The smallest snapshot has one piece.
         if spare < bytes.max(PIECE as u64) {
             return Err(failed(format_args!(
@@ -236,7 +237,7 @@ where
             tracing::info!(group = C::NAME, bytes = offset, "a snapshot is being received");
         }
         let is_last = last.is_some();
-        let written = tokio::task::spawn_blocking(move || {
+        let written = blocking::run(move || {
             incoming.file.write_all(&bytes)?;
             incoming.offset += bytes.len() as u64;
             if is_last || incoming.offset / FLUSH_BYTES > offset / FLUSH_BYTES {

@@ -23,6 +23,7 @@ use super::answers::{OwnAnswers, TellsAnswers};
 use super::snapshot::{self, RouteSnapshotMeta};
 use super::spool::{Progress, Spool, SpoolFile};
 use super::types::RouteGroup;
+use crate::blocking;
 use crate::disk::Gate;
 use crate::node_id::NodeId;
 use crate::routes::{
@@ -287,8 +288,8 @@ impl RouteStateMachine {
         }
         // Only this machine changes the state, so the copy misses nothing.
         let mut copy = self.state.read().clone();
-        let changed = tokio::task::spawn_blocking(move || (apply(&mut copy), copy));
-        let (applied, copy) = changed.await.map_err(io::Error::other)?;
+        let changed = blocking::run(move || (apply(&mut copy), copy));
+        let (applied, copy) = changed.await?;
         self.replace(copy);
         Ok(applied)
     }
@@ -383,8 +384,8 @@ impl RaftStateMachine<RouteGroup> for RouteStateMachine {
         self.snapshots.store(meta.clone(), RouteTable::clone(&table)).await?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let before = self.state.read().table.clone();
-        let compared = tokio::task::spawn_blocking(move || (skipped(&before, &table, index), *table));
-        let (lost, table) = compared.await.map_err(io::Error::other)?;
+        let compared = blocking::run(move || (skipped(&before, &table, index), *table));
+        let (lost, table) = compared.await?;
         self.replace(Applied { last: meta.last_log_id, membership: meta.last_membership.clone(), table });
         self.tell(lost);
         self.index.send_replace(index);
@@ -445,7 +446,7 @@ impl Snapshots {
         let gate = self.gate.lock().clone();
         gate.opened().await;
         let own = self.clone();
-        let stored = tokio::task::spawn_blocking(move || {
+        let stored = blocking::run(move || {
             let _writing = own.writing.lock();
             let covered = own.current.lock().as_ref().and_then(|current| current.last_log_id);
             if covered.is_some() && covered >= meta.last_log_id {
@@ -455,7 +456,7 @@ impl Snapshots {
             *own.current.lock() = Some(meta);
             Ok(())
         });
-        stored.await.map_err(io::Error::other)?
+        stored.await?
     }
 
     /// Replaces the file. After a crash, either the old or the new file is there, complete.
@@ -492,20 +493,20 @@ impl Spool<RouteGroup> for RouteSpool {
                 (RouteSnapshotMeta { last_log_id: last, last_membership: membership }, table)
             }
         };
-        let written = tokio::task::spawn_blocking(move || {
+        let written = blocking::run(move || {
             let mut out = BufWriter::new(file);
             snapshot::write(&mut out, &meta, &table)?;
             Ok((meta, out.into_inner()?))
         });
-        written.await.map_err(io::Error::other)?
+        written.await?
     }
 
     async fn read(&self, path: PathBuf, _: Progress) -> io::Result<RouteSnapshot> {
-        let read = tokio::task::spawn_blocking(move || {
+        let read = blocking::run(move || {
             let (_, table) = snapshot::read(&mut BufReader::new(File::open(&path)?))?;
             std::fs::remove_file(path)?;
             Ok(RouteSnapshot::Table(Box::new(table)))
         });
-        read.await.map_err(io::Error::other)?
+        read.await?
     }
 }

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use super::answers::{OwnAnswers, TellsAnswers};
 use super::spool::{Progress, Spool, SpoolFile, with_reports};
 use super::types::{Group as _, StoreBatch, StoreGroup, StoreReplies};
+use crate::blocking;
 use crate::origin::{Answered, Origin, Seen};
 use crate::store_log::Replica;
 use crate::wire;
@@ -253,9 +254,7 @@ impl Spool<StoreGroup> for StoreSpool {
         let mut out = BufWriter::new(file);
         frame(&mut out, &bytes)?;
         while let Some(part) = rows.next().await? {
-            out = tokio::task::spawn_blocking(move || frame(&mut out, &part).map(|()| out))
-                .await
-                .map_err(io::Error::other)??;
+            out = blocking::run(move || frame(&mut out, &part).map(|()| out)).await??;
         }
         frame(&mut out, &[])?;
         let file = out.into_inner()?;
@@ -284,9 +283,9 @@ async fn replace_rows(replica: &dyn Replica, path: &Path, progress: &Progress) -
     let mark = unframe(&mut input)?.ok_or_else(|| invalid("it has no mark"))?;
     let mut rows = replica.replace_rows().await?;
     loop {
-        let read = tokio::task::spawn_blocking(move || unframe(&mut input).map(|part| (input, part)));
+        let read = blocking::run(move || unframe(&mut input).map(|part| (input, part)));
         let part;
-        (input, part) = read.await.map_err(io::Error::other)??;
+        (input, part) = read.await??;
         let Some(part) = part else { return rows.finish(mark).await };
         let bytes = part.len() as u64;
         rows.write(part).await?;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::granting::Granting;
 use super::room::DiskWord;
+use crate::blocking;
 use crate::cluster::ExternalStore;
 use crate::executor::TaskRefusal;
 use crate::lease::{Lease, LeaseReply, LeaseRequest, Standing, boot_time};
@@ -70,7 +71,7 @@ impl Holder {
         let mut told = false;
         loop {
             let identity = self.identity.clone();
-            match tokio::task::spawn_blocking(move || identity.next_incarnation()).await {
+            match blocking::run(move || identity.next_incarnation()).await {
                 Ok(Ok(incarnation)) => return incarnation,
                 // Repeat this without a limit: the disk may be full now and have space later.
                 Ok(Err(_)) if told => {}

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::blocking;
 use crate::link::Links;
 use crate::members::identity::replace;
 use crate::node_id::NodeId;
@@ -33,7 +34,7 @@ pub(crate) async fn remember(dir: PathBuf, links: Arc<Links>) {
         }
         let (path, Ok(bytes)) = (path.clone(), wire::encode(&versions)) else { continue };
         // After a failure, such as a full disk, the next round tries again.
-        if let Ok(Ok(())) = tokio::task::spawn_blocking(move || replace(&path, &bytes)).await {
+        if let Ok(Ok(())) = blocking::run(move || replace(&path, &bytes)).await {
             stored = versions;
         }
     }

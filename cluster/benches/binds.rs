@@ -140,7 +140,7 @@ fn node(number: usize, dir: &Path) {
         groups: GroupTimes::default(),
         lease: LeaseTimes::default(),
         known: Vec::new(),
-        limits: althing_cluster::steward::MemberLimits::default(),
+        limits: althing_cluster::controller::MemberLimits::default(),
         fresh: ClusterId(number as u128 + 1),
     };
     let listener = TcpListener::bind(address(number)).unwrap();

@@ -128,7 +128,7 @@ fn measure_join(dir: &Path, runtime: &tokio::runtime::Runtime) {
             groups: GroupTimes::default(),
             lease: LeaseTimes::default(),
             known: Vec::new(),
-            limits: althing_cluster::steward::MemberLimits::default(),
+            limits: althing_cluster::controller::MemberLimits::default(),
             fresh: ClusterId(number.into()),
         };
         let hooks = Hooks { on_batch: Arc::new(|_, _, _| ()), on_down: Box::new(|_| ()), external: None };

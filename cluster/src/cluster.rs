@@ -3,8 +3,8 @@
 
 mod assemble;
 mod external;
-mod farewell;
 mod founding;
+mod last_command;
 mod membership;
 mod removed;
 mod store;
@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
+use crate::controller::{Controller, MemberLimits, MembershipState};
 use crate::disk::LowNodes;
 use crate::executor::{LaneService, TaskExecutor, TaskRefusal};
 use crate::lease::{Lease, LeaseTimes};
@@ -36,7 +37,6 @@ use crate::raft::{
     StoreMachine,
 };
 use crate::routes::{NodeState, Routes};
-use crate::steward::{Fate, MemberLimits, Steward};
 use crate::store_log::{Replica, StoreLog};
 
 pub use crate::raft::GroupNumbers;
@@ -46,13 +46,13 @@ pub use view::{ClusterView, MemberView};
 /// Number of threads of the cluster's runtime. Its tasks are short, and disk access has other threads.
 const WORKERS: usize = 2;
 /// Time limit for each step of an orderly stop.
-const FAREWELL: Duration = Duration::from_secs(3);
+const STOP_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between two checks of the connections while this node stops, and the number of failed checks in a row
 /// that mean a lost majority. A single connection may break for a moment.
-const LOOK: Duration = Duration::from_millis(50);
-const LOOKS: u32 = 5;
+const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_FAILED_CHECKS: u32 = 5;
 /// sled's page cache for each log, in bytes.
-const LOG_CACHE: u64 = 16 << 20;
+const LOG_CACHE_BYTES: u64 = 16 << 20;
 
 /// The configuration of a node's part in the cluster.
 #[derive(Debug, Clone)]
@@ -106,7 +106,7 @@ impl ClusterError {
 pub struct Cluster {
     runtime: Mutex<Option<Runtime>>,
     parts: Parts,
-    steward: Arc<Steward>,
+    controller: Arc<Controller>,
     routes: Arc<RaftRoutes>,
     events: Mutex<Option<RouteEvents>>,
     events_waiting: Arc<AtomicUsize>,
@@ -132,10 +132,10 @@ struct Parts {
 }
 
 /// Answers on the lane `discovery`.
-struct Doorman(Discovery);
+struct DiscoveryService(Discovery);
 
 #[async_trait]
-impl LaneService for Doorman {
+impl LaneService for DiscoveryService {
     async fn answer(&self, _: NodeId, _: Lane, _: Bytes) -> Result<Bytes, TaskRefusal> {
         Err(TaskRefusal::Failed("nobody answers that here".to_owned()))
     }
@@ -162,11 +162,12 @@ impl Cluster {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let builder = builder.worker_threads(WORKERS).thread_name("cluster").enable_all();
         let runtime = builder.build().map_err(ClusterError::of)?;
-        let assemble::Assembled { parts, steward, routes, events, waiting, failure } =
+        let assemble::Assembled { parts, controller, routes, events, waiting, failure } =
             runtime.block_on(assemble::assemble(config, listener, executor, replica, hooks))?;
         let events_waiting = events.waiting();
         let (runtime, events) = (Mutex::new(Some(runtime)), Mutex::new(Some(events)));
-        let cluster = Cluster { runtime, parts, steward, routes, events, events_waiting, waiting, failure };
+        let cluster =
+            Cluster { runtime, parts, controller, routes, events, events_waiting, waiting, failure };
         cluster.follow_store_leader();
         Ok(cluster)
     }
@@ -234,7 +235,7 @@ impl Cluster {
     /// The reason why the node does not serve yet; `None` if it does.
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
-        if *self.steward.fate.borrow() == Fate::Removed {
+        if *self.controller.membership_state.borrow() == MembershipState::Removed {
             return Some(
                 "a restart: this node was removed from the cluster, and would join it again".to_owned(),
             );
@@ -245,7 +246,7 @@ impl Cluster {
         let waiting = self.waiting.borrow().clone();
         match (waiting.is_empty(), self.parts.lease.holds()) {
             (false, _) => Some(waiting),
-            (true, true) => self.steward.waits_for_seat().then(|| "its copy of the store".to_owned()),
+            (true, true) => self.controller.waits_for_seat().then(|| "its copy of the store".to_owned()),
             (true, false) => Some(match self.parts.route_group.leader() {
                 None => "a leader of the route table".to_owned(),
                 Some(_) => {
@@ -276,7 +277,7 @@ impl Cluster {
         let left = runtime.spawn(async move { parts.leave().await });
         // This has a time limit, and a panic is in the log.
         let _ = left.await;
-        let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(FAREWELL));
+        let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(STOP_STEP_TIMEOUT));
         let _ = ended.await;
     }
 }
@@ -297,17 +298,17 @@ impl std::fmt::Debug for Cluster {
 
 impl Parts {
     async fn leave(&self) {
-        self.retreat().await;
+        self.end_incarnation().await;
         let (routes, store) = (&self.route_group.raft, &self.store_group.raft);
         // An error means that the group has stopped already.
         bounded("ending the routes", Box::pin(async { drop(routes.shutdown().await) })).await;
         bounded("ending the store", Box::pin(async { drop(store.shutdown().await) })).await;
     }
 
-    /// As [`Cluster::retreat`].
-    async fn retreat(&self) {
+    /// As [`Cluster::end_incarnation`].
+    async fn end_incarnation(&self) {
         tokio::select! {
-            () = self.take_leave() => {}
+            () = self.announce_stop() => {}
             () = self.lost_majority() => {
                 tracing::info!("no majority of the cluster is left that could be told: this node just stops");
             }
@@ -317,14 +318,14 @@ impl Parts {
     }
 
     /// Transfers leadership, and informs the other nodes that this incarnation is over.
-    async fn take_leave(&self) {
-        bounded("handing on the store's leadership", Box::pin(self.store_group.hand_on())).await;
-        bounded("handing on the routes' leadership", Box::pin(self.route_group.hand_on())).await;
+    async fn announce_stop(&self) {
+        bounded("handing on the store's leadership", Box::pin(self.store_group.transfer_leadership())).await;
+        bounded("handing on the routes' leadership", Box::pin(self.route_group.transfer_leadership())).await;
         if self.leaving.send_replace(true) {
             return;
         }
-        let down = farewell::last_command(&self.links, &self.table);
-        match self.route_group.proposer.propose(down, FAREWELL).await {
+        let down = last_command::last_command(&self.links, &self.table);
+        match self.route_group.proposer.propose(down, STOP_STEP_TIMEOUT).await {
             Ok(_) => tracing::info!("the other nodes know that this one stops"),
             Err(error) => tracing::warn!(%error, "the other nodes could not be told: they will find out"),
         }
@@ -334,8 +335,8 @@ impl Parts {
     async fn lost_majority(&self) {
         let is_connected = |voter: &NodeId| *voter == self.links.node() || self.links.is_connected(*voter);
         let mut missed = 0;
-        while missed < LOOKS {
-            tokio::time::sleep(LOOK).await;
+        while missed < MAX_FAILED_CHECKS {
+            tokio::time::sleep(MAJORITY_CHECK_INTERVAL).await;
             let voters = self.route_group.numbers().voters;
             let has_majority = voters.iter().filter(|voter| is_connected(voter)).count() * 2 > voters.len();
             missed = if has_majority { 0 } else { missed + 1 };
@@ -345,7 +346,7 @@ impl Parts {
 
 /// Runs a step of an orderly stop with a time limit.
 async fn bounded(what: &str, step: impl Future<Output = ()>) {
-    if tokio::time::timeout(FAREWELL, step).await.is_err() {
+    if tokio::time::timeout(STOP_STEP_TIMEOUT, step).await.is_err() {
         tracing::warn!(reason = what, "a step of the end took too long: the others will find out");
     }
 }

@@ -12,7 +12,7 @@ use crate::node_id::NodeId;
 
 /// The level of free disk space. Each level allows everything that the levels before it allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Room {
+pub enum SpaceLevel {
     /// Nothing is written.
     Nothing,
     /// The log of `routes` and all votes are written. The store pauses on this node.
@@ -27,26 +27,26 @@ pub enum Room {
 /// The disk with the logs and the store of a node.
 pub trait Disk: Send + Sync + 'static {
     /// Checks the free space. Blocks for a short time.
-    fn look(&self) -> Room;
+    fn look(&self) -> SpaceLevel;
 
     /// Reports the level that the latest check has found.
-    fn watch(&self) -> watch::Receiver<Room>;
+    fn watch(&self) -> watch::Receiver<SpaceLevel>;
 
     /// The number of bytes that can be written before the level drops below `least`. Blocks for a short time.
-    fn spare(&self, least: Room) -> u64;
+    fn spare(&self, least: SpaceLevel) -> u64;
 }
 
 /// The level of disk space that a group needs.
 #[derive(Clone, Default)]
 pub struct Gate {
     disk: Option<Arc<dyn Disk>>,
-    least: Room,
+    least: SpaceLevel,
 }
 
 impl Gate {
     /// Creates a gate that is open while `disk` has at least the level `least`. Without a disk it is always open.
     #[must_use]
-    pub fn new(disk: Option<Arc<dyn Disk>>, least: Room) -> Self {
+    pub fn new(disk: Option<Arc<dyn Disk>>, least: SpaceLevel) -> Self {
         Gate { disk, least }
     }
 
@@ -62,7 +62,7 @@ impl Gate {
     }
 
     /// A gate for the same disk that needs the level `least`.
-    pub(crate) fn for_more(&self, least: Room) -> Self {
+    pub(crate) fn for_more(&self, least: SpaceLevel) -> Self {
         Gate { disk: self.disk.clone(), least }
     }
 
@@ -74,16 +74,16 @@ impl Gate {
     /// Returns when the gate is open.
     pub async fn opened(&self) {
         let Some(disk) = &self.disk else { return };
-        let mut room = disk.watch();
+        let mut level = disk.watch();
         // An error means that there are no further checks, because the node stops.
-        let _ended = room.wait_for(|room| *room >= self.least).await;
+        let _ended = level.wait_for(|level| *level >= self.least).await;
     }
 
     /// Returns when the gate is closed.
     pub async fn closed(&self) {
         let Some(disk) = &self.disk else { return std::future::pending().await };
-        let mut room = disk.watch();
-        if room.wait_for(|room| *room < self.least).await.is_err() {
+        let mut level = disk.watch();
+        if level.wait_for(|level| *level < self.least).await.is_err() {
             std::future::pending().await
         }
     }
@@ -96,7 +96,7 @@ impl std::fmt::Debug for Gate {
 }
 
 /// A node that is down for less than this may only be restarting. Until then, its disk counts as before.
-const RESTART: Duration = Duration::from_secs(30);
+const RESTART_GRACE: Duration = Duration::from_secs(30);
 
 /// The nodes with low disk space and the nodes that are down, as the leader of `routes` has reported them.
 #[derive(Debug, Default)]
@@ -142,7 +142,7 @@ impl LowNodes {
 
 /// The state of a node that has a copy of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ReplicaRoom {
+pub(crate) struct ReplicaSpace {
     pub(crate) is_low: bool,
     /// Zero while the node is up.
     pub(crate) gone_for: Duration,
@@ -151,11 +151,15 @@ pub(crate) struct ReplicaRoom {
 /// PURE: whether the store accepts new data. For this, a majority of the copies must have disk space, or no copy may
 /// be low on it. A node that restarts counts as having space. After a longer absence it does not: otherwise the
 /// remaining nodes would use up the space that they must keep free.
-pub(crate) fn have_room(replicas: &[ReplicaRoom]) -> bool {
-    let has_room = |replica: &&ReplicaRoom| !replica.is_low && replica.gone_for < RESTART;
-    replicas.iter().filter(has_room).count() > replicas.len() / 2
+pub(crate) fn have_space(replicas: &[ReplicaSpace]) -> bool {
+    let has_space = |replica: &&ReplicaSpace| !replica.is_low && replica.gone_for < RESTART_GRACE;
+    replicas.iter().filter(has_space).count() > replicas.len() / 2
         || !replicas.iter().any(|replica| replica.is_low)
 }
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `SpaceLevel`")]
+pub type Room = SpaceLevel;
 
 #[cfg(test)]
 pub(crate) mod tests {
@@ -165,17 +169,17 @@ pub(crate) mod tests {
 
     /// A disk with the level that a test sets.
     pub(crate) struct TestDisk {
-        level: watch::Sender<Room>,
+        level: watch::Sender<SpaceLevel>,
         spare: AtomicU64,
     }
 
     impl TestDisk {
-        pub(crate) fn new(room: Room) -> Arc<Self> {
-            Arc::new(TestDisk { level: watch::Sender::new(room), spare: AtomicU64::new(u64::MAX) })
+        pub(crate) fn new(level: SpaceLevel) -> Arc<Self> {
+            Arc::new(TestDisk { level: watch::Sender::new(level), spare: AtomicU64::new(u64::MAX) })
         }
 
-        pub(crate) fn set(&self, room: Room) {
-            self.level.send_replace(room);
+        pub(crate) fn set(&self, level: SpaceLevel) {
+            self.level.send_replace(level);
         }
 
         pub(crate) fn set_spare(&self, bytes: u64) {
@@ -184,39 +188,39 @@ pub(crate) mod tests {
     }
 
     impl Disk for TestDisk {
-        fn look(&self) -> Room {
+        fn look(&self) -> SpaceLevel {
             *self.level.borrow()
         }
 
-        fn watch(&self) -> watch::Receiver<Room> {
+        fn watch(&self) -> watch::Receiver<SpaceLevel> {
             self.level.subscribe()
         }
 
-        fn spare(&self, least: Room) -> u64 {
+        fn spare(&self, least: SpaceLevel) -> u64 {
             if self.look() < least { 0 } else { self.spare.load(Ordering::SeqCst) }
         }
     }
 
-    const HERE: ReplicaRoom = ReplicaRoom { is_low: false, gone_for: Duration::ZERO };
-    const LOW: ReplicaRoom = ReplicaRoom { is_low: true, ..HERE };
+    const HERE: ReplicaSpace = ReplicaSpace { is_low: false, gone_for: Duration::ZERO };
+    const LOW: ReplicaSpace = ReplicaSpace { is_low: true, ..HERE };
 
-    fn gone(seconds: u64) -> ReplicaRoom {
-        ReplicaRoom { gone_for: Duration::from_secs(seconds), ..HERE }
+    fn gone(seconds: u64) -> ReplicaSpace {
+        ReplicaSpace { gone_for: Duration::from_secs(seconds), ..HERE }
     }
 
     #[test]
-    fn what_is_new_is_taken_while_a_majority_has_room_or_only_starts_anew() {
-        assert!(have_room(&[HERE, HERE, HERE]) && have_room(&[HERE, HERE, LOW]));
+    fn what_is_new_is_taken_while_a_majority_has_space_or_only_starts_anew() {
+        assert!(have_space(&[HERE, HERE, HERE]) && have_space(&[HERE, HERE, LOW]));
         // A restart of one node while the disk of another is low must not cause refusals.
-        assert!(have_room(&[HERE, gone(29), LOW]));
-        assert!(!have_room(&[HERE, gone(30), LOW]), "it does not come back, and the low one would fill up");
-        assert!(!have_room(&[HERE, LOW, LOW]));
-        let gone_and_low = ReplicaRoom { is_low: true, ..gone(1) };
-        assert!(!have_room(&[HERE, LOW, gone_and_low]), "it has no more room when it is back");
-        assert!(have_room(&[HERE, gone(1), gone(1), LOW, HERE]));
-        assert!(!have_room(&[HERE, gone(99), gone(1), LOW, LOW]));
+        assert!(have_space(&[HERE, gone(29), LOW]));
+        assert!(!have_space(&[HERE, gone(30), LOW]), "it does not come back, and the low one would fill up");
+        assert!(!have_space(&[HERE, LOW, LOW]));
+        let gone_and_low = ReplicaSpace { is_low: true, ..gone(1) };
+        assert!(!have_space(&[HERE, LOW, gone_and_low]), "it has no more space when it is back");
+        assert!(have_space(&[HERE, gone(1), gone(1), LOW, HERE]));
+        assert!(!have_space(&[HERE, gone(99), gone(1), LOW, LOW]));
         // Without a majority, writes fail for another reason.
-        assert!(have_room(&[HERE, gone(99), gone(99)]) && have_room(&[]));
+        assert!(have_space(&[HERE, gone(99), gone(99)]) && have_space(&[]));
     }
 
     #[test]

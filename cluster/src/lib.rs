@@ -4,6 +4,7 @@
 //! | module          | content                                                                     |
 //! |-----------------|-----------------------------------------------------------------------------|
 //! | [`cluster`]     | a node's part in the cluster: creates, connects and stops everything else   |
+//! | [`controller`]  | keeps the members in order: seats, removals, permissions to stop            |
 //! | [`descriptors`] | limits connections, so that file descriptors stay free                      |
 //! | [`disk`]        | the free disk space of a node, as its Raft groups see it                    |
 //! | [`durable`]     | file system functions that every sled database needs                        |
@@ -15,13 +16,14 @@
 //! | [`origin`]      | lets a group apply a batch once, even if it is proposed several times       |
 //! | [`raft`]        | the Raft groups `routes` and `store`                                        |
 //! | [`routes`]      | the route table and its commands                                            |
-//! | [`steward`]     | keeps the members in order: seats, removals, permissions to stop            |
 //! | [`store_log`]   | the interface between the group `store` and the store of a node             |
 //! | [`task`]        | the table of all tasks that a node can send to another one                  |
 //! | [`wire`]        | encodes and decodes values                                                  |
 
 mod blocking;
 pub mod cluster;
+pub mod controller;
+mod deprecated;
 pub mod descriptors;
 pub mod disk;
 pub mod durable;
@@ -33,8 +35,19 @@ pub mod node_id;
 pub mod origin;
 pub mod raft;
 pub mod routes;
-pub mod steward;
 pub mod store_log;
 pub mod task;
 mod upkeep;
 pub mod wire;
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `controller`")]
+pub mod steward {
+    pub use crate::controller::{MemberLimits, ReplicaData as Holdings};
+    #[deprecated(since = "0.4.0", note = "renamed to `MembershipState`")]
+    pub type Fate = crate::controller::MembershipState;
+    #[deprecated(since = "0.4.0", note = "renamed to `MemberRequest`")]
+    pub type Petition = crate::controller::MemberRequest;
+    #[deprecated(since = "0.4.0", note = "renamed to `MemberReply`")]
+    pub type Verdict = crate::controller::MemberReply;
+}

@@ -22,7 +22,7 @@ use openraft::{Config, Raft, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 type Node = Raft<RouteGroup, RouteStateMachine>;
 type Nodes = Arc<Mutex<BTreeMap<NodeId, Node>>>;
@@ -127,7 +127,7 @@ impl Cluster {
 
     /// Waits until there is a leader whose view `what` accepts.
     async fn until(&self, what: impl Fn(&GroupView) -> bool) -> (Arc<dyn Group>, GroupView) {
-        let give_up = tokio::time::Instant::now() + PATIENCE;
+        let give_up = tokio::time::Instant::now() + TIMEOUT;
         loop {
             for group in self.groups.values() {
                 let view = group.view();
@@ -142,7 +142,7 @@ impl Cluster {
 
     /// Repeats the change until a leader has accepted it.
     async fn change(&self, change: &Change) {
-        let give_up = tokio::time::Instant::now() + PATIENCE;
+        let give_up = tokio::time::Instant::now() + TIMEOUT;
         loop {
             let (leader, _) = self.until(|_| true).await;
             match leader.change(change.clone()).await {

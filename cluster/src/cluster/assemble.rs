@@ -7,9 +7,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::external::SameStore;
-use super::{ClusterConfig, ClusterError, Doorman, Hooks, LOG_CACHE, Parts, founding, membership, removed};
+use super::{
+    ClusterConfig, ClusterError, DiscoveryService, Hooks, LOG_CACHE_BYTES, Parts, founding, membership,
+    removed,
+};
 use crate::blocking;
-use crate::disk::{Gate, Room};
+use crate::controller::{Controller, MembershipState, NodeParts};
+use crate::disk::{Gate, SpaceLevel};
 use crate::durable::create_private;
 use crate::executor::{LaneService, TaskExecutor};
 use crate::lease::Lease;
@@ -17,27 +21,26 @@ use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
 use crate::link::{LinkLimits, LinkTimes, Links};
 use crate::members::founder::Founder;
 use crate::members::group::{Group as MemberGroup, GroupName};
-use crate::members::{ClusterIdentity, Discovery, IdentityFile, NodeAddress, Settle, SettleError};
+use crate::members::{Bootstrap, BootstrapError, ClusterIdentity, Discovery, IdentityFile, NodeAddress};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::fatal;
 use crate::raft::group::GroupParts;
-use crate::raft::service::{Groups, Late};
+use crate::raft::service::{Deferred, Groups};
 use crate::raft::state_machine::{RouteEvents, RouteSpool};
 use crate::raft::yielding::yield_when_low;
 use crate::raft::{
     GroupHandle, LogOptions, LogStore, RaftGroup, RaftRoutes, RouteStateMachine, StoreMachine, StoreSpool,
 };
-use crate::steward::{Fate, Reach, Steward};
 use crate::store_log::Replica;
 use crate::upkeep::granting::Granting;
 use crate::upkeep::holder::Holder;
-use crate::upkeep::room::DiskWord;
+use crate::upkeep::low_space::DiskReports;
 use crate::upkeep::versions;
 
 /// A cluster whose groups and background tasks are running.
 pub(super) struct Assembled {
     pub(super) parts: Parts,
-    pub(super) steward: Arc<Steward>,
+    pub(super) controller: Arc<Controller>,
     pub(super) routes: Arc<RaftRoutes>,
     pub(super) events: RouteEvents,
     /// What the node is waiting for.
@@ -54,7 +57,7 @@ async fn open<T: Send + 'static>(
 }
 
 fn log_options() -> LogOptions {
-    LogOptions { cache_bytes: LOG_CACHE, ..LogOptions::default() }
+    LogOptions { cache_bytes: LOG_CACHE_BYTES, ..LogOptions::default() }
 }
 
 /// Opens the logs and the store, and starts the groups and the background tasks.
@@ -87,7 +90,7 @@ pub(super) async fn assemble(
         min: VERSION_MIN,
         max: VERSION_MAX,
     };
-    let late = Arc::new(Late::<Groups>::default());
+    let late = Arc::new(Deferred::<Groups>::default());
     let set = (LinkTimes::default(), LinkLimits::default());
     let links = Links::start(hello, config.tls.clone(), set, listener, executor, Some(late.clone()));
     let links = Arc::new(links);
@@ -98,11 +101,11 @@ pub(super) async fn assemble(
         let hook = hooks.on_batch.clone();
         Box::new(move |commands: usize, took: Duration| hook(name, commands, took))
     };
-    let granting = Arc::new(Late::<Arc<Granting>>::default());
-    let petitions = Arc::new(Late::<Arc<Steward>>::default());
-    let word = DiskWord { disk: replica.disk(), low: Arc::default() };
-    let gate = |least| Gate::new(word.disk.clone(), least);
-    let (routes_gate, store_gate) = (gate(Room::Routes), gate(Room::Low));
+    let granting = Arc::new(Deferred::<Arc<Granting>>::default());
+    let member_requests = Arc::new(Deferred::<Arc<Controller>>::default());
+    let disks = DiskReports { disk: replica.disk(), low: Arc::default() };
+    let gate = |least| Gate::new(disks.disk.clone(), least);
+    let (routes_gate, store_gate) = (gate(SpaceLevel::Routes), gate(SpaceLevel::Low));
     let mut machine = open({
         let dir = route_dir.clone();
         move || RouteStateMachine::open(&dir)
@@ -138,14 +141,14 @@ pub(super) async fn assemble(
         log: open({
             // The log writes votes, and the entries that the group has accepted, at a lower level than the group
             // itself needs.
-            let votes = gate(Room::Routes);
+            let votes = gate(SpaceLevel::Routes);
             move || LogStore::open_behind(&store_dir, log_options(), votes)
         })
         .await?,
         applied: machine.applied(),
         machine,
         spool: StoreSpool(replica.clone()),
-        members: petitions.clone(),
+        members: member_requests.clone(),
         on_batch: on_batch("store"),
         gate: store_gate,
     })
@@ -160,43 +163,43 @@ pub(super) async fn assemble(
         lease,
         init: Arc::new(init),
         leaving: watch::Sender::new(false),
-        low: word.low.clone(),
+        low: disks.low.clone(),
         external: hooks.external.clone(),
     };
-    let reach = Reach {
+    let node = NodeParts {
         links: links.clone(),
         table: table.clone(),
         routes: parts.route_group.clone(),
         store: parts.store_group.clone(),
         lease: parts.lease.clone(),
     };
-    let steward = Arc::new(Steward::new(reach, config.limits, config.groups.heartbeat));
-    petitions.set(steward.clone());
+    let controller = Arc::new(Controller::new(node, config.limits, config.groups.heartbeat));
+    member_requests.set(controller.clone());
     let (waiting, failure) = background(
         &config,
-        (&parts, steward.clone()),
-        (word, identity, founder),
+        (&parts, controller.clone()),
+        (disks, identity, founder),
         incarnation,
         hooks.on_down,
         &granting,
-        |doorman| {
-            late.set(Groups { routes: route_service, store: store_service, members: doorman });
+        |discovery| {
+            late.set(Groups { routes: route_service, store: store_service, members: discovery });
         },
     );
     let (proposer, barrier) = (parts.route_group.proposer.clone(), parts.route_group.barrier.clone());
     let routes = Arc::new(RaftRoutes::new(links, table, proposer, barrier));
-    Ok(Assembled { parts, steward, routes, events, waiting, failure })
+    Ok(Assembled { parts, controller, routes, events, waiting, failure })
 }
 
 /// Starts the background tasks: finding a cluster, leases, and changes of the members.
 fn background(
     config: &ClusterConfig,
-    (parts, steward): (&Parts, Arc<Steward>),
-    (disk, identity, founder): (DiskWord, Arc<IdentityFile>, Founder),
+    (parts, controller): (&Parts, Arc<Controller>),
+    (disk, identity, founder): (DiskReports, Arc<IdentityFile>, Founder),
     incarnation: Incarnation,
     on_down: Box<dyn Fn(NodeId) + Send + Sync>,
-    granting: &Late<Arc<Granting>>,
-    open_door: impl FnOnce(Arc<dyn LaneService>),
+    granting: &Deferred<Arc<Granting>>,
+    serve_discovery: impl FnOnce(Arc<dyn LaneService>),
 ) -> (watch::Receiver<String>, watch::Receiver<Option<String>>) {
     let Parts { links, table, route_group, store_group, lease, leaving, external, .. } = parts.clone();
     tokio::spawn(yield_when_low(route_group.clone(), config.node, disk.clone()));
@@ -206,7 +209,7 @@ fn background(
         Arc::new(RaftGroup::new(store_group.raft.clone(), GroupName::Store)),
     ];
     let removed = removed::RemovedNodes { table: table.clone(), proposer: route_group.proposer.clone() };
-    open_door(Arc::new(Doorman(Discovery {
+    serve_discovery(Arc::new(DiscoveryService(Discovery {
         node: config.node,
         name: config.name.clone(),
         incarnation,
@@ -238,7 +241,7 @@ fn background(
         tracing::error!(%error, "this node can take part no longer");
         failing.send_replace(Some(error));
     });
-    let settle = Settle {
+    let bootstrap = Bootstrap {
         own: NodeAddress { node: config.node, name: config.name.clone(), address: config.address.clone() },
         incarnation,
         initial: config.initial.clone(),
@@ -272,18 +275,18 @@ fn background(
         external,
     };
     tokio::spawn(async move {
-        let settled = match founder.settle(&settle).await {
-            Ok(settled) => settled,
-            Err(SettleError::Removed) => return steward.meet(Fate::Returning),
+        let bootstrapped = match founder.bootstrap(&bootstrap).await {
+            Ok(bootstrapped) => bootstrapped,
+            Err(BootstrapError::Removed) => return controller.advance_to(MembershipState::Returning),
             Err(error) => {
                 tracing::error!(%error, "this node cannot take part");
                 failed.send_replace(Some(error.to_string()));
                 return;
             }
         };
-        tokio::spawn(steward.clone().run());
-        if settle.initial.iter().all(|seed| seed.name == settle.own.name) {
-            tokio::spawn(membership::warn_of_founding_again(steward.clone()));
+        tokio::spawn(controller.clone().run());
+        if bootstrap.initial.iter().all(|seed| seed.name == bootstrap.own.name) {
+            tokio::spawn(membership::warn_of_founding_again(controller.clone()));
         }
         tokio::spawn(grants.run());
         let mut leaving = leaving.subscribe();
@@ -293,7 +296,9 @@ fn background(
                 _ = leaving.wait_for(|leaving| *leaving) => {}
             }
         });
-        if let Err(error) = membership::watch_membership(&settle, settled, (&steward, &lease)).await {
+        if let Err(error) =
+            membership::watch_membership(&bootstrap, bootstrapped, (&controller, &lease)).await
+        {
             tracing::error!(%error, "the cluster no longer wants this node");
             failed.send_replace(Some(error.to_string()));
         }

@@ -6,25 +6,27 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Cluster;
-use crate::lease::{Lease, Standing};
+use crate::controller::{Controller, MemberReply, MemberRequest, MembershipState, ReplicaData};
+use crate::lease::{Lease, LeaseState};
 use crate::link::hello::ClusterId;
-use crate::members::{Settle, SettleError, Settled};
-use crate::steward::{Fate, Holdings, Petition, Steward, Verdict};
+use crate::members::{Bootstrap, BootstrapError, Bootstrapped};
 
 /// Interval at which a node without a lease asks whether it still is a member.
-const ASK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Sends a petition to the leader, and returns within seconds.
-    pub async fn petition(&self, petition: Petition) -> Verdict {
-        if petition == Petition::Remove(self.node()) && *self.steward.fate.borrow() >= Fate::Removed {
-            return Verdict::Done;
+    /// Sends a request to the leader, and returns within seconds.
+    pub async fn request(&self, request: MemberRequest) -> MemberReply {
+        if request == MemberRequest::Remove(self.node())
+            && *self.controller.membership_state.borrow() >= MembershipState::Removed
+        {
+            return MemberReply::Done;
         }
-        let steward = Arc::clone(&self.steward);
+        let controller = Arc::clone(&self.controller);
         // On the runtime of the cluster, so that a decision is completed even if the caller stops waiting.
         let asked =
-            self.runtime().map(|runtime| runtime.spawn(async move { steward.petition(petition).await }));
-        let stopped = || Verdict::NoLeader("this node stops".to_owned());
+            self.runtime().map(|runtime| runtime.spawn(async move { controller.request(request).await }));
+        let stopped = || MemberReply::NoLeader("this node stops".to_owned());
         match asked {
             Some(asked) => asked.await.unwrap_or_else(|_| stopped()),
             None => stopped(),
@@ -33,21 +35,21 @@ impl Cluster {
 
     /// Reports the state of this node's membership.
     #[must_use]
-    pub fn fate(&self) -> watch::Receiver<Fate> {
-        self.steward.fate.subscribe()
+    pub fn membership_state(&self) -> watch::Receiver<MembershipState> {
+        self.controller.membership_state.subscribe()
     }
 
     /// Sets the data that a replica needs besides the rows. Until then, this node gets no seat. Only the first call has an effect.
-    pub fn set_holdings(&self, holdings: Arc<dyn Holdings>) {
-        self.steward.holdings.get_or_init(|| holdings);
+    pub fn set_replica_data(&self, replica_data: Arc<dyn ReplicaData>) {
+        self.controller.replica_data.get_or_init(|| replica_data);
     }
 
     /// Transfers leadership and ends this node's incarnation, like [`Cluster::stop`]. The node keeps voting, and never serves again.
-    pub async fn retreat(&self) {
+    pub async fn end_incarnation(&self) {
         let Some(runtime) = self.runtime() else { return };
         let parts = self.parts.clone();
         // This has a time limit, and a panic is in the log.
-        let _ = runtime.spawn(async move { parts.retreat().await }).await;
+        let _ = runtime.spawn(async move { parts.end_incarnation().await }).await;
     }
 }
 
@@ -57,11 +59,12 @@ impl Cluster {
 /// # Errors
 /// The cluster refuses the node for another reason.
 pub(super) async fn watch_membership(
-    settle: &Settle,
-    settled: Settled,
-    (steward, lease): (&Steward, &Lease),
-) -> Result<(), SettleError> {
-    let (Settled::Started(cluster) | Settled::Joined(cluster) | Settled::Founded(cluster)) = settled;
+    bootstrap: &Bootstrap,
+    bootstrapped: Bootstrapped,
+    (controller, lease): (&Controller, &Lease),
+) -> Result<(), BootstrapError> {
+    let (Bootstrapped::Started(cluster) | Bootstrapped::Joined(cluster) | Bootstrapped::Founded(cluster)) =
+        bootstrapped;
     let mut has_served = false;
     let serving = async {
         lease.held().await;
@@ -70,29 +73,34 @@ pub(super) async fn watch_membership(
     };
     let error = tokio::select! {
         error = serving => error,
-        error = refusal(settle, cluster, lease, matches!(settled, Settled::Started(_))) => error,
+        error = refusal(bootstrap, cluster, lease, matches!(bootstrapped, Bootstrapped::Started(_))) => error,
     };
-    if !matches!(error, SettleError::Removed) {
+    if !matches!(error, BootstrapError::Removed) {
         return Err(error);
     }
-    steward.meet(if has_served { Fate::Removed } else { Fate::Returning });
+    controller.advance_to(if has_served { MembershipState::Removed } else { MembershipState::Returning });
     Ok(())
 }
 
-async fn refusal(settle: &Settle, cluster: ClusterId, lease: &Lease, mut must_ask: bool) -> SettleError {
+async fn refusal(
+    bootstrap: &Bootstrap,
+    cluster: ClusterId,
+    lease: &Lease,
+    mut must_ask: bool,
+) -> BootstrapError {
     loop {
-        if must_ask && let Err(error) = settle.announce(cluster).await {
+        if must_ask && let Err(error) = bootstrap.announce(cluster).await {
             return error;
         }
-        tokio::time::sleep(ASK).await;
-        must_ask = lease.standing() == Standing::Lost;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        must_ask = lease.state() == LeaseState::Lost;
     }
 }
 
 /// For a node that is the only one in `cluster.initial`. With an empty disk it would ask nobody, and found a second cluster.
-pub(super) async fn warn_of_founding_again(steward: Arc<Steward>) {
-    while steward.picture().members.len() < 2 {
-        tokio::time::sleep(ASK).await;
+pub(super) async fn warn_of_founding_again(controller: Arc<Controller>) {
+    while controller.state().members.len() < 2 {
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
     tracing::warn!(
         "cluster.initial names only this node: add other members to it. Otherwise this node founds a second cluster if it loses \

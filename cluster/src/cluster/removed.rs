@@ -1,18 +1,18 @@
-//! Bans node IDs: in the route table, they are down in the highest possible incarnation.
+//! Removes node IDs: in the route table, they are down in the highest possible incarnation.
 
 use std::time::Duration;
 
 use async_trait::async_trait;
 
 use crate::members::discovery::Removed;
-use crate::members::picture::LAST_INCARNATION;
+use crate::members::state::LAST_INCARNATION;
 use crate::node_id::NodeId;
 use crate::raft::{AppliedRoutes, Proposer, RouteGroup};
 use crate::routes::NodeState;
 use crate::routes::command::NodeDown;
 
 /// Maximum time to wait for the entry.
-const DEADLINE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) struct RemovedNodes {
     pub(super) table: AppliedRoutes,
@@ -30,7 +30,7 @@ impl Removed for RemovedNodes {
     }
 
     fn version(&self) -> u16 {
-        self.table.roster().0.version
+        self.table.metadata().0.version
     }
 
     async fn remove(&self, node: NodeId) -> Result<(), String> {
@@ -38,6 +38,6 @@ impl Removed for RemovedNodes {
             return Ok(());
         }
         let down = NodeDown { node, incarnation: LAST_INCARNATION };
-        self.proposer.propose(down.into(), DEADLINE).await.map(|_| ()).map_err(|error| error.to_string())
+        self.proposer.propose(down.into(), TIMEOUT).await.map(|_| ()).map_err(|error| error.to_string())
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Cluster;
-use crate::disk::{LowNodes, ReplicaRoom, have_room};
+use crate::disk::{LowNodes, ReplicaSpace, have_space};
 use crate::lease::boot_time;
 use crate::link::frame::Lane;
 use crate::link::{LaneStatus, Links};
@@ -21,11 +21,11 @@ use crate::routes::NodeState;
 use crate::store_log::{StoreLog, StoreLogError};
 
 /// Time limit for the group. Longer than two elections.
-const DEADLINE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Time limit for a command whose order matters. Its caller waits longer than this, and so learns whether the command
 /// has no effect.
-const IN_ORDER: Duration = Duration::from_secs(25);
+const IN_ORDER_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(super) struct ClusterStore {
     pub(super) group: GroupHandle<StoreGroup, StoreMachine>,
@@ -73,16 +73,20 @@ impl StoreLog for ClusterStore {
     }
 
     async fn write(&self, command: Bytes) -> Result<Bytes, StoreLogError> {
-        self.propose(Urgency::Now, command, DEADLINE).await
+        self.propose(Urgency::Now, command, TIMEOUT).await
     }
 
     async fn write_unhurried(&self, command: Bytes) -> Result<Bytes, StoreLogError> {
-        self.propose(Urgency::Unhurried, command, DEADLINE).await
+        self.propose(Urgency::Unhurried, command, TIMEOUT).await
     }
 
     async fn write_in_order(&self, command: Bytes, deadline: Instant) -> Result<Bytes, StoreLogError> {
-        self.propose(Urgency::Now, command, deadline.saturating_duration_since(Instant::now()).min(IN_ORDER))
-            .await
+        self.propose(
+            Urgency::Now,
+            command,
+            deadline.saturating_duration_since(Instant::now()).min(IN_ORDER_TIMEOUT),
+        )
+        .await
     }
 
     fn is_behind(&self) -> bool {
@@ -94,11 +98,15 @@ impl StoreLog for ClusterStore {
     }
 
     fn has_room(&self) -> bool {
+        self.has_space()
+    }
+
+    fn has_space(&self) -> bool {
         if self.low.is_empty() {
             return true;
         }
         let now = boot_time();
-        let known = |node: NodeId| ReplicaRoom {
+        let known = |node: NodeId| ReplicaSpace {
             is_low: self.low.has(node),
             gone_for: match self.table.node(node) {
                 Some(NodeState::Up(_)) => Duration::ZERO,
@@ -106,11 +114,11 @@ impl StoreLog for ClusterStore {
                 None => Duration::MAX,
             },
         };
-        have_room(&self.replicas().into_iter().map(known).collect::<Vec<_>>())
+        have_space(&self.replicas().into_iter().map(known).collect::<Vec<_>>())
     }
 
     async fn barrier(&self) -> Result<(), StoreLogError> {
-        match self.group.barrier.pass(DEADLINE).await {
+        match self.group.barrier.pass(TIMEOUT).await {
             true => Ok(()),
             false => Err(StoreLogError::Unavailable("the store group has no leader that answers".to_owned())),
         }

@@ -1,12 +1,14 @@
 //! The state of the cluster as a node shows it to operators.
 
+#![allow(deprecated, reason = "a public field keeps its former name")]
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Cluster;
-use crate::lease::Standing;
+use crate::lease::LeaseState;
 use crate::link::LaneStatus;
-use crate::members::picture::Picture;
+use crate::members::state::ClusterState;
 use crate::members::{name, quorum};
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::GroupNumbers;
@@ -38,21 +40,30 @@ pub struct ClusterView {
     /// Its present incarnation.
     pub incarnation: Incarnation,
     /// The state of its lease.
-    pub standing: Standing,
+    pub standing: LeaseState,
     /// The remaining time of its lease.
     pub lease_remaining: Duration,
     /// The groups `routes` and `store`.
     pub groups: Vec<GroupNumbers>,
     /// All members, sorted by name.
     pub members: Vec<MemberView>,
-    /// The roster, with the states of the members.
-    pub picture: Picture,
+    /// The cluster metadata, with the states of the members.
+    #[deprecated(since = "0.4.0", note = "use `state()`")]
+    pub picture: ClusterState,
     /// As [`Cluster::may_fail`].
     pub may_fail: Option<isize>,
     /// The number of sessions on all nodes.
     pub sessions: usize,
     /// The reason why the node does not serve yet; `None` if it does.
     pub waiting_for: Option<String>,
+}
+
+impl ClusterView {
+    /// The cluster metadata, with the states of the members.
+    #[must_use]
+    pub const fn state(&self) -> &ClusterState {
+        &self.picture
+    }
 }
 
 impl Cluster {
@@ -83,11 +94,11 @@ impl Cluster {
     /// How many replicas may still fail; negative if this node reaches no majority. `None` until the node knows its cluster.
     #[must_use]
     pub fn may_fail(&self) -> Option<isize> {
-        let picture = self.steward.picture();
+        let state = self.controller.state();
         let is_there =
-            |node| picture.is_reliable(node) && (node == self.node() || self.parts.links.is_connected(node));
+            |node| state.is_reliable(node) && (node == self.node() || self.parts.links.is_connected(node));
         let mut majorities = self.parts.route_group.majorities();
-        majorities.push(picture.roster.seats.clone());
+        majorities.push(state.metadata().seats.clone());
         majorities
             .iter()
             .filter(|voters| !voters.is_empty())
@@ -123,12 +134,12 @@ impl Cluster {
         ClusterView {
             node: self.parts.links.node(),
             incarnation: self.parts.links.incarnation(),
-            standing: self.parts.lease.standing(),
+            standing: self.parts.lease.state(),
             lease_remaining: self.parts.lease.remaining(),
             groups: self.groups(),
             members,
             may_fail: self.may_fail(),
-            picture: self.steward.picture(),
+            picture: self.controller.state(),
             sessions: table.sessions(),
             waiting_for: self.waiting_for(),
         }

@@ -14,7 +14,7 @@ use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 
 /// After this time, the kernel has written a file to disk by itself (`vm.dirty_expire_centisecs`, 30 s).
-const WRITTEN_BACK: Duration = Duration::from_secs(600);
+const WRITEBACK_DELAY: Duration = Duration::from_secs(600);
 /// A file gets the time of the kernel's last clock tick, which is slightly in the past.
 const CLOCK_TICK: Duration = Duration::from_secs(1);
 /// Size of the buffer for events in bytes, enough for about 80 files.
@@ -45,7 +45,7 @@ impl Blobs {
     }
 
     fn with(path: PathBuf, watch: Option<OwnedFd>) -> io::Result<Self> {
-        let mut unsynced = Unsynced { watch, since: SystemTime::now() - WRITTEN_BACK };
+        let mut unsynced = Unsynced { watch, since: SystemTime::now() - WRITEBACK_DELAY };
         let folder = File::open(&path)?;
         sync_recent(&path, &mut unsynced.since)?;
         folder.sync_all()?;
@@ -156,7 +156,7 @@ mod tests {
     fn without_a_watch_recent_files_are_found_by_their_time() {
         let (dir, blobs) = blobs(false);
         blobs.sync().unwrap();
-        let mut since = SystemTime::now() + WRITTEN_BACK;
+        let mut since = SystemTime::now() + WRITEBACK_DELAY;
         assert!(!sync_recent(dir.path(), &mut since).unwrap());
         assert!(sync_recent(dir.path(), &mut since).unwrap());
     }

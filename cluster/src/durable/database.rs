@@ -16,7 +16,7 @@ const BLOBS: &str = "blobs";
 
 /// Number of bytes written without a flush after which the next batch begins with a flush. sled reuses a segment of
 /// 512 KiB two segments after it has moved the rows in it elsewhere. By then the moved rows must be on disk.
-const MOST_UNSYNCED: usize = 256 << 10;
+const MAX_UNSYNCED_BYTES: usize = 256 << 10;
 /// Overhead of a row in bytes: from time to time, sled writes the whole page again.
 const ROW_COST: usize = 1 << 10;
 
@@ -96,7 +96,7 @@ impl Database {
     /// # Errors
     /// An error of sled or of the file system. After an error, nothing more may be written.
     pub fn apply<T>(&self, tree: &Tree, batch: Batch, lock: impl FnOnce() -> T) -> sled::Result<()> {
-        if self.unsynced.load(Ordering::Relaxed) > MOST_UNSYNCED {
+        if self.unsynced.load(Ordering::Relaxed) > MAX_UNSYNCED_BYTES {
             self.flush()?;
         }
         self.finish(|| {
@@ -119,7 +119,7 @@ impl Database {
     /// # Errors
     /// As [`Database::apply`].
     pub fn put(&self, key: &[u8], value: &[u8]) -> sled::Result<()> {
-        if self.unsynced.load(Ordering::Relaxed) > MOST_UNSYNCED {
+        if self.unsynced.load(Ordering::Relaxed) > MAX_UNSYNCED_BYTES {
             self.flush()?;
         }
         self.finish(|| {

@@ -31,7 +31,7 @@ use rule::Rule;
 
 /// The state of a node's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum LeaseState {
     /// The lease is lost: the node closes its sessions and has to return under a new incarnation.
     Lost,
     /// The lease has expired: the node binds, delivers, executes and acknowledges nothing.
@@ -63,14 +63,14 @@ struct Shared {
     suspend_at: AtomicU64,
     /// How often the lease was lost.
     losses: AtomicU64,
-    standing: watch::Sender<Standing>,
+    state: watch::Sender<LeaseState>,
 }
 
 impl Lease {
     /// The lease of a single server, which is always valid.
     #[must_use]
     pub fn always() -> Self {
-        Lease::with(None, u64::MAX, Standing::Serving)
+        Lease::with(None, u64::MAX, LeaseState::Serving)
     }
 
     /// A lease with the default times that was not granted yet. It counts as lost until [`Lease::begin_anew`].
@@ -82,22 +82,22 @@ impl Lease {
     /// As [`Lease::none`], with these times.
     #[must_use]
     pub fn new(times: LeaseTimes) -> Self {
-        Lease::with(Some(Mutex::new(Rule::new(times))), 0, Standing::Lost)
+        Lease::with(Some(Mutex::new(Rule::new(times))), 0, LeaseState::Lost)
     }
 
-    fn with(rule: Option<Mutex<Rule>>, suspend_at: u64, standing: Standing) -> Self {
-        let (suspend_at, standing) = (AtomicU64::new(suspend_at), watch::Sender::new(standing));
-        Lease { shared: Arc::new(Shared { rule, suspend_at, losses: AtomicU64::new(0), standing }) }
+    fn with(rule: Option<Mutex<Rule>>, suspend_at: u64, state: LeaseState) -> Self {
+        let (suspend_at, state) = (AtomicU64::new(suspend_at), watch::Sender::new(state));
+        Lease { shared: Arc::new(Shared { rule, suspend_at, losses: AtomicU64::new(0), state }) }
     }
 
     /// The state of the lease now. Reads the clock: call this before each batch of reads, writes and tasks. After
-    /// [`Standing::Lost`] it does not change until [`Lease::begin_anew`].
+    /// [`LeaseState::Lost`] it does not change until [`Lease::begin_anew`].
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn state(&self) -> LeaseState {
         let suspend_at = self.shared.suspend_at.load(Ordering::SeqCst);
         // The lease of a single server never ends, so it needs no clock.
         if suspend_at == u64::MAX || nanos(boot_time()) < suspend_at {
-            return Standing::Serving;
+            return LeaseState::Serving;
         }
         self.tick()
     }
@@ -105,7 +105,7 @@ impl Lease {
     /// Whether the lease is valid now.
     #[must_use]
     pub fn holds(&self) -> bool {
-        self.standing() == Standing::Serving
+        self.state() == LeaseState::Serving
     }
 
     /// How often the lease was lost. Sessions that began under a smaller number must end, even if the lease is valid
@@ -117,18 +117,18 @@ impl Lease {
 
     /// Reports changes of the state, with a delay of up to one interval between calls of [`Lease::tick`].
     #[must_use]
-    pub fn changes(&self) -> watch::Receiver<Standing> {
-        self.shared.standing.subscribe()
+    pub fn changes(&self) -> watch::Receiver<LeaseState> {
+        self.shared.state.subscribe()
     }
 
     /// Waits while the node is suspended. Returns `true` when the lease is valid, `false` when it is lost.
     pub async fn serving(&self) -> bool {
         let mut changes = self.changes();
         loop {
-            match self.standing() {
-                Standing::Serving => return true,
-                Standing::Lost => return false,
-                Standing::Suspended => {}
+            match self.state() {
+                LeaseState::Serving => return true,
+                LeaseState::Lost => return false,
+                LeaseState::Suspended => {}
             }
             if changes.changed().await.is_err() {
                 return false;
@@ -138,17 +138,17 @@ impl Lease {
 
     /// Waits until the lease is valid, even if it is lost now: the node may return.
     pub async fn held(&self) {
-        self.until(Standing::Serving).await;
+        self.until(LeaseState::Serving).await;
     }
 
     /// Waits until the lease is lost.
     pub async fn lost(&self) {
-        self.until(Standing::Lost).await;
+        self.until(LeaseState::Lost).await;
     }
 
-    async fn until(&self, standing: Standing) {
+    async fn until(&self, state: LeaseState) {
         let mut changes = self.changes();
-        while self.standing() != standing {
+        while self.state() != state {
             if changes.changed().await.is_err() {
                 // The sender is gone, so the state does not change any more.
                 std::future::pending::<()>().await;
@@ -170,7 +170,7 @@ impl Lease {
     }
 
     /// Updates the state to the present time and publishes it. Must be called several times per second.
-    pub fn tick(&self) -> Standing {
+    pub fn tick(&self) -> LeaseState {
         self.step(|_, _| {})
     }
 
@@ -185,25 +185,25 @@ impl Lease {
         self.step(|rule, _| rule.lose());
     }
 
-    fn step(&self, step: impl FnOnce(&mut Rule, Duration)) -> Standing {
-        let Some(rule) = &self.shared.rule else { return Standing::Serving };
+    fn step(&self, step: impl FnOnce(&mut Rule, Duration)) -> LeaseState {
+        let Some(rule) = &self.shared.rule else { return LeaseState::Serving };
         let mut rule = rule.lock();
         // Read the clock under the lock, so that of two concurrent calls the later one uses the later time.
         let now = boot_time();
-        let before = *self.shared.standing.borrow();
+        let before = *self.shared.state.borrow();
         // Apply the time first: a loss that was not noticed yet must count, even if `step` begins anew.
-        let mut lost = rule.tick(now) == Standing::Lost;
+        let mut lost = rule.tick(now) == LeaseState::Lost;
         step(&mut rule, now);
-        let standing = rule.tick(now);
-        lost |= standing == Standing::Lost;
-        if lost && before != Standing::Lost {
+        let state = rule.tick(now);
+        lost |= state == LeaseState::Lost;
+        if lost && before != LeaseState::Lost {
             self.shared.losses.fetch_add(1, Ordering::SeqCst);
         }
         self.shared.suspend_at.store(nanos(rule.serves_until()), Ordering::SeqCst);
-        if *self.shared.standing.borrow() != standing {
-            self.shared.standing.send_replace(standing);
+        if *self.shared.state.borrow() != state {
+            self.shared.state.send_replace(state);
         }
-        standing
+        state
     }
 }
 
@@ -211,6 +211,10 @@ impl Lease {
 fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `LeaseState`")]
+pub type Standing = LeaseState;
 
 #[cfg(test)]
 mod tests {
@@ -227,7 +231,7 @@ mod tests {
         Lease::always().begin_anew();
         let none = Lease::none();
         none.grant(boot_time(), Duration::from_secs(3));
-        assert_eq!((none.standing(), none.serving().await), (Standing::Lost, false));
+        assert_eq!((none.state(), none.serving().await), (LeaseState::Lost, false));
         assert_eq!(none.remaining(), Duration::ZERO);
     }
 
@@ -235,20 +239,20 @@ mod tests {
     async fn time_alone_ends_a_lease_and_who_waits_gets_to_know() {
         let lease = short();
         lease.begin_anew();
-        assert_eq!(lease.standing(), Standing::Suspended);
+        assert_eq!(lease.state(), LeaseState::Suspended);
         lease.grant(boot_time(), Duration::from_secs(1));
         assert!(lease.holds() && lease.serving().await);
         assert!(lease.remaining() <= Duration::from_millis(500));
         let mut changes = lease.changes();
         let keeper = async {
-            while lease.tick() != Standing::Lost {
+            while lease.tick() != LeaseState::Lost {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        let told = async { changes.wait_for(|standing| *standing == Standing::Lost).await.is_ok() };
+        let told = async { changes.wait_for(|state| *state == LeaseState::Lost).await.is_ok() };
         assert_eq!(tokio::join!(told, keeper), (true, ()));
         lease.grant(boot_time(), Duration::from_secs(1));
-        assert_eq!(lease.standing(), Standing::Lost, "lost is sticky");
+        assert_eq!(lease.state(), LeaseState::Lost, "lost is sticky");
         assert_eq!(lease.losses(), 1);
     }
 
@@ -268,7 +272,7 @@ mod tests {
         lease.lose();
         lease.begin_anew();
         lease.grant(boot_time(), Duration::from_secs(1));
-        assert_eq!((*changes.borrow_and_update(), lease.losses()), (Standing::Serving, 2));
+        assert_eq!((*changes.borrow_and_update(), lease.losses()), (LeaseState::Serving, 2));
     }
 
     #[tokio::test]
@@ -285,6 +289,6 @@ mod tests {
         let lease = Lease::none();
         lease.begin_anew();
         lease.grant(boot_time().saturating_sub(Duration::from_secs(4)), Duration::from_secs(3));
-        assert_eq!(lease.standing(), Standing::Suspended);
+        assert_eq!(lease.state(), LeaseState::Suspended);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{LeaseTimes, Standing};
+use super::{LeaseState, LeaseTimes};
 
 /// The state of one node's lease. Times are those of [`boot_time`](super::boot_time).
 #[derive(Debug, Clone)]
@@ -32,14 +32,14 @@ impl Rule {
     }
 
     /// Updates the state to the time `now` and returns it.
-    pub(super) fn tick(&mut self, now: Duration) -> Standing {
+    pub(super) fn tick(&mut self, now: Duration) -> LeaseState {
         self.lost |= now >= self.close_at;
         if self.lost {
-            Standing::Lost
+            LeaseState::Lost
         } else if now >= self.suspend_at {
-            Standing::Suspended
+            LeaseState::Suspended
         } else {
-            Standing::Serving
+            LeaseState::Serving
         }
     }
 
@@ -83,37 +83,37 @@ mod tests {
     #[test]
     fn it_serves_then_is_suspended_then_lost() {
         let mut rule = serving_from(100);
-        for (now, standing) in [
-            (100, Standing::Serving),
-            (102, Standing::Serving),
-            (103, Standing::Suspended),
-            (107, Standing::Suspended),
+        for (now, state) in [
+            (100, LeaseState::Serving),
+            (102, LeaseState::Serving),
+            (103, LeaseState::Suspended),
+            (107, LeaseState::Suspended),
         ] {
-            assert_eq!(rule.tick(seconds(now)), standing, "{now}");
+            assert_eq!(rule.tick(seconds(now)), state, "{now}");
         }
-        assert_eq!(rule.tick(seconds(108)), Standing::Lost);
+        assert_eq!(rule.tick(seconds(108)), LeaseState::Lost);
     }
 
     #[test]
     fn a_grant_saves_a_suspended_node_and_not_a_lost_one() {
         let mut rule = serving_from(100);
         rule.grant(seconds(107), seconds(106), seconds(3));
-        assert_eq!(rule.tick(seconds(108)), Standing::Serving);
+        assert_eq!(rule.tick(seconds(108)), LeaseState::Serving);
         // There was no tick in between, so the grant itself has to notice that it is too late.
         rule.grant(seconds(200), seconds(200), seconds(3));
-        assert_eq!(rule.tick(seconds(200)), Standing::Lost);
+        assert_eq!(rule.tick(seconds(200)), LeaseState::Lost);
         rule.begin_anew(seconds(201));
-        assert_eq!(rule.tick(seconds(202)), Standing::Serving, "the grant still holds");
-        assert_eq!(rule.tick(seconds(203)), Standing::Suspended);
+        assert_eq!(rule.tick(seconds(202)), LeaseState::Serving, "the grant still holds");
+        assert_eq!(rule.tick(seconds(203)), LeaseState::Suspended);
     }
 
     #[test]
     fn a_fresh_node_is_lost_then_has_the_time_to_close_for_its_first_grant() {
         let mut rule = Rule::new(LeaseTimes::default());
-        assert_eq!(rule.tick(seconds(1)), Standing::Lost);
+        assert_eq!(rule.tick(seconds(1)), LeaseState::Lost);
         rule.begin_anew(seconds(1));
-        assert_eq!(rule.tick(seconds(8)), Standing::Suspended);
-        assert_eq!(rule.tick(seconds(9)), Standing::Lost);
+        assert_eq!(rule.tick(seconds(8)), LeaseState::Suspended);
+        assert_eq!(rule.tick(seconds(9)), LeaseState::Lost);
     }
 
     #[test]
@@ -121,10 +121,10 @@ mod tests {
         let mut rule = Rule::new(LeaseTimes::default());
         rule.begin_anew(Duration::ZERO);
         rule.grant(seconds(100), seconds(100), SECOND);
-        assert_eq!(rule.tick(seconds(100)), Standing::Lost, "it began anew long ago");
+        assert_eq!(rule.tick(seconds(100)), LeaseState::Lost, "it began anew long ago");
         rule.begin_anew(seconds(100));
         rule.grant(seconds(100), seconds(100), SECOND);
-        assert_eq!(rule.tick(seconds(101)), Standing::Suspended);
+        assert_eq!(rule.tick(seconds(101)), LeaseState::Suspended);
     }
 
     #[derive(Debug, Clone)]
@@ -166,17 +166,17 @@ mod tests {
                         (seen_lost, began) = (false, now);
                     }
                 }
-                let standing = rule.tick(now);
-                prop_assert!(!seen_lost || standing == Standing::Lost, "lost is sticky");
-                seen_lost |= standing == Standing::Lost;
+                let state = rule.tick(now);
+                prop_assert!(!seen_lost || state == LeaseState::Lost, "lost is sticky");
+                seen_lost |= state == LeaseState::Lost;
                 let since = |time: Option<Duration>| time.map_or(Duration::MAX, |time| now.saturating_sub(time));
-                if standing == Standing::Serving {
+                if state == LeaseState::Serving {
                     prop_assert!(since(last_sent) < times.suspend);
                 }
-                if standing > Standing::Lost {
+                if state > LeaseState::Lost {
                     prop_assert!(since(last_sent) < times.close || since(Some(began)) < times.close);
                 }
-                prop_assert_eq!(now < rule.serves_until(), standing == Standing::Serving);
+                prop_assert_eq!(now < rule.serves_until(), state == LeaseState::Serving);
             }
         }
     }

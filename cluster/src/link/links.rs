@@ -31,7 +31,7 @@ use crate::task::{ClusterTask, Run, TaskKind, TaskReply};
 use crate::wire::WireError;
 
 /// Interval between two checks for unfinished tasks when the node stops.
-const SETTLING: Duration = Duration::from_millis(10);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// All links of a node. Dropping this closes them.
 pub struct Links {
@@ -46,7 +46,7 @@ pub struct Links {
     peers: RwLock<BTreeMap<NodeId, PeerLines>>,
     /// The protocol versions of peers on earlier connections. They apply until there is a new one.
     earlier_versions: Mutex<BTreeMap<NodeId, u16>>,
-    /// The protocol version that all members know, by the roster. It also applies to peers that were never reached, and to
+    /// The protocol version that all members know, by the cluster metadata. It also applies to peers that were never reached, and to
     /// those whose earlier version is below [`VERSION_MIN`]: they return only after an upgrade.
     agreed: AtomicU16,
     /// The IDs of removed peers. An outdated list of members must not bring them back.
@@ -233,7 +233,7 @@ impl Links {
             status.is_some_and(|lane| lane.version.is_some() && lane.waiting > 0)
         };
         while self.peers.read().values().any(waits) {
-            tokio::time::sleep(SETTLING).await;
+            tokio::time::sleep(STOP_CHECK_INTERVAL).await;
         }
     }
 

@@ -52,10 +52,10 @@ impl<W> Outbox<W> {
     /// Adds an entry and returns its number.
     ///
     /// # Errors
-    /// As [`Outbox::room_for`].
+    /// As [`Outbox::check_capacity`].
     #[cfg(test)]
     pub(crate) fn push(&mut self, entry: Entry<W>) -> Result<u64, LinkError> {
-        self.room_for(entry.body.len())?;
+        self.check_capacity(entry.body.len())?;
         Ok(self.push_unchecked(entry))
     }
 
@@ -63,7 +63,7 @@ impl<W> Outbox<W> {
     ///
     /// # Errors
     /// [`LinkError::TooLarge`] and [`LinkError::Full`].
-    pub(crate) fn room_for(&self, size: usize) -> Result<(), LinkError> {
+    pub(crate) fn check_capacity(&self, size: usize) -> Result<(), LinkError> {
         if size > self.lane.max_body() {
             return Err(LinkError::TooLarge(size));
         }

@@ -213,7 +213,7 @@ impl Line {
         if !self.repeats() && state.up.is_none() {
             return Err((LinkError::NotConnected, entry));
         }
-        if let Err(error) = state.outbox.room_for(entry.body.len()) {
+        if let Err(error) = state.outbox.check_capacity(entry.body.len()) {
             return Err((error, entry));
         }
         let number = state.outbox.push_unchecked(entry);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::picture::Picture;
+use super::state::ClusterState;
 use crate::node_id::NodeId;
 
 /// Since when each member has been absent, as this leader has seen it.
@@ -17,20 +17,20 @@ impl Absences {
     /// Members are removed one at a time, the highest name first, and never below the number of replicas.
     pub fn overdue(
         &mut self,
-        picture: &Picture,
+        state: &ClusterState,
         answers: impl Fn(NodeId) -> bool,
         (now, limit): (Duration, Duration),
     ) -> Option<NodeId> {
-        let staying = picture.staying();
-        let absent = staying.iter().copied().filter(|node| !picture.is_up(*node) && !answers(*node));
+        let staying = state.staying();
+        let absent = staying.iter().copied().filter(|node| !state.is_up(*node) && !answers(*node));
         self.0 = absent.map(|node| (node, self.0.get(&node).copied().unwrap_or(now))).collect();
-        let is_free = staying.len() == picture.members.len();
-        if !picture.roster.has_begun() || !is_free || staying.len() <= picture.roster.replicas.into() {
+        let is_free = staying.len() == state.members.len();
+        if !state.metadata().has_begun() || !is_free || staying.len() <= state.metadata().replicas.into() {
             return None;
         }
-        let seats = &picture.roster.seats;
+        let seats = &state.metadata().seats;
         // A copy that may still return is better than none.
-        let has_spare = staying.iter().any(|node| !seats.contains(node) && picture.is_up(*node));
+        let has_spare = staying.iter().any(|node| !seats.contains(node) && state.is_up(*node));
         staying.into_iter().rev().find(|node| {
             self.0.get(node).is_some_and(|since| now.saturating_sub(*since) >= limit)
                 && (has_spare || !seats.contains(node))
@@ -44,7 +44,7 @@ mod tests {
 
     fn look(absences: &mut Absences, letters: &str, seconds: u64) -> Option<u64> {
         let times = (Duration::from_secs(seconds), Duration::from_secs(600));
-        absences.overdue(&Picture::of(3, letters), |_| false, times).map(NodeId::get)
+        absences.overdue(&ClusterState::of(3, letters), |_| false, times).map(NodeId::get)
     }
 
     #[test]

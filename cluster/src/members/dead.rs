@@ -10,9 +10,9 @@ use crate::link::discovery::refuses;
 use crate::link::{ConnectError, LaneStatus};
 
 /// Delay between the two connection attempts. A process that is just restarting may listen again after this.
-const BETWEEN: Duration = Duration::from_millis(300);
+const PROBE_DELAY: Duration = Duration::from_millis(300);
 /// Maximum time to wait until an attempt is refused.
-const KNOCK: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// PURE: whether the links to a peer look as if its process has ended. There were connections, there are none now,
 /// and the other side has closed, reset or refused each of them: when the last connection ended, and at the latest
@@ -46,11 +46,11 @@ fn by_the_other_side(error: &ConnectError) -> bool {
 /// `address` is that of [`Links::process_address`](crate::link::Links::process_address): a name may resolve to an
 /// address that the peer has left.
 pub async fn is_known_dead(lanes: &[LaneStatus], address: &str) -> bool {
-    if !looks_dead(lanes) || !refuses(address, KNOCK).await {
+    if !looks_dead(lanes) || !refuses(address, PROBE_TIMEOUT).await {
         return false;
     }
-    tokio::time::sleep(BETWEEN).await;
-    refuses(address, KNOCK).await
+    tokio::time::sleep(PROBE_DELAY).await;
+    refuses(address, PROBE_TIMEOUT).await
 }
 
 #[cfg(test)]

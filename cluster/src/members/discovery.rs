@@ -15,11 +15,11 @@ use crate::executor::TaskRefusal;
 use crate::link::hello::Hello;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::Member;
-use crate::routes::roster::ROSTER_SINCE;
+use crate::routes::metadata::METADATA_SINCE;
 use crate::wire;
 
 /// Maximum time to wait until a membership change is committed, so that the other node gets an answer in time.
-const COMMIT: Duration = Duration::from_secs(5);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node IDs that were removed for good. In the route table, they are down in their highest possible incarnation.
 #[async_trait]
@@ -30,7 +30,7 @@ pub trait Removed: Send + Sync {
     /// Whether the ID is a member of `routes` by the committed entries. A removed ID leaves this group last.
     fn is_member(&self, node: NodeId) -> bool;
 
-    /// The protocol version in the roster.
+    /// The protocol version in the cluster metadata.
     fn version(&self) -> u16;
 
     /// Removes the ID. The removal is committed when this returns, and a repetition has no effect.
@@ -117,14 +117,14 @@ impl Discovery {
             };
         }
         let member = Member { name: from.name.clone(), address: join.address.clone() };
-        let has_roster = self.removed.version() >= ROSTER_SINCE;
-        if has_roster {
-            // The steward takes them out of the groups.
+        let has_metadata = self.removed.version() >= METADATA_SINCE;
+        if has_metadata {
+            // The controller takes them out of the groups.
             view.members.retain(|node, _| !self.removed.is_removed(*node));
         }
         if !view.members.iter().any(|(node, member)| *node == from.node || member.name == from.name) {
             match (join.group, self.most) {
-                // The steward gives copies of the store. Until then, the node uses those of others.
+                // The controller gives copies of the store. Until then, the node uses those of others.
                 (GroupName::Store, _) => return Answer::Joined,
                 (GroupName::Routes, Some(most)) if view.members.len() >= most => {
                     return Answer::Later(format!(
@@ -136,34 +136,34 @@ impl Discovery {
             }
         }
         let change = match place_for(&view, from.node, &member, self.silence) {
-            Verdict::There => return Answer::Joined,
-            Verdict::Change(change) => change,
-            Verdict::NameInUse(node) => {
+            Placement::There => return Answer::Joined,
+            Placement::Change(change) => change,
+            Placement::NameInUse(node) => {
                 return Answer::Later(format!("{node}, another node named {}, is alive", from.name));
             }
-            Verdict::IdInUse(name) => {
+            Placement::IdInUse(name) => {
                 return Answer::Never(format!(
                     "node id {} is that of {name}: the data directory was copied, give {} an empty one",
                     from.node, from.name
                 ));
             }
-            Verdict::HalfDone => return Answer::Later("a change of members is half done".to_owned()),
+            Placement::HalfDone => return Answer::Later("a change of members is half done".to_owned()),
         };
         let shown = change.in_words(&view);
         tracing::info!(member = from.name, group = join.group.label(), change = shown, "a node joins");
         let changed = match change {
-            // The new node comes first: with one member less, the steward could reduce the seats. It gets its seat like any other.
-            Change::Replace { old, node, member } if has_roster => {
+            // The new node comes first: with one member less, the controller could reduce the seats. It gets its seat like any other.
+            Change::Replace { old, node, member } if has_metadata => {
                 async {
                     commit(&**group, Change::Put(node, member)).await?;
-                    self.ban(&old).await
+                    self.mark_removed(&old).await
                 }
                 .await
             }
-            // The ban comes first, because nothing refers to the old node any more once the new one is a member.
+            // The removal comes first, because nothing refers to the old node any more once the new one is a member.
             Change::Replace { ref old, .. } => {
                 async {
-                    self.ban(old).await?;
+                    self.mark_removed(old).await?;
                     commit(&**group, change.clone()).await
                 }
                 .await
@@ -177,7 +177,7 @@ impl Discovery {
     fn answer_at_once(&self, from: &Hello, group: GroupName) -> Option<Answer> {
         let version = self.removed.version();
         if self.removed.is_removed(from.node) {
-            return Some(if from.max < ROSTER_SINCE {
+            return Some(if from.max < METADATA_SINCE {
                 let advice = "give the node an empty data directory";
                 Answer::Never(format!(
                     "node id {} was removed from the cluster for good: {advice}",
@@ -196,10 +196,10 @@ impl Discovery {
                 from.max
             )));
         }
-        (group == GroupName::Store && version >= ROSTER_SINCE).then_some(Answer::Joined)
+        (group == GroupName::Store && version >= METADATA_SINCE).then_some(Answer::Joined)
     }
 
-    async fn ban(&self, nodes: &BTreeSet<NodeId>) -> Result<(), Answer> {
+    async fn mark_removed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), Answer> {
         for node in nodes {
             self.removed.remove(*node).await.map_err(Answer::Later)?;
         }
@@ -209,7 +209,7 @@ impl Discovery {
 
 /// Changes the members. The error is the answer to the node that wants to join.
 async fn commit(group: &dyn Group, change: Change) -> Result<(), Answer> {
-    match timeout(COMMIT, group.change(change)).await {
+    match timeout(COMMIT_TIMEOUT, group.change(change)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(GroupError::NotLeader(Some(address)))) => Err(Answer::Elsewhere(address)),
         Ok(Err(error)) => Err(Answer::Later(error.to_string())),
@@ -219,7 +219,7 @@ async fn commit(group: &dyn Group, change: Change) -> Result<(), Answer> {
 
 /// The decision about a node that wants to be a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
+enum Placement {
     There,
     Change(Change),
     NameInUse(NodeId),
@@ -229,9 +229,9 @@ enum Verdict {
 }
 
 /// PURE: decides how a node becomes a member.
-fn place_for(view: &GroupView, node: NodeId, member: &Member, silence: Duration) -> Verdict {
+fn place_for(view: &GroupView, node: NodeId, member: &Member, silence: Duration) -> Placement {
     if let Some(known) = view.members.get(&node).filter(|known| known.name != member.name) {
-        return Verdict::IdInUse(known.name.clone());
+        return Placement::IdInUse(known.name.clone());
     }
     let same_name = view.members.iter().filter(|(other, known)| **other != node && known.name == member.name);
     let old: BTreeSet<NodeId> = same_name.map(|(other, _)| *other).collect();
@@ -239,16 +239,16 @@ fn place_for(view: &GroupView, node: NodeId, member: &Member, silence: Duration)
         view.progress.get(other).and_then(|progress| progress.heard).is_some_and(|heard| heard < silence)
     };
     if let Some(other) = old.iter().find(alive) {
-        return Verdict::NameInUse(*other);
+        return Placement::NameInUse(*other);
     }
     if old.is_empty() && view.members.get(&node) == Some(member) {
-        return Verdict::There;
+        return Placement::There;
     }
     if view.is_joint() {
-        return Verdict::HalfDone;
+        return Placement::HalfDone;
     }
     let member = member.clone();
-    Verdict::Change(if old.is_empty() {
+    Placement::Change(if old.is_empty() {
         Change::Put(node, member)
     } else {
         Change::Replace { old, node, member }
@@ -276,28 +276,31 @@ mod tests {
         let (one, two) = (NodeId::new(1), NodeId::new(2));
         let mut view = view(&[(1, "a-1"), (3, "a-3")]);
         let at = |address| member("a-1", address);
-        assert_eq!(place_for(&view, one, &at("old:1"), SILENCE), Verdict::There);
+        assert_eq!(place_for(&view, one, &at("old:1"), SILENCE), Placement::There);
         assert_eq!(
             place_for(&view, one, &at("new:1"), SILENCE),
-            Verdict::Change(Change::Put(one, at("new:1")))
+            Placement::Change(Change::Put(one, at("new:1")))
         );
         assert_eq!(
             place_for(&view, one, &member("a-3", "new:1"), SILENCE),
-            Verdict::IdInUse("a-1".to_owned())
+            Placement::IdInUse("a-1".to_owned())
         );
         let other = member("a-2", "new:1");
-        assert_eq!(place_for(&view, two, &other, SILENCE), Verdict::Change(Change::Put(two, other.clone())));
+        assert_eq!(
+            place_for(&view, two, &other, SILENCE),
+            Placement::Change(Change::Put(two, other.clone()))
+        );
         let old = BTreeSet::from([one]);
         let replace = Change::Replace { old, node: two, member: at("new:1") };
-        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Verdict::Change(replace.clone()));
+        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::Change(replace.clone()));
 
         let heard = |heard| Progress { heard: Some(heard), lag: None };
         view.progress.insert(one, heard(Duration::from_secs(1)));
-        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Verdict::NameInUse(one));
+        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::NameInUse(one));
         view.progress.insert(one, heard(SILENCE));
-        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Verdict::Change(replace));
+        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::Change(replace));
         view.former.insert(one);
-        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Verdict::HalfDone);
-        assert_eq!(place_for(&view, one, &at("old:1"), SILENCE), Verdict::There);
+        assert_eq!(place_for(&view, two, &at("new:1"), SILENCE), Placement::HalfDone);
+        assert_eq!(place_for(&view, one, &at("old:1"), SILENCE), Placement::There);
     }
 }

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio::sync::{mpsc, oneshot};
 
+use super::bootstrap::{Bootstrap, BootstrapError, Bootstrapped, Waiting};
 use super::group::GroupError;
 use super::identity::ClusterIdentity;
 use super::plan;
-use super::settle::{Settle, SettleError, Settled, Waiting};
 use crate::raft::Member;
 
 /// The discovery answer of a node with the rows of a single server. All releases wait for a node that does not say
@@ -96,7 +96,7 @@ impl Init {
     }
 }
 
-/// The steps before [`Settle::run`] for a node that was a single server.
+/// The steps before [`Bootstrap::run`] for a node that was a single server.
 pub struct Founder {
     has_rows: bool,
     store: Arc<dyn FounderStore>,
@@ -115,43 +115,44 @@ impl Founder {
         (Founder { has_rows, store, requests }, Init { has_rows, requests: init_requests, identity })
     }
 
-    /// As [`Settle::run`]. A node with the rows of a single server first waits for [`Init::run`].
+    /// As [`Bootstrap::run`]. A node with the rows of a single server first waits for [`Init::run`].
     ///
     /// # Errors
-    /// [`SettleError`]: an operator has to act.
-    pub async fn settle(mut self, settle: &Settle) -> Result<Settled, SettleError> {
+    /// [`BootstrapError`]: an operator has to act.
+    pub async fn bootstrap(mut self, bootstrap: &Bootstrap) -> Result<Bootstrapped, BootstrapError> {
         if self.has_rows {
-            let reply = self.wait_for_command(settle).await?;
-            settle.status.send_replace("the end of `althing cluster init`".to_owned());
-            let settled = match self.store.clear_sessions().await {
-                Ok(()) => self.found(settle).await,
+            let reply = self.wait_for_command(bootstrap).await?;
+            bootstrap.status.send_replace("the end of `althing cluster init`".to_owned());
+            let bootstrapped = match self.store.clear_sessions().await {
+                Ok(()) => self.found(bootstrap).await,
                 Err(error) => Err(error.into()),
             };
-            let result = settled.as_ref().map(drop).map_err(|error| InitError::Failed(error.to_string()));
+            let result =
+                bootstrapped.as_ref().map(drop).map_err(|error| InitError::Failed(error.to_string()));
             // The command may have stopped waiting.
             let _ = reply.send(result);
-            return settled;
+            return bootstrapped;
         }
-        if is_interrupted(settle).await? {
-            return self.found(settle).await;
+        if is_interrupted(bootstrap).await? {
+            return self.found(bootstrap).await;
         }
         drop(self);
-        settle.run().await
+        bootstrap.run().await
     }
 
     /// Refuses commands until one comes while all other nodes are empty.
-    async fn wait_for_command(&mut self, settle: &Settle) -> Result<Reply, SettleError> {
+    async fn wait_for_command(&mut self, bootstrap: &Bootstrap) -> Result<Reply, BootstrapError> {
         tracing::info!(
             "this node has the data of a single server: `althing cluster init` founds the cluster from it"
         );
-        settle.status.send_replace(AWAITED.to_owned());
-        let mut waiting = Waiting::new(&settle.status);
-        let initial: Vec<String> = settle.initial.iter().map(|seed| seed.name.clone()).collect();
+        bootstrap.status.send_replace(AWAITED.to_owned());
+        let mut waiting = Waiting::new(&bootstrap.status);
+        let initial: Vec<String> = bootstrap.initial.iter().map(|seed| seed.name.clone()).collect();
         let mut request: Option<Reply> = None;
         loop {
             // After the command has come, so that no older answer counts.
-            let heard = settle.hear().await;
-            let obstacles = plan::init_obstacles(&settle.own, &initial, &heard);
+            let heard = bootstrap.hear().await;
+            let obstacles = plan::init_obstacles(&bootstrap.own, &initial, &heard);
             let obstacles = match obstacles {
                 Ok(obstacles) => {
                     obstacles.iter().map(|(name, why)| format!("{name}: {why}")).collect::<Vec<_>>()
@@ -177,22 +178,22 @@ impl Founder {
     }
 
     /// Starts the groups with this node as their only member. Each step can be repeated.
-    async fn found(&self, settle: &Settle) -> Result<Settled, SettleError> {
-        let own = Member { name: settle.own.name.clone(), address: settle.own.address.clone() };
-        for group in &settle.groups {
-            group.initialize(BTreeMap::from([(settle.own.node, own.clone())])).await?;
+    async fn found(&self, bootstrap: &Bootstrap) -> Result<Bootstrapped, BootstrapError> {
+        let own = Member { name: bootstrap.own.name.clone(), address: bootstrap.own.address.clone() };
+        for group in &bootstrap.groups {
+            group.initialize(BTreeMap::from([(bootstrap.own.node, own.clone())])).await?;
         }
         self.store.purge_log().await?;
         // The groups have data and the node has no cluster ID, so this completes the founding.
-        settle.run().await
+        bootstrap.run().await
     }
 }
 
 /// Whether the node was stopped while it founded a cluster as its only member. It may have been empty, but then a
 /// purged log does no harm.
-async fn is_interrupted(settle: &Settle) -> Result<bool, SettleError> {
-    let Some(routes) = settle.groups.first() else { return Ok(false) };
-    Ok(settle.identity.cluster().is_none()
+async fn is_interrupted(bootstrap: &Bootstrap) -> Result<bool, BootstrapError> {
+    let Some(routes) = bootstrap.groups.first() else { return Ok(false) };
+    Ok(bootstrap.identity.cluster().is_none()
         && routes.is_initialized().await?
         && routes.view().members.len() <= 1)
 }
@@ -278,9 +279,9 @@ mod tests {
         fn set_cluster(&self, _: ClusterId) {}
     }
 
-    fn settle(disk: &Arc<Disk>) -> Settle {
+    fn bootstrap(disk: &Arc<Disk>) -> Bootstrap {
         let (name, address) = ("a-0".to_owned(), "h:1".to_owned());
-        Settle {
+        Bootstrap {
             own: NodeAddress { node: NodeId::new(1), name: name.clone(), address: address.clone() },
             incarnation: Incarnation(1),
             initial: vec![Seed { name, address }],
@@ -298,9 +299,10 @@ mod tests {
     #[tokio::test]
     async fn the_log_is_purged_before_anybody_is_admitted() {
         let disk = Arc::new(Disk::default());
-        let ((founder, init), settle) = (Founder::new(true, disk.clone(), disk.clone()), settle(&disk));
-        let (settled, first, second) = tokio::join!(biased; founder.settle(&settle), init.run(), init.run());
-        assert_eq!(settled.unwrap(), Settled::Founded(ClusterId(7)));
+        let ((founder, init), bootstrap) = (Founder::new(true, disk.clone(), disk.clone()), bootstrap(&disk));
+        let (bootstrapped, first, second) =
+            tokio::join!(biased; founder.bootstrap(&bootstrap), init.run(), init.run());
+        assert_eq!(bootstrapped.unwrap(), Bootstrapped::Founded(ClusterId(7)));
         assert_eq!((first, second), (Ok(()), Err(InitError::Member)));
         assert_eq!(*disk.0.lock(), STEPS);
     }
@@ -310,7 +312,7 @@ mod tests {
         for done in 2..STEPS.len() {
             let disk = Arc::new(Disk(Mutex::new(STEPS[..done].to_vec())));
             let (founder, _) = Founder::new(false, disk.clone(), disk.clone());
-            founder.settle(&settle(&disk)).await.unwrap();
+            founder.bootstrap(&bootstrap(&disk)).await.unwrap();
             assert_eq!(*disk.0.lock(), STEPS);
         }
     }

@@ -60,7 +60,7 @@ pub enum Answer {
     Later(String),
     /// This will never be possible, for this reason. An operator has to act.
     Never(String),
-    /// The ID of the node is banned, and no group counts on it any more. So it may discard its data. Since protocol version 4.
+    /// The ID of the node was removed, and no group counts on it any more. So it may discard its data. Since protocol version 4.
     Removed,
 }
 

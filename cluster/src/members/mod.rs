@@ -3,37 +3,76 @@
 //! | module        | content                                                                 |
 //! |---------------|-------------------------------------------------------------------------|
 //! | [`absence`]   | PURE: finds a member that has been down for too long                    |
+//! | [`bootstrap`] | the start of a node: asks other nodes, and does what the plan says      |
 //! | [`dead`]      | detects that the process of a peer has ended                            |
 //! | [`discovery`] | answers nodes that look for a cluster or want to join it                |
 //! | [`founder`]   | founds a cluster from the rows of a single server                       |
 //! | [`group`]     | the interface to a Raft group                                           |
 //! | [`identity`]  | the stored cluster ID and incarnation of a node                         |
-//! | [`keeper`]    | PURE: the next change of a group's members                              |
 //! | [`message`]   | the questions and answers on the lane `discovery`                       |
 //! | [`name`]      | PURE: the order of node names                                           |
-//! | [`picture`]   | PURE: the members with all facts about them                             |
 //! | [`plan`]      | PURE: decides whether a node joins a cluster, begins one, or waits      |
 //! | [`quorum`]    | PURE: whether a majority can spare a node                               |
+//! | [`reconcile`] | PURE: the next change of a group's members                              |
 //! | [`seats`]     | PURE: selects the members that vote and have a copy of the store        |
-//! | [`settle`]    | the start of a node: asks other nodes, and does what the plan says      |
+//! | [`state`]     | PURE: the members with all facts about them                             |
 
 pub mod absence;
+pub mod bootstrap;
 pub mod dead;
 pub mod discovery;
 pub mod founder;
 pub mod group;
 pub mod identity;
-pub mod keeper;
 pub mod message;
 pub mod name;
-pub mod picture;
 pub mod plan;
 pub mod quorum;
+pub mod reconcile;
 pub mod seats;
-pub mod settle;
+pub mod state;
 
+pub use bootstrap::{Asker, Bootstrap, BootstrapError, Bootstrapped, Seed};
 pub use discovery::Discovery;
 pub use group::{Change, Group, GroupError, GroupName, GroupView};
 pub use identity::{ClusterIdentity, IdentityFile};
 pub use message::NodeAddress;
-pub use settle::{Asker, Seed, Settle, SettleError, Settled};
+
+// Former names.
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `Bootstrap`")]
+pub type Settle = Bootstrap;
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `BootstrapError`")]
+pub type SettleError = BootstrapError;
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `Bootstrapped`")]
+pub type Settled = Bootstrapped;
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `reconcile`")]
+pub mod keeper {
+    pub use super::reconcile::*;
+    #[deprecated(since = "0.4.0", note = "renamed to `LeaderView`")]
+    pub type Led<'a> = LeaderView<'a>;
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `state`")]
+pub mod picture {
+    pub use super::state::*;
+    #[deprecated(since = "0.4.0", note = "renamed to `ClusterState`")]
+    pub type Picture = ClusterState;
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `bootstrap`")]
+pub mod settle {
+    pub use super::bootstrap::*;
+    #[deprecated(since = "0.4.0", note = "renamed to `Bootstrap`")]
+    pub type Settle = Bootstrap;
+    #[deprecated(since = "0.4.0", note = "renamed to `BootstrapError`")]
+    pub type SettleError = BootstrapError;
+    #[deprecated(since = "0.4.0", note = "renamed to `Bootstrapped`")]
+    pub type Settled = Bootstrapped;
+}

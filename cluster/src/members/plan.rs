@@ -28,7 +28,7 @@ pub struct Own {
 
 /// The answer of a node that was asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Said {
+pub enum SeedAnswer {
     /// There is no answer, for this reason.
     Unreachable(String),
     /// The node has neither data nor a cluster.
@@ -130,7 +130,11 @@ pub enum PlanError {
 ///
 /// # Errors
 /// [`PlanError`]: an operator has to act.
-pub fn decide(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>) -> Result<Plan, PlanError> {
+pub fn decide(
+    own: &Own,
+    initial: &[String],
+    heard: &BTreeMap<String, SeedAnswer>,
+) -> Result<Plan, PlanError> {
     if initial.is_empty() && own.cluster.is_none() {
         return Err(PlanError::NoInitialSet);
     }
@@ -183,12 +187,12 @@ pub fn decide(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>) -> 
 pub fn init_obstacles(
     own: &NodeAddress,
     initial: &[String],
-    heard: &BTreeMap<String, Said>,
+    heard: &BTreeMap<String, SeedAnswer>,
 ) -> Result<Vec<(String, String)>, PlanError> {
     let own = Own { name: own.name.clone(), node: own.node, cluster: None, initialized: false };
     same_id(&own, heard)?;
-    for (member, said) in heard {
-        if let Said::Member { cluster, .. } = said {
+    for (member, answer) in heard {
+        if let SeedAnswer::Member { cluster, .. } = answer {
             return Err(PlanError::RowsBesideCluster { member: member.clone(), cluster: *cluster });
         }
     }
@@ -202,12 +206,12 @@ pub fn init_obstacles(
 /// The cluster to which this node has to belong, and a member that has answered.
 fn cluster_of(
     own: &Own,
-    heard: &BTreeMap<String, Said>,
+    heard: &BTreeMap<String, SeedAnswer>,
 ) -> Result<Option<(ClusterId, Option<String>)>, PlanError> {
     let mut found = own.cluster.map(|cluster| (own.name.clone(), cluster));
     let mut via: Option<(bool, String)> = None;
-    for (name, said) in heard {
-        let Said::Member { cluster, leader, .. } = said else { continue };
+    for (name, answer) in heard {
+        let SeedAnswer::Member { cluster, leader, .. } = answer else { continue };
         match &found {
             Some((one, first)) if first != cluster => {
                 let (one, first, other, second) = (one.clone(), *first, name.clone(), *cluster);
@@ -223,10 +227,13 @@ fn cluster_of(
     Ok(found.map(|(_, cluster)| (cluster, via.map(|(_, name)| name))))
 }
 
-fn same_id(own: &Own, heard: &BTreeMap<String, Said>) -> Result<(), PlanError> {
+fn same_id(own: &Own, heard: &BTreeMap<String, SeedAnswer>) -> Result<(), PlanError> {
     let mut ids = BTreeMap::from([(own.node, &own.name)]);
-    for (name, said) in heard {
-        let (Said::Empty(node) | Said::Founding(node) | Said::Member { node, .. }) = said else { continue };
+    for (name, answer) in heard {
+        let (SeedAnswer::Empty(node) | SeedAnswer::Founding(node) | SeedAnswer::Member { node, .. }) = answer
+        else {
+            continue;
+        };
         if let Some(one) = ids.insert(*node, name) {
             return Err(PlanError::SameId { one: one.clone(), other: name.clone(), node: *node });
         }
@@ -234,15 +241,15 @@ fn same_id(own: &Own, heard: &BTreeMap<String, Said>) -> Result<(), PlanError> {
     Ok(())
 }
 
-fn empty_id(said: Option<&Said>) -> Option<NodeId> {
-    match said {
-        Some(Said::Empty(node)) => Some(*node),
+fn empty_id(answer: Option<&SeedAnswer>) -> Option<NodeId> {
+    match answer {
+        Some(SeedAnswer::Empty(node)) => Some(*node),
         _ => None,
     }
 }
 
 /// Waits for all nodes in `initial` that have not given the required answer.
-fn wait(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>, otherwise: &str) -> Plan {
+fn wait(own: &Own, initial: &[String], heard: &BTreeMap<String, SeedAnswer>, otherwise: &str) -> Plan {
     let mut reasons = not_empty(own, initial, heard, otherwise);
     if reasons.is_empty() {
         reasons.push((own.name.clone(), otherwise.to_owned()));
@@ -254,7 +261,7 @@ fn wait(own: &Own, initial: &[String], heard: &BTreeMap<String, Said>, otherwise
 fn not_empty(
     own: &Own,
     initial: &[String],
-    heard: &BTreeMap<String, Said>,
+    heard: &BTreeMap<String, SeedAnswer>,
     otherwise: &str,
 ) -> Vec<(String, String)> {
     let mut names: Vec<&String> = initial.iter().filter(|name| **name != own.name).collect();
@@ -263,16 +270,20 @@ fn not_empty(
     let mut reasons = Vec::new();
     for name in names {
         let why = match heard.get(name) {
-            Some(Said::Empty(_)) if own.cluster.is_none() => continue,
-            Some(Said::Empty(_)) => "it has no cluster yet".to_owned(),
-            Some(Said::Founding(_)) => "it is about to begin the cluster".to_owned(),
-            Some(Said::Unreachable(why) | Said::Occupied(why)) => why.clone(),
-            Some(Said::Member { .. }) | None => otherwise.to_owned(),
+            Some(SeedAnswer::Empty(_)) if own.cluster.is_none() => continue,
+            Some(SeedAnswer::Empty(_)) => "it has no cluster yet".to_owned(),
+            Some(SeedAnswer::Founding(_)) => "it is about to begin the cluster".to_owned(),
+            Some(SeedAnswer::Unreachable(why) | SeedAnswer::Occupied(why)) => why.clone(),
+            Some(SeedAnswer::Member { .. }) | None => otherwise.to_owned(),
         };
         reasons.push((name.clone(), why));
     }
     reasons
 }
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `SeedAnswer`")]
+pub type Said = SeedAnswer;
 
 #[cfg(test)]
 mod tests {
@@ -289,21 +300,21 @@ mod tests {
         NodeAddress { node: NodeId::new(7), name: "a-7".to_owned(), address: "h:1".to_owned() }
     }
 
-    fn member(node: u64, cluster: ClusterId, knows: bool) -> Said {
-        Said::Member { node: NodeId::new(node), cluster, leader: knows.then(address) }
+    fn member(node: u64, cluster: ClusterId, knows: bool) -> SeedAnswer {
+        SeedAnswer::Member { node: NodeId::new(node), cluster, leader: knows.then(address) }
     }
 
-    fn empty(node: u64) -> Said {
-        Said::Empty(NodeId::new(node))
+    fn empty(node: u64) -> SeedAnswer {
+        SeedAnswer::Empty(NodeId::new(node))
     }
 
-    fn silent() -> Said {
-        Said::Unreachable("connection refused".to_owned())
+    fn silent() -> SeedAnswer {
+        SeedAnswer::Unreachable("connection refused".to_owned())
     }
 
-    fn decided(own: &Own, initial: &[&str], heard: &[(&str, Said)]) -> Result<Plan, PlanError> {
+    fn decided(own: &Own, initial: &[&str], heard: &[(&str, SeedAnswer)]) -> Result<Plan, PlanError> {
         let initial: Vec<String> = initial.iter().map(|name| (*name).to_owned()).collect();
-        let heard = heard.iter().map(|(name, said)| ((*name).to_owned(), said.clone())).collect();
+        let heard = heard.iter().map(|(name, answer)| ((*name).to_owned(), answer.clone())).collect();
         decide(own, &initial, &heard)
     }
 
@@ -337,7 +348,7 @@ mod tests {
             wait(&[("a-2", "connection refused")])
         );
         assert_eq!(decided(&lowest, THREE, &all[..1]), wait(&[("a-2", "it has not answered yet")]));
-        let founding = [("a-0", Said::Founding(NodeId::new(5))), ("a-2", empty(2))];
+        let founding = [("a-0", SeedAnswer::Founding(NodeId::new(5))), ("a-2", empty(2))];
         assert_eq!(
             decided(&own("a-1", None, false), THREE, &founding),
             wait(&[("a-0", "it is about to begin the cluster")])
@@ -346,15 +357,15 @@ mod tests {
 
     #[test]
     fn the_rows_of_a_single_server_block_an_ordinary_founding() {
-        let heard = [("a-1", Said::Occupied("it has rows".to_owned())), ("a-2", empty(2))];
+        let heard = [("a-1", SeedAnswer::Occupied("it has rows".to_owned())), ("a-2", empty(2))];
         assert_eq!(decided(&own("a-0", None, false), THREE, &heard), wait(&[("a-1", "it has rows")]));
     }
 
     #[test]
     fn a_single_server_founds_only_among_empty_nodes() {
-        let obstacles = |initial: &[&str], heard: &[(&str, Said)]| {
+        let obstacles = |initial: &[&str], heard: &[(&str, SeedAnswer)]| {
             let initial: Vec<String> = initial.iter().map(|name| (*name).to_owned()).collect();
-            let heard = heard.iter().map(|(name, said)| ((*name).to_owned(), said.clone())).collect();
+            let heard = heard.iter().map(|(name, answer)| ((*name).to_owned(), answer.clone())).collect();
             let found = init_obstacles(&address(), &initial, &heard);
             found.map(|found| found.into_iter().map(|(name, _)| name).collect::<Vec<_>>().join(" "))
         };
@@ -362,8 +373,8 @@ mod tests {
         let both = ["a-0", "a-7"];
         assert_eq!(obstacles(&both, &[("a-0", empty(1))]).unwrap(), "");
         assert_eq!(obstacles(&both, &[]).unwrap(), "a-0");
-        for said in [silent(), Said::Occupied(String::new()), Said::Founding(NodeId::new(1))] {
-            assert_eq!(obstacles(&both, &[("a-0", said)]).unwrap(), "a-0");
+        for answer in [silent(), SeedAnswer::Occupied(String::new()), SeedAnswer::Founding(NodeId::new(1))] {
+            assert_eq!(obstacles(&both, &[("a-0", answer)]).unwrap(), "a-0");
         }
         assert_eq!(obstacles(&["a-0"], &[("a-0", empty(1))]).unwrap(), "a-7");
         let late = obstacles(&both, &[("a-0", member(1, ONE, true))]);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::group::GroupView;
-use super::picture::Picture;
 use super::seats;
+use super::state::ClusterState;
 use crate::node_id::NodeId;
 
 /// Maximum number of entries that a member may lack to count as caught up.
@@ -50,29 +50,28 @@ pub fn may_fail(voters: &BTreeSet<NodeId>, is_there: impl Fn(NodeId) -> bool) ->
 
 /// Whether all members that are up want to stop. Then none of them has to wait for another one.
 #[must_use]
-pub fn all_leave(picture: &Picture) -> bool {
-    picture.members.keys().all(|node| !picture.is_up(*node) || picture.leave(*node).is_some())
+pub fn all_leave(state: &ClusterState) -> bool {
+    state.members.keys().all(|node| !state.is_up(*node) || state.leave(*node).is_some())
 }
 
 /// Decides whether both groups can spare `node`.
 ///
 /// # Errors
 /// The reason for waiting, for an operator.
-pub fn can_spare(picture: &Picture, node: NodeId, groups: &[Quorum]) -> Result<(), String> {
-    let seated = &picture.roster.seats;
-    let wanted = seats::wanted(picture, seated);
+pub fn can_spare(state: &ClusterState, node: NodeId, groups: &[Quorum]) -> Result<(), String> {
+    let seated = &state.metadata().seats;
+    let wanted = seats::wanted(state, seated);
     if seated.contains(&node) && !wanted.contains(&node) {
-        return Err(format!("the seats to pass to {}", picture.names(&wanted)));
+        return Err(format!("the seats to pass to {}", state.names(&wanted)));
     }
     for group in groups {
-        let counts =
-            |other: NodeId| other != node && group.fit.contains(&other) && picture.is_reliable(other);
+        let counts = |other: NodeId| other != node && group.fit.contains(&other) && state.is_reliable(other);
         for voters in group.voters.iter().filter(|voters| voters.contains(&node)) {
             if may_fail(voters, counts) >= 0 {
                 continue;
             }
             let missing = voters.iter().copied().filter(|other| *other != node && !counts(*other));
-            let mut missing: Vec<String> = missing.map(|other| why_missing(picture, other)).collect();
+            let mut missing: Vec<String> = missing.map(|other| why_missing(state, other)).collect();
             missing.sort();
             if missing.is_empty() {
                 return Err("another node to take the only seat".to_owned());
@@ -83,19 +82,19 @@ pub fn can_spare(picture: &Picture, node: NodeId, groups: &[Quorum]) -> Result<(
     Ok(())
 }
 
-fn why_missing(picture: &Picture, node: NodeId) -> String {
-    let why = match (picture.is_up(node), picture.is_reliable(node)) {
+fn why_missing(state: &ClusterState, node: NodeId) -> String {
+    let why = match (state.is_up(node), state.is_reliable(node)) {
         (false, _) => "down",
         (true, false) => "stopping",
         (true, true) => "not caught up",
     };
-    format!("{} ({why})", picture.name(node))
+    format!("{} ({why})", state.name(node))
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::group::Progress;
-    use super::super::picture::nodes;
+    use super::super::state::nodes;
     use super::*;
 
     fn quorum(voters: &[&str], fit: &str) -> Quorum {
@@ -104,9 +103,9 @@ mod tests {
 
     /// Whether the first member may stop, if all members are fit in `routes`.
     fn spared(replicas: u8, letters: &str, store: Quorum) -> Result<(), String> {
-        let picture = Picture::of(replicas, letters);
-        let routes = Quorum { voters: vec![picture.roster.seats.clone()], fit: nodes("0123456") };
-        can_spare(&picture, NodeId::new(0), &[routes, store])
+        let state = ClusterState::of(replicas, letters);
+        let routes = Quorum { voters: vec![state.metadata().seats.clone()], fit: nodes("0123456") };
+        can_spare(&state, NodeId::new(0), &[routes, store])
     }
 
     #[test]
@@ -130,8 +129,8 @@ mod tests {
 
     #[test]
     fn nobody_waits_if_everything_stops() {
-        assert!(all_leave(&Picture::of(3, "WPD")) && all_leave(&Picture::of(3, "Wd")));
-        assert!(!all_leave(&Picture::of(3, "WWWu")));
+        assert!(all_leave(&ClusterState::of(3, "WPD")) && all_leave(&ClusterState::of(3, "Wd")));
+        assert!(!all_leave(&ClusterState::of(3, "WWWu")));
     }
 
     #[test]

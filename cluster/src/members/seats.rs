@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::picture::Picture;
+use super::state::ClusterState;
 use crate::node_id::NodeId;
 
 /// The numbers of replicas that a cluster can have.
@@ -16,7 +16,7 @@ pub fn at_founding(nodes: usize) -> usize {
     count(5, nodes)
 }
 
-/// The number of replicas of a cluster that has this number of voters when its roster begins.
+/// The number of replicas of a cluster that has this number of voters when its metadata begins.
 #[must_use]
 pub const fn first_replicas(voters: usize) -> u8 {
     if voters > 3 { 5 } else { 3 }
@@ -32,15 +32,15 @@ pub fn count(replicas: u8, members: usize) -> usize {
 
 /// The members that should have the seats, if `seated` have them now. Equal to `seated` if nothing can be improved.
 #[must_use]
-pub fn wanted(picture: &Picture, seated: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    if !picture.roster.has_begun() || seated.is_empty() {
+pub fn wanted(state: &ClusterState, seated: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    if !state.metadata().has_begun() || seated.is_empty() {
         return seated.clone();
     }
-    let mut candidates = picture.staying();
-    let full = count(picture.roster.replicas, candidates.len());
-    let stays_up = |node: NodeId| picture.is_up(node) && picture.leave(node).is_none();
+    let mut candidates = state.staying();
+    let full = count(state.metadata().replicas, candidates.len());
+    let stays_up = |node: NodeId| state.is_up(node) && state.leave(node).is_none();
     candidates.retain(|node| seated.contains(node) || stays_up(*node));
-    let possible = count(picture.roster.replicas, candidates.len()).min(candidates.len());
+    let possible = count(state.metadata().replicas, candidates.len()).min(candidates.len());
     if possible == 1 || full < seated.len() {
         // The sort is stable. Fewer seats go to nodes that can vote, and a sole voter passes its seat on before it stops.
         candidates.sort_by_key(|node| !stays_up(*node));
@@ -56,13 +56,13 @@ pub fn wanted(picture: &Picture, seated: &BTreeSet<NodeId>) -> BTreeSet<NodeId> 
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::picture::nodes;
+    use super::super::state::nodes;
     use super::*;
 
     fn check(replicas: u8, cases: &[(&str, &str)]) {
         for (letters, seats) in cases {
-            let picture = Picture::of(replicas, letters);
-            assert_eq!(wanted(&picture, &picture.roster.seats), nodes(seats), "{letters}");
+            let state = ClusterState::of(replicas, letters);
+            assert_eq!(wanted(&state, &state.metadata().seats), nodes(seats), "{letters}");
         }
     }
 
@@ -104,14 +104,14 @@ mod tests {
             letters in "[udbrwpUDBRWP]{1,8}",
             replicas in proptest::sample::select(&REPLICAS[..]),
         ) {
-            let picture = Picture::of(replicas, &letters);
-            let seated = &picture.roster.seats;
-            let next = wanted(&picture, seated);
-            prop_assert_eq!(&wanted(&picture, &next), &next);
+            let state = ClusterState::of(replicas, &letters);
+            let seated = &state.metadata().seats;
+            let next = wanted(&state, seated);
+            prop_assert_eq!(&wanted(&state, &next), &next);
             if next != *seated {
                 prop_assert!(next.len() % 2 == 1 && next.len() <= usize::from(replicas));
-                prop_assert!(next.iter().all(|node| !picture.is_going(*node)));
-                prop_assert!(next.difference(seated).all(|node| picture.is_up(*node)));
+                prop_assert!(next.iter().all(|node| !state.is_being_removed(*node)));
+                prop_assert!(next.difference(seated).all(|node| state.is_up(*node)));
             }
         }
     }

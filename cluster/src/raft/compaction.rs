@@ -249,7 +249,7 @@ pub(crate) struct Compactor<C: Group, M: RaftStateMachine<C>> {
     /// The file of the snapshot, if snapshots write one.
     pub(crate) snapshot_file: Option<PathBuf>,
     /// The disk space that a held log must leave free.
-    pub(crate) room: Gate,
+    pub(crate) space: Gate,
 }
 
 impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
@@ -282,9 +282,9 @@ impl<C: Group, M: RaftStateMachine<C>> Compactor<C, M> {
             let size = move || std::fs::metadata(file).map_or(0, |file| file.len());
             facts.snapshot_bytes = Some(blocking::run(size).await.ok()?);
         }
-        let (has_holds, room) = (!self.compaction.lock().holds.is_empty(), self.room.clone());
+        let (has_holds, space) = (!self.compaction.lock().holds.is_empty(), self.space.clone());
         facts.spare_bytes =
-            if has_holds { blocking::run(move || room.spare()).await.ok()? } else { u64::MAX };
+            if has_holds { blocking::run(move || space.spare()).await.ok()? } else { u64::MAX };
         let progress = metrics.replication.iter().flatten();
         facts.matched = progress.map(|(node, id)| (*node, id.as_ref().map_or(0, |id| id.index))).collect();
         facts.now = boot_time();

@@ -27,7 +27,7 @@ use super::service::{Serve, Service};
 use super::spool::{Spool, remove_left_over};
 use super::types::Group;
 use crate::blocking;
-use crate::disk::{Gate, Room};
+use crate::disk::{Gate, SpaceLevel};
 use crate::executor::LaneService;
 use crate::link::Links;
 use crate::link::frame::Lane;
@@ -189,13 +189,13 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
         removed.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
         let is_store = C::LANE == Lane::Store;
         // A copy of the store must leave the space free that other data may need.
-        let room = if is_store { gate.for_more(Room::Enough) } else { gate.clone() };
+        let space = if is_store { gate.for_more(SpaceLevel::Enough) } else { gate.clone() };
         let failures = Arc::new(AtomicU64::new(0));
         let compaction = Arc::<Mutex<Compaction>>::default();
         let snapshots = Snapshots {
             spool: spool.clone(),
             dir: dir.clone(),
-            room,
+            space,
             paces: Arc::default(),
             compaction: compaction.clone(),
             failures: failures.clone(),
@@ -214,7 +214,7 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
             compaction: compaction.clone(),
             appended_bytes,
             snapshot_file: S::FILE.map(|file| dir.join(file)),
-            room: gate.for_more(Room::Enough),
+            space: gate.for_more(SpaceLevel::Enough),
         };
         tokio::spawn(compactor.run());
         let leader_changes = Arc::new(AtomicU64::new(0));
@@ -280,13 +280,13 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
 
     /// Transfers leadership to another voter, if this node is the leader and there is one. Returns when another node
     /// leads.
-    pub async fn hand_on(&self) {
-        self.hand_on_to(|_, _, _| true).await;
+    pub async fn transfer_leadership(&self) {
+        self.transfer_leadership_to(|_, _, _| true).await;
     }
 
-    /// As [`GroupHandle::hand_on`], to a voter that `may_lead` accepts. The arguments are its ID, the time since it
+    /// As [`GroupHandle::transfer_leadership`], to a voter that `may_lead` accepts. The arguments are its ID, the time since it
     /// was last heard, and the number of entries that it lacks.
-    pub async fn hand_on_to(&self, may_lead: impl Fn(NodeId, Duration, u64) -> bool) {
+    pub async fn transfer_leadership_to(&self, may_lead: impl Fn(NodeId, Duration, u64) -> bool) {
         let metrics = self.metrics();
         if metrics.current_leader != Some(metrics.id) {
             return;
@@ -307,8 +307,8 @@ impl<C: Group, M: RaftStateMachine<C>> GroupHandle<C, M> {
                 voters.contains(node) && may_lead(**node, silence(node), lacks)
             })
             .max_by_key(|(node, matched)| ((*matched).clone(), Reverse(silence(node))));
-        let Some((heir, _)) = best else { return };
-        if self.raft.trigger().transfer_leader(*heir).await.is_err() {
+        let Some((successor, _)) = best else { return };
+        if self.raft.trigger().transfer_leader(*successor).await.is_err() {
             return;
         }
         let mut changes = self.raft.metrics();

@@ -17,9 +17,9 @@ use crate::link::Links;
 use crate::node_id::NodeId;
 
 /// Time limit for one attempt. Longer than the limit that the leader sets itself.
-const ATTEMPT: Duration = Duration::from_secs(6);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum delay before the next attempt. It ends early if the leader changes.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// While an attempt lasts, a node without a seat looks for another leader in this interval.
 const DOUBT_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -58,7 +58,7 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
                     Some(leader) if leader == self.links.node() => self.write(batch.clone()).await,
                     Some(leader) => {
                         let request = Request::<C>::Propose(batch.clone());
-                        match call(&self.links, leader, request, ATTEMPT).await {
+                        match call(&self.links, leader, request, ATTEMPT_TIMEOUT).await {
                             Ok(Reply::Proposed(index, replies)) => Some((index, replies)),
                             Ok(_) => None,
                             Err(error) => {
@@ -85,7 +85,7 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
         let written = tokio::select! {
             biased;
             () = self.gate.closed() => return None,
-            written = tokio::time::timeout(ATTEMPT, self.raft.client_write(batch)) => written.ok()?,
+            written = tokio::time::timeout(ATTEMPT_TIMEOUT, self.raft.client_write(batch)) => written.ok()?,
         };
         match written {
             Ok(written) => Some((written.log_id.index, written.data)),
@@ -107,10 +107,12 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
                         let index = self.raft.get_read_log_id(ReadPolicy::LeaseRead).await;
                         index.ok().map(|(index, _)| index.log_id().index)
                     }
-                    Some(leader) => match call(&self.links, leader, Request::<C>::ReadIndex, ATTEMPT).await {
-                        Ok(Reply::ReadIndex(index)) => Some(index),
-                        _ => None,
-                    },
+                    Some(leader) => {
+                        match call(&self.links, leader, Request::<C>::ReadIndex, ATTEMPT_TIMEOUT).await {
+                            Ok(Reply::ReadIndex(index)) => Some(index),
+                            _ => None,
+                        }
+                    }
                     None => None,
                 }
             };
@@ -145,7 +147,7 @@ impl<C: Group, M: RaftStateMachine<C>> Leader<C, M> {
         let before = self.id();
         self.search.doubt();
         // Try again in both cases.
-        let _ = tokio::time::timeout(PAUSE, self.until(|now| now != before)).await;
+        let _ = tokio::time::timeout(RETRY_DELAY, self.until(|now| now != before)).await;
     }
 
     /// Waits until `is_so` accepts the leader that this node knows.

@@ -38,7 +38,7 @@ use crate::node_id::NodeId;
 use crate::wire::{self, WireError};
 
 /// Minimum time that a follower has to write entries to disk. A broken connection is reported earlier.
-const APPEND: Duration = Duration::from_secs(2);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for each piece of a snapshot except the last one. A broken connection is reported earlier.
 const PIECE_DEADLINE: Duration = Duration::from_secs(60);
 /// Time limit for the reply to the last piece, while the installation makes progress.
@@ -60,7 +60,7 @@ pub(crate) struct Snapshots<S> {
     /// The directory for outgoing snapshots.
     pub(crate) dir: PathBuf,
     /// The space that must stay free on this node's disk.
-    pub(crate) room: Gate,
+    pub(crate) space: Gate,
     pub(crate) paces: Arc<Mutex<Paces>>,
     pub(crate) compaction: Arc<Mutex<Compaction>>,
     /// How often a connected member could not be sent a snapshot.
@@ -68,7 +68,7 @@ pub(crate) struct Snapshots<S> {
 }
 
 /// The connection to one node.
-pub(crate) struct Way<S> {
+pub(crate) struct PeerClient<S> {
     links: Arc<Links>,
     target: NodeId,
     snapshots: Snapshots<S>,
@@ -80,7 +80,7 @@ pub(crate) struct Way<S> {
 
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
-enum BringError {
+enum SendError {
     /// This node could not create a copy.
     #[error(transparent)]
     Own(#[from] io::Error),
@@ -108,16 +108,16 @@ pub(crate) fn dial<C: Group>(links: &Links, node: NodeId, member: &Member) {
 }
 
 impl<C: Group, S: Spool<C>> RaftNetworkFactory<C> for Network<S> {
-    type Network = Way<S>;
+    type Network = PeerClient<S>;
 
-    async fn new_client(&mut self, target: NodeId, node: &Member) -> Way<S> {
+    async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerClient<S> {
         dial::<C>(&self.links, target, node);
         let (snapshots, awaited) = (self.snapshots.clone(), self.awaited.clone());
-        Way { links: self.links.clone(), target, snapshots, awaited, acknowledged: None }
+        PeerClient { links: self.links.clone(), target, snapshots, awaited, acknowledged: None }
     }
 }
 
-impl<S> Way<S> {
+impl<S> PeerClient<S> {
     async fn call<C: Group>(&self, request: Request<C>, deadline: Duration) -> Result<Reply<C>, LinkError> {
         call(&self.links, self.target, request, deadline).await
     }
@@ -179,7 +179,7 @@ fn odd() -> LinkError {
     LinkError::Wire(WireError::Malformed("the reply is another request's".to_owned()))
 }
 
-impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for Way<S> {
+impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for PeerClient<S> {
     type SnapshotData = S::Data;
 
     async fn append_entries(
@@ -188,7 +188,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for Way<S> {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
         // openraft allows only one heartbeat interval, but a disk may need longer. Heartbeats have a separate limit.
-        let ttl = option.soft_ttl().max(APPEND);
+        let ttl = option.soft_ttl().max(APPEND_TIMEOUT);
         let (own, target) = (self.own(), self.target);
         let failed = |e| error(e, RPCTypes::AppendEntries, own, target, ttl);
         let previous = rpc.prev_log_id.as_ref().map(|id| id.index);
@@ -264,7 +264,7 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for Way<S> {
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            brought = self.bring(vote, snapshot) => brought,
+            brought = self.send_paced(vote, snapshot) => brought,
         }
     }
 
@@ -275,20 +275,20 @@ impl<C: Group, S: Spool<C>> RaftNetworkV2<C> for Way<S> {
     }
 }
 
-impl<S> Way<S> {
+impl<S> PeerClient<S> {
     /// Informs a node that it has lost acknowledged entries, so that its process ends: such a voter cannot be
     /// trusted.
     async fn refuse<C: Group>(&self, lost: u64) -> LinkError {
         let (group, member) = (C::NAME, self.target);
         tracing::error!(group, %member, "a member has lost entries that it had acknowledged: it needs an empty data directory");
-        match self.call::<C>(Request::Lost(lost), APPEND).await {
+        match self.call::<C>(Request::Lost(lost), APPEND_TIMEOUT).await {
             Ok(_) => odd(),
             Err(error) => error,
         }
     }
 
     /// Sends a snapshot, after the delay that follows a failed attempt.
-    async fn bring<C: Group>(
+    async fn send_paced<C: Group>(
         &self,
         vote: VoteOf<C>,
         snapshot: SnapshotOf<C, S::Data>,
@@ -311,7 +311,7 @@ impl<S> Way<S> {
             Err(error) => error,
         };
         let why = match error {
-            BringError::Link(LinkError::NotConnected | LinkError::NotMember(_)) => Failure::Away,
+            SendError::Link(LinkError::NotConnected | LinkError::NotMember(_)) => Failure::Away,
             _ => Failure::Other,
         };
         if why == Failure::Other {
@@ -329,7 +329,7 @@ impl<S> Way<S> {
         vote: VoteOf<C>,
         snapshot: SnapshotOf<C, S::Data>,
         held: &HeldLog,
-    ) -> Result<SnapshotResponse<C>, BringError>
+    ) -> Result<SnapshotResponse<C>, SendError>
     where
         S: Spool<C>,
     {
@@ -376,7 +376,7 @@ impl<S> Way<S> {
     }
 
     /// Sends the last piece of a snapshot of `total` bytes. Returns the reply when the member has installed it.
-    async fn install<C: Group>(&self, last: SnapshotPiece, total: u64) -> Result<Bytes, BringError> {
+    async fn install<C: Group>(&self, last: SnapshotPiece, total: u64) -> Result<Bytes, SendError> {
         let (transfer, request) = (last.transfer, SnapshotRequest::Piece(last));
         let stall = self.snapshots.compaction.lock().limits.stall;
         if self.links.spoken_by(self.target) < INSTALLATION_SINCE {
@@ -418,7 +418,7 @@ impl<S> Way<S> {
         };
         tokio::select! {
             reply = reply => Ok(reply?),
-            reply = follow => reply.map_err(BringError::NotInstalled),
+            reply = follow => reply.map_err(SendError::NotInstalled),
         }
     }
 
@@ -450,8 +450,8 @@ impl<S> Way<S> {
     {
         let number = boot_time().as_nanos();
         let path = self.snapshots.dir.join(format!("{OUTGOING}{}-{number}", self.target));
-        let room = self.snapshots.room.clone();
-        let created = blocking::run(move || SpoolFile::create(&path, room, size));
+        let space = self.snapshots.space.clone();
+        let created = blocking::run(move || SpoolFile::create(&path, space, size));
         let file = created.await??;
         let written = file.written();
         held.set_snapshot_bytes(Arc::clone(&written));

@@ -9,16 +9,16 @@ use std::time::Duration;
 use crate::node_id::NodeId;
 
 /// First delay. Each further one is twice as long.
-const FIRST: Duration = Duration::from_millis(100);
+const FIRST_DELAY: Duration = Duration::from_millis(100);
 /// Maximum delay while there is no connection. An attempt is cheap then, and a member that returns should not wait.
-const MOST_AWAY: Duration = Duration::from_secs(1);
+const MAX_DELAY_DISCONNECTED: Duration = Duration::from_secs(1);
 /// Maximum delay after other failures.
-const MOST: Duration = Duration::from_secs(10);
+const MAX_DELAY: Duration = Duration::from_secs(10);
 /// Time for which the size of the last snapshot is used for the next one. Until then, there is no attempt with
 /// members that have less space.
-const SIZE_HOLDS: Duration = Duration::from_secs(600);
+const SIZE_LIFETIME: Duration = Duration::from_secs(600);
 /// After this time without a further failure, the record of a member is dropped.
-const FORGET: Duration = Duration::from_secs(900);
+const RECORD_LIFETIME: Duration = Duration::from_secs(900);
 
 /// Why a member has no snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,14 +54,14 @@ impl Paces {
     /// Records a failure. Returns whether the operator should be informed, which happens once until the member has a
     /// snapshot.
     pub(crate) fn failed(&mut self, member: NodeId, why: Failure, now: Duration) -> bool {
-        self.members.retain(|_, pace| now < pace.next + FORGET);
+        self.members.retain(|_, pace| now < pace.next + RECORD_LIFETIME);
         let fresh = || Pace { last: why, pause: Duration::ZERO, next: now, told: false };
         let pace = self.members.entry(member).or_insert_with(fresh);
         if pace.last != why {
             (pace.last, pace.pause) = (why, Duration::ZERO);
         }
-        let most = if why == Failure::Away { MOST_AWAY } else { MOST };
-        pace.pause = (pace.pause * 2).clamp(FIRST, most);
+        let most = if why == Failure::Away { MAX_DELAY_DISCONNECTED } else { MAX_DELAY };
+        pace.pause = (pace.pause * 2).clamp(FIRST_DELAY, most);
         pace.next = now + pace.pause;
         let tells = why == Failure::Other && !pace.told;
         pace.told |= tells;
@@ -80,7 +80,7 @@ impl Paces {
 
     /// The expected size of the next snapshot; 0 if it is unknown.
     pub(crate) fn size(&self, now: Duration) -> u64 {
-        self.size.filter(|(measured, _)| now < *measured + SIZE_HOLDS).map_or(0, |(_, bytes)| bytes)
+        self.size.filter(|(measured, _)| now < *measured + SIZE_LIFETIME).map_or(0, |(_, bytes)| bytes)
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
         paces.record_delivered(ONE);
         assert!(paces.failed(ONE, Failure::Other, now));
         // Members that are gone are removed.
-        paces.failed(NodeId::new(2), Failure::Other, now + FORGET + MOST);
+        paces.failed(NodeId::new(2), Failure::Other, now + RECORD_LIFETIME + MAX_DELAY);
         assert_eq!(paces.members.len(), 1);
     }
 
@@ -138,6 +138,6 @@ mod tests {
         let (mut paces, now) = (Paces::default(), Duration::from_secs(5));
         assert_eq!(paces.size(now), 0);
         paces.measured(7, now);
-        assert_eq!((paces.size(now), paces.size(now + SIZE_HOLDS)), (7, 0));
+        assert_eq!((paces.size(now), paces.size(now + SIZE_LIFETIME)), (7, 0));
     }
 }

@@ -35,9 +35,9 @@ const MAX_BYTES: usize = 64 << 10;
 const MAX_COMMAND_BYTES: usize = 2 << 20;
 
 /// After a batch with this many commands, the next commands are expected to arrive together too.
-const BUSY: usize = 4;
+const BUSY_BATCH_COMMANDS: usize = 4;
 /// Time for which a batch then collects commands.
-const GATHERS: Duration = Duration::from_millis(4);
+const GATHER_DELAY: Duration = Duration::from_millis(4);
 
 /// The longest time for which an unhurried command waits for another one.
 pub(super) const UNHURRIED_WAIT: Duration = Duration::from_millis(30);
@@ -240,7 +240,7 @@ impl<C: Group> Gathered<C> {
 /// previous batch and the number that wait. Clients that get replies together write again together. Without a delay,
 /// they would alternate in two half-empty batches, and each batch costs all nodes a write to disk.
 fn gathers_for(previous: usize, waiting: usize) -> Duration {
-    if previous < BUSY || waiting >= previous { Duration::ZERO } else { GATHERS }
+    if previous < BUSY_BATCH_COMMANDS || waiting >= previous { Duration::ZERO } else { GATHER_DELAY }
 }
 
 impl<C: Group, M: RaftStateMachine<C>> Worker<C, M> {
@@ -337,9 +337,9 @@ mod tests {
 
     #[test]
     fn a_batch_gathers_only_where_more_are_to_be_expected() {
-        assert_eq!(gathers_for(BUSY - 1, 1), Duration::ZERO, "who is alone waits for nobody");
-        assert_eq!(gathers_for(BUSY, 1), GATHERS);
-        assert_eq!(gathers_for(9, 8), GATHERS);
+        assert_eq!(gathers_for(BUSY_BATCH_COMMANDS - 1, 1), Duration::ZERO, "who is alone waits for nobody");
+        assert_eq!(gathers_for(BUSY_BATCH_COMMANDS, 1), GATHER_DELAY);
+        assert_eq!(gathers_for(9, 8), GATHER_DELAY);
         assert_eq!(gathers_for(9, 9), Duration::ZERO, "as many are there already");
     }
 }

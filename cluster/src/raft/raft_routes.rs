@@ -16,10 +16,10 @@ use crate::routes::command::{Bind, Move, Priority, RouteCommand, Unbind};
 use crate::routes::{BindIndex, Bound, NodeState, Route, RouteError, RouteReply, RouteTable, Routes};
 
 /// Time limit for a change. Longer than two elections, so that no login fails because a leader is lost.
-const DEADLINE: Duration = Duration::from_secs(15);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time limit for a linearizable read.
-const READ: Duration = Duration::from_secs(8);
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Number of attempts to change a session. Its client does not wait for the result, so nobody else would repeat the
 /// change.
@@ -50,7 +50,7 @@ impl RaftRoutes {
         let mut left = ATTEMPTS;
         loop {
             left -= 1;
-            match self.proposer.propose(command.clone(), DEADLINE).await {
+            match self.proposer.propose(command.clone(), CHANGE_TIMEOUT).await {
                 Ok(RouteReply::Changed) => return Ok(()),
                 Ok(_) => return Err(RouteError::Stale(index)),
                 // The command had no effect, so it can be repeated.
@@ -66,7 +66,7 @@ impl Routes for RaftRoutes {
     async fn bind(&self, jid: &FullJid) -> Result<Bound, RouteError> {
         let (node, incarnation) = (self.links.node(), self.links.incarnation());
         let bind = Bind { jid: jid.clone(), node, incarnation };
-        let reply = self.proposer.propose(bind.into(), DEADLINE).await;
+        let reply = self.proposer.propose(bind.into(), CHANGE_TIMEOUT).await;
         match reply.map_err(|error| RouteError::Unavailable(error.to_string()))? {
             RouteReply::Bound { index, displaced } => Ok(Bound { index, displaced }),
             _ => Err(RouteError::Unavailable("the cluster has declared this node down".to_owned())),
@@ -93,7 +93,7 @@ impl Routes for RaftRoutes {
         (node, incarnation): (NodeId, Incarnation),
     ) -> Result<BindIndex, RouteError> {
         let command = Move { jid: jid.clone(), index, node, incarnation };
-        let reply = self.proposer.propose(command.into(), DEADLINE).await;
+        let reply = self.proposer.propose(command.into(), CHANGE_TIMEOUT).await;
         match reply.map_err(|error| RouteError::Unavailable(error.to_string()))? {
             RouteReply::Moved { index, .. } => Ok(index),
             RouteReply::Fenced => Err(RouteError::Unavailable("that node is down".to_owned())),
@@ -102,7 +102,7 @@ impl Routes for RaftRoutes {
     }
 
     async fn barrier(&self) -> Result<(), RouteError> {
-        if self.barrier.pass(READ).await {
+        if self.barrier.pass(READ_TIMEOUT).await {
             return Ok(());
         }
         Err(RouteError::Unavailable("what was committed is not known".to_owned()))

@@ -33,13 +33,13 @@ use crate::node_id::NodeId;
 use crate::wire;
 
 /// Time limit of the leader for a proposal of another node. That node sends it again, and it is applied once.
-const PROPOSAL: Duration = Duration::from_secs(5);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An incoming snapshot is flushed after this many bytes, so that no single flush takes minutes.
 const FLUSH_BYTES: u64 = 32 << 20;
 
 /// The reason for refusals while the gate is closed.
-const NO_ROOM: &str = "the disk of this node has no room";
+const NO_SPACE: &str = "the disk of this node has no room";
 
 /// A group as the lanes use it.
 #[async_trait]
@@ -131,13 +131,13 @@ where
 
     /// Returns the answer of the group, or an error once the disk has too little space: then the group would not
     /// answer until there is space.
-    async fn with_room<T, E: std::fmt::Display>(
+    async fn with_space<T, E: std::fmt::Display>(
         &self,
         answer: impl Future<Output = Result<T, E>>,
     ) -> Result<T, TaskRefusal> {
         tokio::select! {
             biased;
-            () = self.gate.closed() => Err(failed(NO_ROOM)),
+            () = self.gate.closed() => Err(failed(NO_SPACE)),
             answer = answer => answer.map_err(failed),
         }
     }
@@ -155,17 +155,17 @@ where
         let reply: Reply<C> = match request {
             Request::Append(rpc) if !self.gate.is_open() => {
                 self.hear(rpc.vote);
-                return Err(failed(NO_ROOM));
+                return Err(failed(NO_SPACE));
             }
-            Request::Append(rpc) => Reply::Append(self.with_room(self.raft.append_entries(rpc)).await?),
-            Request::Vote(rpc) => Reply::Vote(self.with_room(self.raft.vote(rpc)).await?),
-            Request::PreVote(rpc) => Reply::Vote(self.with_room(self.raft.pre_vote(rpc)).await?),
+            Request::Append(rpc) => Reply::Append(self.with_space(self.raft.append_entries(rpc)).await?),
+            Request::Vote(rpc) => Reply::Vote(self.with_space(self.raft.vote(rpc)).await?),
+            Request::PreVote(rpc) => Reply::Vote(self.with_space(self.raft.pre_vote(rpc)).await?),
             Request::Transfer(rpc) => {
-                Reply::Transfer(self.with_room(self.raft.handle_transfer_leader(rpc)).await?)
+                Reply::Transfer(self.with_space(self.raft.handle_transfer_leader(rpc)).await?)
             }
             Request::Propose(batch) => {
-                let written = tokio::time::timeout(PROPOSAL, self.raft.client_write(batch));
-                let written = self.with_room(written).await?.map_err(failed)?;
+                let written = tokio::time::timeout(PROPOSAL_TIMEOUT, self.raft.client_write(batch));
+                let written = self.with_space(written).await?.map_err(failed)?;
                 Reply::Proposed(written.log_id.index, written.data)
             }
             Request::ReadIndex => {
@@ -186,7 +186,7 @@ where
 
     async fn would_take(&self, bytes: u64) -> Result<(), TaskRefusal> {
         if !self.gate.is_open() {
-            return Err(failed(NO_ROOM));
+            return Err(failed(NO_SPACE));
         }
         if Arc::strong_count(&self.takes_in) > 1 {
             return Err(failed("this node takes in another snapshot"));
@@ -218,7 +218,7 @@ where
         let known = self.incoming.lock().remove(&from);
         if !self.gate.is_open() {
             known.iter().for_each(|known| forget(known.transfer));
-            return Err(failed(NO_ROOM));
+            return Err(failed(NO_SPACE));
         }
         let mut incoming = match known {
             Some(incoming) if incoming.transfer == transfer && incoming.offset == offset => incoming,
@@ -277,7 +277,7 @@ where
             outcome.get_or_init(|| reply.clone().map_or_else(Installation::Failed, Installation::Done));
             reply
         });
-        self.with_room(taken).await?.map_err(failed)
+        self.with_space(taken).await?.map_err(failed)
     }
 
     fn installation(&self, from: NodeId, transfer: u64) -> Installation {
@@ -337,15 +337,15 @@ impl LaneService for Groups {
 
 /// Takes the place of a service that needs the links, while the links need the service. Refuses requests until the
 /// service is set.
-pub(crate) struct Late<T>(OnceLock<T>);
+pub(crate) struct Deferred<T>(OnceLock<T>);
 
-impl<T> Default for Late<T> {
+impl<T> Default for Deferred<T> {
     fn default() -> Self {
-        Late(OnceLock::new())
+        Deferred(OnceLock::new())
     }
 }
 
-impl<T> Late<T> {
+impl<T> Deferred<T> {
     /// Sets the service. Only the first call has an effect.
     pub(crate) fn set(&self, service: T) {
         // A second call would be a bug that is noticed at once, because its service is never used.
@@ -354,7 +354,7 @@ impl<T> Late<T> {
 }
 
 #[async_trait]
-impl<T: LaneService> LaneService for Late<T> {
+impl<T: LaneService> LaneService for Deferred<T> {
     async fn answer(&self, from: NodeId, lane: Lane, request: Bytes) -> Result<Bytes, TaskRefusal> {
         match self.0.get() {
             Some(service) => service.answer(from, lane, request).await,

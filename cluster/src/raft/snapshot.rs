@@ -2,7 +2,7 @@
 //!
 //! A version byte is followed by frames. Each frame has a length (big-endian u32) and a value: the metadata, the
 //! nodes, the last reply to each node, then the routes in the order of their binds, in parts. A part without routes
-//! marks the end. In version 2 the roster follows. Tables with the same content have the same encoding.
+//! marks the end. In version 2 the cluster metadata follows. Tables with the same content have the same encoding.
 
 use std::io::{self, Read, Write};
 
@@ -12,13 +12,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::types::RouteGroup;
-use crate::routes::{Roster, Route, RouteTable};
+use crate::routes::{ClusterMetadata, Route, RouteTable};
 use crate::wire;
 
 /// Version of the encoding.
 const VERSION: u8 = 2;
-/// Version of the encoding without a roster. It is written until the roster has begun, since older releases read it.
-const WITHOUT_ROSTER: u8 = 1;
+/// Version of the encoding without cluster metadata. It is written until the cluster metadata has begun, since older releases read it.
+const WITHOUT_METADATA: u8 = 1;
 
 /// Number of routes in a part. Even with addresses of maximum length, it stays far below [`wire::MAX_VALUE`].
 const PART: usize = 1_024;
@@ -31,8 +31,8 @@ pub type RouteSnapshotMeta = SnapshotMetaOf<RouteGroup>;
 /// # Errors
 /// An error of `out`.
 pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable) -> io::Result<()> {
-    let has_roster = table.roster().has_begun();
-    out.write_all(&[if has_roster { VERSION } else { WITHOUT_ROSTER }])?;
+    let has_metadata = table.metadata().has_begun();
+    out.write_all(&[if has_metadata { VERSION } else { WITHOUT_METADATA }])?;
     frame(out, meta)?;
     frame(out, table.nodes())?;
     frame(out, table.answered())?;
@@ -43,7 +43,7 @@ pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable)
         frame(out, &part.iter().map(|(_, session)| session).collect::<Vec<_>>())?;
     }
     frame(out, &[(); 0].as_slice())?;
-    if has_roster { frame(out, table.roster()) } else { Ok(()) }
+    if has_metadata { frame(out, table.metadata()) } else { Ok(()) }
 }
 
 /// Reads a snapshot that takes all of `input`.
@@ -53,7 +53,7 @@ pub fn write(out: &mut impl Write, meta: &RouteSnapshotMeta, table: &RouteTable)
 pub fn read(input: &mut impl Read) -> io::Result<(RouteSnapshotMeta, RouteTable)> {
     let mut version = [0];
     input.read_exact(&mut version)?;
-    if version != [VERSION] && version != [WITHOUT_ROSTER] {
+    if version != [VERSION] && version != [WITHOUT_METADATA] {
         return Err(invalid(format!("its version is {}, this release reads {VERSION}", version[0])));
     }
     let meta = unframe(input)?;
@@ -68,11 +68,11 @@ pub fn read(input: &mut impl Read) -> io::Result<(RouteSnapshotMeta, RouteTable)
     let mut table = RouteTable::restore(nodes, answered, parts.flatten())
         .map_err(|jid| invalid(format!("{jid} is there twice")))?;
     failure.map_or(Ok(()), Err)?;
-    let roster = if version == [VERSION] { unframe(input)? } else { Roster::default() };
+    let metadata = if version == [VERSION] { unframe(input)? } else { ClusterMetadata::default() };
     if input.read(&mut version)? > 0 {
         return Err(invalid("bytes are left over".to_owned()));
     }
-    table.roster = roster;
+    table.metadata = metadata;
     Ok((meta, table))
 }
 
@@ -137,11 +137,11 @@ mod tests {
     }
 
     #[test]
-    fn the_roster_comes_back_and_only_it_needs_the_later_version() {
+    fn the_metadata_comes_back_and_only_it_needs_the_later_version() {
         let mut table = filled(3);
-        assert_eq!(bytes_of(&table)[0], WITHOUT_ROSTER);
+        assert_eq!(bytes_of(&table)[0], WITHOUT_METADATA);
         table.apply(BindIndex(9), crate::routes::Amend::Version { version: 4, replicas: 5 }.into());
-        assert_eq!(read(&mut bytes_of(&table).as_slice()).unwrap().1.roster(), table.roster());
+        assert_eq!(read(&mut bytes_of(&table).as_slice()).unwrap().1.metadata(), table.metadata());
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(crate) const INCOMING: &str = "snapshot-from-";
 pub(crate) const OUTGOING: &str = "snapshot-to-";
 
 /// Number of bytes between two checks of the disk space.
-const LOOK: u64 = 8 << 20;
+const SPACE_CHECK_BYTES: u64 = 8 << 20;
 
 /// Interval between two lines in the log about a snapshot in progress.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -72,25 +72,25 @@ pub trait Spool<C: RaftTypeConfig>: Clone + Send + Sync + 'static {
 pub struct SpoolFile {
     file: File,
     path: PathBuf,
-    room: Gate,
+    space: Gate,
     /// Number of bytes that may be written before the next check of the disk space.
     allowed: u64,
     written: Arc<AtomicU64>,
 }
 
 impl SpoolFile {
-    /// Creates a file, if there is space for about `bytes`. A write fails if it would leave less space than `room`
+    /// Creates a file, if there is space for about `bytes`. A write fails if it would leave less space than `space`
     /// needs. Blocks.
     ///
     /// # Errors
     /// [`io::ErrorKind::StorageFull`], or an error of the file system.
-    pub(crate) fn create(path: &Path, room: Gate, bytes: u64) -> io::Result<Self> {
-        let spare = room.spare();
-        if spare < bytes.max(LOOK) {
-            return Err(no_room(format_args!("the last had {bytes} bytes, and there is room for {spare}")));
+    pub(crate) fn create(path: &Path, space: Gate, bytes: u64) -> io::Result<Self> {
+        let spare = space.spare();
+        if spare < bytes.max(SPACE_CHECK_BYTES) {
+            return Err(no_space(format_args!("the last had {bytes} bytes, and there is room for {spare}")));
         }
         let file = File::options().read(true).write(true).create_new(true).open(path)?;
-        Ok(SpoolFile { file, path: path.to_owned(), room, allowed: 0, written: Arc::default() })
+        Ok(SpoolFile { file, path: path.to_owned(), space, allowed: 0, written: Arc::default() })
     }
 
     /// The number of written bytes. It can still be read after this value was dropped.
@@ -111,11 +111,11 @@ impl Write for SpoolFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let wanted = bytes.len() as u64;
         if self.allowed < wanted {
-            self.allowed = self.room.spare().min(LOOK.max(wanted));
+            self.allowed = self.space.spare().min(SPACE_CHECK_BYTES.max(wanted));
         }
         if self.allowed < wanted {
             let written = self.written.load(Ordering::Relaxed);
-            return Err(no_room(format_args!("it ends at {written} bytes")));
+            return Err(no_space(format_args!("it ends at {written} bytes")));
         }
         let written = self.file.write(bytes)?;
         self.allowed -= written as u64;
@@ -135,7 +135,7 @@ impl Drop for SpoolFile {
     }
 }
 
-fn no_room(why: std::fmt::Arguments<'_>) -> io::Error {
+fn no_space(why: std::fmt::Arguments<'_>) -> io::Error {
     let why = format!("the disk of this node has no room for a copy of its store beside it: {why}");
     io::Error::new(io::ErrorKind::StorageFull, why)
 }
@@ -159,19 +159,19 @@ pub(crate) fn remove_left_over(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Room;
+    use crate::disk::SpaceLevel;
     use crate::disk::tests::TestDisk;
 
     #[test]
-    fn a_snapshot_leaves_the_disk_the_room_that_others_need() {
+    fn a_snapshot_leaves_the_disk_the_space_that_others_need() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(format!("{OUTGOING}7"));
-        let disk = TestDisk::new(Room::Enough);
-        disk.set_spare(2 * LOOK + 5);
-        let room = Gate::new(Some(disk.clone()), Room::Enough);
-        let none = SpoolFile::create(&path, room.clone(), 2 * LOOK + 6).unwrap_err();
+        let disk = TestDisk::new(SpaceLevel::Enough);
+        disk.set_spare(2 * SPACE_CHECK_BYTES + 5);
+        let space = Gate::new(Some(disk.clone()), SpaceLevel::Enough);
+        let none = SpoolFile::create(&path, space.clone(), 2 * SPACE_CHECK_BYTES + 6).unwrap_err();
         assert_eq!((none.kind(), path.exists()), (io::ErrorKind::StorageFull, false));
-        let mut file = SpoolFile::create(&path, room, 2 * LOOK + 5).unwrap();
+        let mut file = SpoolFile::create(&path, space, 2 * SPACE_CHECK_BYTES + 5).unwrap();
         let part = vec![7; 1 << 20];
         let mut written = 0;
         let refused = loop {
@@ -179,10 +179,13 @@ mod tests {
                 Ok(()) => written += part.len() as u64,
                 Err(error) => break error,
             }
-            disk.set_spare(2 * LOOK + 5 - written);
+            disk.set_spare(2 * SPACE_CHECK_BYTES + 5 - written);
         };
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
-        assert_eq!((written, file.written().load(Ordering::Relaxed)), (2 * LOOK, 2 * LOOK));
+        assert_eq!(
+            (written, file.written().load(Ordering::Relaxed)),
+            (2 * SPACE_CHECK_BYTES, 2 * SPACE_CHECK_BYTES)
+        );
         assert_eq!(std::fs::metadata(&path).unwrap().len(), written);
         drop(file);
         assert!(!path.exists());

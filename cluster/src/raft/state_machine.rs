@@ -27,7 +27,7 @@ use crate::blocking;
 use crate::disk::Gate;
 use crate::node_id::NodeId;
 use crate::routes::{
-    AppliedBatch, Ended, NodeState, Roster, Route, RouteBatch, RouteEvent, RouteReplies, RouteTable,
+    AppliedBatch, ClusterMetadata, Ended, NodeState, Route, RouteBatch, RouteEvent, RouteReplies, RouteTable,
 };
 
 /// The file of the last snapshot, and the file that is being written.
@@ -94,15 +94,15 @@ impl AppliedRoutes {
 
     /// The facts about the members, with the states of all nodes at the same index.
     #[must_use]
-    pub fn roster(&self) -> (Roster, BTreeMap<NodeId, NodeState>) {
+    pub fn metadata(&self) -> (ClusterMetadata, BTreeMap<NodeId, NodeState>) {
         let state = self.state.read();
-        (state.table.roster().clone(), state.table.nodes().clone())
+        (state.table.metadata().clone(), state.table.nodes().clone())
     }
 
-    /// The nodes with a replica of the store; empty until the roster has begun.
+    /// The nodes with a replica of the store; empty until the cluster metadata has begun.
     #[must_use]
     pub fn seats(&self) -> Vec<NodeId> {
-        self.state.read().table.roster().seats.iter().copied().collect()
+        self.state.read().table.metadata().seats.iter().copied().collect()
     }
 
     /// Whether `node` is a member by the entries that are applied, and so committed.

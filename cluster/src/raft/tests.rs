@@ -17,14 +17,14 @@ use tempfile::TempDir;
 
 use super::fatal;
 use super::group::{GroupHandle, GroupParts, GroupTimes};
-use super::service::{Groups, Late};
+use super::service::{Deferred, Groups};
 use super::state_machine::{RouteEvents, RouteSpool};
 use super::{
     LogOptions, LogStore, Member, ProposeError, RaftRoutes, RouteGroup, RouteStateMachine, StoreGroup,
     StoreMachine, StoreSpool, Urgency,
 };
 use crate::disk::tests::TestDisk;
-use crate::disk::{Gate, Room};
+use crate::disk::{Gate, SpaceLevel};
 use crate::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
 use crate::link::frame::Lane;
 use crate::link::hello::{ClusterId, Hello, VERSION_MAX, VERSION_MIN};
@@ -35,7 +35,7 @@ use crate::routes::{RouteBatch, RouteReply, Routes};
 use crate::store_log::{Replica, RowReader, RowWriter, Seal};
 use crate::task::{ClusterTask, TaskReply};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 mod events;
 mod full;
@@ -176,7 +176,7 @@ impl Ca {
 }
 
 async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node {
-    let disk = TestDisk::new(Room::Enough);
+    let disk = TestDisk::new(SpaceLevel::Enough);
     let (id, name) = (NodeId::new(number), format!("node-{number}"));
     let listener = Links::listen(([127, 0, 0, 1], 0).into()).await.unwrap();
     let member = Member { name: name.clone(), address: listener.local_addr().unwrap().to_string() };
@@ -188,7 +188,7 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
         min: VERSION_MIN,
         max: VERSION_MAX,
     };
-    let late = Arc::new(Late::<Groups>::default());
+    let late = Arc::new(Deferred::<Groups>::default());
     let set = (LinkTimes::default(), LinkLimits::default());
     let links = Links::start(hello, ca.tls(&name), set, listener, Arc::new(Nothing), Some(late.clone()));
     let links = Arc::new(links);
@@ -214,20 +214,20 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
     .await
     .unwrap();
     let gate = |least| Gate::new(Some(disk.clone()), least);
-    rows.2.set(gate(Room::Low)).unwrap();
+    rows.2.set(gate(SpaceLevel::Low)).unwrap();
     let machine = StoreMachine::open(Arc::new(rows.clone()), &dirs[1]).await.unwrap();
     let (store_group, store_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: Incarnation(start),
         dir: dirs[1].clone(),
         times,
-        log: LogStore::open_behind(&dirs[1], LogOptions::default(), gate(Room::Routes)).unwrap(),
+        log: LogStore::open_behind(&dirs[1], LogOptions::default(), gate(SpaceLevel::Routes)).unwrap(),
         applied: machine.applied(),
         machine,
         spool: StoreSpool(Arc::new(rows.clone())),
         members: Arc::new(Nothing),
         on_batch: Box::new(|_, _| ()),
-        gate: gate(Room::Low),
+        gate: gate(SpaceLevel::Low),
     })
     .await
     .unwrap();
@@ -252,14 +252,14 @@ async fn cluster() -> (Vec<Node>, Vec<TempDir>, Ca) {
     for node in &nodes {
         up(node, 1).await;
         // The group has a leader, and every node knows it.
-        assert!(node.store_group.barrier.pass(PATIENCE).await);
+        assert!(node.store_group.barrier.pass(TIMEOUT).await);
     }
     (nodes, dirs, ca)
 }
 
 async fn up(node: &Node, incarnation: u64) {
     let up = NodeUp { node: node.id, incarnation: Incarnation(incarnation) };
-    let reply = node.route_group.proposer.propose(up.into(), PATIENCE).await.unwrap();
+    let reply = node.route_group.proposer.propose(up.into(), TIMEOUT).await.unwrap();
     assert_eq!(reply, RouteReply::Ended(Vec::new()));
     node.links.set_incarnation(Incarnation(incarnation));
 }
@@ -300,10 +300,10 @@ async fn what_one_node_wrote_another_reads() {
     for round in 1..=30_usize {
         let writer = &nodes[round % 3];
         let row = Bytes::from(format!("row {round}"));
-        let reply = writer.store_group.proposer.propose(row.clone(), PATIENCE).await.unwrap();
+        let reply = writer.store_group.proposer.propose(row.clone(), TIMEOUT).await.unwrap();
         assert_eq!(reply, Bytes::from(round.to_string()));
         for reader in &nodes {
-            assert!(reader.store_group.barrier.pass(PATIENCE).await);
+            assert!(reader.store_group.barrier.pass(TIMEOUT).await);
             assert_eq!(reader.rows.0.lock().0.last(), Some(&row), "round {round}");
         }
     }
@@ -317,7 +317,7 @@ async fn a_new_leader_goes_on_and_nothing_is_done_twice() {
     let write = async |node: &Node, from: usize| {
         for number in from..from + 100 {
             let row = Bytes::from(format!("{} {number}", node.id));
-            node.store_group.proposer.propose(row, PATIENCE).await.unwrap();
+            node.store_group.proposer.propose(row, TIMEOUT).await.unwrap();
         }
     };
     let end_leader = async {
@@ -328,7 +328,7 @@ async fn a_new_leader_goes_on_and_nothing_is_done_twice() {
     };
     tokio::join!(write(writers[0], 0), write(writers[1], 0), end_leader);
     for node in &writers {
-        assert!(node.store_group.barrier.pass(PATIENCE).await);
+        assert!(node.store_group.barrier.pass(TIMEOUT).await);
         let rows = node.rows.0.lock().0.clone();
         assert_eq!(rows.len(), 200, "lost or doubled");
         for writer in &writers {
@@ -353,7 +353,7 @@ async fn a_group_whose_disk_fails_says_so_and_one_that_is_ended_does_not() {
             why = fatal::stopped(raft(&nodes[2])) => why,
         }
     };
-    let broken = nodes[1].store_group.proposer.propose("break".into(), PATIENCE);
+    let broken = nodes[1].store_group.proposer.propose("break".into(), TIMEOUT);
     tokio::select! {
         why = failed => assert!(why.contains("store group") && why.contains("no disk"), "{why}"),
         why = ended => panic!("{why}"),
@@ -367,9 +367,9 @@ async fn leadership_is_handed_on_by_the_one_that_has_it() {
     let leader = |node: &&Node| node.store_group.metrics().current_leader == Some(node.id);
     let leader = nodes.iter().find(leader).unwrap();
     let term = leader.store_group.metrics().current_term;
-    tokio::time::timeout(PATIENCE, leader.store_group.hand_on()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, leader.store_group.transfer_leadership()).await.unwrap();
     let now = leader.store_group.metrics();
-    assert!(now.current_leader.is_some_and(|heir| heir != leader.id));
+    assert!(now.current_leader.is_some_and(|successor| successor != leader.id));
     // There was only one election, and no timeout has caused it.
     assert_eq!(now.current_term, term + 1);
 }
@@ -407,7 +407,7 @@ impl Node {
     async fn rows_of_its_group(&self) -> Vec<Bytes> {
         let members = BTreeMap::from([(self.id, self.member.clone())]);
         self.store_group.raft.initialize(members).await.unwrap();
-        self.store_group.proposer.propose("last".into(), PATIENCE).await.unwrap();
+        self.store_group.proposer.propose("last".into(), TIMEOUT).await.unwrap();
         self.rows.0.lock().0.clone()
     }
 }
@@ -415,7 +415,7 @@ impl Node {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_nobody_waits_for_is_not_done_later() {
     let (node, _dir) = lonely().await;
-    let propose = |number| Box::pin(node.store_group.proposer.propose(large(number), PATIENCE));
+    let propose = |number| Box::pin(node.store_group.proposer.propose(large(number), TIMEOUT));
     let mut first = propose(1);
     assert!((&mut first).now_or_never().is_none());
     assert!(propose(2).now_or_never().is_none());
@@ -459,16 +459,16 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
     };
     let node = nodes.iter().find(|node| node.store_group.leader() != Some(node.id)).unwrap();
     let mut begun: Vec<_> =
-        (0..1_000).map(|number| Box::pin(node.store_group.proposer.propose(row(number), PATIENCE))).collect();
+        (0..1_000).map(|number| Box::pin(node.store_group.proposer.propose(row(number), TIMEOUT))).collect();
     // The order of these polls is the order of the commands.
     for proposal in &mut begun {
         assert!(tokio::task::unconstrained(proposal).now_or_never().is_none());
     }
     begun.truncate(900);
     let leader = nodes.iter().find(|node| node.store_group.leader() == Some(node.id)).unwrap();
-    let (replies, ()) = tokio::join!(join_all(begun), leader.store_group.hand_on());
+    let (replies, ()) = tokio::join!(join_all(begun), leader.store_group.transfer_leadership());
     assert!(replies.iter().all(Result::is_ok), "{:?}", replies.iter().find(|reply| reply.is_err()));
-    assert!(node.store_group.barrier.pass(PATIENCE).await);
+    assert!(node.store_group.barrier.pass(TIMEOUT).await);
     let rows = node.rows.0.lock().0.clone();
     let number = |row: &Bytes| std::str::from_utf8(row).unwrap().trim().parse::<usize>().unwrap();
     let numbers: Vec<_> = rows.iter().map(number).collect();
@@ -480,14 +480,14 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
 async fn an_unhurried_command_waits_for_the_next_one_and_stays_before_it() {
     let (nodes, _dirs, _ca) = cluster().await;
     let proposer = &nodes[0].store_group.proposer;
-    let propose = |urgency, row| proposer.propose_with(urgency, Bytes::from_static(row), PATIENCE);
+    let propose = |urgency, row| proposer.propose_with(urgency, Bytes::from_static(row), TIMEOUT);
     let began = tokio::time::Instant::now();
     propose(Urgency::Unhurried, b"alone").await.unwrap();
     assert!(began.elapsed() >= super::proposer::UNHURRIED_WAIT);
     let replies = join_all([propose(Urgency::Unhurried, b"first"), propose(Urgency::Now, b"second")]).await;
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     for node in &nodes {
-        assert!(node.store_group.barrier.pass(PATIENCE).await);
+        assert!(node.store_group.barrier.pass(TIMEOUT).await);
         assert_eq!(node.rows.0.lock().0, ["alone", "first", "second"]);
     }
 }

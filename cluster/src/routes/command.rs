@@ -9,7 +9,7 @@ use std::fmt;
 use althing_proto::jid::FullJid;
 use serde::{Deserialize, Serialize};
 
-use super::roster::Amend;
+use super::metadata::Amend;
 use super::table::{BindIndex, Route};
 use crate::node_id::{Incarnation, NodeId};
 use crate::origin::Origin;
@@ -200,7 +200,7 @@ commands! {
     /// An incarnation of a node is over for good. Its sessions end, except detached ones, which stay until they
     /// expire. Stale if the table knows this already, or knows a later incarnation. Reply: [`RouteReply::Ended`].
     8 NodeDown, since 1;
-    /// The [`Roster`](super::Roster) changes. Reply: [`RouteReply::Changed`].
+    /// The [`ClusterMetadata`](super::ClusterMetadata) changes. Reply: [`RouteReply::Changed`].
     9 Amend, since 4;
     /// As `NodeDown`, from a node that stops in order: the other nodes have executed all its tasks.
     10 NodeLeft, since 4;

@@ -7,7 +7,7 @@
 pub mod batch;
 pub mod command;
 pub mod local;
-pub mod roster;
+pub mod metadata;
 mod shard;
 pub mod table;
 
@@ -20,7 +20,7 @@ use crate::node_id::{Incarnation, NodeId};
 pub use batch::AppliedBatch;
 pub use command::{RouteBatch, RouteCommand, RouteReplies, RouteReply};
 pub use local::LocalRoutes;
-pub use roster::{Amend, Roster};
+pub use metadata::{Amend, ClusterMetadata};
 pub use table::{BindIndex, NodeState, Route, RouteTable, is_session};
 
 /// The result of a successful bind.
@@ -163,4 +163,18 @@ pub struct Ended {
     /// Whether the node is known to have left nothing undone: it has stopped in order, or it starts for the first time
     /// or after such a stop. Otherwise it may have stored messages without notifying their receivers.
     pub is_orderly: bool,
+}
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `ClusterMetadata`")]
+pub type Roster = ClusterMetadata;
+
+#[doc(hidden)]
+#[deprecated(since = "0.4.0", note = "renamed to `metadata`")]
+pub mod roster {
+    pub use super::metadata::*;
+    #[deprecated(since = "0.4.0", note = "renamed to `ClusterMetadata`")]
+    pub type Roster = ClusterMetadata;
+    #[deprecated(since = "0.4.0", note = "renamed to `METADATA_SINCE`")]
+    pub const ROSTER_SINCE: u16 = METADATA_SINCE;
 }

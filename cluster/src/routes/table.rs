@@ -11,7 +11,7 @@ use super::command::{
     Bind, Detach, Expire, MAX_BATCH, Millis, Move, NodeDown, NodeLeft, NodeUp, Priority, RouteCommand,
     RouteReplies, RouteReply, Unbind,
 };
-use super::roster::Roster;
+use super::metadata::ClusterMetadata;
 use super::shard::{Key, Shard, account_of};
 use crate::node_id::{Incarnation, NodeId};
 use crate::origin::Answered;
@@ -97,7 +97,7 @@ pub struct RouteTable {
     sessions: BTreeMap<NodeId, usize>,
     /// The nodes that are down after an orderly stop. Snapshots omit this, which only costs a check of the store.
     pub(super) left: BTreeSet<NodeId>,
-    pub(crate) roster: Roster,
+    pub(crate) metadata: ClusterMetadata,
 }
 
 impl Default for RouteTable {
@@ -109,7 +109,7 @@ impl Default for RouteTable {
             answered: Answered::default(),
             sessions: BTreeMap::new(),
             left: BTreeSet::new(),
-            roster: Roster::default(),
+            metadata: ClusterMetadata::default(),
         }
     }
 }
@@ -181,7 +181,7 @@ impl RouteTable {
                 }
             },
             RouteCommand::Amend(amend) => {
-                self.roster.amend(amend);
+                self.metadata.amend(amend);
                 RouteReply::Changed
             }
         }
@@ -189,14 +189,14 @@ impl RouteTable {
 
     /// The facts about the members.
     #[must_use]
-    pub fn roster(&self) -> &Roster {
-        &self.roster
+    pub fn metadata(&self) -> &ClusterMetadata {
+        &self.metadata
     }
 
     /// The nodes that are up and have the permission to stop. They hand their sessions over, and accept none.
     #[must_use]
     pub fn stopping_nodes(&self) -> Vec<NodeId> {
-        let leaving = self.roster.leaving.iter();
+        let leaving = self.metadata.leaving.iter();
         let stopping =
             leaving.filter(|(node, leave)| leave.permitted && self.is_up(**node, leave.incarnation));
         stopping.map(|(node, _)| *node).collect()

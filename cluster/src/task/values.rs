@@ -51,7 +51,7 @@ pub enum UploadCopy {
     },
     /// The copy is not complete, or has to wait for others.
     Pending,
-    /// The disk of the node has no room for the file.
+    /// The disk of the node has no space for the file.
     NoRoom,
     /// The copy has failed for this reason.
     Failed(String),

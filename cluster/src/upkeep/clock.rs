@@ -6,11 +6,11 @@
 use std::time::{Duration, Instant};
 
 /// If the difference between the two clocks grows by more than this between two calls, the machine has slept.
-const SLEPT: Duration = Duration::from_millis(50);
+const SLEEP_THRESHOLD: Duration = Duration::from_millis(50);
 
 /// Tolerance for the time of an acknowledgement. openraft reports its age, so two reports of the same acknowledgement
 /// differ slightly.
-const SAME: Duration = Duration::from_millis(2);
+const TOLERANCE: Duration = Duration::from_millis(2);
 
 /// PURE: converts the time of acknowledgements to the boot clock.
 #[derive(Debug, Clone, Copy)]
@@ -31,8 +31,8 @@ impl AckClock {
     pub(crate) fn look(&mut self, acked: Option<Instant>, boot: Duration, now: Instant) -> Option<Duration> {
         let (last_boot, last) = std::mem::replace(&mut self.looked, (boot, now));
         let acked = acked?;
-        if self.acked.is_none_or(|(_, known)| known + SAME < acked) {
-            let slept = boot.saturating_sub(last_boot) > now.duration_since(last) + SLEPT;
+        if self.acked.is_none_or(|(_, known)| known + TOLERANCE < acked) {
+            let slept = boot.saturating_sub(last_boot) > now.duration_since(last) + SLEEP_THRESHOLD;
             let at = boot.saturating_sub(now.saturating_duration_since(acked));
             // The acknowledgement may have arrived before or after the sleep. The earlier time is safe.
             self.acked = Some((if slept { at.min(last_boot) } else { at }, acked));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::clock::AckClock;
-use super::room::LowWords;
+use super::low_space::LowSpaceReports;
 use crate::executor::{LaneService, TaskRefusal};
 use crate::lease::{Granter, LeaseReply, LeaseRequest, LeaseTimes, boot_time};
 use crate::link::Links;
@@ -22,7 +22,7 @@ use crate::routes::{NodeState, RouteCommand};
 use crate::wire;
 
 /// Interval between two checks for nodes without a lease.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Grants leases while this node is the leader of `routes`.
 pub(crate) struct Granting {
@@ -39,7 +39,7 @@ struct State {
     /// The term in which this node leads, and the leases granted in it.
     leading: Option<(u64, Granter)>,
     acks: AckClock,
-    low: LowWords,
+    low: LowSpaceReports,
 }
 
 impl Granting {
@@ -51,7 +51,7 @@ impl Granting {
         on_down: Box<dyn Fn(NodeId) + Send + Sync>,
     ) -> Self {
         let acks = AckClock::new(boot_time(), Instant::now());
-        let state = Mutex::new(State { leading: None, acks, low: LowWords::default() });
+        let state = Mutex::new(State { leading: None, acks, low: LowSpaceReports::default() });
         Granting { routes, table, links, times, state, on_down }
     }
 
@@ -80,7 +80,7 @@ impl Granting {
             return Err(refused("the leader has not applied its log yet"));
         }
         let mut state = self.state.lock();
-        state.low.said(node, request.low, boot_time());
+        state.low.record(node, request.low, boot_time());
         let acked = self.look(&mut state).ok_or_else(|| refused("this node does not lead"))?;
         if self.table.node(node) != Some(NodeState::Up(request.incarnation)) {
             return Err(refused("that start of the node is not up"));
@@ -95,7 +95,7 @@ impl Granting {
 
     /// Declares silent nodes down while this node is the leader. Runs until it is dropped.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut interval = tokio::time::interval(LOOK);
+        let mut interval = tokio::time::interval(CHECK_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             interval.tick().await;

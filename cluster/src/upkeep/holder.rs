@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::granting::Granting;
-use super::room::DiskWord;
+use super::low_space::DiskReports;
 use crate::blocking;
 use crate::cluster::ExternalStore;
 use crate::executor::TaskRefusal;
-use crate::lease::{Lease, LeaseReply, LeaseRequest, Standing, boot_time};
+use crate::lease::{Lease, LeaseReply, LeaseRequest, LeaseState, boot_time};
 use crate::link::Links;
-use crate::members::picture::LAST_INCARNATION;
+use crate::members::state::LAST_INCARNATION;
 use crate::members::{ClusterIdentity, IdentityFile};
 use crate::node_id::Incarnation;
 use crate::raft::{AppliedRoutes, GroupHandle, RouteGroup, RouteStateMachine, ask_member};
@@ -22,15 +22,15 @@ use crate::routes::{NodeState, RouteReply};
 use crate::wire;
 
 /// Interval between two requests for a lease.
-const ASK: Duration = Duration::from_millis(400);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(400);
 /// Interval between two updates of the lease's state.
-const TICK: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time to wait for the leader's reply to one request, or until the log is applied.
-const WORD: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the `NodeUp` entry.
-const UP: Duration = Duration::from_secs(60);
+const NODE_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before a failed step is repeated.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps the lease of this node.
 pub(crate) struct Holder {
@@ -40,13 +40,13 @@ pub(crate) struct Holder {
     pub(crate) lease: Lease,
     pub(crate) granting: Arc<Granting>,
     pub(crate) identity: Arc<IdentityFile>,
-    pub(crate) disk: DiskWord,
+    pub(crate) disk: DiskReports,
     pub(crate) external: Option<Arc<dyn ExternalStore>>,
 }
 
 impl Holder {
     /// Brings the node up and keeps its lease, first under `first`, and after each loss under a new incarnation. Runs
-    /// until it is dropped, or the node is banned.
+    /// until it is dropped, or the node is removed.
     pub(crate) async fn run(self, first: Incarnation) {
         let mut incarnation = first;
         loop {
@@ -81,7 +81,7 @@ impl Holder {
                 }
                 Err(error) => tracing::error!(%error, "this node cannot begin anew: it is tried again"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -89,13 +89,13 @@ impl Holder {
     async fn come_up(&self, incarnation: Incarnation) -> bool {
         let node = self.links.node();
         loop {
-            match self.routes.proposer.propose(NodeUp { node, incarnation }.into(), UP).await {
+            match self.routes.proposer.propose(NodeUp { node, incarnation }.into(), NODE_UP_TIMEOUT).await {
                 Ok(RouteReply::Ended(_)) => break,
                 Ok(_) => return false,
                 Err(error) => {
                     tracing::debug!(%error, "waits to come up");
                     // Some errors are returned at once.
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -114,7 +114,7 @@ impl Holder {
                     return true;
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -123,7 +123,7 @@ impl Holder {
         let node = self.links.node();
         let renew = async {
             loop {
-                tokio::time::sleep(ASK).await;
+                tokio::time::sleep(RENEWAL_INTERVAL).await;
                 if let Some((sent, reply)) = self.ask(incarnation).await
                     // A node that is far behind would route stanzas by an old table.
                     && self.has_applied(reply.commit).await
@@ -134,12 +134,12 @@ impl Holder {
         };
         let watch = async {
             loop {
-                tokio::time::sleep(TICK).await;
+                tokio::time::sleep(TICK_INTERVAL).await;
                 if self.table.node(node) != Some(NodeState::Up(incarnation)) {
                     tracing::debug!(incarnation = incarnation.0, "this start of the node was declared down");
                     self.lease.lose();
                 }
-                if self.lease.tick() == Standing::Lost {
+                if self.lease.tick() == LeaseState::Lost {
                     return;
                 }
             }
@@ -153,7 +153,7 @@ impl Holder {
     /// Waits a short time until this node has applied the entry at `index`. Returns `false` if it has not, as when the
     /// group has stopped.
     async fn has_applied(&self, index: u64) -> bool {
-        matches!(tokio::time::timeout(WORD, self.table.wait_for(index)).await, Ok(true))
+        matches!(tokio::time::timeout(REPLY_TIMEOUT, self.table.wait_for(index)).await, Ok(true))
     }
 
     /// Sends a request to the leader. Returns when it was sent, and the granted lease.
@@ -163,10 +163,10 @@ impl Holder {
         let leader = self.routes.leader()?;
         let sent = boot_time();
         let reply = if leader == self.links.node() {
-            tokio::time::timeout(WORD, self.granting.grant(leader, request)).await.ok()?
+            tokio::time::timeout(REPLY_TIMEOUT, self.granting.grant(leader, request)).await.ok()?
         } else {
             let bytes = Bytes::from(wire::encode(&request).ok()?);
-            match ask_member::<RouteGroup>(&self.links, leader, bytes, WORD).await {
+            match ask_member::<RouteGroup>(&self.links, leader, bytes, REPLY_TIMEOUT).await {
                 Ok(reply) => wire::decode(&reply).map_err(|error| TaskRefusal::Malformed(error.to_string())),
                 Err(error) => {
                     tracing::debug!(%error, "no word on the lease");

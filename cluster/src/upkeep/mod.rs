@@ -4,5 +4,5 @@
 pub(crate) mod clock;
 pub(crate) mod granting;
 pub(crate) mod holder;
-pub(crate) mod room;
+pub(crate) mod low_space;
 pub(crate) mod versions;

@@ -13,11 +13,11 @@ use tokio::net::TcpListener;
 
 use crate::support::{Ca, Node, Setup, note};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn ask(from: &Node, to: &Node, question: &'static [u8]) -> Result<Bytes, DiscoveryError> {
     let address = to.address.to_string();
-    let answered = from.links.discover(&to.name, &address, Bytes::from_static(question), PATIENCE).await;
+    let answered = from.links.discover(&to.name, &address, Bytes::from_static(question), TIMEOUT).await;
     answered.map(|(hello, answer)| {
         assert_eq!((hello.node, &hello.name), (to.id, &to.name));
         answer
@@ -34,7 +34,7 @@ fn without_a_cluster(number: u64, ca: &Ca) -> Setup {
 async fn a_node_without_a_cluster_asks_members_and_is_asked() {
     let ca = Ca::new();
     let (a, b) = (without_a_cluster(1, &ca).start().await, Node::start(2, &ca).await);
-    let answer = a.links.discover(&b.name, &b.address.to_string(), "who".into(), PATIENCE).await;
+    let answer = a.links.discover(&b.name, &b.address.to_string(), "who".into(), TIMEOUT).await;
     let (hello, answer) = answer.unwrap();
     assert_eq!((hello.cluster, hello.node), (ClusterId(1), b.id));
     assert_eq!(&answer[..], b"discovery who");
@@ -66,7 +66,7 @@ async fn names_and_versions_are_checked_as_on_every_lane() {
     let (ca, other) = (Ca::new(), Ca::new());
     let b = Node::start(2, &ca).await;
     let a = Node::start(1, &ca).await;
-    let called = a.links.discover("node-3", &b.address.to_string(), Bytes::new(), PATIENCE).await;
+    let called = a.links.discover("node-3", &b.address.to_string(), Bytes::new(), TIMEOUT).await;
     assert!(matches!(called, Err(DiscoveryError::Connect(ConnectError::Tls(_)))), "{called:?}");
 
     let mut setup = Setup::new(1, &ca);
@@ -107,10 +107,10 @@ async fn an_address_where_nobody_listens_refuses() {
     let a = Node::start(1, &ca).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    assert!(!refuses(&address, PATIENCE).await);
+    assert!(!refuses(&address, TIMEOUT).await);
     drop(listener);
-    assert!(refuses(&address, PATIENCE).await);
-    let error = a.links.discover("node-2", &address, Bytes::new(), PATIENCE).await.unwrap_err();
+    assert!(refuses(&address, TIMEOUT).await);
+    let error = a.links.discover("node-2", &address, Bytes::new(), TIMEOUT).await.unwrap_err();
     let refused =
         matches!(error, DiscoveryError::Connect(ConnectError::Io { kind: ErrorKind::ConnectionRefused, .. }));
     assert!(refused, "{error:?}");

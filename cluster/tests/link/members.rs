@@ -13,8 +13,8 @@ use althing_cluster::link::frame::Lane;
 use althing_cluster::link::hello::{ClusterId, Hello};
 use althing_cluster::members::discovery::Removed;
 use althing_cluster::members::{
-    Change, Discovery, Group, GroupError, GroupName, GroupView, IdentityFile, NodeAddress, Seed, Settle,
-    SettleError, Settled,
+    Bootstrap, BootstrapError, Bootstrapped, Change, Discovery, Group, GroupError, GroupName, GroupView,
+    IdentityFile, NodeAddress, Seed,
 };
 use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::Member;
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 use crate::support::{Ca, Setup};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The state on which real groups would agree.
 #[derive(Default)]
@@ -138,7 +138,7 @@ async fn addresses() -> Vec<SocketAddr> {
 }
 
 struct Started {
-    settle: Arc<Settle>,
+    bootstrap: Arc<Bootstrap>,
     _links: Arc<Links>,
 }
 
@@ -190,7 +190,7 @@ impl Cluster {
         let service: Arc<dyn LaneService> = Arc::new(service);
         let links = Links::start(setup.hello, setup.tls, set, listener, Arc::new(Idle), Some(service));
         let links = Arc::new(links);
-        let settle = Settle {
+        let bootstrap = Bootstrap {
             own: NodeAddress { node, name, address: address.to_owned() },
             incarnation,
             initial: self.seeds.clone(),
@@ -201,7 +201,7 @@ impl Cluster {
             fresh: ClusterId(7),
             status: watch::Sender::default(),
         };
-        Started { settle: Arc::new(settle), _links: links }
+        Started { bootstrap: Arc::new(bootstrap), _links: links }
     }
 
     async fn start_in(&self, number: u64, node: u64, dir: &TempDir) -> Started {
@@ -215,8 +215,8 @@ impl Cluster {
     }
 }
 
-async fn settled(started: &Started) -> Result<Settled, SettleError> {
-    tokio::time::timeout(PATIENCE, started.settle.run()).await.expect("does not settle")
+async fn bootstrapped(started: &Started) -> Result<Bootstrapped, BootstrapError> {
+    tokio::time::timeout(TIMEOUT, started.bootstrap.run()).await.expect("finds no cluster")
 }
 
 fn names(nodes: [u64; 3]) -> Vec<(u64, String)> {
@@ -230,21 +230,21 @@ async fn one_begins_when_all_are_there_and_the_others_join() {
     let (cluster, dirs) = (Cluster::new().await, [(); 3].map(|()| TempDir::new().unwrap()));
     // The node with the lowest name and another one wait for the third, and report that.
     let (one, two) = (cluster.start_in(1, 11, &dirs[0]).await, cluster.start_in(2, 12, &dirs[1]).await);
-    let mut status = one.settle.status.subscribe();
-    let (first, second) = (one.settle.clone(), two.settle.clone());
+    let mut status = one.bootstrap.status.subscribe();
+    let (first, second) = (one.bootstrap.clone(), two.bootstrap.clone());
     let first = tokio::spawn(async move { first.run().await });
     let second = tokio::spawn(async move { second.run().await });
     let waits = status.wait_for(|text| text.starts_with("node-3: ") && text.contains("refused"));
-    drop(tokio::time::timeout(PATIENCE, waits).await.expect("no status").unwrap());
+    drop(tokio::time::timeout(TIMEOUT, waits).await.expect("no status").unwrap());
     assert!(cluster.names().is_empty());
 
     let three = cluster.start_in(3, 13, &dirs[2]).await;
-    assert_eq!(settled(&three).await.unwrap(), Settled::Joined(ClusterId(7)));
-    assert_eq!(first.await.unwrap().unwrap(), Settled::Founded(ClusterId(7)));
-    assert_eq!(second.await.unwrap().unwrap(), Settled::Joined(ClusterId(7)));
+    assert_eq!(bootstrapped(&three).await.unwrap(), Bootstrapped::Joined(ClusterId(7)));
+    assert_eq!(first.await.unwrap().unwrap(), Bootstrapped::Founded(ClusterId(7)));
+    assert_eq!(second.await.unwrap().unwrap(), Bootstrapped::Joined(ClusterId(7)));
     assert_eq!(cluster.names(), names([11, 12, 13]));
     for started in [&one, &two, &three] {
-        assert_eq!(started.settle.identity.cluster(), Some(ClusterId(7)));
+        assert_eq!(started.bootstrap.identity.cluster(), Some(ClusterId(7)));
     }
     assert_eq!(*status.borrow(), "");
 
@@ -252,15 +252,15 @@ async fn one_begins_when_all_are_there_and_the_others_join() {
     drop(three);
     let wiped = TempDir::new().unwrap();
     let three = cluster.start_in(3, 23, &wiped).await;
-    assert_eq!(settled(&three).await.unwrap(), Settled::Joined(ClusterId(7)));
+    assert_eq!(bootstrapped(&three).await.unwrap(), Bootstrapped::Joined(ClusterId(7)));
     assert_eq!(cluster.names(), names([11, 12, 23]));
 
     // If the old disk is used again, the node learns that it was removed.
     drop(three);
     let old = cluster.start_in(3, 13, &dirs[2]).await;
-    assert_eq!(settled(&old).await.unwrap(), Settled::Started(ClusterId(7)));
-    let refused = old.settle.announce(ClusterId(7)).await;
-    assert!(matches!(&refused, Err(SettleError::Removed)), "{refused:?}");
+    assert_eq!(bootstrapped(&old).await.unwrap(), Bootstrapped::Started(ClusterId(7)));
+    let refused = old.bootstrap.announce(ClusterId(7)).await;
+    assert!(matches!(&refused, Err(BootstrapError::Removed)), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -270,13 +270,13 @@ async fn a_node_that_has_moved_says_where_it_is_now() {
     for (dir, number) in dirs.iter().zip(1..) {
         nodes.push(cluster.start_in(number, 10 + number, dir).await);
     }
-    for settled in futures_util::future::join_all(nodes.iter().map(settled)).await {
-        settled.unwrap();
+    for bootstrapped in futures_util::future::join_all(nodes.iter().map(bootstrapped)).await {
+        bootstrapped.unwrap();
     }
     let moved_to = addresses().await[0].to_string();
     drop(nodes.pop());
     let three = cluster.start(3, 13, &dirs[2], &moved_to).await;
-    assert_eq!(settled(&three).await.unwrap(), Settled::Started(ClusterId(7)));
-    three.settle.announce(ClusterId(7)).await.unwrap();
+    assert_eq!(bootstrapped(&three).await.unwrap(), Bootstrapped::Started(ClusterId(7)));
+    three.bootstrap.announce(ClusterId(7)).await.unwrap();
     assert_eq!(cluster.world.lock().members[&NodeId::new(13)].address, moved_to);
 }

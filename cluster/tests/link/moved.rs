@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::support::{Ca, Node, Proxy, Setup, note};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer than any test, so a node that waits for this fails.
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -25,7 +25,7 @@ fn outdated(node: &Node) -> SocketAddr {
 /// A node that neither gives up an attempt nor begins another one by itself.
 async fn patient(ca: &Ca) -> Node {
     let mut setup = Setup::new(1, ca);
-    let silence = PATIENCE;
+    let silence = TIMEOUT;
     setup.times = LinkTimes { connect: HOUR, backoff_min: HOUR, backoff_max: HOUR, silence, ..setup.times };
     setup.start().await
 }
@@ -61,9 +61,9 @@ async fn an_old_address_that_never_answers_delays_neither_links_nor_questions() 
     let silent = TcpListener::bind(outdated(&b)).await.unwrap();
     a.links.add_peer(&b.at(outdated(&b)));
     let _attempt = silent.accept().await.unwrap();
-    b.links.discover(&a.name, &a.address.to_string(), "who".into(), PATIENCE).await.unwrap();
+    b.links.discover(&a.name, &a.address.to_string(), "who".into(), TIMEOUT).await.unwrap();
     until_all_lanes(&a, &b, true).await;
-    a.links.discover(&b.name, &outdated(&b).to_string(), "who".into(), PATIENCE).await.unwrap();
+    a.links.discover(&b.name, &outdated(&b).to_string(), "who".into(), TIMEOUT).await.unwrap();
 }
 
 /// Behind a NAT, the address from which a node calls belongs to another machine.
@@ -83,7 +83,7 @@ async fn a_wrong_guess_does_no_harm() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, refused).await.unwrap();
+    timeout(TIMEOUT, refused).await.unwrap();
     let b = Setup::new(2, &ca).start_at(address).await;
     b.recorder.count(1).await;
     assert!(other.recorder.texts().is_empty());
@@ -97,7 +97,7 @@ async fn a_live_peer_is_not_dead_because_its_old_address_refuses() {
     until_all_lanes(&a, &old, true).await;
     let id = old.id;
     drop(old);
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while !is_dead(&a, id).await {
             tokio::task::yield_now().await
         }
@@ -109,7 +109,7 @@ async fn a_live_peer_is_not_dead_because_its_old_address_refuses() {
     let mut setup = Setup::new(2, &ca);
     setup.hello.incarnation = Incarnation(2);
     let new = setup.start_at(SocketAddr::from(([127, 0, 0, 9], 0))).await;
-    new.links.discover(&a.name, &a.address.to_string(), "who".into(), PATIENCE).await.unwrap();
+    new.links.discover(&a.name, &a.address.to_string(), "who".into(), TIMEOUT).await.unwrap();
     assert!(!is_dead(&a, id).await);
 }
 
@@ -137,7 +137,7 @@ async fn the_end_of_a_peer_is_noticed_at_the_address_that_has_answered() {
     until_all_lanes(&a, &b, true).await;
     let id = b.id;
     drop(b);
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while !is_dead(&a, id).await {
             tokio::task::yield_now().await
         }

@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
 /// Maximum time to wait for an expected event.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A cluster's certificate authority.
 pub(crate) struct Ca {
@@ -75,7 +75,7 @@ impl Recorder {
     pub(crate) async fn count(&self, count: usize) {
         let mut ran = self.ran.subscribe();
         let done = ran.wait_for(|ran| ran.len() >= count);
-        tokio::time::timeout(PATIENCE, done).await.expect("tasks did not come").unwrap();
+        tokio::time::timeout(TIMEOUT, done).await.expect("tasks did not come").unwrap();
     }
 
     pub(crate) fn open_gate(&self) {
@@ -179,7 +179,7 @@ impl Setup {
 
     /// Starts the node at an address that another node may just be closing.
     pub(crate) async fn start_at(self, address: SocketAddr) -> Node {
-        let give_up = tokio::time::Instant::now() + PATIENCE;
+        let give_up = tokio::time::Instant::now() + TIMEOUT;
         let listener = loop {
             match TcpListener::bind(address).await {
                 Ok(listener) => break listener,
@@ -226,7 +226,7 @@ impl Node {
         lane: Lane,
         what: impl Fn(&LaneStatus) -> bool,
     ) -> LaneStatus {
-        let give_up = tokio::time::Instant::now() + PATIENCE;
+        let give_up = tokio::time::Instant::now() + TIMEOUT;
         loop {
             let status = self.lane(other, lane);
             if what(&status) {

@@ -14,9 +14,9 @@ use super::{LogOptions, Shared};
 use crate::disk::Gate;
 
 /// Maximum number of jobs that share a flush.
-const GROUP: usize = 1_024;
+const MAX_JOBS_PER_FLUSH: usize = 1_024;
 /// Interval between two checks whether the disk has space again.
-const LOOK: Duration = Duration::from_millis(200);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A job for the writer.
 pub(super) enum Job<C: RaftTypeConfig> {
     Append {
@@ -64,14 +64,14 @@ pub(super) struct Writer<C: RaftTypeConfig> {
 impl<C: RaftTypeConfig> Writer<C> {
     /// Runs until all senders are dropped and the queue is empty.
     pub(super) fn run(mut self, mut queue: mpsc::Receiver<Job<C>>) {
-        let mut group = Vec::with_capacity(GROUP);
+        let mut group = Vec::with_capacity(MAX_JOBS_PER_FLUSH);
         loop {
             if self.purging.is_none() || self.failure.is_some() {
-                if queue.blocking_recv_many(&mut group, GROUP) == 0 {
+                if queue.blocking_recv_many(&mut group, MAX_JOBS_PER_FLUSH) == 0 {
                     return;
                 }
             } else {
-                while group.len() < GROUP {
+                while group.len() < MAX_JOBS_PER_FLUSH {
                     match queue.try_recv() {
                         Ok(job) => group.push(job),
                         Err(mpsc::error::TryRecvError::Empty) => break,
@@ -81,7 +81,7 @@ impl<C: RaftTypeConfig> Writer<C> {
                     }
                 }
             }
-            if !self.wait_for_room(&queue, &group) {
+            if !self.wait_for_space(&queue, &group) {
                 self.failure = Some("the node ends, and the disk has no room".to_owned());
             }
             let result = self.commit(&group);
@@ -95,9 +95,9 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// Jobs keep their order, because a flush confirms all earlier ones. So an entry that waits would delay a vote,
     /// and with it the core of the group, which would not learn of a new leader. Therefore the group stops accepting
     /// entries first, and the entries that it has accepted are written as long as there is space for votes.
-    fn wait_for_room(&self, queue: &mpsc::Receiver<Job<C>>, group: &[Job<C>]) -> bool {
-        let needs_room = |job: &Job<C>| !matches!(job, Job::Committed(_));
-        if !group.iter().any(needs_room) || self.failure.is_some() || self.gate.look() {
+    fn wait_for_space(&self, queue: &mpsc::Receiver<Job<C>>, group: &[Job<C>]) -> bool {
+        let needs_space = |job: &Job<C>| !matches!(job, Job::Committed(_));
+        if !group.iter().any(needs_space) || self.failure.is_some() || self.gate.look() {
             return true;
         }
         tracing::warn!("the raft log stands still until the disk has room");
@@ -105,7 +105,7 @@ impl<C: RaftTypeConfig> Writer<C> {
             if queue.is_closed() {
                 return false;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(SPACE_CHECK_INTERVAL);
         }
         tracing::info!("the raft log goes on");
         true

@@ -8,8 +8,7 @@ use crate::routes::{NodeState, RouteEvent};
 async fn events(node: &Node, count: usize) -> Vec<RouteEvent> {
     let (mut queue, mut events) = (node.events.lock().await, Vec::new());
     while events.len() < count {
-        events
-            .push(tokio::time::timeout(PATIENCE, queue.next()).await.expect("an event is missing").unwrap());
+        events.push(tokio::time::timeout(TIMEOUT, queue.next()).await.expect("an event is missing").unwrap());
     }
     events
 }
@@ -17,7 +16,7 @@ async fn events(node: &Node, count: usize) -> Vec<RouteEvent> {
 /// Declares the first incarnation of a node down, as the leader would.
 async fn down(by: &Node, node: &Node) -> RouteReply {
     let down = NodeDown { node: node.id, incarnation: Incarnation(1) };
-    by.route_group.proposer.propose(down.into(), PATIENCE).await.unwrap()
+    by.route_group.proposer.propose(down.into(), TIMEOUT).await.unwrap()
 }
 
 /// C2: a route names the incarnation of its node. It ends with a restart, and the old incarnation binds nothing.
@@ -31,7 +30,7 @@ async fn c2_routes_belong_to_one_start_of_their_node() {
     nodes[0].routes.bind(&jid("a@b/old")).await.unwrap();
     assert_eq!(owner("a@b/old").await, Some((nodes[0].id, Incarnation(1))));
     let restart = NodeUp { node: nodes[0].id, incarnation: Incarnation(2) };
-    nodes[0].route_group.proposer.propose(restart.into(), PATIENCE).await.unwrap();
+    nodes[0].route_group.proposer.propose(restart.into(), TIMEOUT).await.unwrap();
     assert!(nodes[0].routes.bind(&jid("a@b/late")).await.is_err());
     nodes[0].links.set_incarnation(Incarnation(2));
     nodes[0].routes.bind(&jid("a@b/new")).await.unwrap();
@@ -98,7 +97,9 @@ async fn c11_there_is_one_leader_at_a_time() {
                 assert_eq!(*leaders.entry(leadership.term).or_insert(node.id), node.id, "two in one term");
                 if node.route_group.write_once(RouteBatch::default()).await.is_ok() {
                     // If the transfer fails, the next round tries again.
-                    let _ = tokio::time::timeout(Duration::from_secs(2), node.route_group.hand_on()).await;
+                    let _ =
+                        tokio::time::timeout(Duration::from_secs(2), node.route_group.transfer_leadership())
+                            .await;
                 }
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -112,7 +113,7 @@ async fn c11_there_is_one_leader_at_a_time() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, compete).await.expect("the nodes agree on one leader");
+    tokio::time::timeout(TIMEOUT, compete).await.expect("the nodes agree on one leader");
 }
 
 /// The table is small, so a snapshot is due after the minimum of bytes. The entries before it are deleted.
@@ -127,7 +128,7 @@ async fn the_log_of_routes_is_cut_by_size_and_a_newcomer_gets_the_present_table(
         nodes[0].routes.bind(&jid(&format!("u{number}@b/{}", "r".repeat(900)))).await.unwrap();
     }
     for node in &nodes {
-        let wait = node.route_group.raft.wait(Some(PATIENCE));
+        let wait = node.route_group.raft.wait(Some(TIMEOUT));
         wait.metrics(|metrics| metrics.purged.is_some(), "log cut off").await.unwrap();
     }
     nodes[0].routes.bind(&jid("last@b/c")).await.unwrap();
@@ -139,8 +140,8 @@ async fn the_log_of_routes_is_cut_by_size_and_a_newcomer_gets_the_present_table(
                 break;
             }
         }
-        assert!(newcomer.route_group.barrier.pass(PATIENCE).await);
+        assert!(newcomer.route_group.barrier.pass(TIMEOUT).await);
     };
-    tokio::time::timeout(PATIENCE, join).await.expect("the newcomer joins");
+    tokio::time::timeout(TIMEOUT, join).await.expect("the newcomer joins");
     assert_eq!(newcomer.routes.sessions(), 26);
 }

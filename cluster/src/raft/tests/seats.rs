@@ -23,7 +23,7 @@ fn follow(node: &Node, all: &[Node], voters: &Arc<Mutex<BTreeSet<NodeId>>>) {
 async fn count_up(node: &Node, done: &AtomicBool) -> usize {
     let mut count = 0;
     while !done.load(Ordering::SeqCst) {
-        let propose = |number: usize| node.store_group.proposer.propose(number.to_string().into(), PATIENCE);
+        let propose = |number: usize| node.store_group.proposer.propose(number.to_string().into(), TIMEOUT);
         let replies = tokio::task::unconstrained(join_all((count..count + 20).map(propose))).await;
         for reply in replies {
             count += 1;
@@ -37,7 +37,7 @@ async fn count_up(node: &Node, done: &AtomicBool) -> usize {
 async fn progress(leader: &Node) {
     let mut applied = leader.store_group.applied.clone();
     let goal = *applied.borrow() + 10;
-    tokio::time::timeout(PATIENCE, applied.wait_for(|applied| *applied >= goal)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, applied.wait_for(|applied| *applied >= goal)).await.unwrap().unwrap();
 }
 
 async fn leader_among(nodes: &[Node]) -> &Node {
@@ -75,7 +75,7 @@ async fn commands_are_applied_once_and_in_order_while_a_seat_comes_and_goes_and_
     let done = AtomicBool::new(false);
     let changes = async {
         progress(&three[0]).await;
-        leader_among(three).await.store_group.hand_on().await;
+        leader_among(three).await.store_group.transfer_leadership().await;
         progress(&three[0]).await;
         for seated in [&nodes[..], three] {
             let ids = set_voters(&nodes, seated).await;
@@ -90,8 +90,8 @@ async fn commands_are_applied_once_and_in_order_while_a_seat_comes_and_goes_and_
         survivor
     };
     let both = async { tokio::join!(count_up(spare, &done), changes) };
-    let (count, survivor) = tokio::time::timeout(PATIENCE, Box::pin(both)).await.unwrap();
-    assert!(survivor.store_group.barrier.pass(PATIENCE).await);
+    let (count, survivor) = tokio::time::timeout(TIMEOUT, Box::pin(both)).await.unwrap();
+    assert!(survivor.store_group.barrier.pass(TIMEOUT).await);
     assert_eq!(survivor.rows.0.lock().0.len(), count);
 }
 
@@ -103,5 +103,5 @@ async fn a_leader_that_is_not_among_the_known_voters_is_found() {
     let leader = leader_among(&nodes).await.id;
     let voters = nodes.iter().map(|node| node.id).filter(|node| *node != leader).collect();
     follow(&spare, &nodes, &Arc::new(Mutex::new(voters)));
-    assert_eq!(spare.store_group.proposer.propose("row".into(), PATIENCE).await, Ok("1".into()));
+    assert_eq!(spare.store_group.proposer.propose("row".into(), TIMEOUT).await, Ok("1".into()));
 }

@@ -19,7 +19,7 @@ impl Newcomer {
     async fn new() -> Self {
         let (nodes, mut dirs, ca) = cluster().await;
         for _ in 0..ROWS {
-            nodes[0].store_group.proposer.propose(vec![b'x'; 50_000].into(), PATIENCE).await.unwrap();
+            nodes[0].store_group.proposer.propose(vec![b'x'; 50_000].into(), TIMEOUT).await.unwrap();
         }
         let leads = |node: &Node| node.store_group.metrics().current_leader == Some(node.id);
         let leader = nodes.iter().position(leads).unwrap();
@@ -28,10 +28,10 @@ impl Newcomer {
         raft.trigger().snapshot().await.unwrap();
         let is_built =
             |metrics: &RaftMetrics<StoreGroup>| metrics.snapshot.is_some_and(|id| id.index >= last);
-        raft.wait(Some(PATIENCE)).metrics(is_built, "snapshot built").await.unwrap();
+        raft.wait(Some(TIMEOUT)).metrics(is_built, "snapshot built").await.unwrap();
         raft.trigger().purge_log(last).await.unwrap();
         let is_cut = |metrics: &RaftMetrics<StoreGroup>| metrics.purged.is_some_and(|id| id.index >= last);
-        raft.wait(Some(PATIENCE)).metrics(is_cut, "log cut off").await.unwrap();
+        raft.wait(Some(TIMEOUT)).metrics(is_cut, "log cut off").await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         let newcomer = start(4, 1, &ca, dir.path(), Rows::default()).await;
         dirs.push(dir);
@@ -54,7 +54,7 @@ impl Newcomer {
                 let _ = raft.wait(Some(Duration::from_secs(1))).metrics(leads, "elected again").await;
             }
         };
-        tokio::time::timeout(PATIENCE, join).await.expect("the newcomer joins");
+        tokio::time::timeout(TIMEOUT, join).await.expect("the newcomer joins");
     }
 
     /// Waits until the leader has failed to send a snapshot this many times.
@@ -64,7 +64,7 @@ impl Newcomer {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, enough).await.expect("nobody has tried so often");
+        tokio::time::timeout(TIMEOUT, enough).await.expect("nobody has tried so often");
     }
 
     /// How often the leader has copied its store.
@@ -73,7 +73,7 @@ impl Newcomer {
     }
 
     async fn has_all(&self) {
-        assert!(self.newcomer.store_group.barrier.pass(PATIENCE).await);
+        assert!(self.newcomer.store_group.barrier.pass(TIMEOUT).await);
         assert_eq!(self.newcomer.rows.0.lock().0.len(), ROWS);
     }
 }
@@ -87,22 +87,22 @@ async fn a_newcomer_gets_snapshots_of_what_the_log_no_longer_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_disk_is_full_costs_the_leader_no_copy_and_gets_one_when_there_is_room() {
+async fn a_member_whose_disk_is_full_costs_the_leader_no_copy_and_gets_one_when_there_is_space() {
     let cluster = Newcomer::new().await;
     cluster.newcomer.disk.set_spare(0);
     cluster.join().await;
     cluster.failed(2).await;
-    cluster.newcomer.disk.set(Room::Nothing);
+    cluster.newcomer.disk.set(SpaceLevel::Nothing);
     cluster.failed(4).await;
     assert_eq!(cluster.copies(), 0);
     cluster.newcomer.disk.set_spare(20_000_000);
-    cluster.newcomer.disk.set(Room::Enough);
+    cluster.newcomer.disk.set(SpaceLevel::Enough);
     cluster.has_all().await;
     assert_eq!(cluster.copies(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_too_little_room_costs_the_leader_one_copy() {
+async fn a_member_with_too_little_space_costs_the_leader_one_copy() {
     let cluster = Newcomer::new().await;
     cluster.newcomer.disk.set_spare(2_000_000);
     cluster.join().await;
@@ -139,13 +139,13 @@ impl Newcomer {
         let write = async {
             let mut rows = 0;
             while !is_done() {
-                self.leader().store_group.proposer.propose("more".into(), PATIENCE).await.unwrap();
+                self.leader().store_group.proposer.propose("more".into(), TIMEOUT).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 rows += 1;
             }
             rows
         };
-        tokio::time::timeout(PATIENCE, write).await.expect("the writes end")
+        tokio::time::timeout(TIMEOUT, write).await.expect("the writes end")
     }
 
     /// How often any node has copied its store.
@@ -168,7 +168,7 @@ async fn a_slow_newcomer_needs_one_snapshot_while_writes_go_on() {
     cluster.join().await;
     let written = cluster.write_until(|| cluster.follows_log() || cluster.all_copies() > 1).await;
     assert!(written > 10, "only {written} rows were written meanwhile");
-    assert!(cluster.newcomer.store_group.barrier.pass(PATIENCE).await);
+    assert!(cluster.newcomer.store_group.barrier.pass(TIMEOUT).await);
     assert_eq!(cluster.newcomer.rows.0.lock().0.len(), ROWS + written);
     assert_eq!((cluster.all_copies(), cluster.leader().store_group.numbers().snapshot_failures), (1, 0));
     // The log is not held any longer.
@@ -188,14 +188,14 @@ async fn a_leader_whose_disk_becomes_short_cuts_its_log_and_sends_another_snapsh
     written += cluster.write_until(|| cluster.leader().store_group.metrics().purged > sent).await;
     cluster.leader().disk.set_spare(20_000_000);
     *cluster.newcomer.rows.3.lock() = Duration::ZERO;
-    assert!(cluster.newcomer.store_group.barrier.pass(PATIENCE).await);
+    assert!(cluster.newcomer.store_group.barrier.pass(TIMEOUT).await);
     assert_eq!((cluster.newcomer.rows.0.lock().0.len(), cluster.all_copies()), (ROWS + written, 2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_installation_without_progress_is_given_up() {
     let cluster = Newcomer::new().await;
-    cluster.slow_down(2 * PATIENCE, |limits| limits.stall = Duration::from_secs(1));
+    cluster.slow_down(2 * TIMEOUT, |limits| limits.stall = Duration::from_secs(1));
     cluster.join().await;
     cluster.failed(1).await;
 }
@@ -210,6 +210,6 @@ async fn an_installation_outlasts_the_connection() {
     drop(links.add_peer(&links.peer(cluster.newcomer.id).unwrap()));
     *cluster.newcomer.rows.3.lock() = Duration::ZERO;
     let written = written + cluster.write_until(|| cluster.follows_log()).await;
-    assert!(cluster.newcomer.store_group.barrier.pass(PATIENCE).await);
+    assert!(cluster.newcomer.store_group.barrier.pass(TIMEOUT).await);
     assert_eq!((cluster.newcomer.rows.0.lock().0.len(), cluster.all_copies()), (ROWS + written, 1));
 }

@@ -1,13 +1,15 @@
 //! PURE: the next step that brings a group closer to the members that it should have.
 //!
 //! The leader of `store` gives the seats to the nodes that [`seats::wanted`](super::seats::wanted) names, and reports its voters
-//! in the roster. The leader of `routes` follows the roster. So a removed node leaves `routes` last.
+//! in the cluster metadata. The leader of `routes` follows the cluster metadata. So a removed node leaves `routes` last.
+
+#![allow(deprecated, reason = "a public field keeps its former name")]
 
 use std::collections::BTreeSet;
 
 use super::group::{Change, GroupView};
-use super::picture::Picture;
 use super::quorum::Quorum;
+use super::state::ClusterState;
 use crate::node_id::NodeId;
 
 /// A step of the leader.
@@ -25,25 +27,32 @@ pub enum Step {
 
 /// A group on its leader.
 #[derive(Debug, Clone, Copy)]
-pub struct Led<'a> {
+pub struct LeaderView<'a> {
     /// The group.
     pub view: &'a GroupView,
     /// Its voters and the members that are fit.
     pub quorum: &'a Quorum,
     /// The members of the cluster.
-    pub picture: &'a Picture,
+    #[deprecated(since = "0.4.0", note = "use `new()`")]
+    pub picture: &'a ClusterState,
 }
 
-impl Led<'_> {
+impl<'a> LeaderView<'a> {
+    /// The group of `view`, in a cluster with these members.
+    #[must_use]
+    pub const fn new(view: &'a GroupView, quorum: &'a Quorum, state: &'a ClusterState) -> Self {
+        LeaderView { view, quorum, picture: state }
+    }
+
     /// The next step of `store`. A former voter stays a learner until `is_quiet`, so that its last reads are answered.
     #[must_use]
     pub fn store_step(self, wanted: &BTreeSet<NodeId>, is_quiet: bool) -> Step {
-        let Led { view, picture, .. } = self;
-        if !picture.roster.has_begun() {
+        let LeaderView { view, picture: state, .. } = self;
+        if !state.metadata().has_begun() {
             return self.toward(&view.voters);
         }
         let mut new = wanted.iter().filter(|node| !view.members.contains_key(node));
-        if let Some((node, member)) = new.find_map(|node| picture.members.get_key_value(node))
+        if let Some((node, member)) = new.find_map(|node| state.members.get_key_value(node))
             && !view.is_joint()
         {
             return Step::Change(Change::Put(*node, member.clone()));
@@ -59,13 +68,13 @@ impl Led<'_> {
     /// The next step of `routes`.
     #[must_use]
     pub fn routes_step(self) -> Step {
-        let Led { view, picture, .. } = self;
-        let seats = &picture.roster.seats;
+        let LeaderView { view, picture: state, .. } = self;
+        let seats = &state.metadata().seats;
         if seats.is_empty() || seats.iter().any(|node| !view.members.contains_key(node)) {
             return self.toward(&view.voters);
         }
         let is_free = |node: &&NodeId| !seats.contains(node) && !view.voters.contains(node);
-        match (self.toward(seats), view.members.keys().filter(is_free).find(|node| picture.is_banned(**node)))
+        match (self.toward(seats), view.members.keys().filter(is_free).find(|node| state.is_removed(**node)))
         {
             (Step::Rest | Step::Wait(_), Some(node)) => Step::Change(Change::Remove(*node)),
             (step, _) => step,
@@ -74,7 +83,7 @@ impl Led<'_> {
 
     /// The next step towards these voters, which are members. Majorities of the old and of the new voters must be fit.
     fn toward(self, wanted: &BTreeSet<NodeId>) -> Step {
-        let Led { view, quorum, picture } = self;
+        let LeaderView { view, quorum, picture: state } = self;
         let is_leader =
             |voters: &BTreeSet<NodeId>| view.leader.is_some_and(|leader| voters.contains(&leader));
         if view.is_joint() {
@@ -88,14 +97,14 @@ impl Led<'_> {
         }
         let behind = &(wanted - &view.voters) - &quorum.fit;
         if !behind.is_empty() {
-            return Step::Wait(format!("{} to catch up", picture.names(&behind)));
+            return Step::Wait(format!("{} to catch up", state.names(&behind)));
         }
         if let Some(voters) = [&view.voters, wanted].into_iter().find(|voters| !quorum.carries(voters)) {
-            return Step::Wait(format!("{} to answer", picture.names(&(voters - &quorum.fit))));
+            return Step::Wait(format!("{} to answer", state.names(&(voters - &quorum.fit))));
         }
-        let heirs = &(wanted & &view.voters) & &quorum.fit;
-        if !is_leader(wanted) && !heirs.is_empty() {
-            return Step::HandOn(heirs);
+        let successors = &(wanted & &view.voters) & &quorum.fit;
+        if !is_leader(wanted) && !successors.is_empty() {
+            return Step::HandOn(successors);
         }
         Step::Change(Change::Voters(wanted.clone()))
     }
@@ -103,31 +112,29 @@ impl Led<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::picture::nodes;
     use super::super::seats;
+    use super::super::state::nodes;
     use super::*;
 
     /// A group whose leader is `a-0`.
-    fn view(picture: &Picture, members: &str, voters: &str) -> GroupView {
-        let mut all = picture.members.clone();
+    fn view(state: &ClusterState, members: &str, voters: &str) -> GroupView {
+        let mut all = state.members.clone();
         all.retain(|node, _| nodes(members).contains(node));
         let leader = Some(NodeId::new(0));
         GroupView { leader, leads: true, members: all, voters: nodes(voters), ..GroupView::default() }
     }
 
     fn store(letters: &str, [members, voters, fit]: [&str; 3], is_quiet: bool) -> Step {
-        let picture = Picture::of(3, letters);
-        let (view, quorum) =
-            (view(&picture, members, voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
-        let wanted = seats::wanted(&picture, &view.voters);
-        Led { view: &view, quorum: &quorum, picture: &picture }.store_step(&wanted, is_quiet)
+        let state = ClusterState::of(3, letters);
+        let (view, quorum) = (view(&state, members, voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
+        let wanted = seats::wanted(&state, &view.voters);
+        LeaderView::new(&view, &quorum, &state).store_step(&wanted, is_quiet)
     }
 
     fn routes(letters: &str, voters: &str, fit: &str) -> Step {
-        let picture = Picture::of(3, letters);
-        let (view, quorum) =
-            (view(&picture, "01234", voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
-        Led { view: &view, quorum: &quorum, picture: &picture }.routes_step()
+        let state = ClusterState::of(3, letters);
+        let (view, quorum) = (view(&state, "01234", voters), Quorum { voters: Vec::new(), fit: nodes(fit) });
+        LeaderView::new(&view, &quorum, &state).routes_step()
     }
 
     fn voters(digits: &str) -> Step {
@@ -168,13 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn before_the_roster_only_a_change_that_is_half_done_is_finished() {
-        let picture = Picture { roster: crate::routes::Roster::default(), ..Picture::of(3, "uuuu") };
+    fn before_the_metadata_only_a_change_that_is_half_done_is_finished() {
+        let state =
+            ClusterState { roster: crate::routes::ClusterMetadata::default(), ..ClusterState::of(3, "uuuu") };
         let (mut view, quorum) =
-            (view(&picture, "0123", "012"), Quorum { voters: Vec::new(), fit: nodes("0123") });
-        let step = |view: &GroupView| {
-            Led { view, quorum: &quorum, picture: &picture }.store_step(&view.voters, true)
-        };
+            (view(&state, "0123", "012"), Quorum { voters: Vec::new(), fit: nodes("0123") });
+        let step = |view: &GroupView| LeaderView::new(view, &quorum, &state).store_step(&view.voters, true);
         assert_eq!(step(&view), Step::Rest);
         view.former = nodes("0");
         assert_eq!(step(&view), voters("012"));

@@ -1,4 +1,4 @@
-//! The requests between the stewards of two nodes, on the lane `store`. Their layouts never change; new cases are added at the end.
+//! The requests between the controllers of two nodes, on the lane `store`. Their layouts never change; new cases are added at the end.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Steward;
+use super::Controller;
 use crate::executor::{LaneService, TaskRefusal};
 use crate::link::frame::Lane;
 use crate::members::quorum::Quorum;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::{StoreGroup, ask_member};
-use crate::routes::roster::ROSTER_SINCE;
+use crate::routes::metadata::METADATA_SINCE;
 use crate::wire;
 
-/// Time limit for a petition. The leader may have to ask another node.
-const PETITION: Duration = Duration::from_secs(6);
+/// Time limit for a request. The leader may have to ask another node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time limit for a question.
-const QUESTION: Duration = Duration::from_secs(2);
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A request to the leader of `routes`. It is repeated until the verdict is final, and a repetition does no harm.
+/// A request to the leader of `routes`. It is repeated until the reply is final, and a repetition does no harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Petition {
+pub enum MemberRequest {
     /// Removes a member.
     Remove(NodeId),
     /// Sets the number of replicas.
@@ -32,9 +32,9 @@ pub enum Petition {
     Leave(Incarnation),
 }
 
-/// The answer to a [`Petition`].
+/// The answer to a [`MemberRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum MemberReply {
     /// It is done, or permitted.
     Done,
     /// The node may stop, as all others do. Nobody takes its sessions.
@@ -49,14 +49,14 @@ pub enum Verdict {
     Refused(String),
 }
 
-/// A request to another steward.
+/// A request to another controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Question {
-    /// Answer: [`Verdict`].
-    Petition(Petition),
+    /// Answer: [`MemberReply`].
+    Member(MemberRequest),
     /// Answer: [`StoreReport`]; `None` unless the node leads `store`.
     Store,
-    /// Answer: as [`Holdings::lacks`](super::Holdings::lacks).
+    /// Answer: as [`ReplicaData::lacks`](super::ReplicaData::lacks).
     Lacks,
 }
 
@@ -68,24 +68,24 @@ pub(super) struct StoreReport {
     pub(super) waits: Option<String>,
 }
 
-impl Steward {
-    /// Sends a petition to the leader of `routes`, which may be this node.
-    pub(crate) async fn petition(&self, petition: Petition) -> Verdict {
-        let links = &self.reach.links;
-        let Some(leader) = self.reach.routes.leader() else {
-            return Verdict::NoLeader("the cluster has no leader".to_owned());
+impl Controller {
+    /// Sends a request to the leader of `routes`, which may be this node.
+    pub(crate) async fn request(&self, request: MemberRequest) -> MemberReply {
+        let links = &self.parts.links;
+        let Some(leader) = self.parts.routes.leader() else {
+            return MemberReply::NoLeader("the cluster has no leader".to_owned());
         };
         let name = links.name(leader);
 
-        let verdict = if leader == self.own() {
-            let verdict = tokio::time::timeout(PETITION, self.decide(leader, petition)).await;
-            verdict.map_err(|_| "it cannot write its log".to_owned())
-        } else if links.is_connected(leader) && links.spoken_by(leader) < ROSTER_SINCE {
-            Ok(Verdict::TooOld(name.clone()))
+        let reply = if leader == self.own() {
+            let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.decide(leader, request)).await;
+            reply.map_err(|_| "it cannot write its log".to_owned())
+        } else if links.is_connected(leader) && links.spoken_by(leader) < METADATA_SINCE {
+            Ok(MemberReply::TooOld(name.clone()))
         } else {
-            self.ask(leader, Question::Petition(petition), PETITION).await
+            self.ask(leader, Question::Member(request), REQUEST_TIMEOUT).await
         };
-        verdict.unwrap_or_else(|why| Verdict::NoLeader(format!("the leader {name} does not answer: {why}")))
+        reply.unwrap_or_else(|why| MemberReply::NoLeader(format!("the leader {name} does not answer: {why}")))
     }
 
     /// The state of `store`; `None` if no replica answers that it leads.
@@ -93,8 +93,8 @@ impl Steward {
         if let Some(report) = self.own_store_report() {
             return Some(report);
         }
-        for node in self.reach.store.leader().into_iter().chain(self.reach.table.seats()) {
-            if let Ok(Some(report)) = self.ask(node, Question::Store, QUESTION).await {
+        for node in self.parts.store.leader().into_iter().chain(self.parts.table.seats()) {
+            if let Ok(Some(report)) = self.ask(node, Question::Store, QUESTION_TIMEOUT).await {
                 return Some(report);
             }
         }
@@ -106,7 +106,7 @@ impl Steward {
         if node == self.own() {
             return self.own_lacks().await;
         }
-        self.ask(node, Question::Lacks, QUESTION).await.unwrap_or_else(Some)
+        self.ask(node, Question::Lacks, QUESTION_TIMEOUT).await.unwrap_or_else(Some)
     }
 
     fn own_store_report(&self) -> Option<StoreReport> {
@@ -116,8 +116,8 @@ impl Steward {
     }
 
     async fn own_lacks(&self) -> Option<String> {
-        match self.holdings.get() {
-            Some(holdings) => holdings.lacks().await,
+        match self.replica_data.get() {
+            Some(replica_data) => replica_data.lacks().await,
             None => Some("it is starting".to_owned()),
         }
     }
@@ -129,17 +129,17 @@ impl Steward {
         deadline: Duration,
     ) -> Result<T, String> {
         let question = wire::encode(&question).map_err(|error| error.to_string())?;
-        let answer = ask_member::<StoreGroup>(&self.reach.links, node, question.into(), deadline).await;
+        let answer = ask_member::<StoreGroup>(&self.parts.links, node, question.into(), deadline).await;
         wire::decode(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
     }
 }
 
 #[async_trait]
-impl LaneService for Steward {
+impl LaneService for Controller {
     async fn answer(&self, from: NodeId, _: Lane, request: Bytes) -> Result<Bytes, TaskRefusal> {
         let answer =
             match wire::decode(&request).map_err(|error| TaskRefusal::Malformed(error.to_string()))? {
-                Question::Petition(petition) => wire::encode(&self.decide(from, petition).await),
+                Question::Member(request) => wire::encode(&self.decide(from, request).await),
                 Question::Store => wire::encode(&self.own_store_report()),
                 Question::Lacks => wire::encode(&self.own_lacks().await),
             };
@@ -153,13 +153,16 @@ mod tests {
 
     #[test]
     fn golden_bytes() {
-        let petitions =
-            [Petition::Remove(NodeId::new(7)), Petition::Replicas(5), Petition::Leave(Incarnation(2))];
-        let questions = (petitions.map(Question::Petition), Question::Store, Question::Lacks);
+        let member_requests = [
+            MemberRequest::Remove(NodeId::new(7)),
+            MemberRequest::Replicas(5),
+            MemberRequest::Leave(Incarnation(2)),
+        ];
+        let questions = (member_requests.map(Question::Member), Question::Store, Question::Lacks);
         assert_eq!(wire::encode(&questions).unwrap(), [0, 0, 7, 0, 1, 5, 0, 2, 2, 1, 2]);
-        let with_text = [Verdict::Wait, Verdict::NoLeader, Verdict::TooOld, Verdict::Refused];
-        let verdicts = (Verdict::Done, Verdict::AllStop, with_text.map(|verdict| verdict(String::new())));
-        assert_eq!(wire::encode(&verdicts).unwrap(), [0, 1, 2, 0, 3, 0, 4, 0, 5, 0]);
+        let with_text = [MemberReply::Wait, MemberReply::NoLeader, MemberReply::TooOld, MemberReply::Refused];
+        let replies = (MemberReply::Done, MemberReply::AllStop, with_text.map(|reply| reply(String::new())));
+        assert_eq!(wire::encode(&replies).unwrap(), [0, 1, 2, 0, 3, 0, 4, 0, 5, 0]);
         let one = std::collections::BTreeSet::from([NodeId::new(7)]);
         let report = StoreReport { quorum: Quorum { voters: vec![one.clone()], fit: one }, waits: None };
         assert_eq!(wire::encode(&report).unwrap(), [1, 1, 7, 1, 7, 0]);

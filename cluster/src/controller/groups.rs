@@ -1,4 +1,4 @@
-//! The leaders change the members of their groups, as [`keeper`](crate::members::keeper) decides.
+//! The leaders change the members of their groups, as [`reconcile`](crate::members::reconcile) decides.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,32 +6,31 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{PERIOD, Steward};
-use crate::members::keeper::{Led, Step};
-use crate::members::picture::Picture;
+use super::{CHECK_INTERVAL, Controller};
 use crate::members::quorum::Quorum;
+use crate::members::reconcile::{LeaderView, Step};
+use crate::members::state::ClusterState;
 use crate::members::{Change, Group, GroupName, GroupView, seats};
 use crate::node_id::NodeId;
 use crate::routes::Amend;
 
 /// Maximum time to wait for one step. A change that is half done then is completed later.
-const STEP: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A former voter of `store` stays a learner for this time. It is longer than a read may take.
-const QUIET: Duration = Duration::from_secs(10);
+const LEARNER_GRACE: Duration = Duration::from_secs(10);
 
-impl Steward {
+impl Controller {
     /// Runs until it is dropped.
     pub(super) async fn keep_routes(&self) {
         loop {
-            sleep(PERIOD).await;
-            if self.reach.routes.leadership().is_none() {
+            sleep(CHECK_INTERVAL).await;
+            if self.parts.routes.leadership().is_none() {
                 continue;
             }
-            let Ok(picture) = self.current_picture().await else { continue };
+            let Ok(state) = self.current_state().await else { continue };
             let view = self.route_members.view();
             if view.leads && view.committed_at.is_some() {
-                let step = Led { view: &view, quorum: &Quorum::of(&view, self.alive), picture: &picture }
-                    .routes_step();
+                let step = LeaderView::new(&view, &Quorum::of(&view, self.alive), &state).routes_step();
                 if let Step::Change(Change::Remove(node)) = step
                     && self.may_vote_in_store(node).await
                 {
@@ -42,7 +41,8 @@ impl Steward {
         }
     }
 
-    /// The roster does not show a change of `store` that is half done. A node that it needs must not be told to discard its log.
+    /// The cluster metadata does not show a change of `store` that is half done. A node that the change needs must not be told
+    /// to discard its log.
     async fn may_vote_in_store(&self, node: NodeId) -> bool {
         self.store_report()
             .await
@@ -54,13 +54,16 @@ impl Steward {
         // The voters, and since when this leader has had them.
         let mut voters = (BTreeSet::new(), Instant::now());
         loop {
-            sleep(PERIOD).await;
+            sleep(CHECK_INTERVAL).await;
             let view = self.store_members.view();
             if !view.leads || view.voters != voters.0 {
                 voters = (view.voters.clone(), Instant::now());
             }
-            let waits =
-                if view.leads { self.tend_store(&view, voters.1.elapsed() > QUIET).await } else { None };
+            let waits = if view.leads {
+                self.tend_store(&view, voters.1.elapsed() > LEARNER_GRACE).await
+            } else {
+                None
+            };
             let before = std::mem::replace(&mut *self.store_waits.lock(), waits.clone());
             if let (None, Some(reason)) = (before, waits) {
                 tracing::info!(reason, "the seats wait");
@@ -72,36 +75,36 @@ impl Steward {
     async fn tend_store(&self, view: &GroupView, is_quiet: bool) -> Option<String> {
         let at = view.committed_at?;
         let quorum = Quorum::of(view, self.alive);
-        let step = |picture: &Picture| {
-            Led { view, quorum: &quorum, picture }.store_step(&seats::wanted(picture, &view.voters), is_quiet)
+        let step = |state: &ClusterState| {
+            LeaderView::new(view, &quorum, state).store_step(&seats::wanted(state, &view.voters), is_quiet)
         };
-        let picture = self.picture();
-        if picture.roster.has_begun() && !view.is_joint() && picture.roster.seats != view.voters {
+        let state = self.state();
+        if state.metadata().has_begun() && !view.is_joint() && state.metadata().seats != view.voters {
             let seats = Amend::Seats { at, seats: view.voters.clone() };
-            let reported = self.reach.routes.proposer.propose(seats.into(), STEP).await;
+            let reported = self.parts.routes.proposer.propose(seats.into(), STEP_TIMEOUT).await;
             return reported.err().map(|error| format!("the group routes: {error}"));
         }
-        let mut next = step(&picture);
+        let mut next = step(&state);
         if matches!(next, Step::Change(_)) && !view.is_joint() {
             // The table of this node may be old, as after a restart.
-            if !self.reach.routes.barrier.pass(STEP).await {
+            if !self.parts.routes.barrier.pass(STEP_TIMEOUT).await {
                 return Some("a leader of the group routes".to_owned());
             }
-            next = step(&self.picture());
+            next = step(&self.state());
         }
         if let Step::Change(Change::Voters(voters)) = &next
             && !view.is_joint()
         {
             // A replica that stays may need files from one that goes. If that one is down, only the new ones are asked: a full disk
             // of another replica must not keep a lost one from being replaced.
-            let gives_up = view.voters.difference(voters).any(|node| picture.is_up(*node));
+            let gives_up = view.voters.difference(voters).any(|node| state.is_up(*node));
             if let Some(lacks) =
                 self.lacking(&if gives_up { voters.clone() } else { voters - &view.voters }).await
             {
                 return Some(lacks);
             }
             // The answers took time, in which a node may have failed or got the permission to stop.
-            if self.store_members.view().committed_at != Some(at) || step(&self.picture()) != next {
+            if self.store_members.view().committed_at != Some(at) || step(&self.state()) != next {
                 return None;
             }
         }
@@ -110,9 +113,9 @@ impl Steward {
 
     /// The data that the first of these nodes still lacks. All of them are asked, so that they fetch at the same time.
     pub(super) async fn lacking(&self, voters: &BTreeSet<NodeId>) -> Option<String> {
-        let picture = self.picture();
-        let asked = voters.iter().filter(|node| picture.is_up(**node)).map(async |node| {
-            self.lacks_of(*node).await.map(|lacks| format!("{}: {lacks}", picture.name(*node)))
+        let state = self.state();
+        let asked = voters.iter().filter(|node| state.is_up(**node)).map(async |node| {
+            self.lacks_of(*node).await.map(|lacks| format!("{}: {lacks}", state.name(*node)))
         });
         join_all(asked).await.into_iter().flatten().next()
     }
@@ -122,16 +125,21 @@ impl Steward {
         match step {
             Step::Rest => {}
             Step::Wait(what) => return Some(what),
-            Step::HandOn(heirs) => {
-                let is_heir = |node, _, _| heirs.contains(&node);
+            Step::HandOn(successors) => {
+                let is_successor = |node, _, _| successors.contains(&node);
                 let _ = match group.name() {
-                    GroupName::Routes => timeout(STEP, self.reach.routes.hand_on_to(is_heir)).await,
-                    GroupName::Store => timeout(STEP, self.reach.store.hand_on_to(is_heir)).await,
+                    GroupName::Routes => {
+                        timeout(STEP_TIMEOUT, self.parts.routes.transfer_leadership_to(is_successor)).await
+                    }
+                    GroupName::Store => {
+                        timeout(STEP_TIMEOUT, self.parts.store.transfer_leadership_to(is_successor)).await
+                    }
                 };
             }
             Step::Change(change) => {
                 let (label, shown) = (group.name().label(), change.in_words(view));
-                let changed = timeout(STEP, group.change(change)).await.map_err(|error| error.to_string());
+                let changed =
+                    timeout(STEP_TIMEOUT, group.change(change)).await.map_err(|error| error.to_string());
                 match changed.and_then(|changed| changed.map_err(|error| error.to_string())) {
                     Ok(()) => tracing::info!(group = label, change = shown, "members changed"),
                     Err(error) => tracing::warn!(group = label, change = shown, error, "members not changed"),

@@ -1,28 +1,47 @@
 //! PURE: the members of the cluster at one moment, with all facts that the log of `routes` has about them.
 
+#![allow(deprecated, reason = "a public field keeps its former name")]
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::name;
 use crate::node_id::{Incarnation, NodeId};
 use crate::raft::Member;
-use crate::routes::roster::Leave;
-use crate::routes::{NodeState, Roster};
+use crate::routes::metadata::Leave;
+use crate::routes::{ClusterMetadata, NodeState};
 
-/// The highest possible incarnation. A node ID that is down in it is *banned*: it never comes up again.
+/// The highest possible incarnation. A node ID that is down in it is *removed*: it never comes up again.
 pub const LAST_INCARNATION: Incarnation = Incarnation(u64::MAX);
 
-/// The members with their states and the roster.
+/// The members with their states and the cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Picture {
+pub struct ClusterState {
     /// The members of `routes`.
     pub members: BTreeMap<NodeId, Member>,
-    /// The roster.
-    pub roster: Roster,
-    /// The states of all nodes that were ever up, or were banned.
+    /// The cluster metadata.
+    #[deprecated(since = "0.4.0", note = "use `metadata()`")]
+    pub roster: ClusterMetadata,
+    /// The states of all nodes that were ever up, or were removed.
     pub states: BTreeMap<NodeId, NodeState>,
 }
 
-impl Picture {
+impl ClusterState {
+    /// Combines the members with the facts about them.
+    #[must_use]
+    pub fn new(
+        members: BTreeMap<NodeId, Member>,
+        metadata: ClusterMetadata,
+        states: BTreeMap<NodeId, NodeState>,
+    ) -> Self {
+        ClusterState { members, roster: metadata, states }
+    }
+
+    /// The cluster metadata.
+    #[must_use]
+    pub const fn metadata(&self) -> &ClusterMetadata {
+        &self.roster
+    }
+
     /// Whether the node is up.
     #[must_use]
     pub fn is_up(&self, node: NodeId) -> bool {
@@ -31,17 +50,17 @@ impl Picture {
 
     /// Whether the ID is excluded for good.
     #[must_use]
-    pub fn is_banned(&self, node: NodeId) -> bool {
+    pub fn is_removed(&self, node: NodeId) -> bool {
         self.states.get(&node) == Some(&NodeState::Down(LAST_INCARNATION))
     }
 
     /// Whether the removal of the node has begun.
     #[must_use]
-    pub fn is_going(&self, node: NodeId) -> bool {
-        self.is_banned(node) || self.roster.retiring.contains(&node)
+    pub fn is_being_removed(&self, node: NodeId) -> bool {
+        self.is_removed(node) || self.roster.retiring.contains(&node)
     }
 
-    /// The wish of the node to stop, if it is that of the incarnation that is up.
+    /// The request of the node to stop, if it is that of the incarnation that is up.
     #[must_use]
     pub fn leave(&self, node: NodeId) -> Option<Leave> {
         let leave = self.roster.leaving.get(&node).copied();
@@ -57,7 +76,7 @@ impl Picture {
     /// The members that are not being removed, the lowest name first.
     #[must_use]
     pub fn staying(&self) -> Vec<NodeId> {
-        self.by_name(self.members.keys().copied().filter(|node| !self.is_going(*node)))
+        self.by_name(self.members.keys().copied().filter(|node| !self.is_being_removed(*node)))
     }
 
     /// The name of a member; the ID of another node.
@@ -81,35 +100,35 @@ impl Picture {
 }
 
 #[cfg(test)]
-impl Picture {
+impl ClusterState {
     /// A cluster with one member per letter, named `a-0` and so on. A capital letter has a seat. `u` is up, `d` is down, `b` is
-    /// banned, `r` is retiring, `w` wants to stop, `p` may stop.
+    /// removed, `r` is retiring, `w` wants to stop, `p` may stop.
     pub(crate) fn of(replicas: u8, letters: &str) -> Self {
-        let mut picture = Picture::default();
-        picture.roster.amend(crate::routes::Amend::Version { version: 4, replicas });
+        let mut state = ClusterState::default();
+        state.roster.amend(crate::routes::Amend::Version { version: 4, replicas });
         for (letter, number) in letters.chars().zip(0..) {
             let (node, incarnation) = (NodeId::new(number), Incarnation(1));
-            picture.members.insert(node, Member { name: format!("a-{number}"), address: String::new() });
+            state.members.insert(node, Member { name: format!("a-{number}"), address: String::new() });
             if letter.is_ascii_uppercase() {
-                picture.roster.seats.insert(node);
+                state.roster.seats.insert(node);
             }
             let letter = letter.to_ascii_lowercase();
-            let state = match letter {
+            let node_state = match letter {
                 'd' => NodeState::Down(incarnation),
                 'b' => NodeState::Down(LAST_INCARNATION),
                 _ => NodeState::Up(incarnation),
             };
-            picture.states.insert(node, state);
-            picture.roster.retiring.extend((letter == 'r').then_some(node));
+            state.states.insert(node, node_state);
+            state.roster.retiring.extend((letter == 'r').then_some(node));
             if matches!(letter, 'w' | 'p') {
-                picture.roster.leaving.insert(node, Leave { incarnation, permitted: letter == 'p' });
+                state.roster.leaving.insert(node, Leave { incarnation, permitted: letter == 'p' });
             }
         }
-        picture
+        state
     }
 }
 
-/// The nodes of [`Picture::of`] whose numbers are these digits.
+/// The nodes of [`ClusterState::of`] whose numbers are these digits.
 #[cfg(test)]
 pub(crate) fn nodes(digits: &str) -> BTreeSet<NodeId> {
     digits.chars().filter_map(|digit| digit.to_digit(10)).map(|digit| NodeId::new(digit.into())).collect()

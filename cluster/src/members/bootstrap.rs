@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::group::{Change, Group, GroupError, GroupName};
 use super::identity::ClusterIdentity;
 use super::message::{Answer, Join, NodeAddress, Question};
-use super::plan::{self, Own, Plan, PlanError, Said};
+use super::plan::{self, Own, Plan, PlanError, SeedAnswer};
 use crate::blocking;
 use crate::link::Links;
 use crate::link::hello::ClusterId;
@@ -22,13 +22,13 @@ use crate::raft::Member;
 use crate::wire;
 
 /// Maximum time to wait for one answer. Longer than a membership change takes to be committed.
-const ANSWER: Duration = Duration::from_secs(8);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// First and maximum delay between two rounds.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 /// Minimum interval between log messages about the reason for waiting, if the reason has changed.
-const LOG: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The same interval, if the reason has not changed.
-const LOG_UNCHANGED: Duration = Duration::from_secs(60);
+const UNCHANGED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The name and the address of a node that can be asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl Asker for Links {
     async fn ask(&self, seed: &Seed, question: &Question) -> Result<Answer, String> {
         let question = wire::encode(question).map_err(|error| error.to_string())?;
         let (_, answer) = self
-            .discover(&seed.name, &seed.address, question.into(), ANSWER)
+            .discover(&seed.name, &seed.address, question.into(), ANSWER_TIMEOUT)
             .await
             .map_err(|error| error.to_string())?;
         wire::decode(&answer).map_err(|error| error.to_string())
@@ -70,8 +70,8 @@ impl Asker for Links {
 
 /// How a node came to its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Settled {
-    /// The node had data of the cluster. [`Settle::announce`] must run in the background.
+pub enum Bootstrapped {
+    /// The node had data of the cluster. [`Bootstrap::announce`] must run in the background.
     Started(ClusterId),
     /// The node has become a member of all its groups.
     Joined(ClusterId),
@@ -81,7 +81,7 @@ pub enum Settled {
 
 /// Why a node cannot start without an operator.
 #[derive(Debug, thiserror::Error)]
-pub enum SettleError {
+pub enum BootstrapError {
     /// The answers contradict each other or the data of this node.
     #[error("{0}")]
     Plan(#[from] PlanError),
@@ -105,7 +105,7 @@ pub enum SettleError {
 }
 
 /// The data that a starting node needs to find its cluster.
-pub struct Settle {
+pub struct Bootstrap {
     /// The identity and the address of this node.
     pub own: NodeAddress,
     /// The incarnation of this node.
@@ -126,12 +126,12 @@ pub struct Settle {
     pub status: watch::Sender<String>,
 }
 
-impl Settle {
+impl Bootstrap {
     /// Asks other nodes until this node belongs to a cluster. The future can be dropped at any time.
     ///
     /// # Errors
-    /// [`SettleError`]: an operator has to act.
-    pub async fn run(&self) -> Result<Settled, SettleError> {
+    /// [`BootstrapError`]: an operator has to act.
+    pub async fn run(&self) -> Result<Bootstrapped, BootstrapError> {
         let mut waiting = Waiting::new(&self.status);
         loop {
             let heard = self.hear().await;
@@ -142,7 +142,7 @@ impl Settle {
                 initialized: self.is_initialized().await?,
             };
             let initial: Vec<String> = self.initial.iter().map(|seed| seed.name.clone()).collect();
-            let settled = match plan::decide(&own, &initial, &heard)? {
+            let bootstrapped = match plan::decide(&own, &initial, &heard)? {
                 Plan::Wait(reasons) => {
                     let texts: Vec<String> =
                         reasons.iter().map(|(name, why)| format!("{name}: {why}")).collect();
@@ -151,13 +151,13 @@ impl Settle {
                 }
                 Plan::Start(cluster) => {
                     self.asker.set_cluster(cluster);
-                    Settled::Started(cluster)
+                    Bootstrapped::Started(cluster)
                 }
                 Plan::Join { cluster, via } => {
                     self.adopt(cluster).await?;
                     tracing::info!(cluster = %cluster, via, "joining the cluster");
                     self.join_all(cluster, &mut waiting).await?;
-                    Settled::Joined(cluster)
+                    Bootstrapped::Joined(cluster)
                 }
                 Plan::Initialize(voters) => self.found(self.members(&voters)).await?,
                 Plan::FinishFounding => {
@@ -166,15 +166,15 @@ impl Settle {
                 }
             };
             waiting.over();
-            return Ok(settled);
+            return Ok(bootstrapped);
         }
     }
 
     /// Reports the address of this node to the leaders, until they know it. It may have changed since the last start.
     ///
     /// # Errors
-    /// [`SettleError::Refused`] or [`SettleError::Removed`], if the cluster does not accept the node any more.
-    pub async fn announce(&self, cluster: ClusterId) -> Result<(), SettleError> {
+    /// [`BootstrapError::Refused`] or [`BootstrapError::Removed`], if the cluster does not accept the node any more.
+    pub async fn announce(&self, cluster: ClusterId) -> Result<(), BootstrapError> {
         // Readiness does not depend on this: the node serves while it has a lease.
         let mut waiting = Waiting::new(&watch::Sender::default());
         self.join_all(cluster, &mut waiting).await
@@ -182,24 +182,24 @@ impl Settle {
 
     /// Starts the groups first and stores the cluster ID after that, so that no node joins a cluster that does not
     /// exist yet. If this node is stopped in between, it continues at its next start.
-    async fn found(&self, voters: BTreeMap<NodeId, Member>) -> Result<Settled, SettleError> {
+    async fn found(&self, voters: BTreeMap<NodeId, Member>) -> Result<Bootstrapped, BootstrapError> {
         for group in &self.groups {
             group.initialize(voters.clone()).await?;
         }
         self.adopt(self.fresh).await?;
         tracing::info!(cluster = %self.fresh, voters = voters.len(), "cluster begun");
-        Ok(Settled::Founded(self.fresh))
+        Ok(Bootstrapped::Founded(self.fresh))
     }
 
     /// Stores the cluster ID before other nodes learn it.
-    async fn adopt(&self, cluster: ClusterId) -> Result<(), SettleError> {
+    async fn adopt(&self, cluster: ClusterId) -> Result<(), BootstrapError> {
         let identity = self.identity.clone();
         blocking::run(move || identity.store(cluster)).await??;
         self.asker.set_cluster(cluster);
         Ok(())
     }
 
-    async fn is_initialized(&self) -> Result<bool, SettleError> {
+    async fn is_initialized(&self) -> Result<bool, BootstrapError> {
         match self.groups.first() {
             Some(routes) => Ok(routes.is_initialized().await?),
             None => Ok(false),
@@ -230,29 +230,29 @@ impl Settle {
     }
 
     /// Asks all known nodes who they are.
-    pub(super) async fn hear(&self) -> BTreeMap<String, Said> {
+    pub(super) async fn hear(&self) -> BTreeMap<String, SeedAnswer> {
         let asked = self.seeds().into_iter().map(async |seed| {
-            let said = match self.asker.ask(&seed, &Question::Whoami).await {
+            let answer = match self.asker.ask(&seed, &Question::Whoami).await {
                 Ok(Answer::Iam(iam)) => match iam.cluster {
                     Some(cluster) => {
                         let mut leaders = iam.leaders.into_iter();
                         let leader = leaders.find(|(group, _)| *group == GroupName::Routes);
                         let leader = leader.map(|(_, address)| address);
-                        Said::Member { node: iam.node, cluster, leader }
+                        SeedAnswer::Member { node: iam.node, cluster, leader }
                     }
-                    None if iam.initialized => Said::Founding(iam.node),
-                    None => Said::Empty(iam.node),
+                    None if iam.initialized => SeedAnswer::Founding(iam.node),
+                    None => SeedAnswer::Empty(iam.node),
                 },
-                Ok(Answer::Later(why)) => Said::Occupied(why),
-                Ok(other) => Said::Unreachable(format!("it answers {other:?}")),
-                Err(why) => Said::Unreachable(why),
+                Ok(Answer::Later(why)) => SeedAnswer::Occupied(why),
+                Ok(other) => SeedAnswer::Unreachable(format!("it answers {other:?}")),
+                Err(why) => SeedAnswer::Unreachable(why),
             };
-            (seed.name.clone(), said)
+            (seed.name.clone(), answer)
         });
         join_all(asked).await.into_iter().collect()
     }
 
-    async fn join_all(&self, cluster: ClusterId, waiting: &mut Waiting) -> Result<(), SettleError> {
+    async fn join_all(&self, cluster: ClusterId, waiting: &mut Waiting) -> Result<(), BootstrapError> {
         for group in &self.groups {
             let (group, address) = (group.as_ref(), self.own.address.clone());
             let join = Join { cluster, group: group.name(), address, incarnation: self.incarnation };
@@ -267,7 +267,7 @@ impl Settle {
         group: &dyn Group,
         join: &Question,
         waiting: &mut Waiting,
-    ) -> Result<(), SettleError> {
+    ) -> Result<(), BootstrapError> {
         let seeds = self.seeds();
         let mut turn = 0;
         let mut hint: Option<Seed> = None;
@@ -287,8 +287,8 @@ impl Settle {
             };
             let why = match self.asker.ask(&seed, join).await {
                 Ok(Answer::Joined) => return Ok(()),
-                Ok(Answer::Never(why)) => return Err(SettleError::Refused { by: seed.name, why }),
-                Ok(Answer::Removed) => return Err(SettleError::Removed),
+                Ok(Answer::Never(why)) => return Err(BootstrapError::Refused { by: seed.name, why }),
+                Ok(Answer::Removed) => return Err(BootstrapError::Removed),
                 Ok(Answer::Elsewhere(address)) if address.node != self.own.node => {
                     // Ask that node at once, unless two nodes name each other.
                     let repeated = address.name == seed.name;
@@ -327,20 +327,20 @@ pub(super) struct Waiting {
 
 impl Waiting {
     pub(super) fn new(status: &watch::Sender<String>) -> Self {
-        Waiting { status: status.clone(), pause: PAUSES.0, logged: None }
+        Waiting { status: status.clone(), pause: RETRY_DELAYS.0, logged: None }
     }
 
     pub(super) async fn pause(&mut self, reasons: &str) {
         self.status.send_replace(reasons.to_owned());
-        let is_due = self.logged.as_ref().is_none_or(|(logged, said)| {
-            logged.elapsed() >= if said == reasons { LOG_UNCHANGED } else { LOG }
+        let is_due = self.logged.as_ref().is_none_or(|(logged, before)| {
+            logged.elapsed() >= if before == reasons { UNCHANGED_LOG_INTERVAL } else { LOG_INTERVAL }
         });
         if is_due {
             self.logged = Some((Instant::now(), reasons.to_owned()));
             tracing::info!(reason = reasons, "waiting for other nodes");
         }
         tokio::time::sleep(self.pause).await;
-        self.pause = self.pause.saturating_mul(2).min(PAUSES.1);
+        self.pause = self.pause.saturating_mul(2).min(RETRY_DELAYS.1);
     }
 
     fn over(&mut self) {

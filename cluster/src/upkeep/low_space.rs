@@ -4,35 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::disk::{Disk, LowNodes, Room};
+use crate::disk::{Disk, LowNodes, SpaceLevel};
 use crate::node_id::NodeId;
 
 /// A report of low disk space is forgotten after this time without a new one. This is longer than the time after
 /// which a node that is down counts as having no space.
-const BELIEVED: Duration = Duration::from_secs(300);
+const REPORT_LIFETIME: Duration = Duration::from_secs(300);
 
 /// The disk of this node, and the reports of the others.
 #[derive(Clone)]
-pub(crate) struct DiskWord {
+pub(crate) struct DiskReports {
     pub(crate) disk: Option<Arc<dyn Disk>>,
     pub(crate) low: Arc<LowNodes>,
 }
 
-impl DiskWord {
+impl DiskReports {
     /// Whether this node's disk has less free space than `storage.reserve_mib`.
     pub(crate) fn is_low(&self) -> bool {
-        self.disk.as_ref().is_some_and(|disk| *disk.watch().borrow() < Room::Enough)
+        self.disk.as_ref().is_some_and(|disk| *disk.watch().borrow() < SpaceLevel::Enough)
     }
 }
 
 /// The nodes that have reported low disk space to the leader, with the time of their last report.
 #[derive(Debug, Default)]
-pub(crate) struct LowWords(BTreeMap<NodeId, Duration>);
+pub(crate) struct LowSpaceReports(BTreeMap<NodeId, Duration>);
 
-impl LowWords {
+impl LowSpaceReports {
     /// Records the report of a node. Reports of nodes that are gone are forgotten after a while.
-    pub(crate) fn said(&mut self, node: NodeId, is_low: bool, now: Duration) {
-        self.0.retain(|_, said| now.saturating_sub(*said) < BELIEVED);
+    pub(crate) fn record(&mut self, node: NodeId, is_low: bool, now: Duration) {
+        self.0.retain(|_, reported| now.saturating_sub(*reported) < REPORT_LIFETIME);
         if is_low {
             self.0.insert(node, now);
         } else {
@@ -52,14 +52,14 @@ mod tests {
 
     #[test]
     fn a_node_that_is_gone_is_not_low_for_ever() {
-        let (mut words, at) = (LowWords::default(), Duration::from_secs);
+        let (mut reports, at) = (LowSpaceReports::default(), Duration::from_secs);
         let [one, two, three] = [1, 2, 3].map(NodeId::new);
-        words.said(one, true, at(1_000));
-        words.said(two, true, at(1_000));
-        words.said(two, false, at(1_001));
-        words.said(three, true, at(1_299));
-        assert_eq!(words.nodes().collect::<Vec<_>>(), [one, three]);
-        words.said(three, true, at(1_300));
-        assert_eq!(words.nodes().collect::<Vec<_>>(), [three]);
+        reports.record(one, true, at(1_000));
+        reports.record(two, true, at(1_000));
+        reports.record(two, false, at(1_001));
+        reports.record(three, true, at(1_299));
+        assert_eq!(reports.nodes().collect::<Vec<_>>(), [one, three]);
+        reports.record(three, true, at(1_300));
+        assert_eq!(reports.nodes().collect::<Vec<_>>(), [three]);
     }
 }

@@ -6,19 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::node_id::{Incarnation, NodeId};
 
-/// The first protocol version that knows the roster.
-pub const ROSTER_SINCE: u16 = 4;
+/// The first protocol version that knows the cluster metadata.
+pub const METADATA_SINCE: u16 = 4;
 
-/// The facts about the members. The roster is empty until all members know [`ROSTER_SINCE`].
+/// The facts about the members. The cluster metadata is empty until all members know [`METADATA_SINCE`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Roster {
-    /// The newest protocol version that all members know; 0 before the roster has begun.
+pub struct ClusterMetadata {
+    /// The newest protocol version that all members know; 0 before the cluster metadata has begun.
     pub version: u16,
     /// The number of seats, if there are enough members.
     pub replicas: u8,
     /// The nodes with a *seat*: the voters of `store`, as its leader has last reported them.
     pub seats: BTreeSet<NodeId>,
-    /// The index of the entry of `store` that has set [`Roster::seats`].
+    /// The index of the entry of `store` that has set [`ClusterMetadata::seats`].
     seats_at: u64,
     /// The members that an operator has removed while they were up, until they have handed everything over.
     pub retiring: BTreeSet<NodeId>,
@@ -26,23 +26,23 @@ pub struct Roster {
     pub leaving: BTreeMap<NodeId, Leave>,
 }
 
-/// The wish of a member to stop.
+/// The request of a member to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leave {
-    /// The incarnation that wants to stop. The wish ends with it.
+    /// The incarnation that wants to stop. The request ends with it.
     pub incarnation: Incarnation,
     /// Whether the leader has given its permission.
     pub permitted: bool,
 }
 
-/// A change of the roster. Fields of [`RouteCommand::Amend`](super::RouteCommand::Amend); new cases are added at the end.
+/// A change of the cluster metadata. Fields of [`RouteCommand::Amend`](super::RouteCommand::Amend); new cases are added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Amend {
     /// All members know this protocol version.
     Version {
-        /// The version. The roster never goes back to a lower one.
+        /// The version. The cluster metadata never goes back to a lower one.
         version: u16,
-        /// The number of seats, if the roster has none yet.
+        /// The number of seats, if the cluster metadata has none yet.
         replicas: u8,
     },
     /// Sets the number of seats.
@@ -58,17 +58,17 @@ pub enum Amend {
     Retire(NodeId),
     /// A member wants to stop, or gets the permission.
     Leave(NodeId, Leave),
-    /// The wish of a member to stop is over, and so is its permission.
+    /// The request of a member to stop is over, and so is its permission.
     Stay(NodeId),
     /// A member was removed.
     Forget(NodeId),
 }
 
-impl Roster {
-    /// Whether all members know the roster.
+impl ClusterMetadata {
+    /// Whether all members know the cluster metadata.
     #[must_use]
     pub const fn has_begun(&self) -> bool {
-        self.version >= ROSTER_SINCE
+        self.version >= METADATA_SINCE
     }
 
     /// Applies a change.
@@ -105,21 +105,21 @@ mod tests {
 
     #[test]
     fn late_reports_change_nothing() {
-        let mut roster = Roster::default();
+        let mut metadata = ClusterMetadata::default();
         for amend in [Amend::Version { version: 5, replicas: 5 }, Amend::Replicas(3), seats(9, &[1, 2, 3])] {
-            roster.amend(amend);
+            metadata.amend(amend);
         }
-        let before = roster.clone();
-        roster.amend(Amend::Version { version: 4, replicas: 5 });
-        roster.amend(seats(8, &[1]));
-        assert_eq!(roster, before);
-        assert_eq!((roster.version, roster.replicas, roster.seats.len()), (5, 3, 3));
+        let before = metadata.clone();
+        metadata.amend(Amend::Version { version: 4, replicas: 5 });
+        metadata.amend(seats(8, &[1]));
+        assert_eq!(metadata, before);
+        assert_eq!((metadata.version, metadata.replicas, metadata.seats.len()), (5, 3, 3));
     }
 
     #[test]
     fn golden_bytes() {
         let (node, leave) = (NodeId::new(5), Leave { incarnation: Incarnation(2), permitted: true });
-        let mut roster = Roster::default();
+        let mut metadata = ClusterMetadata::default();
         for (amend, golden) in [
             (Amend::Forget(node), &[6_u8, 5][..]),
             (Amend::Stay(node), &[5, 5]),
@@ -130,8 +130,8 @@ mod tests {
             (Amend::Leave(node, leave), &[4, 5, 2, 1]),
         ] {
             assert_eq!(wire::encode(&amend).unwrap(), golden);
-            roster.amend(amend);
+            metadata.amend(amend);
         }
-        assert_eq!(wire::encode(&roster).unwrap(), [4, 5, 1, 5, 7, 1, 5, 1, 5, 2, 1]);
+        assert_eq!(wire::encode(&metadata).unwrap(), [4, 5, 1, 5, 7, 1, 5, 1, 5, 2, 1]);
     }
 }

@@ -1,7 +1,5 @@
 //! Tests of membership changes in real Raft groups, with a network in memory.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole crate is a test")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;

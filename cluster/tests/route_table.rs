@@ -1,7 +1,5 @@
 //! Compares the route table with a simple model: for any commands, both must return the same.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are not seen as tests")]
-
 use std::collections::BTreeMap;
 
 use althing_cluster::node_id::{Incarnation, NodeId};

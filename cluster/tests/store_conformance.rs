@@ -1,8 +1,6 @@
 //! Tests of the Raft log and of the state machine of `routes`: openraft's own test suite, closing and opening again,
 //! and a process that is killed.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are not seen as tests")]
-
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -156,7 +154,7 @@ async fn a_killed_process_has_lost_nothing_answered() {
     let dir = tempfile::tempdir().unwrap();
     for round in 1..=3_u64 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "victim", "--nocapture"])
+            .args(["--exact", "store_conformance::victim", "--nocapture"])
             .env(VICTIM, dir.path())
             .stdout(Stdio::piped())
             .spawn()

@@ -7,7 +7,7 @@ use althing_cluster::node_id::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{Ca, Node, Setup, note};
+use super::support::{Ca, Node, Setup, note};
 
 /// Connects to `b`, and returns the reason why that fails. `b` must not have executed anything.
 async fn refusal(a: &Node, b: &Node, peer: &Peer) -> ConnectError {

@@ -11,7 +11,7 @@ use althing_cluster::link::{ConnectError, DiscoveryError, LinkError};
 use bytes::Bytes;
 use tokio::net::TcpListener;
 
-use crate::support::{Ca, Node, Setup, note};
+use super::support::{Ca, Node, Setup, note};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

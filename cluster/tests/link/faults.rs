@@ -9,7 +9,7 @@ use althing_cluster::link::{ConnectError, LaneStatus, LinkError, OutboxLimits};
 use althing_cluster::members::dead::is_known_dead;
 use althing_cluster::node_id::Incarnation;
 
-use crate::support::{Ca, Node, Proxy, Setup, note};
+use super::support::{Ca, Node, Proxy, Setup, note};
 
 const LONG: Duration = Duration::from_secs(120);
 

@@ -26,7 +26,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::support::{Ca, Setup};
+use super::support::{Ca, Setup};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

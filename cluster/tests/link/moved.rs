@@ -12,7 +12,7 @@ use althing_cluster::node_id::Incarnation;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::support::{Ca, Node, Proxy, Setup, note};
+use super::support::{Ca, Node, Proxy, Setup, note};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer than any test, so a node that waits for this fails.

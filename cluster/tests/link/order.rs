@@ -7,7 +7,7 @@ use althing_cluster::link::LinkError;
 use althing_cluster::link::frame::Lane;
 use althing_cluster::node_id::Incarnation;
 
-use crate::support::{Ca, Node, Proxy, Setup, is_note, note, read};
+use super::support::{Ca, Node, Proxy, Setup, is_note, note, read};
 
 const LONG: Duration = Duration::from_secs(120);
 

@@ -11,7 +11,7 @@ use althing_cluster::routes::BindIndex;
 use althing_cluster::task::{DescribeSession, NodeStats, ReplaceSession};
 use althing_proto::jid::FullJid;
 
-use crate::support::{Ca, Node, Setup, is_note, note, read};
+use super::support::{Ca, Node, Setup, is_note, note, read};
 
 const LONG: Duration = Duration::from_secs(120);
 const SHORT: Duration = Duration::from_millis(300);

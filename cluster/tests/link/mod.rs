@@ -1,7 +1,5 @@
 //! Tests of links between nodes, with real TLS on the loopback interface.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole crate is a test")]
-
 mod admission;
 mod discovery;
 mod faults;

@@ -102,6 +102,8 @@ impl Cluster {
             heartbeat_interval: 50,
             election_timeout_min: 200,
             election_timeout_max: 400,
+            // The first node leads throughout, also on a busy machine.
+            enable_elect: number == 1,
             ..Config::default()
         };
         let config = Arc::new(config.validate().unwrap());
@@ -185,6 +187,7 @@ async fn nodes_come_vote_move_and_are_replaced() {
     assert_eq!(view.leader_address().map(|place| place.node), Some(leading));
     // A node that is not the leader returns the name of the leader.
     let follower = cluster.groups.iter().find(|(node, _)| **node != leading).unwrap().1;
+    cluster.until(|_| follower.view().leader == Some(leading)).await;
     let refused = follower.change(Change::Put(id(4), member(4))).await;
     assert_eq!(refused, Err(GroupError::NotLeader(view.leader_address())));
     drop(leader);

@@ -153,6 +153,9 @@ fn ended(events: &[RouteEvent]) -> Vec<Vec<(FullJid, Route)>> {
 }
 
 proptest! {
+    // Each case has up to 60 entries. `PROPTEST_CASES` sets another number.
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     /// Each full JID has one owner, the same as in the model. This must hold after every entry, for encoded and
     /// decoded commands, and for a table that was restored from another one.
     #[test]

@@ -67,7 +67,8 @@ async fn indices(log: &mut Log) -> Vec<u64> {
     entries.iter().map(|found| found.log_id.index).collect()
 }
 
-#[tokio::test]
+/// The suite sleeps after purges and snapshots, which are complete when they return here.
+#[tokio::test(start_paused = true)]
 async fn the_suite_of_openraft_passes() {
     Suite::test_all(Stores).await.unwrap();
 }

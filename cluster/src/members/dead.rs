@@ -57,6 +57,8 @@ pub async fn is_known_dead(lanes: &[LaneStatus], address: &str) -> bool {
 mod tests {
     use std::net::TcpListener;
 
+    use tokio::net::TcpSocket;
+
     use super::*;
     use crate::link::frame::Lane;
 
@@ -102,7 +104,11 @@ mod tests {
     #[tokio::test]
     async fn an_address_that_listens_is_not_dead() {
         let lanes = [lane(None, 1, Some(ConnectError::Closed))];
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        // This keeps other tests from getting the port when the listener is gone.
+        let reserved = TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = TcpListener::bind(reserved.local_addr().unwrap()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         assert!(!is_known_dead(&lanes, &address).await);
         drop(listener);

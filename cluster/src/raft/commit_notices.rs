@@ -100,7 +100,7 @@ mod tests {
         )
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_notice_waits_for_entries_but_not_for_long() {
         let awaited = Awaited::by_reads();
         let (leader, mut sent) = follower(&awaited);
@@ -119,7 +119,7 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_notice_that_a_node_waits_for_is_sent_at_once() {
         let awaited = Awaited::by_reads();
         let (leader, mut sent) = follower(&awaited);

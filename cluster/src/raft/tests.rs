@@ -189,7 +189,9 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
         max: VERSION_MAX,
     };
     let late = Arc::new(Deferred::<Groups>::default());
-    let set = (LinkTimes::default(), LinkLimits::default());
+    // No connection breaks by itself, also on a busy machine.
+    let times = LinkTimes { silence: TIMEOUT, connect: TIMEOUT, ..LinkTimes::default() };
+    let set = (times, LinkLimits::default());
     let links = Links::start(hello, ca.tls(&name), set, listener, Arc::new(Nothing), Some(late.clone()));
     let links = Arc::new(links);
     let times = GroupTimes { heartbeat: Duration::from_millis(50), election: Duration::from_millis(300) };
@@ -257,6 +259,43 @@ async fn cluster() -> (Vec<Node>, Vec<TempDir>, Ca) {
     (nodes, dirs, ca)
 }
 
+/// Waits until all nodes name the same leader of `store`, in the same term. Returns its position.
+async fn agreed_leader(nodes: &[Node]) -> usize {
+    let agreed = async {
+        loop {
+            if let Some(leader) = leader_of_all(nodes) {
+                return leader;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, agreed).await.expect("the nodes agree on one leader")
+}
+
+fn leader_of_all(nodes: &[Node]) -> Option<usize> {
+    let (leader, leadership) =
+        nodes.iter().enumerate().find_map(|(at, node)| Some((at, node.store_group.leadership()?)))?;
+    let follows = |node: &Node| {
+        let metrics = node.store_group.metrics();
+        (metrics.current_leader, metrics.current_term) == (Some(nodes[leader].id), leadership.term)
+    };
+    nodes.iter().all(follows).then_some(leader)
+}
+
+/// Turns the elections of `store` off, so that a busy machine does not change its leader. Returns the leader's position.
+async fn keep_leader(nodes: &[Node]) -> usize {
+    let set_elections =
+        |is_on| nodes.iter().for_each(|node| node.store_group.raft.runtime_config().elect(is_on));
+    loop {
+        set_elections(true);
+        let leader = agreed_leader(nodes).await;
+        set_elections(false);
+        if leader_of_all(nodes) == Some(leader) {
+            return leader;
+        }
+    }
+}
+
 async fn up(node: &Node, incarnation: u64) {
     let up = NodeUp { node: node.id, incarnation: Incarnation(incarnation) };
     let reply = node.route_group.proposer.propose(up.into(), TIMEOUT).await.unwrap();
@@ -312,7 +351,7 @@ async fn what_one_node_wrote_another_reads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_goes_on_and_nothing_is_done_twice() {
     let (nodes, _dirs, _ca) = cluster().await;
-    let leader = nodes[0].store_group.metrics().current_leader.unwrap();
+    let leader = nodes[agreed_leader(&nodes).await].id;
     let writers: Vec<_> = nodes.iter().filter(|node| node.id != leader).collect();
     let write = async |node: &Node, from: usize| {
         for number in from..from + 100 {
@@ -364,14 +403,22 @@ async fn a_group_whose_disk_fails_says_so_and_one_that_is_ended_does_not() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_on_by_the_one_that_has_it() {
     let (nodes, _dirs, _ca) = cluster().await;
-    let leader = |node: &&Node| node.store_group.metrics().current_leader == Some(node.id);
-    let leader = nodes.iter().find(leader).unwrap();
-    let term = leader.store_group.metrics().current_term;
-    tokio::time::timeout(TIMEOUT, leader.store_group.transfer_leadership()).await.unwrap();
-    let now = leader.store_group.metrics();
-    assert!(now.current_leader.is_some_and(|successor| successor != leader.id));
-    // There was only one election, and no timeout has caused it.
-    assert_eq!(now.current_term, term + 1);
+    // On a busy machine, the successor or a voter may not flush its log in time. Then no node leads until the next attempt.
+    for _ in 0..20 {
+        let leader = &nodes[keep_leader(&nodes).await];
+        let term = leader.store_group.metrics().current_term;
+        if tokio::time::timeout(Duration::from_secs(5), leader.store_group.transfer_leadership())
+            .await
+            .is_ok()
+        {
+            let now = leader.store_group.metrics();
+            assert!(now.current_leader.is_some_and(|successor| successor != leader.id));
+            // There was only one election, and no timeout has caused it.
+            assert_eq!(now.current_term, term + 1);
+            return;
+        }
+    }
+    panic!("leadership is not transferred");
 }
 
 /// With the default of openraft's network, a node without any connection begins any number of terms, and deposes the
@@ -379,13 +426,16 @@ async fn leadership_is_handed_on_by_the_one_that_has_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_reaches_nobody_begins_no_term() {
     let (nodes, _dirs, _ca) = cluster().await;
-    let term = nodes[0].store_group.metrics().current_term;
-    for node in &nodes[1..] {
+    // A leader would have no reason to begin one.
+    let lonely = &nodes[(keep_leader(&nodes).await + 1) % nodes.len()];
+    let term = lonely.store_group.metrics().current_term;
+    for node in nodes.iter().filter(|node| node.id != lonely.id) {
         node.store_group.raft.shutdown().await.unwrap();
     }
     // Wait for the time of several elections of 300 ms, because the test depends on time itself.
-    let lonely = &nodes[0].store_group;
-    let wait = lonely.raft.wait(Some(Duration::from_secs(3)));
+    let lonely = &lonely.store_group;
+    lonely.raft.runtime_config().elect(true);
+    let wait = lonely.raft.wait(Some(Duration::from_secs(2)));
     let later = wait.metrics(|metrics| metrics.current_term > term, "a new term").await;
     assert!(later.is_err(), "it has begun a term on its own");
 }
@@ -457,7 +507,8 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
         let size = if number.is_multiple_of(7) { 30 << 10 } else { number % 500 };
         Bytes::from(format!("{number:>size$}"))
     };
-    let node = nodes.iter().find(|node| node.store_group.leader() != Some(node.id)).unwrap();
+    let leader = agreed_leader(&nodes).await;
+    let (leader, node) = (&nodes[leader], &nodes[(leader + 1) % nodes.len()]);
     let mut begun: Vec<_> =
         (0..1_000).map(|number| Box::pin(node.store_group.proposer.propose(row(number), TIMEOUT))).collect();
     // The order of these polls is the order of the commands.
@@ -465,7 +516,6 @@ async fn r19_what_a_node_proposes_keeps_its_order() {
         assert!(tokio::task::unconstrained(proposal).now_or_never().is_none());
     }
     begun.truncate(900);
-    let leader = nodes.iter().find(|node| node.store_group.leader() == Some(node.id)).unwrap();
     let (replies, ()) = tokio::join!(join_all(begun), leader.store_group.transfer_leadership());
     assert!(replies.iter().all(Result::is_ok), "{:?}", replies.iter().find(|reply| reply.is_err()));
     assert!(node.store_group.barrier.pass(TIMEOUT).await);

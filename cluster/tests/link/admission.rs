@@ -7,13 +7,13 @@ use althing_cluster::node_id::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::support::{Ca, Node, Setup, note};
+use super::support::{Ca, Node, Setup, TIMEOUT, note};
 
 /// Connects to `b`, and returns the reason why that fails. `b` must not have executed anything.
 async fn refusal(a: &Node, b: &Node, peer: &Peer) -> ConnectError {
     a.links.add_peer(peer);
     a.links.run_on(peer.node, note("x")).unwrap();
-    let give_up = std::time::Instant::now() + std::time::Duration::from_secs(20);
+    let give_up = std::time::Instant::now() + TIMEOUT;
     loop {
         let lane = a.links.status(peer.node).into_iter().find(|lane| lane.lane == Lane::Tasks).unwrap();
         assert_eq!(lane.version, None);
@@ -117,7 +117,7 @@ async fn garbage_is_closed_and_harms_nobody() {
         let mut rest = Vec::new();
         // The connection is closed or reset, so reading ends in both cases.
         let end = stream.read_to_end(&mut rest);
-        let _ = tokio::time::timeout(std::time::Duration::from_secs(10), end).await.expect("still open");
+        let _ = tokio::time::timeout(TIMEOUT, end).await.expect("still open");
     }
     a.links.run_on(b.id, note("x")).unwrap();
     b.recorder.count(1).await;

@@ -9,11 +9,8 @@ use althing_cluster::link::frame::Lane;
 use althing_cluster::link::hello::{ClusterId, Refusal, VERSION_MAX, VERSION_MIN};
 use althing_cluster::link::{ConnectError, DiscoveryError, LinkError};
 use bytes::Bytes;
-use tokio::net::TcpListener;
 
-use super::support::{Ca, Node, Setup, note};
-
-const TIMEOUT: Duration = Duration::from_secs(120);
+use super::support::{Ca, Node, Setup, TIMEOUT, listen, note, reserve_address, until};
 
 async fn ask(from: &Node, to: &Node, question: &'static [u8]) -> Result<Bytes, DiscoveryError> {
     let address = to.address.to_string();
@@ -105,11 +102,12 @@ async fn questions_are_bounded_in_length_and_in_time() {
 async fn an_address_where_nobody_listens_refuses() {
     let ca = Ca::new();
     let a = Node::start(1, &ca).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = listen(reserve_address()).await;
     let address = listener.local_addr().unwrap().to_string();
     assert!(!refuses(&address, TIMEOUT).await);
     drop(listener);
-    assert!(refuses(&address, TIMEOUT).await);
+    // A process that another test is just starting has a copy of the listener for a moment.
+    until("a refusal", async || refuses(&address, TIMEOUT).await).await;
     let error = a.links.discover("node-2", &address, Bytes::new(), TIMEOUT).await.unwrap_err();
     let refused =
         matches!(error, DiscoveryError::Connect(ConnectError::Io { kind: ErrorKind::ConnectionRefused, .. }));

@@ -9,17 +9,22 @@ use althing_cluster::link::{ConnectError, LaneStatus, LinkError, OutboxLimits};
 use althing_cluster::members::dead::is_known_dead;
 use althing_cluster::node_id::Incarnation;
 
-use super::support::{Ca, Node, Proxy, Setup, note};
+use super::support::{Ca, Node, Proxy, Setup, TIMEOUT, note, until};
 
-const LONG: Duration = Duration::from_secs(120);
+/// The silence that the tests allow, with much additional time for a busy machine.
+const NOTICED: Duration = Duration::from_secs(30);
 
-/// The silence that the tests allow, with additional time for a busy machine.
-const NOTICED: Duration = Duration::from_secs(4);
+/// Node 1, which closes a connection after a second of silence.
+async fn start_with_short_silence(ca: &Ca) -> Node {
+    let mut setup = Setup::new(1, ca);
+    setup.times.silence = Duration::from_secs(1);
+    setup.start().await
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_peer_is_noticed_by_its_missing_heartbeats() {
     let ca = Ca::new();
-    let (a, b) = (Node::start(1, &ca).await, Node::start(2, &ca).await);
+    let (a, b) = (start_with_short_silence(&ca).await, Node::start(2, &ca).await);
     let proxy = Proxy::before(b.address).await;
     a.links.add_peer(&b.at(proxy.address));
     a.until_lane(&b, Lane::Routes, |lane| lane.version.is_some()).await;
@@ -34,13 +39,13 @@ async fn a_silent_peer_is_noticed_by_its_missing_heartbeats() {
 
     proxy.freeze(true, true);
     let frozen = Instant::now();
-    let called = a.links.call(b.id, Lane::Routes, "wait".into(), LONG).await;
+    let called = a.links.call(b.id, Lane::Routes, "wait".into(), TIMEOUT).await;
     assert_eq!(called, Err(LinkError::Disconnected), "who asked need not wait for the deadline");
     assert!(frozen.elapsed() < NOTICED, "noticed after {:?}", frozen.elapsed());
     let down = a.until(&b, |lane| lane.version.is_none()).await;
     assert_eq!(down.error, Some(ConnectError::Silent));
     assert!(frozen.elapsed() < NOTICED);
-    let called = a.links.call(b.id, Lane::Routes, "x".into(), LONG).await;
+    let called = a.links.call(b.id, Lane::Routes, "x".into(), TIMEOUT).await;
     assert_eq!(called, Err(LinkError::NotConnected));
 
     a.links.run_on(b.id, note("kept")).unwrap();
@@ -73,7 +78,7 @@ async fn c9_a_peer_that_runs_nothing_takes_bounded_memory_and_then_refuses() {
         assert!(lane.waiting <= limits.entries && lane.waiting_bytes <= limits.bytes);
     }
     assert!(taken > 200, "refused after {taken}");
-    let asked = a.links.ask(b.id, note(body.clone()), LONG).await;
+    let asked = a.links.ask(b.id, note(body.clone()), TIMEOUT).await;
     assert_eq!(asked, Err(LinkError::Full));
     b.recorder.open_gate();
     a.until(&b, |lane| lane.waiting == 0).await;
@@ -116,16 +121,17 @@ async fn who_has_asked_a_process_that_is_gone_is_told_and_its_successor_is_not_a
         setup.hello.incarnation = Incarnation(2);
         setup.start_at(address).await
     };
-    let (asked, b) = tokio::join!(a.links.ask(id, note("wait"), LONG), restarted);
+    let (asked, b) = tokio::join!(a.links.ask(id, note("wait"), TIMEOUT), restarted);
     assert_eq!(asked, Err(LinkError::Refused(TaskRefusal::ReplyLost)));
-    assert!(a.links.ask(id, note("next"), LONG).await.is_ok());
+    assert!(a.links.ask(id, note("next"), TIMEOUT).await.is_ok());
     assert_eq!(b.recorder.texts(), ["next"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_that_is_gone_is_known_to_be_dead_and_one_that_fell_silent_is_not() {
     let ca = Ca::new();
-    let (a, b, c) = (Node::start(1, &ca).await, Node::start(2, &ca).await, Node::start(3, &ca).await);
+    let (a, b, c) =
+        (start_with_short_silence(&ca).await, Node::start(2, &ca).await, Node::start(3, &ca).await);
     let proxy = Proxy::before(b.address).await;
     let silent = b.at(proxy.address);
     a.links.add_peer(&silent);
@@ -146,9 +152,7 @@ async fn a_process_that_is_gone_is_known_to_be_dead_and_one_that_fell_silent_is_
     a.links.run_on(c.id, note("x")).unwrap();
     drop(c);
     for (id, peer) in [(b.id, &silent), (gone.node, &gone)] {
-        while !a.links.status(id).iter().all(refused) {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        until("refused attempts", async || a.links.status(id).iter().all(refused)).await;
         let dead = is_known_dead(&a.links.status(id), &peer.address).await;
         assert_eq!(dead, id == gone.node, "{:?}", a.links.status(id));
     }

@@ -2,7 +2,6 @@
 //! are simulated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,12 +22,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::support::{Ca, Setup};
-
-const TIMEOUT: Duration = Duration::from_secs(120);
+use super::support::{Ca, Setup, TIMEOUT, listen, reserve_address};
 
 /// The state on which real groups would agree.
 #[derive(Default)]
@@ -38,14 +34,14 @@ struct World {
     removed: BTreeSet<NodeId>,
 }
 
-struct Stand {
+struct SimulatedGroup {
     node: NodeId,
     begun: AtomicBool,
     world: Arc<Mutex<World>>,
 }
 
 #[async_trait]
-impl Group for Stand {
+impl Group for SimulatedGroup {
     fn name(&self) -> GroupName {
         GroupName::Routes
     }
@@ -84,10 +80,10 @@ impl Group for Stand {
     }
 }
 
-struct Graves(Arc<Mutex<World>>);
+struct RemovedIds(Arc<Mutex<World>>);
 
 #[async_trait]
-impl Removed for Graves {
+impl Removed for RemovedIds {
     fn is_removed(&self, node: NodeId) -> bool {
         self.0.lock().removed.contains(&node)
     }
@@ -128,15 +124,6 @@ impl TaskExecutor for Idle {
     }
 }
 
-/// Returns three free addresses.
-async fn addresses() -> Vec<SocketAddr> {
-    let mut listeners = Vec::new();
-    for _ in 0..3 {
-        listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
-    }
-    listeners.iter().map(|listener| listener.local_addr().unwrap()).collect()
-}
-
 struct Started {
     bootstrap: Arc<Bootstrap>,
     _links: Arc<Links>,
@@ -149,32 +136,22 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn new() -> Self {
-        let seeds = addresses()
-            .await
-            .into_iter()
-            .zip(1..)
-            .map(|(address, number)| Seed { name: format!("node-{number}"), address: address.to_string() });
+    fn new() -> Self {
+        let seeds = (1..=3)
+            .map(|number| Seed { name: format!("node-{number}"), address: reserve_address().to_string() });
         Cluster { ca: Ca::new(), world: Arc::default(), seeds: seeds.collect() }
     }
 
     /// Starts a node with this number, with the data in `dir` and the ID `node`.
     async fn start(&self, number: u64, node: u64, dir: &TempDir, address: &str) -> Started {
-        let listener = loop {
-            // Another process may have taken the port in the meantime. Here it can only be one that is just closing.
-            match TcpListener::bind(address).await {
-                Ok(listener) => break listener,
-                Err(_) => tokio::task::yield_now().await,
-            }
-        };
+        let listener = listen(address.parse().unwrap()).await;
         let mut setup = Setup::new(number, &self.ca);
         (setup.hello.node, setup.hello.cluster) = (NodeId::new(node), ClusterId::NONE);
-        setup.hello.max = althing_cluster::link::hello::VERSION_MAX;
         let (node, name) = (setup.hello.node, setup.hello.name.clone());
         let file = Arc::new(IdentityFile::open(dir.path()).unwrap());
         let incarnation = file.next_incarnation().unwrap();
         let begun = AtomicBool::new(incarnation.0 > 1);
-        let group: Arc<dyn Group> = Arc::new(Stand { node, begun, world: self.world.clone() });
+        let group: Arc<dyn Group> = Arc::new(SimulatedGroup { node, begun, world: self.world.clone() });
         let service = Service(Discovery {
             node,
             name: name.clone(),
@@ -182,7 +159,7 @@ impl Cluster {
             identity: file.clone(),
             has_rows: false,
             groups: vec![group.clone()],
-            removed: Arc::new(Graves(self.world.clone())),
+            removed: Arc::new(RemovedIds(self.world.clone())),
             silence: Duration::from_secs(3),
             most: None,
         });
@@ -227,7 +204,7 @@ fn names(nodes: [u64; 3]) -> Vec<(u64, String)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_begins_when_all_are_there_and_the_others_join() {
-    let (cluster, dirs) = (Cluster::new().await, [(); 3].map(|()| TempDir::new().unwrap()));
+    let (cluster, dirs) = (Cluster::new(), [(); 3].map(|()| TempDir::new().unwrap()));
     // The node with the lowest name and another one wait for the third, and report that.
     let (one, two) = (cluster.start_in(1, 11, &dirs[0]).await, cluster.start_in(2, 12, &dirs[1]).await);
     let mut status = one.bootstrap.status.subscribe();
@@ -265,7 +242,7 @@ async fn one_begins_when_all_are_there_and_the_others_join() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_has_moved_says_where_it_is_now() {
-    let (cluster, dirs) = (Cluster::new().await, [(); 3].map(|()| TempDir::new().unwrap()));
+    let (cluster, dirs) = (Cluster::new(), [(); 3].map(|()| TempDir::new().unwrap()));
     let mut nodes = Vec::new();
     for (dir, number) in dirs.iter().zip(1..) {
         nodes.push(cluster.start_in(number, 10 + number, dir).await);
@@ -273,7 +250,7 @@ async fn a_node_that_has_moved_says_where_it_is_now() {
     for bootstrapped in futures_util::future::join_all(nodes.iter().map(bootstrapped)).await {
         bootstrapped.unwrap();
     }
-    let moved_to = addresses().await[0].to_string();
+    let moved_to = reserve_address().to_string();
     drop(nodes.pop());
     let three = cluster.start(3, 13, &dirs[2], &moved_to).await;
     assert_eq!(bootstrapped(&three).await.unwrap(), Bootstrapped::Started(ClusterId(7)));

@@ -10,11 +10,9 @@ use althing_cluster::link::{ConnectError, LinkTimes};
 use althing_cluster::members::dead::is_known_dead;
 use althing_cluster::node_id::Incarnation;
 use tokio::net::TcpListener;
-use tokio::time::timeout;
 
-use super::support::{Ca, Node, Proxy, Setup, note};
+use super::support::{Ca, Node, Proxy, Setup, TIMEOUT, note, reserve_address, until};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer than any test, so a node that waits for this fails.
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -23,10 +21,9 @@ fn outdated(node: &Node) -> SocketAddr {
 }
 
 /// A node that neither gives up an attempt nor begins another one by itself.
-async fn patient(ca: &Ca) -> Node {
+async fn start_without_retries(ca: &Ca) -> Node {
     let mut setup = Setup::new(1, ca);
-    let silence = TIMEOUT;
-    setup.times = LinkTimes { connect: HOUR, backoff_min: HOUR, backoff_max: HOUR, silence, ..setup.times };
+    setup.times = LinkTimes { connect: HOUR, backoff_min: HOUR, backoff_max: HOUR, ..setup.times };
     setup.start().await
 }
 
@@ -45,7 +42,7 @@ async fn is_dead(from: &Node, peer: althing_cluster::node_id::NodeId) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_calls_is_reached_although_its_old_address_refuses() {
     let ca = Ca::new();
-    let (a, b) = (patient(&ca).await, Node::start(2, &ca).await);
+    let (a, b) = (start_without_retries(&ca).await, Node::start(2, &ca).await);
     a.links.add_peer(&b.at(outdated(&b)));
     a.until(&b, |lane| matches!(lane.error, Some(ConnectError::Io { .. }))).await;
     a.links.run_on(b.id, note("waited")).unwrap();
@@ -57,7 +54,7 @@ async fn a_peer_that_calls_is_reached_although_its_old_address_refuses() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_address_that_never_answers_delays_neither_links_nor_questions() {
     let ca = Ca::new();
-    let (a, b) = (patient(&ca).await, Node::start(2, &ca).await);
+    let (a, b) = (start_without_retries(&ca).await, Node::start(2, &ca).await);
     let silent = TcpListener::bind(outdated(&b)).await.unwrap();
     a.links.add_peer(&b.at(outdated(&b)));
     let _attempt = silent.accept().await.unwrap();
@@ -78,12 +75,8 @@ async fn a_wrong_guess_does_no_harm() {
     drop(b);
     a.links.add_peer(&peer);
     a.links.run_on(peer.node, note("for b")).unwrap();
-    let refused = async {
-        while a.links.status(peer.node).iter().any(|lane| lane.error.is_none()) {
-            tokio::task::yield_now().await;
-        }
-    };
-    timeout(TIMEOUT, refused).await.unwrap();
+    until("failed attempts", async || a.links.status(peer.node).iter().all(|lane| lane.error.is_some()))
+        .await;
     let b = Setup::new(2, &ca).start_at(address).await;
     b.recorder.count(1).await;
     assert!(other.recorder.texts().is_empty());
@@ -97,18 +90,12 @@ async fn a_live_peer_is_not_dead_because_its_old_address_refuses() {
     until_all_lanes(&a, &old, true).await;
     let id = old.id;
     drop(old);
-    timeout(TIMEOUT, async {
-        while !is_dead(&a, id).await {
-            tokio::task::yield_now().await
-        }
-    })
-    .await
-    .unwrap();
+    until("the end of the process", async || is_dead(&a, id).await).await;
 
     // At another port, so no guess finds it.
     let mut setup = Setup::new(2, &ca);
     setup.hello.incarnation = Incarnation(2);
-    let new = setup.start_at(SocketAddr::from(([127, 0, 0, 9], 0))).await;
+    let new = setup.start_at(SocketAddr::from(([127, 0, 0, 9], reserve_address().port()))).await;
     new.links.discover(&a.name, &a.address.to_string(), "who".into(), TIMEOUT).await.unwrap();
     assert!(!is_dead(&a, id).await);
 }
@@ -137,13 +124,7 @@ async fn the_end_of_a_peer_is_noticed_at_the_address_that_has_answered() {
     until_all_lanes(&a, &b, true).await;
     let id = b.id;
     drop(b);
-    timeout(TIMEOUT, async {
-        while !is_dead(&a, id).await {
-            tokio::task::yield_now().await
-        }
-    })
-    .await
-    .unwrap();
+    until("the end of the process", async || is_dead(&a, id).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

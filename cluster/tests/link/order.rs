@@ -1,15 +1,12 @@
 //! Tests that tasks are executed once and in order, even if connections break.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use althing_cluster::link::LinkError;
 use althing_cluster::link::frame::Lane;
 use althing_cluster::node_id::Incarnation;
 
-use super::support::{Ca, Node, Proxy, Setup, is_note, note, read};
-
-const LONG: Duration = Duration::from_secs(120);
+use super::support::{Ca, Node, Proxy, Setup, TIMEOUT, is_note, note, read};
 
 fn numbers(up_to: usize) -> Vec<String> {
     (0..up_to).map(|number| number.to_string()).collect()
@@ -36,7 +33,7 @@ async fn c6_tasks_run_once_and_in_order_over_twenty_cuts() {
                 let (a, id) = (a.clone(), b.id);
                 let (posted, wait) = tokio::sync::oneshot::channel();
                 asked.spawn(async move {
-                    let ask = a.links.ask(id, note(number), LONG);
+                    let ask = a.links.ask(id, note(number), TIMEOUT);
                     tokio::pin!(ask);
                     // The first poll puts the request into the outbox.
                     let first = futures_util::poll!(&mut ask);
@@ -88,7 +85,7 @@ async fn a_reply_lost_on_the_way_is_given_again_without_a_second_run() {
         proxy.freeze(false, false);
     };
     let (in_order, aside, ()) =
-        tokio::join!(a.links.ask(b.id, note(7), LONG), a.links.ask(b.id, read("x"), LONG), cut);
+        tokio::join!(a.links.ask(b.id, note(7), TIMEOUT), a.links.ask(b.id, read("x"), TIMEOUT), cut);
     assert!(is_note(&in_order.unwrap(), 7));
     assert!(aside.is_ok());
     let mut ran = b.recorder.texts();
@@ -131,7 +128,7 @@ async fn c7_what_a_peer_that_is_down_did_not_acknowledge_comes_back_in_order() {
         a.until(&b, |lane| lane.waiting == 4).await;
         a.links.peer_down(b.id)
     };
-    let (asked, left) = tokio::join!(a.links.ask(b.id, note(1), LONG), down);
+    let (asked, left) = tokio::join!(a.links.ask(b.id, note(1), TIMEOUT), down);
     assert_eq!(asked, Err(LinkError::PeerDown));
     assert_eq!(left, tasks);
     assert_eq!(a.links.run_on(b.id, note(1)), Err(LinkError::NotMember(b.id)));

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use althing_cluster::executor::{LaneService, TaskExecutor, TaskRefusal, TaskSource};
@@ -20,11 +19,46 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
 /// Maximum time to wait for an expected event.
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// A free address that no other test gets while this process lives. It refuses connections whenever no node listens there.
+pub(crate) fn reserve_address() -> SocketAddr {
+    static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+    // The kernel gives a bound port to nobody who asks for any port. With this option a listener can still name it.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    RESERVED.lock().push(socket);
+    address
+}
+
+/// Listens at an address that another node may just be closing.
+pub(crate) async fn listen(address: SocketAddr) -> TcpListener {
+    let give_up = tokio::time::Instant::now() + TIMEOUT;
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => return listener,
+            Err(error) => assert!(tokio::time::Instant::now() < give_up, "{error}"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until `is_true` holds.
+pub(crate) async fn until(what: &str, is_true: impl AsyncFn() -> bool) {
+    let polled = async {
+        while !is_true().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, polled).await.expect(what);
+}
 
 /// A cluster's certificate authority.
 pub(crate) struct Ca {
@@ -164,8 +198,9 @@ impl Setup {
         };
         let times = LinkTimes {
             heartbeat: Duration::from_millis(100),
-            silence: Duration::from_secs(1),
-            connect: Duration::from_secs(5),
+            // Only the tests of silence want a connection to break by itself.
+            silence: TIMEOUT,
+            connect: TIMEOUT,
             backoff_min: Duration::from_millis(5),
             backoff_max: Duration::from_millis(100),
             run: Duration::from_secs(60),
@@ -174,19 +209,12 @@ impl Setup {
     }
 
     pub(crate) async fn start(self) -> Node {
-        self.start_at(SocketAddr::from(([127, 0, 0, 1], 0))).await
+        self.start_at(reserve_address()).await
     }
 
     /// Starts the node at an address that another node may just be closing.
     pub(crate) async fn start_at(self, address: SocketAddr) -> Node {
-        let give_up = tokio::time::Instant::now() + TIMEOUT;
-        let listener = loop {
-            match TcpListener::bind(address).await {
-                Ok(listener) => break listener,
-                Err(error) => assert!(tokio::time::Instant::now() < give_up, "{error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        };
+        let listener = listen(address).await;
         let address = listener.local_addr().unwrap();
         let recorder = Arc::new(Recorder { ran: watch::Sender::default(), gate: Semaphore::new(0) });
         let (id, name) = (self.hello.node, self.hello.name.clone());
@@ -233,7 +261,7 @@ impl Node {
                 return status;
             }
             assert!(tokio::time::Instant::now() < give_up, "still {status:?}");
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -257,20 +285,20 @@ pub(crate) struct Proxy {
     pub(crate) address: SocketAddr,
     cuts: watch::Sender<u64>,
     /// Whether data to the accepting side is held back.
-    forth_frozen: Arc<AtomicBool>,
+    forth_frozen: watch::Sender<bool>,
     /// Whether data from the accepting side is held back.
-    back_frozen: Arc<AtomicBool>,
+    back_frozen: watch::Sender<bool>,
     tasks: Mutex<Vec<tokio::task::AbortHandle>>,
 }
 
 impl Proxy {
     pub(crate) async fn before(target: SocketAddr) -> Arc<Proxy> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = listen(reserve_address()).await;
         let proxy = Arc::new(Proxy {
             address: listener.local_addr().unwrap(),
             cuts: watch::Sender::new(0),
-            forth_frozen: Arc::default(),
-            back_frozen: Arc::default(),
+            forth_frozen: watch::Sender::default(),
+            back_frozen: watch::Sender::default(),
             tasks: Mutex::default(),
         });
         let (cuts, forth, back) = (proxy.cuts.clone(), proxy.forth_frozen.clone(), proxy.back_frozen.clone());
@@ -300,8 +328,8 @@ impl Proxy {
 
     /// Holds back data to the accepting side (`forth`) or from it (`back`), without closing connections.
     pub(crate) fn freeze(&self, forth: bool, back: bool) {
-        self.forth_frozen.store(forth, Ordering::SeqCst);
-        self.back_frozen.store(back, Ordering::SeqCst);
+        self.forth_frozen.send_replace(forth);
+        self.back_frozen.send_replace(back);
     }
 }
 
@@ -315,13 +343,11 @@ impl Drop for Proxy {
 async fn pump(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
-    frozen: &AtomicBool,
+    frozen: &watch::Sender<bool>,
 ) {
-    let mut buffer = [0; 4096];
+    let mut buffer = vec![0; 4096];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        while frozen.load(Ordering::SeqCst) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        frozen.subscribe().wait_for(|is_frozen| !is_frozen).await.unwrap();
         if to.write_all(&buffer[..count]).await.is_err() {
             return;
         }

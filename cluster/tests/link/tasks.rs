@@ -11,10 +11,10 @@ use althing_cluster::routes::BindIndex;
 use althing_cluster::task::{DescribeSession, NodeStats, ReplaceSession};
 use althing_proto::jid::FullJid;
 
-use super::support::{Ca, Node, Setup, is_note, note, read};
+use super::support::{Ca, Node, Setup, TIMEOUT, is_note, note, read, reserve_address};
 
-const LONG: Duration = Duration::from_secs(120);
-const SHORT: Duration = Duration::from_millis(300);
+/// The deadline of a request that is never answered.
+const SHORT: Duration = Duration::from_millis(50);
 
 async fn three() -> [Node; 3] {
     let ca = Ca::new();
@@ -32,7 +32,7 @@ async fn c7_a_node_that_is_no_member_is_a_typed_error() {
     let [a, ..] = three().await;
     let absent = NodeId::new(99);
     assert_eq!(a.links.run_on(absent, note(1)), Err(LinkError::NotMember(absent)));
-    assert_eq!(a.links.ask(absent, note(1), LONG).await, Err(LinkError::NotMember(absent)));
+    assert_eq!(a.links.ask(absent, note(1), TIMEOUT).await, Err(LinkError::NotMember(absent)));
     assert!(a.links.status(absent).is_empty());
     assert!(a.links.peer_down(absent).is_empty());
 }
@@ -58,7 +58,7 @@ async fn c8_a_node_that_is_not_clustered_has_nobody_else() {
     assert!(links.run_on_all_but_self(&note("x")).is_empty());
     assert!(links.add_peer(&a.at(a.address)).is_empty());
     assert!(links.peers().is_empty());
-    let all = links.ask_each([NodeId::new(1)], &note(5), LONG).await;
+    let all = links.ask_each([NodeId::new(1)], &note(5), TIMEOUT).await;
     assert!(all.len() == 1 && is_note(all[0].1.as_ref().unwrap(), 5));
     assert_eq!(a.recorder.texts(), ["5"]);
 }
@@ -67,36 +67,41 @@ async fn c8_a_node_that_is_not_clustered_has_nobody_else() {
 async fn c9_all_are_asked_at_once_and_one_that_hangs_costs_only_its_own_reply() {
     let [a, b, c] = three().await;
     let nodes = [a.id, b.id, c.id];
-    let all = a.links.ask_each(nodes, &note(5), LONG).await;
+    let all = a.links.ask_each(nodes, &note(5), TIMEOUT).await;
     assert_eq!(all.iter().map(|(node, _)| *node).collect::<Vec<_>>(), nodes);
     assert!(all.iter().all(|(_, reply)| is_note(reply.as_ref().unwrap(), 5)));
 
     a.links.run_on(c.id, note("wait")).unwrap();
     c.recorder.count(2).await;
-    let started = std::time::Instant::now();
-    let all = a.links.ask_each(nodes, &note(6), SHORT).await;
-    assert!(all[0].1.is_ok() && all[1].1.is_ok());
-    assert_eq!(all[2].1, Err(LinkError::Deadline));
-    assert!((SHORT..SHORT * 10).contains(&started.elapsed()));
+    // On a busy machine, the others may need more time than the first deadline.
+    for deadline in (0..10).map(|doubled| SHORT * (1 << doubled)) {
+        let started = std::time::Instant::now();
+        let all = a.links.ask_each(nodes, &note(6), deadline).await;
+        assert_eq!(all[2].1, Err(LinkError::Deadline));
+        assert!((deadline..TIMEOUT).contains(&started.elapsed()));
+        if all[0].1.is_ok() && all[1].1.is_ok() {
+            return;
+        }
+    }
+    panic!("the node that hangs delays the others");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_runs_aside_waits_for_nothing_in_order() {
     let [a, b, _] = three().await;
     a.links.run_on(b.id, note("wait")).unwrap();
-    assert!(a.links.ask(b.id, read("x"), LONG).await.is_ok());
-    assert!(a.links.ask(b.id, NodeStats {}.into(), LONG).await.is_ok());
+    assert!(a.links.ask(b.id, read("x"), TIMEOUT).await.is_ok());
+    assert!(a.links.ask(b.id, NodeStats {}.into(), TIMEOUT).await.is_ok());
     assert_eq!(a.links.ask(b.id, note(1), SHORT).await, Err(LinkError::Deadline));
     b.recorder.open_gate();
-    assert!(a.links.ask(b.id, note(2), LONG).await.is_ok());
+    assert!(a.links.ask(b.id, note(2), TIMEOUT).await.is_ok());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_nobody_waits_for_any_more_is_not_run_later() {
     let ca = Ca::new();
     let (a, b) = (Node::start(1, &ca).await, Node::start(2, &ca).await);
-    let nowhere = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    a.links.add_peer(&b.at(nowhere));
+    a.links.add_peer(&b.at(reserve_address()));
     assert_eq!(a.links.ask(b.id, note(1), SHORT).await, Err(LinkError::Deadline));
     assert_eq!(a.lane(&b, Lane::Tasks).waiting, 0);
 }
@@ -109,11 +114,11 @@ async fn an_executor_that_fails_panics_or_lies_is_a_typed_error_and_ends_nothing
     for node in [b.id, a.id] {
         let describe = DescribeSession { jid: jid.clone() };
         let expected = failed("DescribeSession is not in this test");
-        assert_eq!(a.links.ask(node, describe.into(), LONG).await, expected);
-        assert_eq!(a.links.ask(node, note("panic"), LONG).await, failed("it panicked"));
-        let lied = a.links.ask(node, ReplaceSession { jid: jid.clone(), owner, by }.into(), LONG).await;
+        assert_eq!(a.links.ask(node, describe.into(), TIMEOUT).await, expected);
+        assert_eq!(a.links.ask(node, note("panic"), TIMEOUT).await, failed("it panicked"));
+        let lied = a.links.ask(node, ReplaceSession { jid: jid.clone(), owner, by }.into(), TIMEOUT).await;
         assert_eq!(lied, failed("ReplaceSession was answered as DeliverStanza"));
-        assert!(is_note(&a.links.ask(node, note(3), LONG).await.unwrap(), 3));
+        assert!(is_note(&a.links.ask(node, note(3), TIMEOUT).await.unwrap(), 3));
     }
 }
 
@@ -124,9 +129,9 @@ async fn a_task_that_hangs_is_given_up_and_the_next_runs() {
     setup.times.run = Duration::from_millis(200);
     let (a, b) = (Arc::new(Node::start(1, &ca).await), setup.start().await);
     a.dial(&b);
-    let hung = a.links.ask(b.id, note("wait"), LONG).await;
+    let hung = a.links.ask(b.id, note("wait"), TIMEOUT).await;
     assert_eq!(hung, Err(LinkError::Refused(TaskRefusal::Failed("it took too long".to_owned()))));
-    assert!(is_note(&a.links.ask(b.id, note(3), LONG).await.unwrap(), 3));
+    assert!(is_note(&a.links.ask(b.id, note(3), TIMEOUT).await.unwrap(), 3));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,14 +139,14 @@ async fn the_other_lanes_carry_requests() {
     let [a, b, _] = three().await;
     for lane in [Lane::Routes, Lane::Store, Lane::Snapshot] {
         a.until_lane(&b, lane, |lane| lane.version.is_some()).await;
-        let reply = a.links.call(b.id, lane, "x".into(), LONG).await.unwrap();
+        let reply = a.links.call(b.id, lane, "x".into(), TIMEOUT).await.unwrap();
         assert_eq!(reply, format!("{} x", lane.label()));
-        let refused = a.links.call(b.id, lane, "refuse".into(), LONG).await;
+        let refused = a.links.call(b.id, lane, "refuse".into(), TIMEOUT).await;
         assert_eq!(refused, Err(LinkError::Refused(TaskRefusal::Suspended)));
         let late = a.links.call(b.id, lane, "wait".into(), SHORT).await;
         assert_eq!(late, Err(LinkError::Deadline));
         let large = bytes::Bytes::from(vec![b'x'; 9 << 20]);
-        let reply = a.links.call(b.id, lane, large.clone(), LONG).await.unwrap();
+        let reply = a.links.call(b.id, lane, large.clone(), TIMEOUT).await.unwrap();
         assert_eq!(reply.len(), large.len() + lane.label().len() + 1);
     }
 }

@@ -29,7 +29,7 @@ fn leads(node: &Node) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_is_full_at_once_is_followed_by_another() {
     let (nodes, _dirs, _tasks) = yielding(&[]).await;
-    let full = &nodes[nodes.iter().position(leads).unwrap()];
+    let full = &nodes[agreed_leader(&nodes).await];
     let rows: Vec<_> = (0..40).map(|number| Bytes::from(format!("row {number}"))).collect();
     let write = |node: &Node, row: &Bytes| {
         let (proposer, row) = (node.store_group.proposer.clone(), row.clone());
@@ -59,7 +59,7 @@ async fn a_leader_whose_disk_is_full_at_once_is_followed_by_another() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_byte_left_is_followed_by_another() {
     let (nodes, _dirs, _tasks) = yielding(&[1, 2, 3]).await;
-    let full = nodes.iter().position(leads).unwrap();
+    let full = agreed_leader(&nodes).await;
     nodes[full].disk.set(SpaceLevel::Nothing);
     let others: Vec<_> = nodes.iter().filter(|node| node.id != nodes[full].id).collect();
     for (node, row) in others.iter().zip(["one", "two"]) {

@@ -18,11 +18,10 @@ const ROWS: usize = 50;
 impl Newcomer {
     async fn new() -> Self {
         let (nodes, mut dirs, ca) = cluster().await;
+        let leader = keep_leader(&nodes).await;
         for _ in 0..ROWS {
-            nodes[0].store_group.proposer.propose(vec![b'x'; 50_000].into(), TIMEOUT).await.unwrap();
+            nodes[leader].store_group.proposer.propose(vec![b'x'; 50_000].into(), TIMEOUT).await.unwrap();
         }
-        let leads = |node: &Node| node.store_group.metrics().current_leader == Some(node.id);
-        let leader = nodes.iter().position(leads).unwrap();
         let raft = &nodes[leader].store_group.raft;
         let last = nodes[leader].store_group.metrics().last_log_index.unwrap();
         raft.trigger().snapshot().await.unwrap();
@@ -45,13 +44,9 @@ impl Newcomer {
     async fn join(&self) {
         let (id, raft) = (self.newcomer.id, &self.leader().store_group.raft);
         let join = async {
-            // On a busy machine the leader may have lost its office meanwhile. It is elected again.
+            // A leader that a majority has not confirmed recently refuses changes.
             while raft.add_learner(id, self.newcomer.member.clone(), false).await.is_err() {
-                raft.trigger().elect(false).await.unwrap();
-                let leads =
-                    |metrics: &RaftMetrics<StoreGroup>| metrics.current_leader == Some(self.leader().id);
-                // If another node wins, the next round tries again.
-                let _ = raft.wait(Some(Duration::from_secs(1))).metrics(leads, "elected again").await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(TIMEOUT, join).await.expect("the newcomer joins");

@@ -147,8 +147,8 @@ struct Unsent {
     pending_id: Option<StanzaId>,
 }
 
-/// Fields that were added after the first release. They are encoded last, and only for nodes that know them. This type never
-/// changes: later additions need another type after it.
+/// Fields that were added after the first release. They are encoded after the others, and are missing if a node of 0.2.0 or
+/// 0.3.0 does not know the version of its peer yet. This type never changes: later additions need another type after it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterFields {
     /// The number of the last message of the account that the session has processed. `None` if it is unknown.
@@ -157,10 +157,6 @@ pub struct LaterFields {
     pub interests: Interests,
 }
 
-/// The first protocol version with [`LaterFields`].
-const KNOWS_MORE: u16 = 2;
-/// The first protocol version with chat rooms, which are encoded after them.
-const KNOWS_ROOMS: u16 = 3;
 /// The first protocol version with other servers, whose state is encoded after the rooms.
 const KNOWS_SERVERS: u16 = 4;
 
@@ -265,12 +261,8 @@ impl TransferredSession {
     /// As [`wire::encode`].
     pub fn encode(&self, version: u16) -> Result<Bytes, WireError> {
         let mut bytes = wire::encode(self)?;
-        if version >= KNOWS_MORE {
-            bytes.extend(wire::encode(&self.more)?);
-        }
-        if version >= KNOWS_ROOMS {
-            bytes.extend(wire::encode(&self.rooms)?);
-        }
+        bytes.extend(wire::encode(&self.more)?);
+        bytes.extend(wire::encode(&self.rooms)?);
         let has_more = self.remote != Remote::default() || !self.queued.is_empty() || self.device.is_some();
         if version >= KNOWS_SERVERS && has_more {
             bytes.extend(wire::encode(&(&self.remote, &self.queued, self.device))?);
@@ -348,7 +340,7 @@ mod tests {
             carried,
         );
         handed.index = BindIndex(7);
-        let bytes = handed.encode(1).unwrap();
+        let bytes = wire::encode(&handed).unwrap();
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let golden = format!(
             "070504{}fb2c01020301043c6d2f3e0106000001043c702f3e00010361406201fb2c0101010200010101090101{}010101{}",
@@ -363,12 +355,8 @@ mod tests {
         assert!(TransferredSession::decode(&bytes[..bytes.len() - 1]).is_err());
         let interests = Interests { capabilities: "c".to_owned(), nodes: vec!["n".to_owned()] };
         let handed = TransferredSession { more: LaterFields { last: Some(300), interests }, ..back };
-        let longer = handed.encode(2).unwrap();
-        assert_eq!(
-            longer.len(),
-            handed.encode(1).unwrap().len() + 9,
-            "nodes of the first release do not read it"
-        );
+        let longer = handed.encode(3).unwrap();
+        assert_eq!(longer.len(), wire::encode(&handed).unwrap().len() + 10, "the later fields, and no rooms");
         assert_eq!(TransferredSession::decode(&longer), Ok(handed));
     }
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use althing_cluster::lease::Standing;
-use althing_cluster::link::LinkError;
 use althing_cluster::routes::Route;
 pub use althing_cluster::task::SessionEnding as Ending;
 use althing_cluster::task::{EndSession, EndSessionWithReason, SessionFound, TaskReply};
@@ -93,17 +92,11 @@ async fn end(
     reason: Option<&str>,
 ) -> Option<SessionFound> {
     let owner = route.index;
-    let plain = || EndSession { jid: jid.clone(), owner, ending }.into();
-    let mut reply = match reason {
-        None => node.links.ask(route.node, plain(), ANSWER_TIMEOUT).await,
-        Some(reason) => {
-            let task = EndSessionWithReason { jid: jid.clone(), owner, reason: reason.to_owned() };
-            node.links.ask(route.node, task.into(), ANSWER_TIMEOUT).await
-        }
+    let task = match reason {
+        None => EndSession { jid: jid.clone(), owner, ending }.into(),
+        Some(reason) => EndSessionWithReason { jid: jid.clone(), owner, reason: reason.to_owned() }.into(),
     };
-    if let Err(LinkError::TooOld { .. }) = reply {
-        reply = node.links.ask(route.node, plain(), ANSWER_TIMEOUT).await;
-    }
+    let reply = node.links.ask(route.node, task, ANSWER_TIMEOUT).await;
     match reply {
         Ok(TaskReply::EndSession(found) | TaskReply::EndSessionWithReason(found)) => Some(found),
         Ok(_) => None,

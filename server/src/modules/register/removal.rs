@@ -70,7 +70,6 @@ pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bo
     }
     match remove_user(node, user).await {
         Ok(notifications) => routing::drive(node, notifications).await,
-        // A replica of an older release does not know these queries, and has nothing to remove.
         Err(error) => tracing::warn!(jid = %user, %error, "a removed user may be left in pubsub nodes"),
     }
     let rooms = rooms::rooms_of(node, user).await;

@@ -26,9 +26,6 @@ use crate::core::pipeline::Effects;
 use crate::routing::components::{Component, Ending, QueuedStanza};
 use crate::storage::{IN_BUCKET, StorageError};
 
-/// The first version of the protocol between nodes that knows uploaded files.
-const SINCE: u16 = 2;
-
 /// Maximum number of requests that are answered at the same time.
 const MAX_PARALLEL: usize = 32;
 
@@ -86,8 +83,7 @@ impl Service {
         let (Some(secret), Some(id)) = (node.stream_secret.get(), node.random()) else {
             return Err(busy("the server has just started: try again soon"));
         };
-        let since = if owner.node().is_some() { SINCE } else { quota::RECORD_SINCE };
-        if node.links.spoken() < since {
+        if owner.node().is_none() && node.links.spoken() < quota::RECORD_SINCE {
             return Err(busy("files can be uploaded when all nodes run the same release"));
         }
         let unavailable = |error: &StorageError| {

@@ -1,8 +1,6 @@
 //! Acknowledgements of stored messages: when a client has received a message, it is removed from the pending messages.
 //!
-//! All acknowledgements that arrive within a short time are stored in one change. The store may not know a message yet when its
-//! acknowledgement arrives, because nodes of older releases deliver before the commit. The acknowledgement is then repeated a
-//! little later.
+//! All acknowledgements that arrive within a short time are stored in one change.
 //!
 //! If an acknowledgement is dropped, or lost with the node, the message stays pending for a session that has ended, and is
 //! delivered again.
@@ -42,10 +40,6 @@ const CHANGES_AT_ONCE: usize = 8;
 const ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The pauses before an acknowledgement is repeated because the store does not know the message. Together they are as long as a
-/// node may try to store a message.
-const REPEAT_DELAYS_MS: [u64; 9] = [100, 500, 1_000, 2_000, 4_000, 4_000, 8_000, 8_000, 8_000];
-
 /// How long the end of a session waits for its acknowledgements to be stored.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,8 +52,8 @@ pub struct InboxAcks {
     written: Notify,
 }
 
-/// The acknowledgements of an account, each with the number of times that the store did not know the message.
-type Unstored = foldhash::HashMap<(StanzaId, Option<DeviceId>), usize>;
+/// The acknowledgements of an account.
+type Unstored = foldhash::HashSet<(StanzaId, Option<DeviceId>)>;
 
 #[derive(Debug, Default)]
 struct State {
@@ -78,36 +72,28 @@ impl InboxAcks {
         let mut state = node.routing().acks.state.lock();
         if state.count >= MAX_WAITING {
             node.metrics.dropped(Dropped::AcksFull);
-        } else if state
-            .unstored
-            .entry(ack.user.clone())
-            .or_default()
-            .insert((ack.id, ack.device), 0)
-            .is_none()
-        {
+        } else if state.unstored.entry(ack.user.clone()).or_default().insert((ack.id, ack.device)) {
             state.count += 1;
             state.push(node, ack);
         }
     }
 
-    /// Waits until the acknowledgements of an account are stored, or were repeated once. After a timeout, their messages may be
+    /// Waits until the acknowledgements of an account are stored. After a timeout, their messages may be
     /// delivered again.
     pub async fn flush(&self, user: &BareJid) {
-        let is_done = || {
-            self.state.lock().unstored.get(user).is_none_or(|acks| acks.values().all(|misses| *misses > 1))
-        };
+        let is_done = || !self.state.lock().unstored.contains_key(user);
         if !is_done() {
             self.write_now.notify_one();
             let _in_time = timeout(FLUSH_TIMEOUT, wait::until(&self.written, is_done)).await;
         }
     }
 
-    /// The messages of an account that this device has acknowledged and that may still be in the store, or may be stored later. An
+    /// The messages of an account that this device has acknowledged and that may still be in the store. An
     /// acknowledgement without a device counts for all devices.
     #[must_use]
     pub fn arrived(&self, user: &BareJid, device: Option<DeviceId>) -> Vec<StanzaId> {
         let state = self.state.lock();
-        let acks = state.unstored.get(user).into_iter().flat_map(Unstored::keys);
+        let acks = state.unstored.get(user).into_iter().flatten();
         acks.filter(|(_, by)| by.is_none() || *by == device).map(|(id, _)| *id).collect()
     }
 
@@ -118,7 +104,7 @@ impl InboxAcks {
         state
             .unstored
             .get(user)
-            .is_some_and(|acks| acks.contains_key(&(id, device)) || acks.contains_key(&(id, None)))
+            .is_some_and(|acks| acks.contains(&(id, device)) || acks.contains(&(id, None)))
     }
 }
 
@@ -139,19 +125,13 @@ impl State {
         self.is_writing.then(|| self.waiting.drain(..count).collect())
     }
 
-    /// Records that an acknowledgement was written. Returns the pause after which it has to be repeated, if so.
-    fn finish(&mut self, InboxAck { user, id, device }: &InboxAck, is_unknown: bool) -> Option<Duration> {
-        let acks = self.unstored.get_mut(user)?;
-        let misses = acks.remove(&(*id, *device))?;
-        if let Some(delay) = REPEAT_DELAYS_MS.get(misses).filter(|_| is_unknown) {
-            acks.insert((*id, *device), misses + 1);
-            return Some(Duration::from_millis(*delay));
-        }
-        self.count -= 1;
+    /// Records that an acknowledgement was written.
+    fn finish(&mut self, InboxAck { user, id, device }: &InboxAck) {
+        let Some(acks) = self.unstored.get_mut(user) else { return };
+        self.count -= usize::from(acks.remove(&(*id, *device)));
         if acks.is_empty() {
             self.unstored.remove(user);
         }
-        None
     }
 }
 
@@ -166,29 +146,22 @@ async fn write(node: Arc<NodeContext>) {
         let _is_called = acks.write_now.notified().now_or_never();
         let Some(batch) = acks.state.lock().take_batch() else { return };
         let unknown = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change))).await;
-        let known = batch.len().saturating_sub(unknown.iter().map(Vec::len).sum());
+        let known = batch.len().saturating_sub(unknown.into_iter().sum());
         node.metrics.stored_messages.add_received(known as u64);
         let mut state = acks.state.lock();
-        for (index, ack) in batch.into_iter().enumerate() {
-            let is_unknown = unknown[index / MAX_PAGE].binary_search(&((index % MAX_PAGE) as u32)).is_ok();
-            if let Some(delay) = state.finish(&ack, is_unknown) {
-                let own = Arc::clone(&node);
-                node.runtime.spawn(async move {
-                    sleep(delay).await;
-                    own.routing().acks.state.lock().push(&own, ack);
-                });
-            }
+        for ack in &batch {
+            state.finish(ack);
         }
         acks.written.notify_waiters();
     }
 }
 
-/// Writes acknowledgements to the store. Returns the positions of those whose messages the store does not know, in order.
-async fn write_batch(node: &NodeContext, batch: &[InboxAck]) -> Vec<u32> {
+/// Writes acknowledgements to the store. Returns the number of those whose messages all owners have deleted already.
+async fn write_batch(node: &NodeContext, batch: &[InboxAck]) -> usize {
     for attempt in 1..=ATTEMPTS {
         // Repeating this change does no harm.
         match node.storage.run(AcknowledgeEarlyMessages { messages: batch.to_vec() }).await {
-            Ok(unknown) => return unknown,
+            Ok(unknown) => return unknown.len(),
             Err(error) if error.is_passing() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
             Err(error) => {
                 warn!(%error, messages = batch.len(), "messages that have arrived will be delivered once more");
@@ -196,18 +169,14 @@ async fn write_batch(node: &NodeContext, batch: &[InboxAck]) -> Vec<u32> {
             }
         }
     }
-    Vec::new()
+    0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::{
-        ArchiveDefault, DeliverySession, GetInboxSummary, InboxDelivery, InboxQuota, MessageOwner,
-        StoreMessage,
-    };
 
-    /// R23: if one device acknowledges a message before it is stored, the other devices of the account must still get it.
+    /// R23: if one device acknowledges a message, the other devices of the account must still get it.
     #[tokio::test]
     async fn r23_what_arrives_early_at_one_device_still_comes_to_another() {
         let node = Arc::new(NodeContext::for_tests());
@@ -224,46 +193,5 @@ mod tests {
         assert_eq!(known.map(|(id, at)| acks.is_acknowledged(&user, id, at)), [true, false, true]);
         InboxAcks::queue(&node, InboxAck { user: user.clone(), id: early, device: desk });
         assert_eq!(acks.arrived(&user, desk).len(), 2);
-    }
-
-    /// A message may be acknowledged before it is stored, because nodes of older releases deliver before the commit.
-    #[tokio::test]
-    async fn what_arrives_before_it_is_kept_is_settled_all_the_same() {
-        let node = Arc::new(NodeContext::for_tests());
-        let user = BareJid::new("b@localhost").unwrap();
-        node.has_account(&user).await;
-        let id = StanzaId::from_bytes([7; 16]);
-        InboxAcks::queue(&node, InboxAck { user: user.clone(), id, device: None });
-        // A session that moves to another node takes this list along, although the store does not know the message yet.
-        assert_eq!(node.routing().acks.arrived(&user, None), [id]);
-        let flushed = node.routing().acks.flush(&user);
-        let stored = async {
-            // Wait for the first attempt, at which the store does not know the message.
-            while !node.routing().acks.state.lock().waiting.is_empty() {
-                tokio::task::yield_now().await;
-            }
-            let inbox = InboxDelivery {
-                sessions: vec![DeliverySession { bind: althing_cluster::routes::BindIndex(1), device: None }],
-                expires: node.now().after(RETRY_DELAY),
-                quota: InboxQuota { messages: 9, bytes: 99 },
-                each_device: false,
-            };
-            let owner = MessageOwner {
-                owner: user.clone(),
-                peer: user.clone().into(),
-                outgoing: false,
-                archive: Some(ArchiveDefault::Never),
-                inbox: Some(inbox),
-            };
-            let xml = bytes::Bytes::from_static(b"<message/>");
-            node.storage
-                .store_message(StoreMessage { name: None, id, stamp: node.now(), xml, owners: vec![owner] })
-                .await
-                .unwrap();
-            assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 1);
-        };
-        tokio::join!(flushed, stored);
-        assert!(!node.routing().acks.is_acknowledged(&user, id, None), "nobody has to know it any more");
-        assert_eq!(node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages, 0);
     }
 }

@@ -5,13 +5,11 @@
 //! | `stored_messages.rs`, `in_flight.rs` | stores a message, in the order of its sender |
 //! | `notifications.rs` | notifies the sessions of an account of it |
 //! | `waiting_messages.rs`, `inbox.rs` | messages that no session has received |
-//! | `older.rs` | notifies the sessions on nodes of an older release |
 //! | `inbox_acks.rs` | removes the messages that a client has received |
 
 pub mod in_flight;
 pub mod inbox;
 pub mod inbox_acks;
 pub mod notifications;
-mod older;
 pub mod stored_messages;
 pub mod waiting_messages;

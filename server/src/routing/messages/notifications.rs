@@ -10,7 +10,6 @@ use althing_cluster::link::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{NotifyMessage, SessionFound, TaskReply};
 
-use super::older::{is_older, send_as_stanza};
 use super::waiting_messages;
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
@@ -68,7 +67,6 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
     for session in Receiver::of_account(node, &entry.account) {
         match session.route.node {
             own if own == node.node_id => found = found.max(notify_session(node, entry, session)),
-            other if is_older(node, other) => found = found.max(send_as_stanza(node, entry, session)),
             other => *nodes.entry(other).or_default() |= entry.is_recipient(session.route.index),
         }
     }

@@ -25,7 +25,6 @@ use althing_proto::time::Timestamp;
 
 use super::in_flight::{InFlightGuard, StorePermit};
 use super::notifications::{Notified, Recipient, notify_sessions};
-use super::older::{has_older_session, is_older};
 use super::waiting_messages;
 use super::waiting_messages::find_next_recipient;
 use crate::config::Durability;
@@ -420,24 +419,17 @@ impl PreparedMessage {
                 {
                     ticket.commit(number);
                 }
-                let is_unordered = |account| {
-                    outcome.last() == Some(&OwnerOutcome::Skipped) || has_older_session(node, account)
-                };
-                if self.account.as_ref().is_some_and(is_unordered) {
-                    // Sessions cannot put messages into order without a number, or on nodes of an older release.
+                if self.account.is_some() && outcome.last() == Some(&OwnerOutcome::Skipped) {
+                    // Sessions cannot put messages into order without a number.
                     guard.wait_until_first().await;
                 }
                 let notified = self.notify(node, &outcome, &recipients);
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.mark_committed();
                 }
-                // The route table may not have shown the receiver yet. If its node is older, later messages must wait for this
-                // one, and the permit limits how many do.
-                let delays_later =
-                    recipients.is_empty() && node.nodes_up().into_iter().any(|other| is_older(node, other));
-                let _permit = delays_later.then_some(self.permit);
+                drop(self.permit);
                 let Some((entry, notified)) = notified else { return };
-                if recipients.is_empty() && !delays_later {
+                if recipients.is_empty() {
                     return waiting_messages::spawn_find_next_recipient(node, entry);
                 }
                 let recipient = notified.recipient().await;

@@ -19,7 +19,7 @@ use tracing::debug;
 
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
-use althing_cluster::task::{AskRoom, TaskKind, TaskReply};
+use althing_cluster::task::{AskRoom, TaskReply};
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
@@ -51,8 +51,6 @@ const BATCH_BYTES: usize = 128 << 10;
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time, a request is not sent again. It is much longer than it takes to declare a node down.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same while a node runs a release without rooms. Its version may just be unknown, shortly after a start.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A request to a room. Nodes of different releases exchange it: fields never change, and new cases are added at the end.
@@ -334,20 +332,15 @@ async fn send_batch(node: &Arc<NodeContext>, room: &BareJid, queued: &[Queued]) 
             let text = "the room does not answer: try again later";
             return Err(Failure::Refused(StanzaError::new(StanzaCondition::RemoteServerTimeout, text)));
         }
-        if node.links.spoken() >= TaskKind::AskRoom.since() {
-            let batch = Batch {
-                room: room.clone(),
-                node: node.node_id,
-                incarnation: node.links.incarnation(),
-                started: node.started,
-                requests: queued.iter().map(|queued| (queued.number, queued.request.clone())).collect(),
-            };
-            if let Some(refusals) = attempt(node, batch).await {
-                return Ok(refusals);
-            }
-        } else if last.since.elapsed() > UPGRADE_TIMEOUT {
-            let text = "rooms are available when all nodes of the cluster run a release that has them";
-            return Err(Failure::Refused(StanzaError::new(StanzaCondition::ServiceUnavailable, text)));
+        let batch = Batch {
+            room: room.clone(),
+            node: node.node_id,
+            incarnation: node.links.incarnation(),
+            started: node.started,
+            requests: queued.iter().map(|queued| (queued.number, queued.request.clone())).collect(),
+        };
+        if let Some(refusals) = attempt(node, batch).await {
+            return Ok(refusals);
         }
         sleep(RETRY_DELAY).await;
     }

@@ -5,7 +5,7 @@
 //! |----------|--------------------------------------------------------------------|
 //! | `remote` | how a node reads from the replicas of other nodes                  |
 //! | `serve`  | how a node answers requests of other nodes                         |
-//! | `older`  | queries that replicas of release 0.1.0 do not know                 |
+//! | `older`  | queries that replicas of release 0.2.0 do not know                 |
 //! | `lag`    | whether the replica of this node is behind, so that others are used |
 //!
 //! **Reads** wait until the replica has all changes that were committed when the read began. So a node reads its own

@@ -22,7 +22,7 @@ impl Replicated {
         answer.encode().map_err(|error| format!("the answer to {} is too large: {error}", query.name()))
     }
 
-    /// Makes a change for a node of an older release, which proposes nothing itself unless it has a replica.
+    /// Makes a change for a node of release 0.2.0, which proposes nothing itself unless it has a replica.
     ///
     /// # Errors
     /// Nothing was written. The reason is a text for the log of the other node, which asks another replica. If it is

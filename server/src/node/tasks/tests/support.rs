@@ -245,7 +245,7 @@ pub(crate) async fn cluster_with(count: u64, lease: impl Fn(u64) -> Lease) -> (A
         }
     }
     // Until it is connected, a peer counts as one of the oldest release.
-    while nodes.iter().any(|node| node.context.links.spoken() < TaskKind::NotifyMessage.since()) {
+    while nodes.iter().any(|node| node.context.links.spoken() < VERSION_MAX) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     (log, nodes)

@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, info};
 
-use althing_cluster::lease::Standing;
+use althing_cluster::lease::LeaseState;
 use althing_cluster::routes::{BindIndex, NodeState, Route};
 use althing_cluster::task::ReplaceSession;
 use althing_proto::jid::{BareJid, FullJid, ResourcePart};
@@ -251,7 +251,7 @@ async fn end_displaced(node: &NodeContext, jid: &FullJid, by: BindIndex, old: &R
     let task = ReplaceSession { jid: jid.clone(), owner: old.index, by };
     let is_up = || node.routes.node_state(old.node) == Some(NodeState::Up(old.incarnation));
     let is_owner = || node.routes.locate(jid).is_some_and(|route| route.index == by);
-    while is_up() && is_owner() && !*node.stopping.borrow() && node.lease.standing() != Standing::Lost {
+    while is_up() && is_owner() && !*node.stopping.borrow() && node.lease.state() != LeaseState::Lost {
         match node.links.ask(old.node, task.clone().into(), REPLACE_REQUEST_TIMEOUT).await {
             Ok(_) => return ReplacedSession::Ended,
             Err(error) => {

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use althing_cluster::cluster::Cluster;
-use althing_cluster::steward::{Fate, Petition, Verdict};
+use althing_cluster::controller::{MemberReply, MemberRequest, MembershipState};
 
 use super::{Node, stop};
 
@@ -62,7 +62,7 @@ impl Node {
         let mut stages = self.drain.0.subscribe();
         let reason = tokio::select! {
             _ = stages.wait_for(|stage| *stage != DrainStage::Serving) => "an operator has asked for it",
-            () = self.reaches(|fate| matches!(fate, Fate::Retired | Fate::Removed)) => "the cluster removes it",
+            () = self.reaches(|state| matches!(state, MembershipState::Retired | MembershipState::Removed)) => "the cluster removes it",
         };
         let renewing = async {
             match self.cluster.as_ref().filter(|_| self.drain.stage() != DrainStage::Serving) {
@@ -86,7 +86,7 @@ impl Node {
             }
             self.end_service().await;
             if let Some(cluster) = &self.cluster {
-                cluster.retreat().await;
+                cluster.end_incarnation().await;
             }
         };
         tokio::select! {
@@ -96,15 +96,15 @@ impl Node {
         }
         self.drain.0.send_replace(DrainStage::Drained);
         info!("node has handed everything over: it can be stopped");
-        self.reaches(|fate| fate == Fate::Removed).await;
+        self.reaches(|state| state == MembershipState::Removed).await;
         warn!("this node was removed from the cluster: stop it. After a restart it joins as a new member");
         std::future::pending().await
     }
 
-    /// Returns when `is_meant` accepts the fate of this node. Never returns for a single server.
-    pub(super) async fn reaches(&self, is_meant: impl Fn(Fate) -> bool) {
+    /// Returns when `is_meant` accepts the membership state of this node. Never returns for a single server.
+    pub(super) async fn reaches(&self, is_meant: impl Fn(MembershipState) -> bool) {
         if let Some(cluster) = &self.cluster
-            && cluster.fate().wait_for(|fate| is_meant(*fate)).await.is_ok()
+            && cluster.membership_state().wait_for(|state| is_meant(*state)).await.is_ok()
         {
             return;
         }
@@ -114,10 +114,10 @@ impl Node {
 
 /// Keeps the permission to stop from expiring. Never returns.
 async fn renew_permission(cluster: &Arc<Cluster>) {
-    let petition = Petition::Leave(cluster.links().incarnation());
+    let request = MemberRequest::Leave(cluster.links().incarnation());
     loop {
         tokio::time::sleep(RENEW).await;
         // The sessions that have left cannot come back, so the node continues whatever the leader says.
-        let _: Verdict = cluster.petition(petition).await;
+        let _: MemberReply = cluster.request(request).await;
     }
 }

@@ -190,7 +190,7 @@ impl Node {
                 let cluster = Arc::clone(&part.cluster);
                 move || cluster.waiting_for().map_or(Ok(()), |what| Err(format!("waits for {what}")))
             });
-            part.cluster.set_holdings(Arc::new(cluster::Files(Arc::downgrade(&context))));
+            part.cluster.set_replica_data(Arc::new(cluster::Files(Arc::downgrade(&context))));
             let (cluster, counts) = (&part.cluster, part.metrics.clone());
             tasks.push(actix_rt::spawn(cluster::follow(Arc::clone(&context), Arc::clone(cluster))));
             let served = Arc::clone(&context);

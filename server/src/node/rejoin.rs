@@ -9,8 +9,8 @@ use anyhow::Context;
 use tracing::warn;
 
 use althing_cluster::cluster::MemberView;
+use althing_cluster::controller::MembershipState;
 use althing_cluster::members::Seed;
-use althing_cluster::steward::Fate;
 
 use super::Node;
 use super::identity::{CLUSTER_DIRECTORY, Identity};
@@ -43,7 +43,7 @@ impl Node {
     /// # Errors
     /// The data directory cannot be written.
     pub async fn must_rejoin(&self) -> anyhow::Result<()> {
-        self.reaches(|fate| fate == Fate::Returning).await;
+        self.reaches(|state| state == MembershipState::Returning).await;
         let members = self.cluster.as_ref().map(|cluster| cluster.members()).unwrap_or_default();
         let dir = self.context.config().node.data_dir.clone();
         mark(&dir, &members).with_context(|| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use althing_cluster::lease::Standing;
+use althing_cluster::lease::LeaseState;
 use althing_cluster::routes::Route;
 pub use althing_cluster::task::SessionEnding as Ending;
 use althing_cluster::task::{EndSession, EndSessionWithReason, SessionFound, TaskReply};
@@ -111,7 +111,7 @@ async fn end(
 /// when a later bind took the address.
 #[must_use]
 pub fn overtaken(node: &NodeContext, session: &SessionHandle) -> Option<EndReason> {
-    if node.lease.standing() == Standing::Lost {
+    if node.lease.state() == LeaseState::Lost {
         return Some(EndReason::LeaseLost);
     }
     let owner = node.routes.locate(&session.jid).is_some_and(|route| route.index == session.index);

@@ -116,7 +116,7 @@ impl Engine {
         match self {
             Engine::Memory(_) => false,
             Engine::Embedded(store) => store.space.admit(Level::Enough).is_err(),
-            Engine::Replicated(store) => !store.log.has_room(),
+            Engine::Replicated(store) => !store.log.has_space(),
             Engine::Postgres { database, .. } => database.is_full(),
         }
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 
 use althing_cluster::cluster::{Cluster, GroupNumbers};
-use althing_cluster::lease::Standing;
-use althing_cluster::steward::{Petition, Verdict};
+use althing_cluster::controller::{MemberReply, MemberRequest};
+use althing_cluster::lease::LeaseState;
 
 use super::protocol::Answer;
 use crate::core::context::NodeContext;
@@ -34,7 +34,7 @@ impl Members {
     pub(super) async fn remove(&self, id: &str) -> anyhow::Result<Answer> {
         let node =
             u64::from_str_radix(id, 16).with_context(|| format!("\"{id}\" is not the id of a node"))?;
-        let answer = self.change(Petition::Remove(node.into())).await?;
+        let answer = self.change(MemberRequest::Remove(node.into())).await?;
         if matches!(answer, Answer::Progress { waiting_for: None }) {
             tracing::info!(member = id, "member of the cluster removed by an operator");
         }
@@ -43,7 +43,7 @@ impl Members {
 
     /// Sets the number of replicas.
     pub(super) async fn set_replicas(&self, replicas: u8) -> anyhow::Result<Answer> {
-        let answer = self.change(Petition::Replicas(replicas)).await?;
+        let answer = self.change(MemberRequest::Replicas(replicas)).await?;
         if matches!(answer, Answer::Progress { waiting_for: None }) {
             tracing::info!(voters = replicas, "number of replicas set by an operator");
         }
@@ -53,20 +53,20 @@ impl Members {
     /// Asks for the permission to stop, and begins to drain the node when it has it.
     pub(super) async fn drain(&self, node: &NodeContext) -> anyhow::Result<Answer> {
         if self.drain.stage() == DrainStage::Serving {
-            let verdict = match &self.cluster {
-                Some(cluster) => cluster.petition(Petition::Leave(node.links.incarnation())).await,
-                None => Verdict::AllStop,
+            let reply = match &self.cluster {
+                Some(cluster) => cluster.request(MemberRequest::Leave(node.links.incarnation())).await,
+                None => MemberReply::AllStop,
             };
-            match verdict {
+            match reply {
                 // Nodes of an older release know no permissions, so this node decides by what it sees itself.
-                Verdict::TooOld(_) if self.is_last_of_majority() => {
-                    return progress(Verdict::Wait(
+                MemberReply::TooOld(_) if self.is_last_of_majority() => {
+                    return progress(MemberReply::Wait(
                         "a replica that is down: the others are no majority without this node".to_owned(),
                     ));
                 }
-                Verdict::Done | Verdict::TooOld(_) => self.drain.begin(true),
-                Verdict::AllStop => self.drain.begin(false),
-                Verdict::NoLeader(_) if node.lease.standing() == Standing::Lost => self.drain.begin(false),
+                MemberReply::Done | MemberReply::TooOld(_) => self.drain.begin(true),
+                MemberReply::AllStop => self.drain.begin(false),
+                MemberReply::NoLeader(_) if node.lease.state() == LeaseState::Lost => self.drain.begin(false),
                 other => return progress(other),
             }
             tracing::info!("drain begun by an operator");
@@ -88,24 +88,24 @@ impl Members {
         })
     }
 
-    async fn change(&self, petition: Petition) -> anyhow::Result<Answer> {
+    async fn change(&self, request: MemberRequest) -> anyhow::Result<Answer> {
         let cluster =
             self.cluster.as_ref().context("this node is a single server: cluster.enabled is false")?;
-        progress(cluster.petition(petition).await)
+        progress(cluster.request(request).await)
     }
 }
 
 /// PURE: the answer for the command line.
-fn progress(verdict: Verdict) -> anyhow::Result<Answer> {
-    let waiting_for = match verdict {
-        Verdict::Done | Verdict::AllStop => None,
-        Verdict::Wait(what) => Some(what),
-        Verdict::NoLeader(why) => Some(format!("a leader ({why})")),
-        Verdict::TooOld(names) => bail!(
+fn progress(reply: MemberReply) -> anyhow::Result<Answer> {
+    let waiting_for = match reply {
+        MemberReply::Done | MemberReply::AllStop => None,
+        MemberReply::Wait(what) => Some(what),
+        MemberReply::NoLeader(why) => Some(format!("a leader ({why})")),
+        MemberReply::TooOld(names) => bail!(
             "this needs the present release on all members: upgrade {names} first. A member that is gone for good can be \
              removed once the leader is upgraded"
         ),
-        Verdict::Refused(why) => bail!(why),
+        MemberReply::Refused(why) => bail!(why),
     };
     Ok(Answer::Progress { waiting_for })
 }

@@ -78,7 +78,7 @@ pub struct NodeStatus {
     pub lease_remaining_ms: Option<u64>,
 }
 
-/// Whether a node may act ([`lease::Standing`]).
+/// Whether a node may act ([`lease::LeaseState`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Standing {
@@ -90,12 +90,12 @@ pub enum Standing {
     Lost,
 }
 
-impl From<lease::Standing> for Standing {
-    fn from(standing: lease::Standing) -> Self {
+impl From<lease::LeaseState> for Standing {
+    fn from(standing: lease::LeaseState) -> Self {
         match standing {
-            lease::Standing::Serving => Standing::Serving,
-            lease::Standing::Suspended => Standing::Suspended,
-            lease::Standing::Lost => Standing::Lost,
+            lease::LeaseState::Serving => Standing::Serving,
+            lease::LeaseState::Suspended => Standing::Suspended,
+            lease::LeaseState::Lost => Standing::Lost,
         }
     }
 }
@@ -188,7 +188,7 @@ pub fn single(context: &Arc<NodeContext>) -> StatusSource {
                 id: id.clone(),
                 name: name.clone(),
                 incarnation: 1,
-                standing: context.lease.standing().into(),
+                standing: context.lease.state().into(),
                 lease_remaining_ms: None,
             },
             groups: Vec::new(),

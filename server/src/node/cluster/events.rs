@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use althing_cluster::cluster::Cluster;
-use althing_cluster::members::picture::LAST_INCARNATION;
+use althing_cluster::members::state::LAST_INCARNATION;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{Ended, NodeState, RouteEvent};
 use althing_proto::stream::error::StreamCondition;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use althing_cluster::cluster::{Cluster, GroupNumbers, MemberView};
-use althing_cluster::lease::Standing;
+use althing_cluster::lease::LeaseState;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
 
@@ -106,27 +106,27 @@ impl Journal {
 /// Logs when this node begins, interrupts and resumes its service, and counts the interruptions.
 pub(crate) async fn follow_standing(cluster: Arc<Cluster>, metrics: ClusterMetrics, serves: impl Fn()) {
     let mut changes = cluster.lease().changes();
-    let (mut before, mut has_served) = (Standing::Lost, false);
+    let (mut before, mut has_served) = (LeaseState::Lost, false);
     loop {
         let now = *changes.borrow_and_update();
         match now {
-            Standing::Serving if before == Standing::Serving => {}
-            Standing::Serving if has_served => info!("this node serves its clients again"),
-            Standing::Serving => {
+            LeaseState::Serving if before == LeaseState::Serving => {}
+            LeaseState::Serving if has_served => info!("this node serves its clients again"),
+            LeaseState::Serving => {
                 has_served = true;
                 serves();
             }
-            Standing::Suspended if before == Standing::Serving => {
+            LeaseState::Suspended if before == LeaseState::Serving => {
                 metrics.suspended();
                 let reason = why_suspended(cluster.node(), &cluster.members(), &cluster.groups());
                 warn!(reason, "this node has lost contact with the cluster: its clients have to wait");
             }
             // The whole process stood still, for example because the machine was asleep.
-            Standing::Lost if before == Standing::Serving => {
+            LeaseState::Lost if before == LeaseState::Serving => {
                 metrics.suspended();
                 warn!("the other nodes have given this node up: its sessions are over");
             }
-            Standing::Suspended | Standing::Lost => {}
+            LeaseState::Suspended | LeaseState::Lost => {}
         }
         before = now;
         if changes.changed().await.is_err() {

@@ -20,13 +20,13 @@ use prometheus::Registry as MetricsRegistry;
 use tracing::warn;
 
 use althing_cluster::cluster::{Cluster, ClusterConfig, ExternalStore, Hooks};
+use althing_cluster::controller::{MemberLimits, ReplicaData};
 use althing_cluster::lease::LeaseTimes;
 use althing_cluster::link::LinkTls;
 use althing_cluster::link::hello::ClusterId;
 use althing_cluster::members::{ClusterIdentity, IdentityFile, Seed};
 use althing_cluster::node_id::NodeId;
 use althing_cluster::raft::GroupTimes;
-use althing_cluster::steward::{Holdings, MemberLimits};
 use althing_cluster::store_log::Replica;
 
 use super::database::{Database, MOVE};
@@ -139,7 +139,7 @@ async fn open_database(
 pub(crate) struct Files(pub(crate) Weak<NodeContext>);
 
 #[async_trait]
-impl Holdings for Files {
+impl ReplicaData for Files {
     async fn lacks(&self) -> Option<String> {
         match self.0.upgrade() {
             Some(node) => crate::modules::upload::lacks(&node).await,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use althing_cluster::cluster::{Cluster, ClusterView, GroupNumbers, MemberView};
-use althing_cluster::lease::Standing;
+use althing_cluster::lease::LeaseState;
 use althing_cluster::members::{name, seats};
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::NodeState;
@@ -22,12 +22,12 @@ pub(crate) fn source(cluster: &Arc<Cluster>, name: &str) -> StatusSource {
 
 /// PURE: converts the status into the format of the admin socket.
 fn show(view: &ClusterView, own: &str) -> ClusterStatus {
-    let roster = &view.picture.roster;
-    let mut seated = roster.seats.clone();
+    let metadata = view.state().metadata();
+    let mut seated = metadata.seats.clone();
     if seated.is_empty() {
         seated.extend(view.groups.first().into_iter().flat_map(|routes| &routes.voters));
     }
-    let wanted = seats::wanted(&view.picture, &seated);
+    let wanted = seats::wanted(view.state(), &seated);
     let remaining = u64::try_from(view.lease_remaining.as_millis()).unwrap_or(u64::MAX);
     ClusterStatus {
         node: NodeStatus {
@@ -41,7 +41,7 @@ fn show(view: &ClusterView, own: &str) -> ClusterStatus {
         members: view.members.iter().map(|known| member(view, known, (&seated, &wanted))).collect(),
         sessions: view.sessions,
         waiting_for: view.waiting_for.clone(),
-        replicas: roster.has_begun().then_some(roster.replicas),
+        replicas: metadata.has_begun().then_some(metadata.replicas),
         may_fail: view.may_fail,
         database: None,
     }
@@ -54,11 +54,11 @@ fn is_connected(view: &ClusterView, node: NodeId) -> bool {
 
 fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) -> GroupStatus {
     let names = |nodes: &mut dyn Iterator<Item = &NodeId>| {
-        let mut names: Vec<String> = nodes.map(|node| view.picture.name(*node)).collect();
+        let mut names: Vec<String> = nodes.map(|node| view.state().name(*node)).collect();
         names.sort_by(|left, right| name::compare(left, right));
         names
     };
-    let (name, seats) = (group.name.to_owned(), &view.picture.roster.seats);
+    let (name, seats) = (group.name.to_owned(), &view.state().metadata().seats);
     if group.name == "store"
         && !seats.is_empty()
         && !seats.contains(&view.node)
@@ -67,7 +67,7 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
         // A log that this node has from an earlier seat is outdated.
         let (voters, learners) = (names(&mut seats.iter()), names(&mut wanted.difference(seats)));
         let leader = group.leader.filter(|leader| seats.contains(leader) && is_connected(view, *leader));
-        let leader = leader.map(|leader| view.picture.name(leader));
+        let leader = leader.map(|leader| view.state().name(leader));
         return GroupStatus { name, leader, term: 0, last_log: None, applied: None, voters, learners };
     }
     // Without a majority, Raft keeps the name of the last leader.
@@ -77,7 +77,7 @@ fn group(view: &ClusterView, group: &GroupNumbers, wanted: &BTreeSet<NodeId>) ->
     };
     GroupStatus {
         name,
-        leader: group.leader.filter(is_leading).map(|leader| view.picture.name(leader)),
+        leader: group.leader.filter(is_leading).map(|leader| view.state().name(leader)),
         term: group.term,
         last_log: Some(group.last_log),
         applied: Some(group.applied),
@@ -92,7 +92,7 @@ fn member(
     (seated, wanted): (&BTreeSet<NodeId>, &BTreeSet<NodeId>),
 ) -> MemberStatus {
     let connected = is_connected(view, member.id);
-    let role = match (view.picture.is_going(member.id), seated.contains(&member.id)) {
+    let role = match (view.state().is_being_removed(member.id), seated.contains(&member.id)) {
         (true, _) => Role::BeingRemoved,
         (false, true) => Role::Replica,
         (false, false) if wanted.contains(&member.id) => Role::Copying,
@@ -104,7 +104,7 @@ fn member(
         address: member.address.clone(),
         state: match member.state {
             // Without a majority, the table of this node no longer changes.
-            Some(NodeState::Up(_)) if !connected && view.standing != Standing::Serving => {
+            Some(NodeState::Up(_)) if !connected && view.standing != LeaseState::Serving => {
                 MemberState::Unknown
             }
             Some(NodeState::Up(_)) => MemberState::Up,
@@ -114,6 +114,6 @@ fn member(
         connected,
         sessions: member.sessions,
         role: Some(role),
-        stopping: view.picture.leave(member.id).is_some(),
+        stopping: view.state().leave(member.id).is_some(),
     }
 }

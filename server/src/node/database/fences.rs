@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use althing_cluster::lease::Standing;
+use althing_cluster::lease::LeaseState;
 use althing_cluster::node_id::{Incarnation, NodeId};
 
 use crate::core::context::NodeContext;
@@ -34,7 +34,7 @@ impl Fences {
         }
         let (done, fenced) = oneshot::channel();
         tokio::spawn(fence(Arc::downgrade(node), Arc::clone(database), (lost, through), done));
-        if database.status().is_connected && node.lease.standing() != Standing::Lost {
+        if database.status().is_connected && node.lease.state() != LeaseState::Lost {
             // After the timeout, the fence finds that nobody waits for it.
             let _ = timeout(FENCE_TIMEOUT, fenced).await;
         }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use althing_cluster::lease::Standing;
+use althing_cluster::lease::LeaseState;
 use althing_cluster::routes::Route;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
@@ -70,7 +70,7 @@ pub async fn attach(
         Some(StreamError::new(StreamCondition::Conflict, text))
     } else if *node.stopping.borrow() {
         Some(StreamCondition::SystemShutdown.into())
-    } else if node.lease.standing() == Standing::Lost {
+    } else if node.lease.state() == LeaseState::Lost {
         Some(cut_off())
     } else {
         None

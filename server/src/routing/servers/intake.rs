@@ -15,7 +15,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use althing_cluster::lease::Standing;
+use althing_cluster::lease::LeaseState;
 use althing_proto::jid::Jid;
 use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::management::Count;
@@ -169,7 +169,7 @@ impl Shared {
         while !routing.is_started || !routing.effects.is_empty() {
             let holds = node.lease.holds();
             let is_lost =
-                node.lease.losses() != self.losses || !holds && node.lease.standing() == Standing::Lost;
+                node.lease.losses() != self.losses || !holds && node.lease.state() == LeaseState::Lost;
             if is_lost || self.received.is_abandoned() {
                 // The peer sends the stanza again, on another stream.
                 routing.ack_guard.clone().never_acknowledge();

@@ -233,7 +233,7 @@ impl Replicated {
     /// Refuses a change that takes space permanently, while too few replicas have free space. This is checked once,
     /// before the change is submitted, so that a repeated change keeps its position.
     fn admit(&self, command: &Command) -> Result<(), StorageError> {
-        match command.room() == Room::Enough && !self.log.has_room() {
+        match command.room() == Room::Enough && !self.log.has_space() {
             true => Err(StorageError::NoRoomInGroup),
             false => Ok(()),
         }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, duplex};
 
 use althing_cluster::executor::TaskRefusal;
-use althing_cluster::lease::{Lease, LeaseTimes, Standing, boot_time};
+use althing_cluster::lease::{Lease, LeaseState, LeaseTimes, boot_time};
 use althing_cluster::link::LinkError;
 use althing_cluster::node_id::Incarnation;
 use althing_cluster::routes::command::{NodeDown, NodeUp};
@@ -50,8 +50,8 @@ async fn wait_until(what: &str, so: impl Fn() -> bool) {
     tokio::time::timeout(Duration::from_secs(120), look).await.expect(what);
 }
 
-async fn until(lease: &Lease, standing: Standing) {
-    wait_until("another standing of the lease", || lease.standing() == standing).await;
+async fn until(lease: &Lease, standing: LeaseState) {
+    wait_until("another standing of the lease", || lease.state() == standing).await;
 }
 
 async fn was_asked_to_deliver(node: &Node) {
@@ -79,7 +79,7 @@ async fn while_a_node_is_suspended_nothing_moves_and_then_it_goes_on() {
     let lease = granted(LONG * 2, Duration::from_secs(1));
     let (first, second) = two(&lease).await;
     let (mut a, mut b) = (first.bind("a", "r").await, second.bind("b", "r").await);
-    until(&lease, Standing::Suspended).await;
+    until(&lease, LeaseState::Suspended).await;
 
     a.send(&message("b@localhost/r", "normal", 1)).await;
     let from_b = message("a@localhost/r", "normal", 2);
@@ -116,7 +116,7 @@ async fn a_lost_lease_closes_the_sessions_and_nothing_else() {
     here.send("<presence />").await;
     there.send("<presence />").await;
     here.until("from='b@localhost/there'", 1).await;
-    until(&lease, Standing::Lost).await;
+    until(&lease, LeaseState::Lost).await;
     there.until("</stream:stream>", 1).await;
     assert!(there.read.contains("<system-shutdown "), "{}", there.read);
     assert_eq!((second.context.sessions.len(), second.context.routes.sessions()), (0, 2));

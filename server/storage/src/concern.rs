@@ -1,7 +1,7 @@
 //! The traits of a stored concern: changes and queries with a permanent encoding, and their effect on the rows.
 //! CONTRIBUTING.md explains how to add one ("Add a stored concern").
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
@@ -30,10 +30,10 @@ pub trait Change: Into<Command> + Send + 'static {
         Ok(())
     }
 
-    /// How much free space the change needs: [`Room::Enough`] if it takes space permanently, [`Room::Nothing`] if it
+    /// How much free space the change needs: [`SpaceLevel::Enough`] if it takes space permanently, [`SpaceLevel::Nothing`] if it
     /// frees space and is accepted even on a full disk.
-    fn room(&self) -> Room {
-        Room::Enough
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Enough
     }
 
     /// Adds the keys that [`apply`](Self::apply) usually reads first, so that one round trip to PostgreSQL fetches them. Without

@@ -35,7 +35,7 @@ pub(crate) mod tokens;
 pub(crate) mod uploads;
 pub(crate) mod usage;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 
 use crate::StorageError;
 use crate::concern::{Asked, Change, Fault, Question, Refusal, Rows, Tx};
@@ -88,7 +88,7 @@ macro_rules! concerns {
 
             /// See [`Change::room`].
             #[must_use]
-            pub fn room(&self) -> Room {
+            pub fn room(&self) -> SpaceLevel {
                 match self { $($(Command::$change(change) => change.room(),)*)* }
             }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use althing_cluster::disk::Room as Level;
+use althing_cluster::disk::SpaceLevel as Level;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::store_log::RowReader;
 

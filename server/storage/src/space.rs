@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use althing_cluster::disk::{Disk, Room as Level};
+use althing_cluster::disk::{Disk, SpaceLevel as Level};
 use tokio::sync::watch;
 
 use super::StorageError;
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn what_was_refused_is_taken_again_only_when_there_is_some_room() {
-        use Level::{Enough, Low, Nothing, Routes};
+        use althing_cluster::disk::SpaceLevel::{Enough, Low, Nothing, Routes};
         for (was, free, now) in [
             (Enough, 1_000, Enough),
             (Enough, 999, Low),

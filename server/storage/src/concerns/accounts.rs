@@ -2,7 +2,7 @@
 
 mod deletion;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
 use althing_proto::time::Timestamp;
@@ -80,8 +80,8 @@ pub struct SetCredentials {
 impl Change for SetCredentials {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -106,8 +106,8 @@ pub struct DeleteAccount {
 impl Change for DeleteAccount {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -128,8 +128,8 @@ pub struct SetDisabled {
 impl Change for SetDisabled {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

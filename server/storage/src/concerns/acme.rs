@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -66,8 +66,8 @@ impl Change for SwapAcmeRow {
     }
 
     /// The rows are few and small, and a certificate has to be renewed on a nearly full disk too.
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -1,6 +1,6 @@
 //! The last login of each user, and the summary of an account that operators see.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -34,8 +34,8 @@ impl Change for NoteLogins {
         within("list of owners", self.logins.len(), MAX_ACCOUNTS_AT_ONCE)
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{FullJid, Jid};
 use althing_proto::stream::server::Pair;
@@ -67,8 +67,8 @@ impl Change for RecordAnnouncement {
         within("value", self.receivers.iter().map(|jid| jid.as_str().len()).sum(), MAX_RECEIVER_BYTES)
     }
 
-    fn room(&self) -> Room {
-        if self.receivers.is_empty() { Room::Nothing } else { Room::Routes }
+    fn room(&self) -> SpaceLevel {
+        if self.receivers.is_empty() { SpaceLevel::Nothing } else { SpaceLevel::Routes }
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -112,8 +112,8 @@ pub struct Withdrawal {
 impl Change for WithdrawAnnouncement {
     type Outcome = Vec<Withdrawal>;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<Withdrawal>, Refusal> {

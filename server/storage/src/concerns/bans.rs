@@ -1,6 +1,6 @@
 //! Banned IP addresses and networks. Each node keeps all of them in memory.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -59,8 +59,8 @@ impl Change for PutBan {
         within("note", self.ban.reason.as_ref().map_or(0, String::len), MAX_BAN_REASON_BYTES)
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -91,8 +91,8 @@ pub struct RemoveBan {
 impl Change for RemoveBan {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -5,7 +5,7 @@
 
 use std::ops::Bound::{Excluded, Included};
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{MAX_GROUPS, RosterItem, RosterOutcome, Subscription};
 use serde::{Deserialize, Serialize};
@@ -183,8 +183,8 @@ pub struct DeleteGroup {
 impl Change for DeleteGroup {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -226,8 +226,8 @@ pub enum GroupMemberOutcome {
 impl Change for ChangeGroupMember {
     type Outcome = GroupMemberOutcome;
 
-    fn room(&self) -> Room {
-        if self.is_member { Room::Enough } else { Room::Routes }
+    fn room(&self) -> SpaceLevel {
+        if self.is_member { SpaceLevel::Enough } else { SpaceLevel::Routes }
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupMemberOutcome, Refusal> {
@@ -287,8 +287,8 @@ pub struct GroupRostersUpdated {
 impl Change for UpdateGroupRosters {
     type Outcome = GroupRostersUpdated;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<GroupRostersUpdated, Refusal> {

@@ -1,6 +1,6 @@
 //! The inbox: offline messages (XEP-0160, XEP-0013), and messages that are being delivered but not yet acknowledged.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza_id::StanzaId;
@@ -384,8 +384,8 @@ impl Change for ClaimInbox {
         check_ids(self.drain.live.len())
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<DrainedRows, Refusal> {
@@ -442,8 +442,8 @@ impl Change for ReleaseMessages {
         check_ids(self.messages.len())
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
@@ -475,8 +475,8 @@ impl Change for AcknowledgeMessages {
         check_ids(self.messages.len())
     }
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
@@ -509,8 +509,8 @@ impl Change for AcknowledgeEarlyMessages {
         check_ids(self.messages.len())
     }
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
@@ -548,8 +548,8 @@ impl Change for MoveToInbox {
         check_ids(self.inbox.sessions.len())
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -593,8 +593,8 @@ impl Change for PurgeInbox {
         check_ids(self.live.len())
     }
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Purged, Refusal> {
@@ -644,8 +644,8 @@ pub struct RecordDevice {
 impl Change for RecordDevice {
     type Outcome = ();
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

@@ -3,7 +3,7 @@
 //! One change marks an invitation as used, creates the account and changes the rosters. So an invitation is used once,
 //! whatever the nodes do, and a refused attempt does not use it.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::Direction::{self, Inbound, Outbound};
 use althing_proto::roster::SubscriptionKind::{self, Subscribe, Subscribed};
@@ -391,8 +391,8 @@ pub struct DeleteInvitation {
 impl Change for DeleteInvitation {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -1,6 +1,6 @@
 //! The last logout of each user (XEP-0012).
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use bytes::Bytes;
@@ -51,8 +51,8 @@ impl Change for NoteLogouts {
         within("list of logouts", self.logouts.iter().map(Logout::size).sum(), MAX_LOGOUT_BYTES)
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

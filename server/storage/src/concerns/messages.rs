@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::roster::RosterItem;
@@ -218,9 +218,9 @@ impl Change for StoreMessage {
     }
 
     /// A message that no owner stores only waits for earlier messages, and takes no space.
-    fn room(&self) -> Room {
+    fn room(&self) -> SpaceLevel {
         let is_stored = self.owners.iter().any(|owner| owner.archive.is_some() || owner.inbox.is_some());
-        if is_stored { Room::Enough } else { Room::Routes }
+        if is_stored { SpaceLevel::Enough } else { SpaceLevel::Routes }
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {
@@ -361,8 +361,8 @@ impl Change for RetractMessage {
         within("message", self.tombstone.len(), MAX_MESSAGE_BYTES)
     }
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

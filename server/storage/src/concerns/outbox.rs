@@ -3,7 +3,7 @@
 //! Each pair of domains has an outbox. One counter numbers the rows of all outboxes, so a number is never used again, although
 //! a pair without rows and without a holder leaves nothing in the store.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
@@ -281,8 +281,8 @@ pub struct ClaimOutbox {
 impl Change for ClaimOutbox {
     type Outcome = Option<u64>;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Option<u64>, Refusal> {
@@ -317,8 +317,8 @@ impl Change for SettleOutbox {
         self.errors.iter().try_for_each(Change::check)
     }
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<OwnerOutcome>, Refusal> {

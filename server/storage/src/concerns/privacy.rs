@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::{
@@ -113,8 +113,8 @@ impl Change for ChangePrivacy {
         within("value", self.change.size(), PrivacyChange::MAX_BYTES)
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {

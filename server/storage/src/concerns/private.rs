@@ -3,7 +3,7 @@
 //! The store does not limit the number of rows. A module that writes rows on behalf of clients has to do so, with
 //! [`PutPrivateWithQuota`] or before it writes.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use serde::{Deserialize, Serialize};
 
@@ -137,8 +137,8 @@ pub struct DeletePrivate {
 impl Change for DeletePrivate {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -11,7 +11,7 @@ mod positions;
 #[cfg(test)]
 mod tests;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::pubsub::{Affiliation, NodeConfig};
 use althing_proto::time::Timestamp;
@@ -402,8 +402,8 @@ pub struct RetractItems {
 impl Change for RetractItems {
     type Outcome = Vec<u32>;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Vec<u32>, Refusal> {
@@ -462,8 +462,8 @@ pub struct DeletePubsubNode {
 impl Change for DeletePubsubNode {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -114,8 +114,8 @@ pub struct SweepMessages {
 impl Change for SweepMessages {
     type Outcome = Swept;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Swept, Refusal> {

@@ -11,7 +11,7 @@ mod sending;
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
-use althing_cluster::disk::Room as FreeSpace;
+use althing_cluster::disk::SpaceLevel as FreeSpace;
 use althing_cluster::node_id::NodeId;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{
@@ -121,8 +121,8 @@ pub struct ChangeRoster {
 impl Change for ChangeRoster {
     type Outcome = Result<Changed, RosterError>;
 
-    fn room(&self) -> Room {
-        if matches!(self.change, RosterChange::Remove) { Room::Routes } else { Room::Enough }
+    fn room(&self) -> SpaceLevel {
+        if matches!(self.change, RosterChange::Remove) { SpaceLevel::Routes } else { SpaceLevel::Enough }
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {

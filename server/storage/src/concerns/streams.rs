@@ -3,7 +3,7 @@
 //! There is one small record per full JID, for its last stream. The number of handled stanzas is updated in the same
 //! change that stores a message, so it is correct whenever a node fails. For all other stanzas it is updated later.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::stream::management::Count;
@@ -326,8 +326,8 @@ impl Change for ChangeStreams {
         within("list of ids", self.changes.len(), MAX_CHANGES)
     }
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
@@ -358,8 +358,8 @@ pub struct MakeStreamSecret(pub [u8; 32]);
 impl Change for MakeStreamSecret {
     type Outcome = [u8; 32];
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<[u8; 32], Refusal> {

@@ -1,6 +1,6 @@
 //! Subscriptions to pubsub nodes (XEP-0060 §6). A node can have thousands, so each has a row of its own.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::pubsub::SubscriptionState;
 use serde::{Deserialize, Serialize};
@@ -91,10 +91,10 @@ impl Change for ChangeSubscriptions {
         if size > limit { Err(StorageError::TooLarge { what: "entry", size, limit }) } else { Ok(()) }
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> SpaceLevel {
         match self.changes.iter().all(|(_, state)| state.is_none()) {
-            true => Room::Nothing,
-            false => Room::Enough,
+            true => SpaceLevel::Nothing,
+            false => SpaceLevel::Enough,
         }
     }
 

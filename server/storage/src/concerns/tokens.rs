@@ -5,7 +5,7 @@
 
 mod devices;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -136,8 +136,8 @@ pub struct UseToken {
 impl Change for UseToken {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -176,8 +176,8 @@ pub struct DropTokens {
 impl Change for DropTokens {
     type Outcome = ();
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

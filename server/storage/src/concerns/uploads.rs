@@ -7,7 +7,7 @@
 mod quota;
 mod slots;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -177,8 +177,8 @@ impl Change for DropUploads {
         within("list of ids", self.ids.len(), MAX_UPLOADS)
     }
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::store_log::RowReader;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -212,8 +212,8 @@ fn take(rows: &mut Tx<'_, '_>, (key, value): (&[u8], &[u8]), id: u64) -> Result<
 impl Change for FinishRestore {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

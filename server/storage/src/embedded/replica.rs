@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use althing_cluster::disk::{Disk, Gate, Room};
+use althing_cluster::disk::{Disk, Gate, SpaceLevel};
 use althing_cluster::store_log::{Replica, RowReader, RowWriter, Seal};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,7 +31,7 @@ impl EmbeddedReplica {
     /// The replica that keeps its rows in `store`.
     #[must_use]
     pub fn new(store: Arc<Embedded>) -> Self {
-        let gate = Gate::new(Some(store.disk()), Room::Low);
+        let gate = Gate::new(Some(store.disk()), SpaceLevel::Low);
         EmbeddedReplica { store, gate }
     }
 }

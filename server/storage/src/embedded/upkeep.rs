@@ -4,7 +4,7 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use althing_cluster::disk::{Disk as _, Room};
+use althing_cluster::disk::{Disk as _, SpaceLevel};
 
 use super::fault::Fault;
 use super::lsm::{HeldMemoryTables, Lsm};
@@ -41,12 +41,12 @@ pub(super) fn run(rows: &Rows, space: &DiskSpace, stop: &Receiver<()>) {
 
 fn round(lsm: &Lsm, space: &DiskSpace, reclaim: &mut ReclaimTimer) -> Result<(), Fault> {
     lsm.check()?;
-    if lsm.has_replaced_tables() && space.spare(Room::Nothing) >= NEGLIGIBLE_BYTES {
+    if lsm.has_replaced_tables() && space.spare(SpaceLevel::Nothing) >= NEGLIGIBLE_BYTES {
         lsm.delete_replaced_tables()?;
     }
     space.set_compaction_bytes(lsm.compaction_bytes());
     let (began, free) = (Instant::now(), space.free_for_compaction());
-    if reclaim.is_due(began, free, space.admit(Room::Enough).is_err()) && lsm.reclaim(free)? {
+    if reclaim.is_due(began, free, space.admit(SpaceLevel::Enough).is_err()) && lsm.reclaim(free)? {
         tracing::info!("the store was compacted to free the space of deleted data");
         reclaim.not_before = Instant::now() + began.elapsed() * RECLAIM_PAUSE_FACTOR;
     }

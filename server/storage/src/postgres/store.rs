@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::store_log::RowReader;
 use async_trait::async_trait;
@@ -258,7 +258,7 @@ impl Drop for Postgres {
 impl StorageBackend for Postgres {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
         command.check()?;
-        if command.room() == Room::Enough && self.is_full() {
+        if command.room() == SpaceLevel::Enough && self.is_full() {
             return Err(StorageError::DatabaseFull);
         }
         // A message that is refused overtakes nothing, but its sender sees an error. So it waits for a whole failover.

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 
 use super::batch::Waiting;
 use super::connection::{BEGIN, COMMIT, Call, Connection, ROLLBACK};
@@ -320,7 +320,7 @@ impl<'a> Writer<'a> {
             self.changes.remove(0).refuse(&error);
         }
         if is_full {
-            self.refuse_if(|change| change.command.room() == Room::Enough, &error);
+            self.refuse_if(|change| change.command.room() == SpaceLevel::Enough, &error);
         }
     }
 }

@@ -84,7 +84,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use althing_cluster::disk::{Disk, Gate, Room};
+use althing_cluster::disk::{Disk, Gate, SpaceLevel};
 use althing_cluster::store_log::{StoreLog, StoreLogError};
 use async_trait::async_trait;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -153,7 +153,7 @@ impl Replicated {
     #[must_use]
     pub fn new(log: Arc<dyn StoreLog>, local: Option<Arc<Embedded>>, remote: Arc<dyn RemoteStore>) -> Self {
         let disk = local.as_ref().map(|local| local.disk() as Arc<dyn Disk>);
-        let gate = Gate::new(disk, Room::Low);
+        let gate = Gate::new(disk, SpaceLevel::Low);
         Replicated {
             log,
             local,
@@ -233,7 +233,7 @@ impl Replicated {
     /// Refuses a change that takes space permanently, while too few replicas have free space. This is checked once,
     /// before the change is submitted, so that a repeated change keeps its position.
     fn admit(&self, command: &Command) -> Result<(), StorageError> {
-        match command.room() == Room::Enough && !self.log.has_space() {
+        match command.room() == SpaceLevel::Enough && !self.log.has_space() {
             true => Err(StorageError::NoRoomInGroup),
             false => Ok(()),
         }

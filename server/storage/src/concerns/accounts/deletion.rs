@@ -3,7 +3,7 @@
 //! Whatever can be large is deleted first, in steps that are changes of their own, so that other changes run between
 //! them. The account exists and is disabled until the last step, and its rows are consistent after each one.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::RosterItem;
 use althing_proto::time::Timestamp;
@@ -43,8 +43,8 @@ pub struct BeginDeletion {
 impl Change for BeginDeletion {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -68,8 +68,8 @@ pub struct ContinueDeletion {
 impl Change for ContinueDeletion {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

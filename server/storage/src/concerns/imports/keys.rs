@@ -1,6 +1,6 @@
 //! Imported accounts that have keys for only some of the SCRAM mechanisms.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Credentials, Hash};
 use serde::{Deserialize, Serialize};
@@ -54,8 +54,8 @@ pub struct CompleteKeys {
 impl Change for CompleteKeys {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

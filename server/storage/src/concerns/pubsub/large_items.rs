@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ItemsChanged, MAX_ITEM_BYTES, PublishItem, PubsubChange, PubsubItem, Room, check_sizes, need_owner,
+    ItemsChanged, MAX_ITEM_BYTES, PublishItem, PubsubChange, PubsubItem, SpaceLevel, check_sizes, need_owner,
 };
 use crate::concern::{Change, Fault, Refusal, Tx};
 use crate::concerns::documents::{
@@ -96,8 +96,8 @@ pub struct DropItemParts {
 impl Change for DropItemParts {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

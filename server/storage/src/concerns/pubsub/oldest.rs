@@ -3,7 +3,7 @@
 //! An engine keeps a mark for each deleted row until its next compaction, and a search walks over these marks. A node that replaces its
 //! items again and again has thousands of them before its oldest item. So a row records where the items begin.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -120,8 +120,8 @@ pub struct TrimItems {
 impl Change for TrimItems {
     type Outcome = u32;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {

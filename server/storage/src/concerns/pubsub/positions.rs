@@ -3,7 +3,7 @@
 //!
 //! One counter serves all nodes. A counter of the node or its owner would begin again when these are deleted and created anew.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +70,7 @@ impl Change for ChangeItems {
         }
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> SpaceLevel {
         match &self.change {
             PubsubChange::Publish(change) => change.room(),
             PubsubChange::Retract(change) => change.room(),

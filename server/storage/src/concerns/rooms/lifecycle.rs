@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use althing_cluster::disk::Room as FreeSpace;
+use althing_cluster::disk::SpaceLevel as FreeSpace;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};

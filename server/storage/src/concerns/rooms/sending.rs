@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use althing_cluster::disk::Room as FreeSpace;
+use althing_cluster::disk::SpaceLevel as FreeSpace;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;

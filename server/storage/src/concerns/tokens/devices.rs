@@ -3,7 +3,7 @@
 //! A record has the stamp of the password with which the device got its first token. Its tokens are only valid while the account
 //! has this password. So whatever replaces the credentials revokes all tokens, also one that is being issued at that moment.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{DeviceId, PasswordStamp, UserAgent};
 use althing_proto::time::Timestamp;
@@ -155,8 +155,8 @@ pub struct RecordTokenLogin {
 impl Change for RecordTokenLogin {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Routes
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Routes
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -196,8 +196,8 @@ pub struct RevokeDevices {
 impl Change for RevokeDevices {
     type Outcome = u32;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {

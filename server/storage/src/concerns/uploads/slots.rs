@@ -3,7 +3,7 @@
 //! The server does not see these uploads, so a file is recorded with its slot. It is treated as uploaded until the bucket says
 //! otherwise: a bucket that does not answer costs quota, but no file.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -44,8 +44,8 @@ impl Change for SettleUploadSlots {
         within("list of ids", self.uploaded.len() + self.missing.len(), MAX_UPLOADS)
     }
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {

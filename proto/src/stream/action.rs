@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use minidom::Element;
 
-use super::bind2::SessionFeatures;
 use super::error::StreamCondition;
-use super::fast::TokenAttempt;
 use super::framing::Framing;
+use super::inline::{SessionFeatures, TokenAttempt};
 use super::management::Count;
 use crate::jid::{BareJid, ResourcePart};
 use crate::ns;

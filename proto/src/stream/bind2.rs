@@ -8,11 +8,12 @@ use ring::digest;
 use super::action::{Action, Output};
 use super::error::{StreamCondition, StreamError};
 use super::features;
+use super::inline::{Enable, InlineBinding, SessionFeatures};
 use super::input::BindError;
 use super::machine::StreamMachine;
 use super::management::{self, Request};
 use super::state::State;
-use crate::jid::{BareJid, FullJid, ResourcePart};
+use crate::jid::{BareJid, ResourcePart};
 use crate::ns;
 use crate::sasl::user_agent::UserAgent;
 use crate::stanza::StanzaCondition;
@@ -21,35 +22,6 @@ use crate::xml::name;
 
 /// Number of octets in the part of a resource that the server generates.
 const IDENTIFIER_BYTES: usize = 9;
-
-/// The features with which a session begins (§3.2).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct SessionFeatures {
-    /// Whether the client wants carbon copies (XEP-0280).
-    pub carbons: bool,
-    /// Whether the client is inactive (XEP-0352).
-    pub inactive: bool,
-    /// Set if the client enables stream management (XEP-0198 §9.1).
-    pub management: Option<Enable>,
-}
-
-/// The attributes of `<enable/>` (XEP-0198 §3).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Enable {
-    /// Whether the client wants to be able to resume the stream.
-    pub resume: bool,
-    /// The maximum time for this in seconds.
-    pub max: Option<u64>,
-}
-
-/// A session that has begun by Bind 2.
-#[derive(Debug, Clone, PartialEq)]
-pub struct InlineBinding {
-    /// The full JID of the session.
-    pub jid: FullJid,
-    /// The children of `<bound/>`: `<enabled/>` of XEP-0198, and `<metadata/>` of XEP-0313.
-    pub results: Vec<Element>,
-}
 
 /// The content of `<bind/>`.
 pub(super) struct BindRequest {

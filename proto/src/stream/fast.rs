@@ -4,48 +4,14 @@ use minidom::Element;
 
 use super::action::{Action, Output};
 use super::features::may_log_in;
+use super::inline::{FastRequest, TokenAttempt, TokenGrant};
 use super::machine::StreamMachine;
 use super::state::State;
-use crate::jid::BareJid;
 use crate::ns;
-use crate::sasl::token::{self, IssuedToken, TokenMechanism, TokenProof};
-use crate::sasl::user_agent::UserAgent;
+use crate::sasl::token::{self, IssuedToken, TokenMechanism};
 use crate::sasl::{SaslCondition, SaslFailure};
 use crate::xml::build::BuilderExt as _;
 use crate::xml::name;
-
-/// A login with a token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenAttempt {
-    /// The account, which may not exist.
-    pub user: BareJid,
-    /// The device.
-    pub agent: UserAgent,
-    /// The proof that the client has the token.
-    pub proof: TokenProof,
-    /// The other attributes that the client has sent with its token.
-    pub fast: FastRequest,
-}
-
-/// The answer to a valid token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenGrant {
-    /// The server's proof that it has the token too.
-    pub responder: Vec<u8>,
-    /// The next token, if the client has requested one or its token is rotated (§3.5).
-    pub token: Option<IssuedToken>,
-}
-
-/// The content of `<fast/>` and `<request-token/>` in `<authenticate/>`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct FastRequest {
-    /// The number of this attempt with the token (§3.4).
-    pub count: Option<u32>,
-    /// Whether the token ends with this login (§3.6).
-    pub invalidate: bool,
-    /// The mechanism for which the client wants a token (§3.2).
-    pub request: Option<TokenMechanism>,
-}
 
 impl FastRequest {
     /// Reads the children of `<authenticate/>`. A request for a mechanism that is not `offered` gets no token.

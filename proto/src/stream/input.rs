@@ -2,9 +2,8 @@
 
 use minidom::Element;
 
-use super::bind2::InlineBinding;
 use super::error::StreamError;
-use super::fast::TokenGrant;
+use super::inline::{InlineBinding, TokenGrant};
 use super::management::{Count, TooHigh};
 use crate::jid::FullJid;
 use crate::sasl::token::IssuedToken;

@@ -15,6 +15,7 @@
 //! | `sasl2`     | a login that also resumes a stream or binds a resource        | XEP-0388      |
 //! | `bind2`     | resource binding in such a login                              | XEP-0386      |
 //! | `fast`      | tokens in such a login                                        | XEP-0484      |
+//! | `inline`    | the values of `bind2` and `fast` in actions and inputs        | XEP-0388      |
 //! | `resume`    | resumption of an earlier stream instead of a bind             | XEP-0198      |
 //! | `management`| counters for stanzas, elements of stream management           | XEP-0198      |
 //! | `error`     | stream errors                                                 | §4.9          |
@@ -36,6 +37,7 @@ mod features;
 mod frames;
 mod framing;
 mod header;
+mod inline;
 mod input;
 mod login;
 mod machine;
@@ -49,10 +51,9 @@ mod websocket;
 
 pub use action::Action;
 pub use bind::second_bind;
-pub use bind2::{Enable, InlineBinding, SessionFeatures};
 pub use config::{AccountSource, BearerLogin, StreamConfig};
-pub use fast::{FastRequest, TokenAttempt, TokenGrant};
 pub use framing::Framing;
+pub use inline::{Enable, FastRequest, InlineBinding, SessionFeatures, TokenAttempt, TokenGrant};
 pub use input::{
     Bar, BindError, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, Transport,
 };

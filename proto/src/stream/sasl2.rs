@@ -9,7 +9,8 @@ use minidom::Element;
 
 use super::action::{Action, Output};
 use super::bind2::{self, BindRequest};
-use super::fast::{self, FastRequest};
+use super::fast;
+use super::inline::FastRequest;
 use super::login::decode;
 use super::machine::StreamMachine;
 use super::management::{self, Malformed, Request};

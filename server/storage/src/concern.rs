@@ -1,23 +1,21 @@
-//! The traits of a stored concern: changes and queries with a permanent encoding, and their effect on the rows.
-//! CONTRIBUTING.md explains how to add one ("Add a stored concern").
+//! The traits that a stored concern implements: the effect of its changes and queries on the rows. They know nothing of the table
+//! of concerns; `request.rs` joins the two. CONTRIBUTING.md explains how to add a concern ("Add a stored concern").
 
-use althing_cluster::disk::SpaceLevel;
-use bytes::Bytes;
-use serde::de::DeserializeOwned;
+use althing_cluster::disk::Room;
 
 use crate::StorageError;
-use crate::concerns::{Answer, Command, Query};
 pub(crate) use crate::embedded::fault::Fault;
 pub(crate) use crate::embedded::rows::Rows;
-pub(crate) use crate::embedded::tree::Tree;
-pub(crate) use crate::embedded::tx::{Tx, decode};
-use crate::reply::{Outcome, Reply};
+pub(crate) use crate::embedded::tree::{ReadRows, Tree, decode};
+pub(crate) use crate::embedded::tx::Tx;
+use crate::reply::Outcome;
+pub(crate) use crate::reply::Refusal;
 
 /// A change of the store, made by [`Storage::run`](crate::Storage::run).
 ///
 /// The fields of a type never change, because nodes must be able to read logs of an older release and messages of nodes
 /// with another release. A change with other fields is a new type with a new number.
-pub trait Change: Into<Command> + Send + 'static {
+pub trait Apply: Send + 'static {
     /// The result of the change.
     type Outcome: Outcome;
 
@@ -49,8 +47,8 @@ pub trait Change: Into<Command> + Send + 'static {
 }
 
 /// A query to the store, answered by [`Storage::ask`](crate::Storage::ask). Its fields never change, as those of a
-/// [`Change`].
-pub trait Question: Into<Query> + Send + 'static {
+/// [change](Apply).
+pub trait Lookup: Send + 'static {
     /// The result of the query.
     type Answer: Send;
 
@@ -69,14 +67,8 @@ pub trait Question: Into<Query> + Send + 'static {
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault>;
 }
 
-/// Extracts the answer to this query from [`Answer`], the enum of all answers.
-pub trait Asked: Question {
-    /// The content of the answer; `None` if it belongs to another kind of query.
-    fn answer(answer: Answer) -> Option<Self::Answer>;
-}
-
 /// A query for a sorted list of rows, answered page by page.
-pub trait Paged: Asked<Answer = Page<Self::Row>> + Clone {
+pub trait Paginate: Lookup<Answer = Page<Self::Row>> + Clone {
     /// One of the rows.
     type Row: Send;
 
@@ -111,44 +103,9 @@ impl<T> Page<T> {
     }
 }
 
-/// Rows as a change or a query sees them.
-pub(crate) trait ReadRows {
-    /// The bytes of a row.
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault>;
-
-    /// All rows whose keys begin with `prefix`, sorted by key.
-    fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault>;
-
-    /// The value of a row.
-    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
-        self.get(key)?.map(|value| decode(key, &value)).transpose()
-    }
-}
-
 /// Refuses a size that exceeds its limit.
 pub(crate) fn within(what: &'static str, size: usize, limit: usize) -> Result<(), StorageError> {
     if size > limit { Err(StorageError::TooLarge { what, size, limit }) } else { Ok(()) }
-}
-
-/// Why a change was not made.
-#[derive(Debug)]
-pub enum Refusal {
-    /// The store refuses the change with this reply and continues to work.
-    Reply(Reply),
-    /// The store has failed and must not write any more.
-    Fault(Fault),
-}
-
-impl From<Fault> for Refusal {
-    fn from(fault: Fault) -> Self {
-        Refusal::Fault(fault)
-    }
-}
-
-impl From<StorageError> for Refusal {
-    fn from(error: StorageError) -> Self {
-        Refusal::Reply(Reply::of(&error).unwrap_or(Reply::Lost(())))
-    }
 }
 
 #[cfg(test)]

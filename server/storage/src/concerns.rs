@@ -38,10 +38,12 @@ pub(crate) mod usage;
 use althing_cluster::disk::SpaceLevel;
 
 use crate::StorageError;
-use crate::concern::{Asked, Change, Fault, Question, Refusal, Rows, Tx};
+use crate::concern::{Apply, Fault, Lookup, Rows};
 use crate::embedded::backup;
+use crate::embedded::view::View;
 use crate::keyspace::Keyspace;
 use crate::reply::{Outcome, Reply};
+use crate::request::Asked;
 use crate::tagged::tagged;
 
 macro_rules! last {
@@ -74,41 +76,46 @@ macro_rules! concerns {
         tagged! {
             /// The answer to a query. Each kind has the name and the number of its query.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Answer { $($($asked $question(<$concern::$question as Question>::Answer), since last!($since $($question_since)?);)*)* }
+            enum Answer { $($($asked $question(<$concern::$question as Lookup>::Answer), since last!($since $($question_since)?);)*)* }
         }
 
         impl Command {
-            /// See [`Change::check`].
+            /// See [`Change::check`](crate::Change::check).
             ///
             /// # Errors
-            /// As [`Change::check`].
+            /// As [`Change::check`](crate::Change::check).
             pub fn check(&self) -> Result<(), StorageError> {
                 match self { $($(Command::$change(change) => change.check(),)*)* }
             }
 
-            /// See [`Change::room`].
+            /// See [`Change::room`](crate::Change::room).
             #[must_use]
             pub fn room(&self) -> SpaceLevel {
                 match self { $($(Command::$change(change) => change.room(),)*)* }
             }
 
-            /// See [`Change::wants`].
+            /// See [`Change::wants`](crate::Change::wants).
             pub(crate) fn wants(&self) -> Vec<Vec<u8>> {
                 let mut keys = Vec::new();
                 match self { $($(Command::$change(change) => change.wants(&mut keys),)*)* }
                 keys
             }
 
-            pub(crate) fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
-                match self { $($(Command::$change(change) => change.apply(rows).map(Outcome::into_reply),)*)* }
+            /// Makes the change in `view`. If it is refused or fails, the view is unchanged.
+            pub(crate) fn apply(self, view: &mut View<'_>) -> Result<Reply, Fault> {
+                let is_restore =
+                    matches!(self, Command::BeginRestore(_) | Command::RestoreRows(_) | Command::FinishRestore(_));
+                view.apply(is_restore, |rows| match self {
+                    $($(Command::$change(change) => change.apply(rows).map(Outcome::into_reply),)*)*
+                })
             }
         }
 
         impl Query {
-            /// See [`Question::check`].
+            /// See [`Question::check`](crate::Question::check).
             ///
             /// # Errors
-            /// As [`Question::check`].
+            /// As [`Question::check`](crate::Question::check).
             pub fn check(&self) -> Result<(), StorageError> {
                 match self { $($(Query::$question(question) => question.check(),)*)* }
             }

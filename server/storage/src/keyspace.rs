@@ -147,6 +147,9 @@ impl Keyspace {
     }
 }
 
+/// `a` user: the [`Account`](crate::Account). All other rows of a user depend on it.
+pub(crate) const ACCOUNTS: Keyspace = Keyspace::of_users_with_more(b'a');
+
 /// The number at the end of a key.
 pub(crate) fn number_in(key: &[u8]) -> Result<u64, Fault> {
     let number = key.last_chunk().copied().map(u64::from_be_bytes);

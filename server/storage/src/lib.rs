@@ -13,17 +13,30 @@
 //!
 //! All backends pass the same tests (`conformance.rs`).
 //!
+//! The files are in four layers, and each uses only those before it:
+//!
+//! 1. Rows and results: `error`, `keyspace`, `outcomes`, `reply`, the rows of `embedded` (`tree`, `rows`, `view`, `tx`), and the traits
+//!    of `concern`.
+//! 2. The files of `concerns/`, then their table, `concerns.rs`, with `request`. Deletion, usage and restores read the kinds of rows from
+//!    the table.
+//! 3. The backends, which implement the trait of `backend`.
+//! 4. `engine`, `storage` and `steps`.
+//!
 //! Every row of a user belongs to an account. A change for a user without an account is refused with
 //! [`StorageError::UnknownUser`], so a change that races with the deletion of the account leaves no rows for the next
 //! owner of the name. Queries about such a user find nothing.
 
+mod backend;
 mod concern;
 mod concerns;
 mod engine;
 mod error;
 mod keyspace;
+mod outcomes;
 mod reply;
+mod request;
 pub mod space;
+mod steps;
 mod storage;
 mod tagged;
 
@@ -39,15 +52,22 @@ mod golden;
 #[cfg(test)]
 mod places;
 
-pub use concern::{Asked, Change, Page, Paged, Question, Refusal};
+pub use backend::StorageBackend;
+pub use concern::Page;
 pub use concerns::*;
 pub use embedded::{EmbeddedOptions, StorageEngine};
 pub use engine::Engine;
 pub use error::StorageError;
 pub use metered::{Meter, Work};
-pub use reply::{Outcome, Reply};
+pub use outcomes::{
+    Changed, DrainedRows, GroupMemberOutcome, GroupRostersUpdated, Imported, InvitationRefusal, ItemsChanged,
+    OwnerOutcome, Purged, RoomCopiesStored, Swept, Withdrawal,
+};
+pub use reply::{Outcome, Refusal, Reply};
+pub use request::{Asked, Change, Paged, Question};
 pub use space::Room;
-pub use storage::{Storage, StorageBackend, StoreMessageFuture, StoreOptions};
+pub use steps::PurgedSender;
+pub use storage::{Storage, StoreMessageFuture, StoreOptions};
 
 /// The log filter for the database engines: only warnings and errors, which is what operators need.
 /// `tokio_postgres` would log the parameters of statements, which are the data of users.

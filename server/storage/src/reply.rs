@@ -5,11 +5,13 @@ use althing_proto::privacy::{PrivacyChanged, PrivacyError};
 use althing_proto::roster::RosterError;
 use serde::{Deserialize, Serialize};
 
-use super::StorageError;
-use super::concerns::rosters::Changed;
-use super::embedded::backup::RestoreRefusal;
-use super::tagged::tagged;
-use crate::{DrainedRows, ItemsChanged, OwnerOutcome, Purged, Swept};
+use crate::embedded::fault::Fault;
+use crate::error::StorageError;
+use crate::outcomes::{
+    Changed, DrainedRows, GroupMemberOutcome, GroupRostersUpdated, Imported, InvitationRefusal, ItemsChanged,
+    OwnerOutcome, Purged, RestoreRefusal, RoomCopiesStored, Swept, Withdrawal,
+};
+use crate::tagged::tagged;
 
 /// The values of `what` in [`StorageError::TooLarge`]. A reply from another node is mapped to one of them.
 const SIZED: [&str; 9] =
@@ -79,19 +81,19 @@ tagged! {
         /// Nothing was done, because of a backup that is being restored.
         130 NotRestored(RestoreRefusal), since 1;
         /// The rows of the outboxes with the unavailable presence of a session.
-        250 Withdrawn(Vec<crate::Withdrawal>), since 4;
+        250 Withdrawn(Vec<Withdrawal>), since 4;
         /// The outcome of a change of the members of a shared roster group.
-        322 GroupMember(crate::GroupMemberOutcome), since 4;
+        322 GroupMember(GroupMemberOutcome), since 4;
         /// The roster items that a shared roster group has changed.
-        323 GroupRosters(crate::GroupRostersUpdated), since 4;
+        323 GroupRosters(GroupRostersUpdated), since 4;
         /// The outcome of a change of pubsub items.
         176 ItemsChanged(ItemsChanged), since 4;
         /// The outcome of a step of a room for each outbox; `None` if the room has another revision.
-        270 RoomSent(Option<Vec<crate::RoomCopiesStored>>), since 4;
+        270 RoomSent(Option<Vec<RoomCopiesStored>>), since 4;
         /// The result of each entry of an import.
-        340 Imported(Vec<crate::Imported>), since 4;
+        340 Imported(Vec<Imported>), since 4;
         /// The change of the inviter's roster, or the reason why an invitation was not created or used.
-        310 Invitation(Result<Box<Option<Changed>>, crate::InvitationRefusal>), since 4;
+        310 Invitation(Result<Box<Option<Changed>>, InvitationRefusal>), since 4;
     }
 }
 
@@ -133,12 +135,12 @@ outcomes! {
     Swept(Swept),
     Secret([u8; 32]),
     Indexes(Vec<u32>),
-    Withdrawn(Vec<crate::Withdrawal>),
-    GroupMember(crate::GroupMemberOutcome),
-    GroupRosters(crate::GroupRostersUpdated),
+    Withdrawn(Vec<Withdrawal>),
+    GroupMember(GroupMemberOutcome),
+    GroupRosters(GroupRostersUpdated),
     ItemsChanged(ItemsChanged),
-    Imported(Vec<crate::Imported>),
-    RoomSent(Option<Vec<crate::RoomCopiesStored>>),
+    Imported(Vec<Imported>),
+    RoomSent(Option<Vec<RoomCopiesStored>>),
 }
 
 /// The outcomes that are boxed because they are large. Each may also be the reason why the change is not allowed.
@@ -162,7 +164,7 @@ macro_rules! boxed_outcomes {
 boxed_outcomes! {
     Roster(Changed, RosterError),
     Privacy(PrivacyChanged, PrivacyError),
-    Invitation(Option<Changed>, crate::InvitationRefusal),
+    Invitation(Option<Changed>, InvitationRefusal),
 }
 
 /// A change without a result.
@@ -228,6 +230,33 @@ impl Reply {
             // A reply of another kind says nothing about the result of this command.
             _ => StorageError::Unknown,
         }
+    }
+}
+
+/// Why a change was not made.
+#[derive(Debug)]
+pub enum Refusal {
+    /// The store refuses the change with this reply and continues to work.
+    Reply(Reply),
+    /// The store has failed and must not write any more.
+    Fault(Fault),
+}
+
+impl From<Fault> for Refusal {
+    fn from(fault: Fault) -> Self {
+        Refusal::Fault(fault)
+    }
+}
+
+impl From<StorageError> for Refusal {
+    fn from(error: StorageError) -> Self {
+        Refusal::Reply(Reply::of(&error).unwrap_or(Reply::Lost(())))
+    }
+}
+
+impl From<RestoreRefusal> for Refusal {
+    fn from(refusal: RestoreRefusal) -> Self {
+        Refusal::Reply(Reply::NotRestored(refusal))
     }
 }
 

@@ -8,43 +8,19 @@ use std::task::{Context, Poll, Waker};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::task::unconstrained;
 
-use crate::concern::{Asked, Change, Paged};
-use crate::concerns::{Answer, Command, Query};
+use crate::backend::StorageBackend;
+use crate::concerns::{Command, Query};
 use crate::metered::{Meter, Work, measure};
-use crate::reply::{Outcome as _, Reply};
+use crate::reply::Outcome as _;
+use crate::request::{Asked, Change, Paged};
 use crate::{
-    EmbeddedOptions, Engine, Handled, InboxShares, MessageOwner, OwnerOutcome, StorageError, StoreMessage,
-    StoreOfflineMessage, StoreOutbound, StoreStreamMessage, embedded, postgres, replicated,
+    EmbeddedOptions, Engine, GetInvitation, Handled, InboxShares, ListTokenDevices, MessageOwner,
+    OwnerOutcome, StorageError, StoreMessage, StoreOfflineMessage, StoreOutbound, StoreStreamMessage,
+    embedded, postgres, replicated,
 };
-
-/// A backend that makes changes and answers queries: memory, a disk, the replicas of a cluster, or PostgreSQL.
-#[async_trait]
-pub trait StorageBackend: Send + Sync {
-    /// Makes a change. Changes are applied in the order in which the futures are first polled. In PostgreSQL this holds
-    /// for changes that share an account or another scope of a lock.
-    ///
-    /// # Errors
-    /// As [`Storage::run`].
-    async fn run(&self, command: Command) -> Result<Reply, StorageError>;
-
-    /// As [`run`](Self::run), but may answer before the change is on disk.
-    ///
-    /// # Errors
-    /// As [`Storage::run`].
-    async fn run_unflushed(&self, command: Command) -> Result<Reply, StorageError> {
-        self.run(command).await
-    }
-
-    /// Answers a query.
-    ///
-    /// # Errors
-    /// As [`Storage::ask`].
-    async fn ask(&self, query: Query) -> Result<Answer, StorageError>;
-}
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
 pub type StoreMessageFuture = Pin<Box<dyn Future<Output = Result<Vec<OwnerOutcome>, StorageError>> + Send>>;
@@ -224,6 +200,18 @@ impl Storage {
         self.store_message(nothing).await.map(|_not| ())
     }
 
+    /// Whether all nodes run a release that stores invitations.
+    #[must_use]
+    pub fn has_invitations(&self) -> bool {
+        self.engine.has_version(Query::from(GetInvitation { hash: [0; 32] }).since())
+    }
+
+    /// Whether all nodes run a release that stores devices. Until then, no device has a token.
+    #[must_use]
+    pub fn has_token_devices(&self, user: &BareJid) -> bool {
+        self.engine.has_version(Query::from(ListTokenDevices { user: user.clone() }).since())
+    }
+
     /// Completes the queued writes and closes the files. Later requests fail with [`StorageError::Closed`]. In a cluster, the Raft
     /// group must have stopped before.
     ///
@@ -238,7 +226,10 @@ impl Storage {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use async_trait::async_trait;
+
     use super::*;
+    use crate::{Answer, Reply};
 
     /// Counts the queued commands. As a queue with free capacity, it consumes one unit of the task's budget for each.
     #[derive(Default)]

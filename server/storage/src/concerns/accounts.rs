@@ -8,16 +8,15 @@ use althing_proto::sasl::Credentials;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx};
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx};
+pub(crate) use crate::keyspace::ACCOUNTS;
 use crate::keyspace::Keyspace;
 
 #[cfg(test)]
 pub(crate) use deletion::DELETIONS_PER_BATCH;
 pub(crate) use deletion::finish_deletion;
-pub use deletion::{BeginDeletion, ContinueDeletion, ListDeletions};
+pub use deletion::{BeginDeletion, ContinueDeletion, DeleteAccount, ListDeletions};
 
-/// `a` user: the [`Account`].
-pub(crate) const ACCOUNTS: Keyspace = Keyspace::of_users_with_more(b'a');
 /// `s` user: the time since which the account is disabled.
 pub(crate) const DISABLED: Keyspace = Keyspace::of_users(b's');
 /// `x` user: a mark that rows of a deleted account have to be deleted.
@@ -56,7 +55,7 @@ pub struct CreateAccount {
     pub account: Account,
 }
 
-impl Change for CreateAccount {
+impl Apply for CreateAccount {
     type Outcome = bool;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -77,7 +76,7 @@ pub struct SetCredentials {
     pub credentials: Credentials,
 }
 
-impl Change for SetCredentials {
+impl Apply for SetCredentials {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -93,28 +92,6 @@ impl Change for SetCredentials {
     }
 }
 
-/// Deletes an account with all data of the user, and ends its subscriptions in the rosters of other users, as the
-/// corresponding stanzas would. After a crash the deletion is completed. Returns `false` if there is no such account.
-///
-/// All other changes wait until it is done. A running server uses [`Storage::delete_account`](crate::Storage::delete_account).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteAccount {
-    /// The user.
-    pub user: BareJid,
-}
-
-impl Change for DeleteAccount {
-    type Outcome = bool;
-
-    fn room(&self) -> SpaceLevel {
-        SpaceLevel::Nothing
-    }
-
-    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
-        Ok(deletion::delete(rows, self.user)?)
-    }
-}
-
 /// Disables an account or enables it again. All data of the user stays. Returns `false` if there is no such account. One
 /// that is being deleted cannot be enabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,7 +102,7 @@ pub struct SetDisabled {
     pub since: Option<Timestamp>,
 }
 
-impl Change for SetDisabled {
+impl Apply for SetDisabled {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -153,7 +130,7 @@ pub struct GetAccount {
     pub user: BareJid,
 }
 
-impl Question for GetAccount {
+impl Lookup for GetAccount {
     type Answer = Option<Account>;
 
     fn read(&self, rows: &Rows) -> Result<Option<Account>, Fault> {
@@ -168,7 +145,7 @@ pub struct GetStanding {
     pub user: BareJid,
 }
 
-impl Question for GetStanding {
+impl Lookup for GetStanding {
     type Answer = Option<Standing>;
 
     fn read(&self, rows: &Rows) -> Result<Option<Standing>, Fault> {
@@ -206,7 +183,7 @@ impl ListAccounts {
     }
 }
 
-impl Question for ListAccounts {
+impl Lookup for ListAccounts {
     type Answer = Page<BareJid>;
 
     fn read(&self, rows: &Rows) -> Result<Page<BareJid>, Fault> {
@@ -214,7 +191,7 @@ impl Question for ListAccounts {
     }
 }
 
-impl Paged for ListAccounts {
+impl Paginate for ListAccounts {
     type Row = BareJid;
 
     fn after(self, last: Option<&BareJid>, limit: u64) -> Self {
@@ -233,7 +210,7 @@ pub struct ListDisabled {
     pub list: ListAccounts,
 }
 
-impl Question for ListDisabled {
+impl Lookup for ListDisabled {
     type Answer = Page<BareJid>;
 
     fn read(&self, rows: &Rows) -> Result<Page<BareJid>, Fault> {
@@ -241,7 +218,7 @@ impl Question for ListDisabled {
     }
 }
 
-impl Paged for ListDisabled {
+impl Paginate for ListDisabled {
     type Row = BareJid;
 
     fn after(self, last: Option<&BareJid>, limit: u64) -> Self {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::Keyspace;
 
 /// `!` key: the [`AcmeRow`].
@@ -57,7 +57,7 @@ pub struct SwapAcmeRow {
     pub row: Option<AcmeRow>,
 }
 
-impl Change for SwapAcmeRow {
+impl Apply for SwapAcmeRow {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -91,7 +91,7 @@ pub struct GetAcmeRow {
     pub key: String,
 }
 
-impl Question for GetAcmeRow {
+impl Lookup for GetAcmeRow {
     type Answer = Option<AcmeRow>;
 
     fn read(&self, rows: &Rows) -> Result<Option<AcmeRow>, Fault> {
@@ -103,7 +103,7 @@ impl Question for GetAcmeRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListAcmeVersions;
 
-impl Question for ListAcmeVersions {
+impl Lookup for ListAcmeVersions {
     type Answer = Vec<(String, u64)>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<(String, u64)>, Fault> {

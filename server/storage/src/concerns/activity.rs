@@ -10,7 +10,7 @@ use super::groups::groups_of;
 use super::logouts::GetLogout;
 use super::rosters::count_contacts;
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::Keyspace;
 
 /// `)` user: the time of the last login.
@@ -27,7 +27,7 @@ pub struct NoteLogins {
     pub logins: Vec<(BareJid, Timestamp)>,
 }
 
-impl Change for NoteLogins {
+impl Apply for NoteLogins {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -71,7 +71,7 @@ pub struct SummarizeAccounts {
     pub users: Vec<BareJid>,
 }
 
-impl Question for SummarizeAccounts {
+impl Lookup for SummarizeAccounts {
     type Answer = Vec<Option<AccountSummary>>;
 
     fn check(&self) -> Result<(), StorageError> {

@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::outbox::{self, OutboundRow, OutboxLimits};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Keyspace, LockScope, left_out};
+use crate::outcomes::Withdrawal;
 
 /// `Q` full JID NUL first bind: the [`Announcement`]. The rows outlive a deleted account, as its sessions may.
 const ANNOUNCEMENTS: Keyspace =
@@ -60,7 +61,7 @@ pub struct RecordAnnouncement {
     pub receivers: Vec<Jid>,
 }
 
-impl Change for RecordAnnouncement {
+impl Apply for RecordAnnouncement {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -100,16 +101,7 @@ pub struct WithdrawAnnouncement {
     pub limits: OutboxLimits,
 }
 
-/// The row that [`WithdrawAnnouncement`] has appended to one outbox.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Withdrawal {
-    /// The outbox.
-    pub pair: Pair,
-    /// The number of the row. `None` if the outbox is full.
-    pub number: Option<u64>,
-}
-
-impl Change for WithdrawAnnouncement {
+impl Apply for WithdrawAnnouncement {
     type Outcome = Vec<Withdrawal>;
 
     fn room(&self) -> SpaceLevel {
@@ -145,7 +137,7 @@ pub struct ListAnnouncements {
     pub after: Option<Announcement>,
 }
 
-impl Question for ListAnnouncements {
+impl Lookup for ListAnnouncements {
     type Answer = Vec<Announcement>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<Announcement>, Fault> {

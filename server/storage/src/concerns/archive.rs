@@ -15,7 +15,7 @@ use super::messages::{
     name_index_key, number_of, text_of,
 };
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
 use crate::keyspace::{Keyspace, number_in};
 
 /// `messages.rs` declares the rows.
@@ -208,7 +208,7 @@ pub struct SetArchivePreferences {
     pub preferences: ArchivePreferences,
 }
 
-impl Change for SetArchivePreferences {
+impl Apply for SetArchivePreferences {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -230,7 +230,7 @@ pub struct GetArchivePreferences {
     pub user: BareJid,
 }
 
-impl Question for GetArchivePreferences {
+impl Lookup for GetArchivePreferences {
     type Answer = Option<ArchivePreferences>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -245,7 +245,7 @@ pub struct GetArchiveEnds {
     pub user: BareJid,
 }
 
-impl Question for GetArchiveEnds {
+impl Lookup for GetArchiveEnds {
     type Answer = Option<ArchiveEnds>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -274,7 +274,7 @@ pub struct ReadArchive {
     pub query: ArchiveQuery,
 }
 
-impl Question for ReadArchive {
+impl Lookup for ReadArchive {
     type Answer = Result<ArchivePage, UnknownStanzaId>;
 
     fn check(&self) -> Result<(), StorageError> {

@@ -5,7 +5,7 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::Keyspace;
 
 /// `(` network: the [`Ban`].
@@ -51,7 +51,7 @@ pub struct PutBan {
     pub ban: Ban,
 }
 
-impl Change for PutBan {
+impl Apply for PutBan {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -88,7 +88,7 @@ pub struct RemoveBan {
     pub network: String,
 }
 
-impl Change for RemoveBan {
+impl Apply for RemoveBan {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -104,7 +104,7 @@ impl Change for RemoveBan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListBans;
 
-impl Question for ListBans {
+impl Lookup for ListBans {
     type Answer = Vec<Ban>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<Ban>, Fault> {

@@ -10,9 +10,9 @@ use althing_proto::jid::{BareJid, Jid};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
 use crate::keyspace::Keyspace;
-use crate::{Storage, StorageError};
 
 /// `d` user length(name, u16) name 0: the [`DocumentRow`]. `d` user length(name, u16) name 1 upload (u64) part (u32):
 /// the bytes of a part.
@@ -33,9 +33,6 @@ pub const MAX_SHOWN_BYTES: usize = 2 << 10;
 
 /// Maximum size of a part in bytes. The change with its addresses stays below 64 KiB, the usual size of a log entry.
 pub(crate) const PART_BYTES: usize = 48 << 10;
-
-/// How often an upload is started again after another upload of the same document has cancelled it.
-const TRIES: usize = 3;
 
 /// Maximum number of entries in an answer of the directory. The largest ones still fit into a frame between nodes.
 const FOUND: usize = 1_000;
@@ -173,7 +170,7 @@ pub struct PutPart {
     pub bytes: Bytes,
 }
 
-impl Change for PutPart {
+impl Apply for PutPart {
     type Outcome = bool;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -243,7 +240,7 @@ pub struct SealDocument {
     pub shown: Bytes,
 }
 
-impl Change for SealDocument {
+impl Apply for SealDocument {
     type Outcome = Option<u64>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -330,7 +327,7 @@ pub struct LoadDocument {
     pub document: String,
 }
 
-impl Question for LoadDocument {
+impl Lookup for LoadDocument {
     type Answer = Option<Document>;
 
     fn read(&self, rows: &Rows) -> Result<Option<Document>, Fault> {
@@ -369,7 +366,7 @@ pub struct SearchDirectory {
     pub limit: u64,
 }
 
-impl Question for SearchDirectory {
+impl Lookup for SearchDirectory {
     type Answer = Vec<(BareJid, Bytes)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -386,56 +383,6 @@ impl Question for SearchDirectory {
 /// A number for an upload. std seeds each `RandomState` randomly, so two uploads get the same number only by chance.
 pub(crate) fn new_upload() -> u64 {
     RandomState::new().hash_one(0_u8)
-}
-
-impl Storage {
-    /// Stores a document, which replaces the old one. Returns its revision.
-    ///
-    /// # Errors
-    /// [`StorageError::TooLarge`] beyond the limits of [`NewDocument`]; [`StorageError::Busy`] if other uploads of the
-    /// same document cancel this one several times.
-    pub async fn store_document(
-        &self,
-        user: &BareJid,
-        name: &str,
-        new: NewDocument,
-    ) -> Result<u64, StorageError> {
-        let NewDocument { content, note, words, shown } = new;
-        within("document", content.len(), MAX_DOCUMENT_BYTES)?;
-        let (user, document) = (user.clone(), name.to_owned());
-        let last = Bytes::new();
-        let upload = new_upload();
-        let mut seal = SealDocument { user, document, upload, parts: 0, last, note, words, shown };
-        seal.check()?;
-        for _ in 0..TRIES {
-            if let Some(last) = self.put_parts(&mut seal, &content).await? {
-                seal.last = last;
-                if let Some(revision) = self.run(seal.clone()).await? {
-                    return Ok(revision);
-                }
-            }
-            (seal.upload, seal.parts) = (new_upload(), 0);
-        }
-        Err(StorageError::Busy)
-    }
-
-    /// Writes all parts except the last one, which is returned; `None` if another upload has cancelled this one.
-    async fn put_parts(
-        &self,
-        seal: &mut SealDocument,
-        content: &Bytes,
-    ) -> Result<Option<Bytes>, StorageError> {
-        let mut left = content.clone();
-        while left.len() > PART_BYTES {
-            let (user, document, upload) = (seal.user.clone(), seal.document.clone(), seal.upload);
-            let bytes = left.split_to(PART_BYTES);
-            if !self.run(PutPart { user, document, upload, part: seal.parts, bytes }).await? {
-                return Ok(None);
-            }
-            seal.parts += 1;
-        }
-        Ok(Some(left))
-    }
 }
 
 #[cfg(test)]

@@ -10,10 +10,11 @@ use althing_proto::jid::BareJid;
 use althing_proto::roster::{MAX_GROUPS, RosterItem, RosterOutcome, Subscription};
 use serde::{Deserialize, Serialize};
 
-use super::rosters::{self, Changed, RosterLimits};
+use super::rosters::{self, RosterLimits};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Keyspace, push_user};
+use crate::outcomes::{Changed, GroupMemberOutcome, GroupRostersUpdated};
 
 /// `%` 0 name: the [`Group`]. `%` 1 name NUL user: the [`GroupMember`].
 const GROUPS: Keyspace = Keyspace::of_nobody(b'%');
@@ -156,7 +157,7 @@ pub struct CreateGroup {
     pub name: String,
 }
 
-impl Change for CreateGroup {
+impl Apply for CreateGroup {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -180,7 +181,7 @@ pub struct DeleteGroup {
     pub name: String,
 }
 
-impl Change for DeleteGroup {
+impl Apply for DeleteGroup {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -208,22 +209,7 @@ pub struct ChangeGroupMember {
     pub is_member: bool,
 }
 
-/// The result of [`ChangeGroupMember`]. New variants are added at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum GroupMemberOutcome {
-    /// The user is added, or is leaving.
-    Changed,
-    /// The user was a member already, or was none.
-    Unchanged,
-    /// There is no such group.
-    NoGroup,
-    /// The group has [`MAX_GROUP_MEMBERS`].
-    GroupFull,
-    /// The user has [`MAX_GROUPS_OF_USER`].
-    TooManyGroups,
-}
-
-impl Change for ChangeGroupMember {
+impl Apply for ChangeGroupMember {
     type Outcome = GroupMemberOutcome;
 
     fn room(&self) -> SpaceLevel {
@@ -271,20 +257,7 @@ pub struct UpdateGroupRosters {
     pub limits: RosterLimits,
 }
 
-/// The result of [`UpdateGroupRosters`].
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct GroupRostersUpdated {
-    /// The changes of the user's roster, each with its contact.
-    pub own: Vec<(BareJid, Changed)>,
-    /// The changes of the items for the user, each with the owner of the roster.
-    pub others: Vec<(BareJid, Changed)>,
-    /// Number of members that were left out, because their roster or that of the user is full.
-    pub skipped: u32,
-    /// Whether another step is needed.
-    pub more: bool,
-}
-
-impl Change for UpdateGroupRosters {
+impl Apply for UpdateGroupRosters {
     type Outcome = GroupRostersUpdated;
 
     fn room(&self) -> SpaceLevel {
@@ -419,7 +392,7 @@ pub struct ListGroups {
     pub limit: u64,
 }
 
-impl Question for ListGroups {
+impl Lookup for ListGroups {
     type Answer = Page<Group>;
 
     fn read(&self, rows: &Rows) -> Result<Page<Group>, Fault> {
@@ -430,7 +403,7 @@ impl Question for ListGroups {
     }
 }
 
-impl Paged for ListGroups {
+impl Paginate for ListGroups {
     type Row = Group;
 
     fn after(self, last: Option<&Group>, limit: u64) -> Self {
@@ -449,7 +422,7 @@ pub struct GetGroupMembers {
     pub name: String,
 }
 
-impl Question for GetGroupMembers {
+impl Lookup for GetGroupMembers {
     type Answer = Option<Vec<GroupMember>>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {

@@ -25,13 +25,14 @@ use super::messages::{
     ARCHIVE_PREFERENCES, ARCHIVES, BodyHead, Scope, contact_index_key, number_of, text_key,
 };
 use super::{privacy, private, pubsub, rosters};
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::Keyspace;
+use crate::outcomes::{Imported, OwnerOutcome};
 use crate::{
     ArchivePreferences, ChangePrivacy, ChangeSubscriptions, ConfigureNode, InboxDelivery, InboxQuota,
     ItemUpload, MAX_DOCUMENT_BYTES, MAX_ITEM_BYTES, MAX_KEY_BYTES, MAX_MESSAGE_BYTES, MAX_NODE_NAME_BYTES,
-    MAX_VALUE_BYTES, MessageOwner, OwnerOutcome, PrivacyLimits, PublishItem, PubsubItem, PubsubNode,
-    PutPubsubNode, SealDocument, SetArchivePreferences, StorageError, StoreMessage, Word,
+    MAX_VALUE_BYTES, MessageOwner, PrivacyLimits, PublishItem, PubsubItem, PubsubNode, PutPubsubNode,
+    SealDocument, SetArchivePreferences, StorageError, StoreMessage, Word,
 };
 
 pub(crate) use keys::index_keys;
@@ -76,17 +77,6 @@ pub struct ImportEntry {
     pub data: ImportData,
 }
 
-/// The result of an [`ImportEntry`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Imported {
-    /// It is stored now.
-    Added,
-    /// It was imported before, or the server has the same data.
-    Known,
-    /// The server has other data in its place, which stays.
-    Conflict,
-}
-
 /// The kinds of imported data. New cases are added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the fields are those of the changes that make the same rows")]
@@ -129,7 +119,7 @@ pub enum ImportData {
     GroupMember(String),
 }
 
-impl Change for Import {
+impl Apply for Import {
     type Outcome = Vec<Imported>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -491,7 +481,7 @@ pub struct GetImportState {
     pub is_room: bool,
 }
 
-impl Question for GetImportState {
+impl Lookup for GetImportState {
     type Answer = ImportState;
 
     fn read(&self, rows: &Rows) -> Result<ImportState, Fault> {
@@ -509,7 +499,7 @@ pub struct CheckImportMarks {
     pub entry: Box<ImportEntry>,
 }
 
-impl Question for CheckImportMarks {
+impl Lookup for CheckImportMarks {
     type Answer = Option<Imported>;
 
     fn read(&self, rows: &Rows) -> Result<Option<Imported>, Fault> {

@@ -13,9 +13,10 @@ use super::messages::{
     ARCHIVES, DeviceId, INBOXES, InboxDelivery, InboxQuota, MAILBOXES, MAX_PAGE, MailboxTotals, MessageOwner,
     PageFill, Scope, change_totals, number_of, text_key, text_of,
 };
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode, within};
 use crate::keyspace::{Keyspace, number_in};
-use crate::{Storage, StorageError};
+use crate::outcomes::{DrainedRows, Purged};
 
 /// `messages.rs` declares the rows.
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -377,7 +378,7 @@ pub struct ClaimInbox {
     pub drain: InboxRead,
 }
 
-impl Change for ClaimInbox {
+impl Apply for ClaimInbox {
     type Outcome = DrainedRows;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -419,15 +420,6 @@ impl Change for ClaimInbox {
     }
 }
 
-/// The result of a [`ClaimInbox`]. It has only numbers, because the store's Raft group keeps recent replies.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DrainedRows {
-    /// The numbers of the messages that are now pending for the session.
-    pub seqs: Vec<u64>,
-    /// The value of [`InboxRead::after`] for the next page; `None` after the last page.
-    pub next: Option<u64>,
-}
-
 /// The messages are no longer pending for any session. Messages that are not in an inbox are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseMessages {
@@ -435,7 +427,7 @@ pub struct ReleaseMessages {
     pub messages: Vec<(BareJid, StanzaId)>,
 }
 
-impl Change for ReleaseMessages {
+impl Apply for ReleaseMessages {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -468,7 +460,7 @@ pub struct AcknowledgeMessages {
     pub messages: Vec<InboxAck>,
 }
 
-impl Change for AcknowledgeMessages {
+impl Apply for AcknowledgeMessages {
     type Outcome = u32;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -502,7 +494,7 @@ pub struct AcknowledgeEarlyMessages {
     pub messages: Vec<InboxAck>,
 }
 
-impl Change for AcknowledgeEarlyMessages {
+impl Apply for AcknowledgeEarlyMessages {
     type Outcome = Vec<u32>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -541,7 +533,7 @@ pub struct MoveToInbox {
     pub inbox: InboxDelivery,
 }
 
-impl Change for MoveToInbox {
+impl Apply for MoveToInbox {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -586,7 +578,7 @@ pub struct PurgeInbox {
     pub limit: u32,
 }
 
-impl Change for PurgeInbox {
+impl Apply for PurgeInbox {
     type Outcome = Purged;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -618,15 +610,6 @@ impl Change for PurgeInbox {
     }
 }
 
-/// The result of a [`PurgeInbox`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Purged {
-    /// Number of messages that were removed.
-    pub count: u32,
-    /// The value of [`PurgeInbox::after`] for the next step; `None` after the last step.
-    pub next: Option<u64>,
-}
-
 /// Records that a device was connected. From now on, messages that wait for each device wait for this one too. Devices
 /// not seen since `forget` are removed; messages that wait for them are deleted when they expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -641,7 +624,7 @@ pub struct RecordDevice {
     pub forget: Timestamp,
 }
 
-impl Change for RecordDevice {
+impl Apply for RecordDevice {
     type Outcome = ();
 
     fn room(&self) -> SpaceLevel {
@@ -664,7 +647,7 @@ pub struct ReadInbox {
     pub seqs: Vec<u64>,
 }
 
-impl Question for ReadInbox {
+impl Lookup for ReadInbox {
     type Answer = Vec<InboxMessage>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -689,7 +672,7 @@ pub struct ListInbox {
     pub limit: u32,
 }
 
-impl Question for ListInbox {
+impl Lookup for ListInbox {
     type Answer = Vec<InboxEntry>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -724,7 +707,7 @@ pub struct GetInboxMessage {
     pub id: StanzaId,
 }
 
-impl Question for GetInboxMessage {
+impl Lookup for GetInboxMessage {
     type Answer = Option<InboxMessage>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -742,7 +725,7 @@ pub struct GetInboxSummary {
     pub user: BareJid,
 }
 
-impl Question for GetInboxSummary {
+impl Lookup for GetInboxSummary {
     type Answer = InboxSummary;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -751,47 +734,6 @@ impl Question for GetInboxSummary {
     }
 }
 
-/// Number of messages that one step of a purge examines. Each of them may change several rows of a batch.
-const PURGED_AT_ONCE: u32 = 200;
-
-impl Storage {
-    /// Reads the next messages of an inbox, and makes them pending for the session.
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn drain_inbox(&self, user: &BareJid, drain: InboxRead) -> Result<Drained, StorageError> {
-        let DrainedRows { seqs, next } = self.run(ClaimInbox { user: user.clone(), drain }).await?;
-        let messages = match seqs.is_empty() {
-            true => Vec::new(),
-            false => self.ask(ReadInbox { user: user.clone(), seqs }).await?,
-        };
-        Ok(Drained { messages, next })
-    }
-
-    /// Removes all messages from an inbox, as if `device` had received them ([`InboxAck`](crate::InboxAck)).
-    /// Messages that are pending for one of the `live` sessions stay. Returns the number of removed messages. This
-    /// takes several changes.
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn purge_inbox(
-        &self,
-        user: &BareJid,
-        device: Option<DeviceId>,
-        live: Vec<BindIndex>,
-    ) -> Result<u32, StorageError> {
-        let (mut after, mut count) = (0, 0_u32);
-        loop {
-            let (user, live) = (user.clone(), live.clone());
-            let purged = self.run(PurgeInbox { user, device, live, after, limit: PURGED_AT_ONCE }).await?;
-            count = count.saturating_add(purged.count);
-            match purged.next {
-                Some(next) => after = next,
-                None => return Ok(count),
-            }
-        }
-    }
-}
 #[cfg(test)]
 mod tests {
     use super::*;

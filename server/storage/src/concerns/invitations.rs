@@ -12,10 +12,11 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account, CreateAccount, DISABLED};
-use super::rosters::{ChangeRoster, Changed, RosterLimits, item_key};
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use super::rosters::{ChangeRoster, RosterLimits, item_key};
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Keyspace, push_user};
-use crate::{Query, Storage, StorageError};
+use crate::outcomes::{Changed, InvitationRefusal};
 
 /// `#` `i` hash: the [`Invitation`]. `#` `n` user: the [`Reservation`] of a name.
 const INVITATIONS: Keyspace = Keyspace::of_ids(b'#');
@@ -79,35 +80,6 @@ pub struct Invitation {
     pub expires: Timestamp,
     /// The user who has used it.
     pub used_by: Option<BareJid>,
-}
-
-/// Why an invitation was not created or used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum InvitationRefusal {
-    /// There is no such invitation, or its inviter is disabled.
-    #[error("the invitation is not valid")]
-    Unknown,
-    /// The invitation has expired.
-    #[error("the invitation has expired")]
-    Expired,
-    /// The invitation was used.
-    #[error("the invitation was already used")]
-    Used,
-    /// The invitation has another purpose, domain or inviter, or the two users are contacts already.
-    #[error("the invitation cannot be used for this")]
-    Unsuitable,
-    /// The invitation prescribes another name.
-    #[error("the invitation is for another user name")]
-    OtherName,
-    /// An account or another invitation has the name.
-    #[error("this user name is taken")]
-    NameTaken,
-    /// The creator has reached the limit.
-    #[error("too many invitations: wait until older ones expire")]
-    TooMany,
-    /// The inviter cannot have another contact.
-    #[error("the roster of the inviter is full")]
-    RosterFull,
 }
 
 impl Invitation {
@@ -262,7 +234,7 @@ pub struct CreateInvitation {
     pub limit: Option<u32>,
 }
 
-impl Change for CreateInvitation {
+impl Apply for CreateInvitation {
     type Outcome = InvitationOutcome;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -316,7 +288,7 @@ pub struct RegisterInvitee {
     pub limits: RosterLimits,
 }
 
-impl Change for RegisterInvitee {
+impl Apply for RegisterInvitee {
     type Outcome = InvitationOutcome;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<InvitationOutcome, Refusal> {
@@ -358,7 +330,7 @@ pub struct ApproveInvitee {
     pub limits: RosterLimits,
 }
 
-impl Change for ApproveInvitee {
+impl Apply for ApproveInvitee {
     type Outcome = InvitationOutcome;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<InvitationOutcome, Refusal> {
@@ -388,7 +360,7 @@ pub struct DeleteInvitation {
     pub hash: InvitationHash,
 }
 
-impl Change for DeleteInvitation {
+impl Apply for DeleteInvitation {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -407,7 +379,7 @@ pub struct GetInvitation {
     pub hash: InvitationHash,
 }
 
-impl Question for GetInvitation {
+impl Lookup for GetInvitation {
     type Answer = Option<Box<Invitation>>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -426,7 +398,7 @@ pub struct ListInvitations {
     pub limit: u64,
 }
 
-impl Question for ListInvitations {
+impl Lookup for ListInvitations {
     type Answer = Page<Invitation>;
 
     fn read(&self, rows: &Rows) -> Result<Page<Invitation>, Fault> {
@@ -437,7 +409,7 @@ impl Question for ListInvitations {
     }
 }
 
-impl Paged for ListInvitations {
+impl Paginate for ListInvitations {
     type Row = Invitation;
 
     fn after(self, last: Option<&Invitation>, limit: u64) -> Self {
@@ -458,20 +430,12 @@ pub struct IsNameReserved {
     pub now: Timestamp,
 }
 
-impl Question for IsNameReserved {
+impl Lookup for IsNameReserved {
     type Answer = bool;
 
     fn read(&self, rows: &Rows) -> Result<bool, Fault> {
         let reservation: Option<Reservation> = rows.read(&reservation_key(&self.user))?;
         Ok(reservation.is_some_and(|reservation| reservation.expires > self.now))
-    }
-}
-
-impl Storage {
-    /// Whether all nodes run a release that stores invitations.
-    #[must_use]
-    pub fn has_invitations(&self) -> bool {
-        self.engine.has_version(Query::from(GetInvitation { hash: [0; 32] }).since())
     }
 }
 
@@ -482,7 +446,9 @@ mod tests {
     use super::*;
     use crate::conformance::{account, jid, on_every_place, with_users};
     use crate::tagged::assert_golden;
-    use crate::{Answer, Command, DeleteAccount, GetAccount, GetRosterItem, Reply, SetDisabled};
+    use crate::{
+        Answer, Command, DeleteAccount, GetAccount, GetRosterItem, Query, Reply, SetDisabled, Storage,
+    };
 
     const JULIET: &str = "juliet@example.com";
     const NEW: &str = "new@example.com";

@@ -8,7 +8,7 @@ use super::accounts::{ACCOUNTS, DISABLED};
 use super::documents::{DocumentHead, document_head};
 use super::privacy::{LoadPrivacy, WhichList};
 use super::rosters::{LoadRoster, Roster};
-use crate::concern::{Fault, Question, Rows};
+use crate::concern::{Fault, Lookup, Rows};
 use crate::keyspace::Keyspace;
 use crate::{ArchivePreferences, GetArchivePreferences};
 
@@ -38,7 +38,7 @@ pub struct Login {
     pub documents: Vec<String>,
 }
 
-impl Question for Login {
+impl Lookup for Login {
     type Answer = LoginData;
 
     fn read(&self, rows: &Rows) -> Result<LoginData, Fault> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::Keyspace;
 
 /// `l` user: the last [`Logout`].
@@ -44,7 +44,7 @@ pub struct NoteLogouts {
     pub logouts: Vec<Logout>,
 }
 
-impl Change for NoteLogouts {
+impl Apply for NoteLogouts {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -74,7 +74,7 @@ pub struct GetLogout {
     pub user: BareJid,
 }
 
-impl Question for GetLogout {
+impl Lookup for GetLogout {
     type Answer = Option<Logout>;
 
     fn read(&self, rows: &Rows) -> Result<Option<Logout>, Fault> {

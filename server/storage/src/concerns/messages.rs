@@ -26,8 +26,9 @@ use super::privacy::denies_messages;
 use super::retention::SweepRules;
 use super::rosters::item_key;
 use crate::StorageError;
-use crate::concern::{Change, Fault, ReadRows, Refusal, Tree, Tx, decode, within};
+use crate::concern::{Apply, Fault, ReadRows, Refusal, Tree, Tx, decode, within};
 use crate::keyspace::{Keyspace, push_user};
+use crate::outcomes::OwnerOutcome;
 
 /// `c` id: the [`BodyHead`] and the text.
 const MESSAGES: Keyspace = Keyspace::of_ids(b'c').cold();
@@ -189,23 +190,7 @@ pub struct StoreMessage {
     pub name: Option<MessageName>,
 }
 
-/// The result of storing a message for one owner.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OwnerOutcome {
-    /// The message has this number, from now on or from an earlier command with the same id.
-    At(u64),
-    /// The message goes neither into the archive nor into the inbox.
-    Skipped,
-    /// There is no such account.
-    UnknownUser,
-    /// The owner refuses the message: the sender is blocked, or the account is disabled and has no session to take it.
-    Refused,
-    /// The stream on which the message arrived is closed. Its client was told that the message is not handled, and
-    /// sends it again.
-    Closed,
-}
-
-impl Change for StoreMessage {
+impl Apply for StoreMessage {
     type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -354,7 +339,7 @@ pub struct RetractMessage {
     pub tombstone: Bytes,
 }
 
-impl Change for RetractMessage {
+impl Apply for RetractMessage {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {

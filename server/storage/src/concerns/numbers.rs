@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::archive::ArchiveRow;
 use super::inbox::InboxRow;
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, PageFill, text_of};
-use crate::concern::{Fault, Question, Rows, Tree, decode, within};
+use crate::concern::{Fault, Lookup, Rows, Tree, decode, within};
 use crate::keyspace::{Keyspace, number_in};
 use crate::{MAX_PAGE, StorageError};
 
@@ -26,7 +26,7 @@ pub struct GetLastNumber {
     pub user: BareJid,
 }
 
-impl Question for GetLastNumber {
+impl Lookup for GetLastNumber {
     type Answer = u64;
 
     fn read(&self, rows: &Rows) -> Result<u64, Fault> {
@@ -54,7 +54,7 @@ pub struct Mailbox {
     pub pending: u32,
 }
 
-impl Question for GetMailboxes {
+impl Lookup for GetMailboxes {
     type Answer = Vec<Mailbox>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -111,7 +111,7 @@ pub struct NumberedMessage {
 /// The rows of a message in the archive and in the inbox.
 type Found = (Option<ArchiveRow>, Option<InboxRow>);
 
-impl Question for ReadNumbers {
+impl Lookup for ReadNumbers {
     type Answer = NumberedPage;
 
     fn read(&self, rows: &Rows) -> Result<NumberedPage, Fault> {

@@ -13,11 +13,12 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::messages::{MAX_PAGE, OwnerOutcome, StoreMessage, number_of};
+use super::messages::{MAX_PAGE, StoreMessage, number_of};
 use super::streams::{Handled, StreamChange, StreamRow, stream_key};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Page, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Keyspace, number_in};
+use crate::outcomes::OwnerOutcome;
 
 /// `D` pair: the [`OutboxHead`].
 const HEADS: Keyspace = Keyspace::of_addresses(b'D').restored(restored_head);
@@ -224,7 +225,7 @@ pub struct StoreOutbound {
     pub limits: OutboxLimits,
 }
 
-impl Change for StoreOutbound {
+impl Apply for StoreOutbound {
     type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -278,7 +279,7 @@ pub struct ClaimOutbox {
     pub to: Option<OutboxHolder>,
 }
 
-impl Change for ClaimOutbox {
+impl Apply for ClaimOutbox {
     type Outcome = Option<u64>;
 
     fn room(&self) -> SpaceLevel {
@@ -309,12 +310,12 @@ pub struct SettleOutbox {
     pub errors: Vec<StoreMessage>,
 }
 
-impl Change for SettleOutbox {
+impl Apply for SettleOutbox {
     type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {
         within("list of ids", self.numbers.len().max(self.errors.len()), MAX_PAGE)?;
-        self.errors.iter().try_for_each(Change::check)
+        self.errors.iter().try_for_each(Apply::check)
     }
 
     fn room(&self) -> SpaceLevel {
@@ -356,7 +357,7 @@ pub struct GetOutbox {
     pub pair: Pair,
 }
 
-impl Question for GetOutbox {
+impl Lookup for GetOutbox {
     type Answer = Option<OutboxHead>;
 
     fn read(&self, rows: &Rows) -> Result<Option<OutboxHead>, Fault> {
@@ -371,7 +372,7 @@ pub struct ListOutboxes {
     pub after: Option<Pair>,
 }
 
-impl Question for ListOutboxes {
+impl Lookup for ListOutboxes {
     type Answer = Page<OutboxHead>;
 
     fn read(&self, rows: &Rows) -> Result<Page<OutboxHead>, Fault> {
@@ -393,7 +394,7 @@ pub struct ReadOutbox {
     pub through: u64,
 }
 
-impl Question for ReadOutbox {
+impl Lookup for ReadOutbox {
     type Answer = Page<(u64, OutboundRow)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rosters::item_key;
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::{Keyspace, user};
 
 /// `b` user: the [`PrivacyHead`]. `b` user number (u32) `i`: the [`Item`]s of a list. `b` user number (u32) `e`
@@ -106,7 +106,7 @@ pub struct ChangePrivacy {
     pub limits: PrivacyLimits,
 }
 
-impl Change for ChangePrivacy {
+impl Apply for ChangePrivacy {
     type Outcome = Result<PrivacyChanged, PrivacyError>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -157,7 +157,7 @@ pub struct LoadPrivacy {
     pub which: WhichList,
 }
 
-impl Question for LoadPrivacy {
+impl Lookup for LoadPrivacy {
     type Answer = Lists;
 
     fn read(&self, rows: &Rows) -> Result<Lists, Fault> {
@@ -175,7 +175,7 @@ pub struct CheckPeer {
     pub peer: Jid,
 }
 
-impl Question for CheckPeer {
+impl Lookup for CheckPeer {
     type Answer = PeerPolicy;
 
     fn read(&self, rows: &Rows) -> Result<PeerPolicy, Fault> {

@@ -8,7 +8,7 @@ use althing_proto::jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, within};
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, within};
 use crate::keyspace::Keyspace;
 
 /// `p` user length(namespace, u16) namespace key: the value as given.
@@ -79,7 +79,7 @@ pub struct PutPrivate {
     pub value: Vec<u8>,
 }
 
-impl Change for PutPrivate {
+impl Apply for PutPrivate {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -106,7 +106,7 @@ pub struct PutPrivateWithQuota {
     pub bound: RowQuota,
 }
 
-impl Change for PutPrivateWithQuota {
+impl Apply for PutPrivateWithQuota {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -134,7 +134,7 @@ pub struct DeletePrivate {
     pub key: String,
 }
 
-impl Change for DeletePrivate {
+impl Apply for DeletePrivate {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -157,7 +157,7 @@ pub struct GetPrivate {
     pub key: String,
 }
 
-impl Question for GetPrivate {
+impl Lookup for GetPrivate {
     type Answer = Option<Vec<u8>>;
 
     fn read(&self, rows: &Rows) -> Result<Option<Vec<u8>>, Fault> {
@@ -188,7 +188,7 @@ impl ListPrivate {
     }
 }
 
-impl Question for ListPrivate {
+impl Lookup for ListPrivate {
     type Answer = Page<(String, Vec<u8>)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -203,7 +203,7 @@ impl Question for ListPrivate {
     }
 }
 
-impl Paged for ListPrivate {
+impl Paginate for ListPrivate {
     type Row = (String, Vec<u8>);
 
     fn after(self, last: Option<&Self::Row>, limit: u64) -> Self {

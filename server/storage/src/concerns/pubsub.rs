@@ -19,7 +19,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode};
 use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Keyspace, push_user};
@@ -28,7 +28,7 @@ pub use oldest::{ITEMS_PER_STEP, TrimItems};
 pub use options::{
     ConfigureNode, ExpiredNodes, FindExpiredItems, GetConfiguredNode, GetNodeOptions, NodeName,
 };
-pub use positions::{ChangeItems, GetPubsubPosition, ItemsChanged, PubsubChange};
+pub use positions::{ChangeItems, GetPubsubPosition, PubsubChange};
 
 /// `v` owner node: the [`PubsubNode`].
 pub(crate) const NODES: Keyspace = Keyspace::of_users(b'v');
@@ -235,7 +235,7 @@ pub struct PutPubsubNode {
     pub most_items: u32,
 }
 
-impl Change for PutPubsubNode {
+impl Apply for PutPubsubNode {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -308,7 +308,7 @@ pub struct PublishItem {
     pub most_items: u32,
 }
 
-impl Change for PublishItem {
+impl Apply for PublishItem {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -399,7 +399,7 @@ pub struct RetractItems {
     pub publisher: Option<BareJid>,
 }
 
-impl Change for RetractItems {
+impl Apply for RetractItems {
     type Outcome = Vec<u32>;
 
     fn room(&self) -> SpaceLevel {
@@ -459,7 +459,7 @@ pub struct DeletePubsubNode {
     pub node: String,
 }
 
-impl Change for DeletePubsubNode {
+impl Apply for DeletePubsubNode {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -500,7 +500,7 @@ pub struct GetPubsubNode {
     pub node: String,
 }
 
-impl Question for GetPubsubNode {
+impl Lookup for GetPubsubNode {
     type Answer = Option<PubsubNode>;
 
     fn read(&self, rows: &Rows) -> Result<Option<PubsubNode>, Fault> {
@@ -527,7 +527,7 @@ impl ListPubsubNodes {
     }
 }
 
-impl Question for ListPubsubNodes {
+impl Lookup for ListPubsubNodes {
     type Answer = Page<(String, PubsubNode)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -542,7 +542,7 @@ impl Question for ListPubsubNodes {
     }
 }
 
-impl Paged for ListPubsubNodes {
+impl Paginate for ListPubsubNodes {
     type Row = (String, PubsubNode);
 
     fn after(self, last: Option<&Self::Row>, limit: u64) -> Self {
@@ -611,7 +611,7 @@ fn take_items(
     Ok(taken)
 }
 
-impl Question for ReadItems {
+impl Lookup for ReadItems {
     type Answer = Vec<PubsubItem>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<PubsubItem>, Fault> {
@@ -698,7 +698,7 @@ impl ReadLastItems {
     }
 }
 
-impl Question for ReadLastItems {
+impl Lookup for ReadLastItems {
     type Answer = Vec<LastItem>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<LastItem>, Fault> {

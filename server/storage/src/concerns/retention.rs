@@ -1,19 +1,16 @@
 //! The deletion of expired messages, and of the messages of a deleted account.
 
-use std::time::Duration;
-
-use althing_cluster::disk::SpaceLevel;
+use althing_cluster::disk::Room;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
 
 use super::archive::{ArchiveRow, FIRST_IMPORTED};
 use super::inbox::{InboxCursor, InboxRow, waiting_after};
 use super::messages::{ARCHIVES, INBOXES, MAILBOXES, MailboxTotals, Scope};
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
-use crate::{Storage, StorageError};
+use crate::outcomes::Swept;
 
 /// `messages.rs` declares the rows.
 pub(crate) const ROWS: &[Keyspace] = &[];
@@ -22,10 +19,7 @@ pub(crate) const ROWS: &[Keyspace] = &[];
 const MAX_LOOK: u32 = 1_000;
 
 /// Maximum number of messages that one step deletes. Each of them has several rows.
-const MESSAGES_PER_BATCH: usize = 200;
-
-/// Maximum pause between two steps of a sweep.
-const MAX_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const MESSAGES_PER_BATCH: usize = 200;
 
 /// The limits after which messages are deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,16 +41,6 @@ pub struct Due {
     pub next: Option<BareJid>,
 }
 
-/// How many messages were deleted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Swept {
-    /// Messages of the inbox.
-    pub inbox: u32,
-    /// Archived messages.
-    pub archive: u32,
-    /// Whether the user has more expired messages.
-    pub more: bool,
-}
 /// The users of a domain with expired messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindDue {
@@ -70,7 +54,7 @@ pub struct FindDue {
     pub look: u32,
 }
 
-impl Question for FindDue {
+impl Lookup for FindDue {
     type Answer = Due;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -111,7 +95,7 @@ pub struct SweepMessages {
     pub limit: u32,
 }
 
-impl Change for SweepMessages {
+impl Apply for SweepMessages {
     type Outcome = Swept;
 
     fn room(&self) -> SpaceLevel {
@@ -144,31 +128,6 @@ impl Change for SweepMessages {
             }
             Ok(swept)
         })
-    }
-}
-
-impl Storage {
-    /// Deletes the expired messages of an account in steps. `on_step` gets the result of each, and returns whether to
-    /// continue. A pause as long as the step follows it, so the sweep takes at most half of the writer's time.
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn sweep_messages(
-        &self,
-        user: &BareJid,
-        rules: SweepRules,
-        mut on_step: impl FnMut(Swept) -> bool,
-    ) -> Result<(), StorageError> {
-        loop {
-            let began = Instant::now();
-            let swept = self
-                .run(SweepMessages { user: user.clone(), rules, limit: MESSAGES_PER_BATCH as u32 })
-                .await?;
-            if !on_step(swept) || !swept.more {
-                return Ok(());
-            }
-            sleep(began.elapsed().min(MAX_PAUSE)).await;
-        }
     }
 }
 

@@ -19,12 +19,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tree, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, push_user};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
-pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopiesStored, RoomCopy};
+pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
 
 /// `H` room: the [`RoomHead`].
 const HEADS: Keyspace = Keyspace::of_addresses(b'H');
@@ -180,7 +180,7 @@ pub struct CommitRoom {
     pub changes: Vec<RoomChange>,
 }
 
-impl Change for CommitRoom {
+impl Apply for CommitRoom {
     type Outcome = bool;
 
     fn room(&self) -> FreeSpace {
@@ -284,7 +284,7 @@ pub struct GetRoomHead {
     pub room: BareJid,
 }
 
-impl Question for GetRoomHead {
+impl Lookup for GetRoomHead {
     type Answer = Option<RoomHead>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -332,7 +332,7 @@ impl ReadRoomRows {
     }
 }
 
-impl Question for ReadRoomRows {
+impl Lookup for ReadRoomRows {
     type Answer = Page<RoomRow>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -369,7 +369,7 @@ fn end_of(prefix: &[u8]) -> Vec<u8> {
     [prefix.strip_suffix(&[0]).unwrap_or(prefix), &[1]].concat()
 }
 
-impl Paged for ReadRoomRows {
+impl Paginate for ReadRoomRows {
     type Row = RoomRow;
 
     fn after(self, last: Option<&RoomRow>, _: u64) -> Self {
@@ -394,7 +394,7 @@ pub struct ListRooms {
     pub after: Option<BareJid>,
 }
 
-impl Question for ListRooms {
+impl Lookup for ListRooms {
     type Answer = Page<(BareJid, RoomHead)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -432,7 +432,7 @@ pub struct PublicRooms {
     pub count: Option<u64>,
 }
 
-impl Question for ListPublicRooms {
+impl Lookup for ListPublicRooms {
     type Answer = PublicRooms;
 
     fn read(&self, rows: &Rows) -> Result<PublicRooms, Fault> {
@@ -468,7 +468,7 @@ pub struct ListRoomsOfUser {
     pub after: Option<BareJid>,
 }
 
-impl Question for ListRoomsOfUser {
+impl Lookup for ListRoomsOfUser {
     type Answer = Page<BareJid>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -479,7 +479,7 @@ impl Question for ListRoomsOfUser {
     }
 }
 
-impl Paged for ListRoomsOfUser {
+impl Paginate for ListRoomsOfUser {
     type Row = BareJid;
 
     fn after(self, last: Option<&BareJid>, _: u64) -> Self {

@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account};
 use super::groups;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tree, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, number_in, push_user, user};
+use crate::outcomes::Changed;
 
 /// `r` user: the [`RosterHead`]. `r` user contact: the [`RosterItem`] of a contact.
 pub(crate) const ROSTERS: Keyspace = Keyspace::of_users(b'r').restored(restored);
@@ -68,15 +69,6 @@ impl Default for RosterLimits {
     }
 }
 
-/// The result of a roster change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
-    /// The version of the roster after the change, for the roster push.
-    pub version: u64,
-    /// The actions that the server has to take.
-    pub outcome: RosterOutcome,
-}
-
 /// The changes of a roster since the version that a client has (RFC 6121 §2.6).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RosterUpdates {
@@ -118,7 +110,7 @@ pub struct ChangeRoster {
     pub limits: RosterLimits,
 }
 
-impl Change for ChangeRoster {
+impl Apply for ChangeRoster {
     type Outcome = Result<Changed, RosterError>;
 
     fn room(&self) -> SpaceLevel {
@@ -270,7 +262,7 @@ pub struct LoadRoster {
     pub owner: BareJid,
 }
 
-impl Question for LoadRoster {
+impl Lookup for LoadRoster {
     type Answer = Roster;
 
     fn read(&self, rows: &Rows) -> Result<Roster, Fault> {
@@ -309,7 +301,7 @@ pub struct GetRosterItem {
     pub contact: BareJid,
 }
 
-impl Question for GetRosterItem {
+impl Lookup for GetRosterItem {
     type Answer = Option<RosterItem>;
 
     fn read(&self, rows: &Rows) -> Result<Option<RosterItem>, Fault> {
@@ -328,7 +320,7 @@ pub struct GetRosterNews {
     pub most: u32,
 }
 
-impl Question for GetRosterNews {
+impl Lookup for GetRosterNews {
     type Answer = RosterUpdates;
 
     fn read(&self, rows: &Rows) -> Result<RosterUpdates, Fault> {

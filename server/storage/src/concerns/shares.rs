@@ -4,8 +4,6 @@
 //! then counted by sender. The count is stored and continued with the next message, so that no change reads a whole inbox
 //! again and again. Messages that are being delivered cost nothing here.
 
-mod purge;
-
 use std::time::Duration;
 
 use althing_proto::jid::BareJid;
@@ -14,16 +12,13 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::inbox::{MAX_EXAMINED_ROWS, waiting_after};
-use super::messages::{
-    InboxQuota, MAILBOXES, MAX_MESSAGE_BYTES, MailboxTotals, MessageName, OwnerOutcome, StoreMessage,
-};
+use super::messages::{InboxQuota, MAILBOXES, MAX_MESSAGE_BYTES, MailboxTotals, MessageName, StoreMessage};
 use super::rosters::item_key;
 use super::streams::{Handled, StoreStreamMessage};
 use crate::StorageError;
-use crate::concern::{Change, Fault, ReadRows, Refusal, Tx};
+use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx};
 use crate::keyspace::{Keyspace, left_out};
-
-pub use purge::PurgedSender;
+use crate::outcomes::OwnerOutcome;
 
 /// `I` user: the [`Tally`] of the inbox.
 const TALLIES: Keyspace = Keyspace::of_users(b'I').restored(left_out);
@@ -65,7 +60,7 @@ pub struct StoreOfflineMessage {
     pub shares: InboxShares,
 }
 
-impl Change for StoreOfflineMessage {
+impl Apply for StoreOfflineMessage {
     type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {

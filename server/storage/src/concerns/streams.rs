@@ -10,11 +10,12 @@ use althing_proto::stream::management::Count;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::messages::{MAX_PAGE, OwnerOutcome, StoreMessage, number_of};
+use super::messages::{MAX_PAGE, StoreMessage, number_of};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::embedded::keys;
 use crate::keyspace::{Keyspace, left_out};
+use crate::outcomes::OwnerOutcome;
 
 /// `t` user resource: a [`StreamRow`]. A backup is restored without these rows, because their sessions are gone.
 pub(crate) const STREAMS: Keyspace = Keyspace::of_users(b't').restored(left_out).with_sessions();
@@ -283,7 +284,7 @@ pub struct ListStreams {
     pub limit: u32,
 }
 
-impl Change for StoreStreamMessage {
+impl Apply for StoreStreamMessage {
     type Outcome = Vec<OwnerOutcome>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -319,7 +320,7 @@ impl Change for StoreStreamMessage {
     }
 }
 
-impl Change for ChangeStreams {
+impl Apply for ChangeStreams {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -355,7 +356,7 @@ fn change(rows: &mut Tx<'_, '_>, change: &StreamChange) -> Result<(), Fault> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MakeStreamSecret(pub [u8; 32]);
 
-impl Change for MakeStreamSecret {
+impl Apply for MakeStreamSecret {
     type Outcome = [u8; 32];
 
     fn room(&self) -> SpaceLevel {
@@ -371,7 +372,7 @@ impl Change for MakeStreamSecret {
     }
 }
 
-impl Question for GetStream {
+impl Lookup for GetStream {
     type Answer = Option<StreamRecord>;
 
     fn read(&self, rows: &Rows) -> Result<Option<StreamRecord>, Fault> {
@@ -380,7 +381,7 @@ impl Question for GetStream {
     }
 }
 
-impl Question for ListStreams {
+impl Lookup for ListStreams {
     type Answer = Vec<StreamRecord>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<StreamRecord>, Fault> {

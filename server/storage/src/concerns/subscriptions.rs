@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::pubsub::memberships::Membership;
 use super::pubsub::{PubsubNode, Used, node_key, row_bytes, within, write_node};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Page, Paged, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
 
 /// `S` owner length(node, u16) node subscriber: the [`SubscriptionState`].
@@ -83,7 +83,7 @@ pub struct ChangeSubscriptions {
     pub bytes: u64,
 }
 
-impl Change for ChangeSubscriptions {
+impl Apply for ChangeSubscriptions {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -147,7 +147,7 @@ impl ListSubscriptions {
     }
 }
 
-impl Question for ListSubscriptions {
+impl Lookup for ListSubscriptions {
     type Answer = Page<(Jid, SubscriptionState)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -161,7 +161,7 @@ impl Question for ListSubscriptions {
     }
 }
 
-impl Paged for ListSubscriptions {
+impl Paginate for ListSubscriptions {
     type Row = (Jid, SubscriptionState);
 
     fn after(self, last: Option<&Self::Row>, limit: u64) -> Self {
@@ -195,7 +195,7 @@ pub struct FindSubscriptions {
     pub user: BareJid,
 }
 
-impl Question for FindSubscriptions {
+impl Lookup for FindSubscriptions {
     type Answer = Vec<Subscription>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {

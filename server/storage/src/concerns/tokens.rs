@@ -11,7 +11,7 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
 
 pub use devices::{
@@ -84,7 +84,7 @@ pub struct IssueToken {
     pub now: Timestamp,
 }
 
-impl Change for IssueToken {
+impl Apply for IssueToken {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -133,7 +133,7 @@ pub struct UseToken {
     pub invalidate: bool,
 }
 
-impl Change for UseToken {
+impl Apply for UseToken {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -173,7 +173,7 @@ pub struct DropTokens {
     pub device: Option<String>,
 }
 
-impl Change for DropTokens {
+impl Apply for DropTokens {
     type Outcome = ();
 
     fn room(&self) -> SpaceLevel {
@@ -199,7 +199,7 @@ pub struct GetTokens {
     pub device: String,
 }
 
-impl Question for GetTokens {
+impl Lookup for GetTokens {
     type Answer = Tokens;
 
     fn read(&self, rows: &Rows) -> Result<Tokens, Fault> {

@@ -13,7 +13,7 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::Keyspace;
 pub use quota::{CheckUploadRoom, MIN_UPLOAD_BYTES, UploadLimit, UploadRoom, counted_upload_bytes};
 use quota::{count_step, room, write_upload};
@@ -94,7 +94,7 @@ pub struct RecordUpload {
     pub slot: Option<UploadSlot>,
 }
 
-impl Change for RecordUpload {
+impl Apply for RecordUpload {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -136,7 +136,7 @@ pub struct StoreUpload {
     pub limit: Option<UploadLimit>,
 }
 
-impl Change for StoreUpload {
+impl Apply for StoreUpload {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -170,7 +170,7 @@ pub struct DropUploads {
     pub ids: Vec<UploadId>,
 }
 
-impl Change for DropUploads {
+impl Apply for DropUploads {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -200,7 +200,7 @@ pub struct GetUploads {
     pub ids: Vec<UploadId>,
 }
 
-impl Question for GetUploads {
+impl Lookup for GetUploads {
     type Answer = Vec<Option<Upload>>;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -238,7 +238,7 @@ pub struct DueUploads {
     pub next: Option<UploadId>,
 }
 
-impl Question for FindDueUploads {
+impl Lookup for FindDueUploads {
     type Answer = DueUploads;
 
     fn read(&self, rows: &Rows) -> Result<DueUploads, Fault> {
@@ -312,7 +312,7 @@ impl UploadList {
     }
 }
 
-impl Question for ListUploads {
+impl Lookup for ListUploads {
     type Answer = UploadList;
 
     fn read(&self, rows: &Rows) -> Result<UploadList, Fault> {

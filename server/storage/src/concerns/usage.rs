@@ -4,7 +4,7 @@ use althing_proto::jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{MAILBOXES, MailboxTotals};
-use crate::concern::{Fault, Question, Rows};
+use crate::concern::{Fault, Lookup, Rows};
 use crate::concerns::keyspaces_by_concern;
 use crate::keyspace::Keyspace;
 
@@ -29,7 +29,7 @@ pub struct Usage {
     pub bytes: u64,
 }
 
-impl Question for MeasureAccount {
+impl Lookup for MeasureAccount {
     /// The concerns that have data of the account; empty if there is no such account.
     type Answer = Vec<Usage>;
 

@@ -4,25 +4,19 @@
 //! While a backup is being restored, a row contains the number of the restore, and the store refuses all other commands
 //! and queries. So users never see an incompletely restored store.
 
-use std::sync::Arc;
-
-use althing_cluster::disk::SpaceLevel;
-use althing_cluster::store_log::RowReader;
+use althing_cluster::disk::Room;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::chunk::{self, Chunk};
 use super::fault::Fault;
-use super::tx::{Tx, decode};
-use super::undo::Purpose;
-use super::{Embedded, keys, replica};
-use crate::StorageError;
-use crate::concern::{Change, ReadRows, Refusal};
+use super::keys;
+use crate::concern::{Apply, ReadRows, Refusal, Tx, decode};
 use crate::concerns::accounts::{ACCOUNTS, Account};
 use crate::concerns::keyspaces;
 use crate::concerns::rosters::{ROSTERS, RosterHead};
 use crate::keyspace::Keyspace;
-use crate::reply::Reply;
+pub use crate::outcomes::RestoreRefusal;
 
 pub(crate) const ROWS: &[Keyspace] = &[keys::STORE];
 
@@ -56,42 +50,6 @@ pub struct RestoreRows {
     pub id: u64,
     /// The rows, in the encoding of snapshots.
     pub rows: Bytes,
-}
-
-/// The reason why a command was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestoreRefusal {
-    /// The command is not part of a restore, but a backup is being restored.
-    Restoring,
-    /// The store has accounts.
-    Occupied,
-    /// Another restore has begun since, or this one has never begun.
-    Superseded,
-    /// The rows are damaged.
-    Damaged,
-}
-
-impl From<RestoreRefusal> for Refusal {
-    fn from(refusal: RestoreRefusal) -> Self {
-        Refusal::Reply(Reply::NotRestored(refusal))
-    }
-}
-
-impl RestoreRefusal {
-    pub(crate) fn refusal(self) -> StorageError {
-        let why = match self {
-            RestoreRefusal::Restoring => return StorageError::Restoring,
-            RestoreRefusal::Occupied => {
-                "the server has accounts, and a backup is restored into an empty one only: begin a new cluster, with empty \
-                 data directories"
-            }
-            RestoreRefusal::Superseded => "another restore has taken the place of this one",
-            RestoreRefusal::Damaged => {
-                "a replica cannot read the rows: bring all nodes to the release of the command"
-            }
-        };
-        StorageError::Backup { why: why.to_owned() }
-    }
 }
 
 /// The rows of a backup in parts that fit into a command.
@@ -152,7 +110,7 @@ pub fn without_private_keys(bytes: &Bytes) -> Result<Option<Bytes>, String> {
     Ok(kept.into_bytes())
 }
 
-impl Change for BeginRestore {
+impl Apply for BeginRestore {
     type Outcome = bool;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -176,7 +134,7 @@ impl Change for BeginRestore {
     }
 }
 
-impl Change for RestoreRows {
+impl Apply for RestoreRows {
     type Outcome = bool;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -209,7 +167,7 @@ fn take(rows: &mut Tx<'_, '_>, (key, value): (&[u8], &[u8]), id: u64) -> Result<
     Ok(())
 }
 
-impl Change for FinishRestore {
+impl Apply for FinishRestore {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -226,28 +184,6 @@ impl Change for FinishRestore {
         }
         // Also reached if the command is repeated.
         Ok(true)
-    }
-}
-
-impl Embedded {
-    /// Begins the snapshot for a backup.
-    pub(crate) async fn read_rows(self: Arc<Self>) -> Result<Box<dyn RowReader>, StorageError> {
-        if self.is_restoring() {
-            return Err(StorageError::Restoring);
-        }
-        self.failure().map_or(Ok(()), Err)?;
-        let rows = replica::read_rows(self, Purpose::Backup).await;
-        rows.map(|reader| Box::new(reader) as Box<dyn RowReader>).map_err(|error| {
-            match error {
-                // The refused snapshot was meant for a backup, and there can be only one.
-                StorageError::Unavailable { .. } => StorageError::Backup {
-                    why: "another backup is being made here, or this node is getting its rows: try again when that is done, or \
-                          ask another node"
-                        .to_owned(),
-                },
-                other => other,
-            }
-        })
     }
 }
 

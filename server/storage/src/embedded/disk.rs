@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use althing_cluster::durable;
 
 use super::super::StorageError;
+use super::batch::Batch;
 use super::fault::Fault;
 use super::lsm::Lsm;
 use super::tree::Tree;
-use super::view::Batch;
 use super::{EmbeddedOptions, keys, parts};
 use crate::StorageEngine;
 

@@ -5,9 +5,9 @@
 
 use althing_proto::jid::DomainPart;
 
+use super::batch::Batch;
 use super::fault::Fault;
 use super::rows::Rows;
-use super::view::Batch;
 use crate::concerns::keyspaces;
 use crate::keyspace::Keyspace;
 

@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use fjall::{AbstractTree as _, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
 
+use super::batch::Batch;
 use super::fault::Fault;
 use super::keys;
-use super::view::Batch;
 use journal::{Copies, FlushedBatches, Progress};
 
 pub(crate) use scan::{LsmTree, Scan};

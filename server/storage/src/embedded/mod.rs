@@ -3,6 +3,10 @@
 //!
 //! | file         | content                                                                       |
 //! |--------------|-------------------------------------------------------------------------------|
+//! | `store`      | the handle, with the queues of the threads                                    |
+//! | `options`    | the options                                                                   |
+//! | `recovery`   | opens the rows, and completes what a crash has interrupted                    |
+//! | `batch`      | rows that are written together                                                |
 //! | `view`       | the rows as seen by a group of changes that are written together              |
 //! | `tx`         | the rows as seen by one change                                                |
 //! | `writer`     | the thread that applies commands in groups: one batch, one flush, all replies |
@@ -28,6 +32,7 @@
 
 pub mod backup;
 
+pub(crate) mod batch;
 pub(crate) mod chunk;
 mod disk;
 mod domains;
@@ -35,9 +40,11 @@ pub(crate) mod fault;
 pub(crate) mod keys;
 mod lsm;
 mod memory;
+mod options;
 mod parts;
 mod reader;
 mod recent;
+mod recovery;
 mod replace;
 mod replica;
 pub(crate) mod rows;
@@ -61,5 +68,6 @@ pub(crate) mod tests;
 
 pub use disk::{discard, exists, lock_directory};
 pub use memory::Memory;
+pub use options::{EmbeddedOptions, StorageEngine};
 pub use replica::EmbeddedReplica;
-pub use store::{Embedded, EmbeddedOptions, StorageEngine};
+pub use store::Embedded;

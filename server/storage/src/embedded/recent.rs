@@ -6,7 +6,7 @@ use std::hash::BuildHasher as _;
 use foldhash::HashMap;
 use foldhash::quality::RandomState;
 
-use super::view::Batch;
+use super::batch::Batch;
 
 /// Half of the capacity, in bytes.
 const HALF_BYTES: usize = 4 << 20;

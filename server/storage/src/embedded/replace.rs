@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 
+use super::batch::Batch;
 use super::chunk;
 use super::fault::Fault;
 use super::keys;
 use super::rows::Rows;
-use super::view::Batch;
 
 /// Maximum number of rows that one batch deletes.
 const REMOVALS_PER_BATCH: usize = 1_000;

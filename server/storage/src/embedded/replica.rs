@@ -161,3 +161,25 @@ impl RowWriter for Writer {
         write(&self.store, move |rows| replace::finish(rows, number, &mark)).await
     }
 }
+
+impl Embedded {
+    /// Begins the snapshot for a backup.
+    pub(crate) async fn read_rows(self: Arc<Self>) -> Result<Box<dyn RowReader>, StorageError> {
+        if self.is_restoring() {
+            return Err(StorageError::Restoring);
+        }
+        self.failure().map_or(Ok(()), Err)?;
+        let rows = read_rows(self, Purpose::Backup).await;
+        rows.map(|reader| Box::new(reader) as Box<dyn RowReader>).map_err(|error| {
+            match error {
+                // The refused snapshot was meant for a backup, and there can be only one.
+                StorageError::Unavailable { .. } => StorageError::Backup {
+                    why: "another backup is being made here, or this node is getting its rows: try again when that is done, or \
+                          ask another node"
+                        .to_owned(),
+                },
+                other => other,
+            }
+        })
+    }
+}

@@ -8,18 +8,15 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 
+use super::batch::Batch;
 use super::disk::{Disk, Opened, guarded};
 use super::fault::Fault;
 use super::lsm::Lsm;
 use super::recent::RecentRows;
-use super::tree::{self, Tree};
-use super::tx::decode;
+use super::tree::{self, RemoteTree, Tree, decode};
 use super::undo::{Purpose, Undo};
-use super::view::Batch;
-use super::{EmbeddedOptions, domains, keys, replace, writer};
+use super::{EmbeddedOptions, keys};
 use crate::StorageError;
-use crate::concerns::accounts::DELETIONS;
-use crate::postgres::remote::Remote;
 
 /// The rows of a store, in a data directory or in memory.
 pub struct Rows {
@@ -55,25 +52,17 @@ pub(crate) struct OpenSnapshot {
 }
 
 impl Rows {
-    /// Opens or creates the database below `dir`, and completes deletions that a crash has interrupted.
-    pub(crate) fn open(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
+    /// Opens or creates the database below `dir`, without the recovery after a crash.
+    pub(super) fn open(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
         let Opened { path, disk, rows, spill } = Disk::open(dir, options)?;
         let rows = Rows::new(path, rows, spill, Some(disk));
-        guarded(&rows.path, "empty", || {
-            rows.spill.clear()?;
-            replace::empty_if_unfinished(&rows)
-        })?;
-        guarded(&rows.path, "read", || rows.look_whether_restoring())?;
-        guarded(&rows.path, "rename the domains of", || domains::rename(&rows))?;
-        guarded(&rows.path, "finish a deletion in", || {
-            for key in rows.tree.scan_prefix([DELETIONS.kind()]).keys() {
-                let key = key?;
-                let user = DELETIONS.user(&key)?;
-                writer::delete_rest(&rows, &user)?;
-            }
-            rows.flush()
-        })?;
+        guarded(&rows.path, "empty", || rows.spill.clear())?;
         Ok(rows)
+    }
+
+    /// The directory of the database.
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// An empty store in memory.
@@ -82,7 +71,7 @@ impl Rows {
     }
 
     /// The rows of one transaction in PostgreSQL.
-    pub(crate) fn remote(remote: Arc<Remote>) -> Self {
+    pub(crate) fn remote(remote: Arc<dyn RemoteTree>) -> Self {
         Rows::new(PathBuf::from("in PostgreSQL"), Tree::Remote(remote), Tree::in_memory(), None)
     }
 
@@ -134,7 +123,8 @@ impl Rows {
         Ok(())
     }
 
-    fn look_whether_restoring(&self) -> Result<(), Fault> {
+    /// Reads from the rows whether a backup is being restored.
+    pub(super) fn load_restoring(&self) -> Result<(), Fault> {
         self.restoring.store(self.tree.contains_key(keys::RESTORING)?, Ordering::SeqCst);
         Ok(())
     }

@@ -3,9 +3,9 @@
 //! The bind indexes of a single server are times, those of a cluster begin at zero. An old index would count as later
 //! than each new one.
 
+use super::batch::Batch;
 use super::fault::Fault;
 use super::rows::Rows;
-use super::view::Batch;
 use crate::concerns::keyspaces;
 
 /// Maximum number of rows that one batch changes.

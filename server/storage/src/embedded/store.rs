@@ -9,44 +9,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::fault::Fault;
+use super::options::EmbeddedOptions;
 use super::reader::{self, Read, Readers};
 use super::rows::Rows;
-use super::upkeep;
 use super::writer::{self, Caller, Write};
+use super::{recovery, upkeep};
 use crate::space::DiskSpace;
 use crate::{Answer, Command, Query, Reply, StorageBackend, StorageError};
-
-/// Database engines for the embedded store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StorageEngine {
-    /// sled.
-    Sled,
-    /// fjall.
-    Fjall,
-}
-
-/// The options of an embedded store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EmbeddedOptions {
-    /// The engine that stores the rows.
-    pub engine: StorageEngine,
-    /// Size of the engine's cache in bytes. Rows in the cache are read without access to the disk.
-    pub cache_bytes: u64,
-    /// Number of reader threads; at least one.
-    pub readers: usize,
-    /// Maximum number of waiting writes, and of waiting reads per reader thread. Beyond it requests fail with
-    /// [`StorageError::Busy`].
-    pub queue: usize,
-    /// Bytes of the disk that should stay free.
-    pub reserve_bytes: u64,
-}
-
-impl Default for EmbeddedOptions {
-    fn default() -> Self {
-        let engine = StorageEngine::Fjall;
-        EmbeddedOptions { engine, cache_bytes: 128 << 20, readers: 2, queue: 16_384, reserve_bytes: 0 }
-    }
-}
 
 /// The embedded store. If it is dropped without being closed, its threads complete the queued requests and end.
 pub struct Embedded {
@@ -71,7 +40,7 @@ impl Embedded {
     /// # Errors
     /// As [`Storage::open_embedded`](super::super::Storage::open_embedded).
     pub fn open(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
-        Self::start(Rows::open(dir, options)?, dir, options)
+        Self::start(recovery::open(dir, options)?, dir, options)
     }
 
     /// As [`Embedded::open`], for a single server. If the rows belonged to a replica of a cluster, they no longer do: a
@@ -80,7 +49,7 @@ impl Embedded {
     /// # Errors
     /// As [`Embedded::open`].
     pub fn open_alone(dir: &Path, options: EmbeddedOptions) -> Result<Self, StorageError> {
-        let rows = Rows::open(dir, options)?;
+        let rows = recovery::open(dir, options)?;
         rows.leave_group().map_err(|fault| rows.explain(fault, "write"))?;
         Self::start(rows, dir, options)
     }

@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
-use althing_cluster::durable;
+use althing_cluster::{durable, wire};
 use bytes::Bytes;
 use parking_lot::RwLock;
+use serde::de::DeserializeOwned;
 
+use super::batch::Batch;
 use super::fault::Fault;
 use super::lsm::{LsmTree, Scan};
 use super::parts;
-use super::view::Batch;
-use crate::concern::ReadRows;
-use crate::postgres::remote::{Remote, RemoteRows};
 
 /// Rows sorted by key. A clone refers to the same rows.
 #[derive(Clone)]
@@ -25,7 +24,34 @@ pub(crate) enum Tree {
     /// A keyspace of a fjall database.
     Fjall(LsmTree),
     /// The rows that a transaction has fetched from PostgreSQL. They are written by the transaction only.
-    Remote(Arc<Remote>),
+    Remote(Arc<dyn RemoteTree>),
+}
+
+/// The rows that a transaction has fetched from a database server. A row that is not fetched yet reads as missing.
+pub(crate) trait RemoteTree: Send + Sync {
+    /// The bytes of a row.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault>;
+
+    /// The rows between two keys.
+    fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Box<dyn RemoteScan + '_>;
+
+    /// Records that the run has read a row, also one that an earlier change of the batch has written.
+    fn record_read(&self, key: &[u8]);
+
+    /// Records that the run has written a row.
+    fn record_write(&self, key: &[u8], bytes: usize);
+
+    /// Whether the run has missed a row.
+    fn is_incomplete(&self) -> bool;
+}
+
+/// A range of a [`RemoteTree`]. It ends where the fetched rows end.
+pub(crate) trait RemoteScan {
+    /// Sets how many rows the caller reads at most, so that one page has them.
+    fn expect_rows(&mut self, rows: usize);
+
+    /// The next row from one end.
+    fn step(&mut self, is_backwards: bool) -> Option<Result<Row, Fault>>;
 }
 
 /// Maximum length of a key in bytes. There are no rows with longer ones: fjall panics if it only looks for one of more than 64 KiB,
@@ -70,14 +96,14 @@ impl Tree {
     }
 
     /// The rows of the transaction, if the store is PostgreSQL.
-    pub(crate) fn remote(&self) -> Option<&Remote> {
-        if let Tree::Remote(remote) = self { Some(remote) } else { None }
+    pub(crate) fn remote(&self) -> Option<&dyn RemoteTree> {
+        if let Tree::Remote(remote) = self { Some(remote.as_ref()) } else { None }
     }
 
     /// Ends a query that has missed rows in PostgreSQL. It is repeated when they are fetched. A search calls this before each step,
     /// because a step after a missed row would fetch rows that are not needed.
     pub(crate) fn stop_if_incomplete(&self) -> Result<(), Fault> {
-        if self.remote().is_some_and(Remote::is_incomplete) { Err(Fault::Incomplete) } else { Ok(()) }
+        if self.remote().is_some_and(RemoteTree::is_incomplete) { Err(Fault::Incomplete) } else { Ok(()) }
     }
 
     /// Whether the tree has no rows.
@@ -185,6 +211,25 @@ impl Tree {
     }
 }
 
+/// Rows as a change or a query sees them.
+pub(crate) trait ReadRows {
+    /// The bytes of a row.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault>;
+
+    /// All rows whose keys begin with `prefix`, sorted by key.
+    fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault>;
+
+    /// The value of a row.
+    fn read<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
+        self.get(key)?.map(|value| decode(key, &value)).transpose()
+    }
+}
+
+/// Decodes the value of a row.
+pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Fault> {
+    wire::decode(value).map_err(|error| Fault::row(key, &error))
+}
+
 impl ReadRows for Tree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         self.get(key)
@@ -244,7 +289,7 @@ pub(crate) enum Rows<'a> {
     /// See [`Tree::Fjall`].
     Fjall(Scan<'a>),
     /// See [`Tree::Remote`].
-    Remote(RemoteRows<'a>),
+    Remote(Box<dyn RemoteScan + 'a>),
     /// An empty range, whose first key is greater than its last.
     None,
 }

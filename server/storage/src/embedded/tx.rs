@@ -12,12 +12,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::fault::Fault;
-use super::tree::MAX_KEY_BYTES;
+use super::tree::{MAX_KEY_BYTES, ReadRows, decode};
 use super::view::View;
 use crate::StorageError;
-use crate::concern::{ReadRows, Refusal};
-use crate::concerns::accounts::ACCOUNTS;
-use crate::keyspace::{Keyspace, number_in};
+use crate::keyspace::{ACCOUNTS, Keyspace, number_in};
+use crate::reply::Refusal;
 
 /// See the module documentation.
 pub struct Tx<'a, 'v> {
@@ -202,9 +201,4 @@ impl ReadRows for Tx<'_, '_> {
     fn rows(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Bytes)>, Fault> {
         self.scan_expecting(prefix, Included(prefix), Some(usize::MAX)).collect()
     }
-}
-
-/// Decodes the value of a row.
-pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, Fault> {
-    wire::decode(value).map_err(|error| Fault::row(key, &error))
 }

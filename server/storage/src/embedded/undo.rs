@@ -13,10 +13,10 @@ use std::sync::{Arc, Weak};
 use super::tree::Tree;
 use bytes::Bytes;
 
+use super::batch::Batch;
 use super::chunk::Chunk;
 use super::fault::Fault;
 use super::keys;
-use super::view::Batch;
 
 /// Maximum size of the old values in memory, in bytes. Further ones are stored on disk.
 const MAX_HELD: usize = 32 << 20;

@@ -4,24 +4,18 @@
 //! Changes read no clock and no random numbers, so replicas that apply the same changes to the same rows get the same
 //! rows.
 
-use std::collections::BTreeMap;
-
 use althing_proto::jid::BareJid;
 use bytes::Bytes;
 use fjall::Slice;
 
-use super::backup::RestoreRefusal;
+use super::batch::Batch;
 use super::fault::Fault;
 use super::keys;
 use super::rows::Rows;
 use super::tree::Tree;
 use super::tx::Tx;
-use crate::concern::Refusal;
-use crate::concerns::Command;
-use crate::reply::Reply;
-
-/// Rows that are written together; `None` for deleted ones. fjall takes over these slices without copying them.
-pub(crate) type Batch = BTreeMap<Slice, Option<Slice>>;
+use crate::outcomes::RestoreRefusal;
+use crate::reply::{Refusal, Reply};
 
 /// Number of rows at which a batch is written, and the group continues with another one.
 const ROWS_PER_BATCH: usize = 2_048;
@@ -73,15 +67,18 @@ impl<'a> View<'a> {
         (self.written, self.unfinished)
     }
 
-    /// Applies `command`. If it is refused or fails, the view is unchanged.
-    pub(crate) fn apply(&mut self, command: Command) -> Result<Reply, Fault> {
-        let is_restore =
-            matches!(command, Command::BeginRestore(_) | Command::RestoreRows(_) | Command::FinishRestore(_));
+    /// Applies a change. If it is refused or fails, the view is unchanged. While a backup is being restored, only changes with
+    /// `is_restore` are made.
+    pub(crate) fn apply(
+        &mut self,
+        is_restore: bool,
+        change: impl FnOnce(&mut Tx<'_, 'a>) -> Result<Reply, Refusal>,
+    ) -> Result<Reply, Fault> {
         if !is_restore && self.is_restoring()? {
             return Ok(Reply::NotRestored(RestoreRefusal::Restoring));
         }
         let mut rows = Tx::new(self);
-        let reply = match command.apply(&mut rows) {
+        let reply = match change(&mut rows) {
             Ok(reply) => reply,
             Err(refusal) => {
                 rows.undo();

@@ -113,7 +113,7 @@ fn apply(rows: &Rows, commands: Vec<Command>) -> Result<Vec<Result<Reply, Storag
     let written = (|| {
         let mut view = View::new(rows);
         for command in commands {
-            answers.push(view.apply(command).map_err(|fault| rows.explain(fault, "apply a change to")));
+            answers.push(command.apply(&mut view).map_err(|fault| rows.explain(fault, "apply a change to")));
             if view.is_full() {
                 write(rows, std::mem::replace(&mut view, View::new(rows)))?;
             }
@@ -145,7 +145,7 @@ fn try_apply_ordered(rows: &Rows, commands: &[Bytes], seal: Seal) -> Result<Vec<
     for (number, command) in (1_u64..).zip(commands) {
         let reply = match Command::decode(command) {
             _ if number <= applied_before => Reply::Lost(()),
-            Ok(command) => view.apply(command)?,
+            Ok(command) => command.apply(&mut view)?,
             // Other replicas may know this command. If this one skipped it, its rows would differ from then on.
             Err(error) => return Err(Fault::command(command, &error)),
         };

@@ -15,9 +15,11 @@ use tokio::sync::oneshot;
 use super::layout::Lock;
 use super::remote::{Remote, Trace};
 use super::tables::Wanted;
+use crate::embedded::batch::Batch as Writes;
 use crate::embedded::keys;
 use crate::embedded::rows::Rows;
-use crate::embedded::view::{Batch as Writes, View};
+use crate::embedded::tree::RemoteTree as _;
+use crate::embedded::view::View;
 use crate::{Command, Reply, StorageError};
 
 /// A transaction takes no further change once it writes this many rows or bytes.
@@ -111,7 +113,7 @@ impl<'a> Batch<'a> {
         let (remote, end) = (Remote::new(true), changes.len());
         Batch {
             changes,
-            rows: Rows::remote(Arc::clone(&remote)),
+            rows: Rows::remote(remote.clone()),
             remote,
             slot_count: slot_count.map(|count| u64::from(count.max(1))),
             held: HashSet::default(),
@@ -178,7 +180,7 @@ impl<'a> Batch<'a> {
             }
             let hints = if self.fetches == 0 { change.command.wants() } else { Vec::new() };
             if hints.is_empty() {
-                let result = view.apply(change.command.clone());
+                let result = change.command.clone().apply(&mut view);
                 run.results
                     .push((index, result.map_err(|fault| self.rows.explain(fault, "apply a change to"))));
             }

@@ -34,7 +34,7 @@ mod layout;
 mod options;
 mod queue;
 mod reader;
-pub(crate) mod remote;
+mod remote;
 mod schema;
 mod split;
 mod status;

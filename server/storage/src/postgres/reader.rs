@@ -15,6 +15,7 @@ use super::tables::{self, Wanted};
 use super::writers::Writing;
 use crate::embedded::keys;
 use crate::embedded::rows::Rows;
+use crate::embedded::tree::RemoteTree as _;
 use crate::{Answer, Query, StorageError};
 
 /// Maximum number of queries that share a snapshot.
@@ -108,7 +109,7 @@ impl<'a> Reader<'a> {
 
     fn answer_all(&mut self, writing: Writing) -> Result<(), Failure> {
         let (connection, remote) = (self.connect()?, Remote::new(false));
-        let rows = Rows::remote(Arc::clone(&remote));
+        let rows = Rows::remote(remote.clone());
         let mut begin = vec![Call::new(BEGIN_SNAPSHOT), writing.find_batch()];
         let mut width = GROUP;
         loop {

@@ -16,6 +16,7 @@ use super::error::Failure;
 use super::layout::{END, KeyRange, Lock, successor};
 use super::tables::{self, Fetched, Scan, Wanted};
 use crate::embedded::fault::Fault;
+use crate::embedded::tree::{RemoteScan, RemoteTree};
 
 /// Number of rows that the first page of a scan has, if the caller does not say how many it reads.
 const FIRST_PAGE_ROWS: usize = 16;
@@ -64,7 +65,7 @@ struct State {
 }
 
 /// See the module documentation.
-pub(crate) struct Remote {
+pub(super) struct Remote {
     state: Mutex<State>,
     /// Queries read a snapshot and need no locks.
     records_locks: bool,
@@ -74,60 +75,6 @@ impl Remote {
     /// A tree for a transaction that has fetched nothing yet.
     pub(super) fn new(records_locks: bool) -> Arc<Self> {
         Arc::new(Remote { state: Mutex::default(), records_locks })
-    }
-
-    /// The bytes of a row.
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        self.record_read(key);
-        let mut state = self.state.lock();
-        loop {
-            if let Some(known) = state.find(key) {
-                return Ok(known);
-            }
-            state.trace.missed.keys.insert(key.to_vec());
-            if !state.fetch_missed()? {
-                return Ok(None);
-            }
-        }
-    }
-
-    /// The rows between two keys.
-    pub(crate) fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> RemoteRows<'_> {
-        let start = match start {
-            Included(key) => key.to_vec(),
-            Excluded(key) => successor(key),
-            Unbounded => Vec::new(),
-        };
-        let end = match end {
-            Included(key) => successor(key),
-            Excluded(key) => key.to_vec(),
-            Unbounded => END.to_vec(),
-        };
-        let range = KeyRange { start, end };
-        if self.records_locks && range.start < range.end {
-            self.state.lock().trace.locks.push(Lock::of_range(&range));
-        }
-        RemoteRows { remote: self, range, limit: FIRST_PAGE_ROWS }
-    }
-
-    /// Records that the run has read a row, also one that an earlier change of the batch has written.
-    pub(crate) fn record_read(&self, key: &[u8]) {
-        if self.records_locks {
-            self.state.lock().trace.locks.push(Lock::of_key(key));
-        }
-    }
-
-    /// Records that the run has written a row.
-    pub(crate) fn record_write(&self, key: &[u8], bytes: usize) {
-        let (lock, trace) = (Lock::of_key(key), &mut self.state.lock().trace);
-        trace.locks.push(lock);
-        trace.writes_store_row |= lock == Lock::OwnRow;
-        trace.written_bytes += key.len() + bytes;
-    }
-
-    /// Whether the run has missed a row.
-    pub(crate) fn is_incomplete(&self) -> bool {
-        !self.state.lock().trace.missed.is_empty()
     }
 
     /// Ends a run.
@@ -153,6 +100,57 @@ impl Remote {
     /// Discards the fetched rows. With a `source`, each miss waits for its rows from now on.
     pub(super) fn reset(&self, source: Option<Arc<Connection>>) {
         *self.state.lock() = State { source, ..State::default() };
+    }
+}
+
+impl RemoteTree for Remote {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.record_read(key);
+        let mut state = self.state.lock();
+        loop {
+            if let Some(known) = state.find(key) {
+                return Ok(known);
+            }
+            state.trace.missed.keys.insert(key.to_vec());
+            if !state.fetch_missed()? {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn range(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Box<dyn RemoteScan + '_> {
+        let start = match start {
+            Included(key) => key.to_vec(),
+            Excluded(key) => successor(key),
+            Unbounded => Vec::new(),
+        };
+        let end = match end {
+            Included(key) => successor(key),
+            Excluded(key) => key.to_vec(),
+            Unbounded => END.to_vec(),
+        };
+        let range = KeyRange { start, end };
+        if self.records_locks && range.start < range.end {
+            self.state.lock().trace.locks.push(Lock::of_range(&range));
+        }
+        Box::new(RemoteRows { remote: self, range, limit: FIRST_PAGE_ROWS })
+    }
+
+    fn record_read(&self, key: &[u8]) {
+        if self.records_locks {
+            self.state.lock().trace.locks.push(Lock::of_key(key));
+        }
+    }
+
+    fn record_write(&self, key: &[u8], bytes: usize) {
+        let (lock, trace) = (Lock::of_key(key), &mut self.state.lock().trace);
+        trace.locks.push(lock);
+        trace.writes_store_row |= lock == Lock::OwnRow;
+        trace.written_bytes += key.len() + bytes;
+    }
+
+    fn is_incomplete(&self) -> bool {
+        !self.state.lock().trace.missed.is_empty()
     }
 }
 
@@ -244,21 +242,19 @@ impl State {
 }
 
 /// An iterator over rows, from either end. It ends where the fetched rows end.
-pub(crate) struct RemoteRows<'a> {
+struct RemoteRows<'a> {
     remote: &'a Remote,
     /// The keys that are left.
     range: KeyRange,
     limit: usize,
 }
 
-impl RemoteRows<'_> {
-    /// Sets how many rows the caller reads at most, so that one page has them.
-    pub(crate) fn expect_rows(&mut self, rows: usize) {
+impl RemoteScan for RemoteRows<'_> {
+    fn expect_rows(&mut self, rows: usize) {
         self.limit = rows.clamp(1, MAX_PAGE_ROWS);
     }
 
-    /// The next row from one end.
-    pub(crate) fn step(&mut self, is_backwards: bool) -> Option<Result<(Bytes, Bytes), Fault>> {
+    fn step(&mut self, is_backwards: bool) -> Option<Result<(Bytes, Bytes), Fault>> {
         if self.range.start >= self.range.end {
             return None;
         }
@@ -270,7 +266,9 @@ impl RemoteRows<'_> {
         }
         found
     }
+}
 
+impl RemoteRows<'_> {
     fn find(&self, is_backwards: bool) -> Result<Option<(Bytes, Bytes)>, Fault> {
         let mut state = self.remote.state.lock();
         loop {

@@ -9,8 +9,8 @@ use althing_proto::roster::RosterItem;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{ACCOUNTS, BEING_DELETED, DELETIONS, DISABLED, DeleteAccount};
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
+use super::{ACCOUNTS, BEING_DELETED, DELETIONS, DISABLED};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::documents;
 use crate::concerns::groups;
 use crate::concerns::invitations::end_invitation;
@@ -19,8 +19,9 @@ use crate::concerns::pubsub::{DeletePubsubNode, NODES, memberships};
 use crate::concerns::rooms;
 use crate::concerns::rosters::{self, ROSTERS};
 use crate::concerns::uploads::UPLOADS;
-use crate::embedded::view::{Batch, View};
-use crate::{Command, Storage, StorageError, take_messages};
+use crate::embedded::batch::Batch;
+use crate::embedded::view::View;
+use crate::take_messages;
 
 /// Maximum number of rows that are deleted in one batch. A larger batch would block readers for too long.
 pub(crate) const DELETIONS_PER_BATCH: usize = 1_000;
@@ -31,6 +32,28 @@ const CONTACTS_PER_BATCH: usize = 200;
 /// Maximum number of accounts in the answer to [`ListDeletions`].
 const LISTED_DELETIONS: usize = 1_000;
 
+/// Deletes an account with all data of the user, and ends its subscriptions in the rosters of other users, as the
+/// corresponding stanzas would. After a crash the deletion is completed. Returns `false` if there is no such account.
+///
+/// All other changes wait until it is done. A running server uses [`Storage::delete_account`](crate::Storage::delete_account).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteAccount {
+    /// The user.
+    pub user: BareJid,
+}
+
+impl Apply for DeleteAccount {
+    type Outcome = bool;
+
+    fn room(&self) -> Room {
+        Room::Nothing
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
+        Ok(delete(rows, self.user)?)
+    }
+}
+
 /// Disables an account, and marks it as being deleted. Returns `false` if there is no such account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginDeletion {
@@ -40,7 +63,7 @@ pub struct BeginDeletion {
     pub now: Timestamp,
 }
 
-impl Change for BeginDeletion {
+impl Apply for BeginDeletion {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -65,7 +88,7 @@ pub struct ContinueDeletion {
     pub user: BareJid,
 }
 
-impl Change for ContinueDeletion {
+impl Apply for ContinueDeletion {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -121,7 +144,7 @@ fn delete_nodes(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Refusal> 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListDeletions;
 
-impl Question for ListDeletions {
+impl Lookup for ListDeletions {
     type Answer = Vec<BareJid>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<BareJid>, Fault> {
@@ -129,41 +152,9 @@ impl Question for ListDeletions {
     }
 }
 
-impl Storage {
-    /// Deletes an account as [`DeleteAccount`] does, without delaying other changes. Returns `false` if there is no such
-    /// account.
-    ///
-    /// # Errors
-    /// The same as for every write. If the deletion has begun, [`finish_deletions`](Self::finish_deletions) completes it.
-    pub async fn delete_account(&self, user: &BareJid, now: Timestamp) -> Result<bool, StorageError> {
-        let begin = BeginDeletion { user: user.clone(), now };
-        if !self.engine.has_version(Command::from(begin.clone()).since()) {
-            return self.run(DeleteAccount { user: user.clone() }).await;
-        }
-        let exists = self.run(begin).await?;
-        while exists && self.run(ContinueDeletion { user: user.clone() }).await? {}
-        Ok(exists)
-    }
-
-    /// Completes the deletions that a crash or an error has interrupted. Returns their accounts.
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn finish_deletions(&self) -> Result<Vec<BareJid>, StorageError> {
-        if !self.engine.has_version(crate::Query::from(ListDeletions).since()) {
-            return Ok(Vec::new());
-        }
-        let users = self.ask(ListDeletions).await?;
-        for user in &users {
-            while self.run(ContinueDeletion { user: user.clone() }).await? {}
-        }
-        Ok(users)
-    }
-}
-
 /// Deletes the rows in one batch if they fit. If not, the same batch marks the deletion as unfinished, and later
 /// batches delete the rest ([`finish_deletion`]), if necessary after a crash.
-pub(super) fn delete(rows: &mut Tx<'_, '_>, user: BareJid) -> Result<bool, Fault> {
+fn delete(rows: &mut Tx<'_, '_>, user: BareJid) -> Result<bool, Fault> {
     if !rows.take(ACCOUNTS.of(&user))? {
         return Ok(false);
     }

@@ -5,7 +5,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Credentials, Hash};
 use serde::{Deserialize, Serialize};
 
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::accounts::{ACCOUNTS, Account, SetCredentials};
 use crate::keyspace::Keyspace;
 
@@ -51,7 +51,7 @@ pub struct CompleteKeys {
     pub after: Box<Credentials>,
 }
 
-impl Change for CompleteKeys {
+impl Apply for CompleteKeys {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -74,7 +74,7 @@ pub struct GetMissingKeys {
     pub domains: Vec<String>,
 }
 
-impl Question for GetMissingKeys {
+impl Lookup for GetMissingKeys {
     type Answer = Vec<[bool; 3]>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {

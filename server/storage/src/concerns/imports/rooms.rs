@@ -11,9 +11,10 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{ImportState, Imported, added, owner_key};
-use crate::concern::{Change, Fault, ReadRows, Refusal, Tx};
+use super::{ImportState, added, owner_key};
+use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx};
 use crate::concerns::rooms::{head_key, message_key};
+use crate::outcomes::Imported;
 use crate::{ArchivedMessage, CommitRoom, RoomChange, RoomHead, RoomMessage};
 
 /// The data of an imported room, in the order in which it is sent. New cases are added at the end.

@@ -5,14 +5,10 @@ use althing_proto::jid::BareJid;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    ItemsChanged, MAX_ITEM_BYTES, PublishItem, PubsubChange, PubsubItem, SpaceLevel, check_sizes, need_owner,
-};
-use crate::concern::{Change, Fault, Refusal, Tx};
-use crate::concerns::documents::{
-    MAX_DOCUMENT_BYTES, PART_BYTES, SealDocument, cancel_upload, new_upload, put_part, seal,
-};
-use crate::{Storage, StorageError};
+use super::{PubsubItem, Room, check_sizes, need_owner};
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Refusal, Tx};
+use crate::concerns::documents::{PART_BYTES, SealDocument, cancel_upload, put_part, seal};
 
 /// The parts of a payload that are stored already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +59,7 @@ pub struct PutItemPart {
     pub bytes: Bytes,
 }
 
-impl Change for PutItemPart {
+impl Apply for PutItemPart {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -93,7 +89,7 @@ pub struct DropItemParts {
     pub upload: u64,
 }
 
-impl Change for DropItemParts {
+impl Apply for DropItemParts {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -104,41 +100,5 @@ impl Change for DropItemParts {
         let document = PubsubItem::document(&self.node, &self.item);
         cancel_upload(rows, (&self.owner, &document), self.upload)?;
         Ok(true)
-    }
-}
-
-impl Storage {
-    /// Runs a [`PublishItem`] whose payload may have any size up to [`MAX_DOCUMENT_BYTES`].
-    pub(super) async fn publish_in_parts(
-        &self,
-        mut change: PublishItem,
-        has_position: bool,
-    ) -> Result<ItemsChanged, StorageError> {
-        let mut left = change.item.payload.clone();
-        if left.len() <= MAX_ITEM_BYTES {
-            return self.run_item_change(PubsubChange::Publish(change), has_position).await;
-        }
-        check_sizes(&[("document", left.len(), MAX_DOCUMENT_BYTES)])?;
-        change.item.document_bytes = u32::try_from(left.len()).unwrap_or(u32::MAX);
-        let (owner, node, item) = (change.owner.clone(), change.node.clone(), change.item.id.clone());
-        let mut upload = ItemUpload { number: new_upload(), parts: 0 };
-        let published = async {
-            while left.len() > PART_BYTES {
-                let (owner, node, item) = (owner.clone(), node.clone(), item.clone());
-                let (number, part, bytes) = (upload.number, upload.parts, left.split_to(PART_BYTES));
-                if !self.run(PutItemPart { owner, node, item, upload: number, part, bytes }).await? {
-                    return Ok(ItemsChanged::default());
-                }
-                upload.parts += 1;
-            }
-            (change.item.payload, change.upload) = (left, Some(upload));
-            self.run_item_change(PubsubChange::Publish(change), has_position).await
-        };
-        let published = published.await;
-        if !matches!(published, Ok(ItemsChanged { is_done: true, .. })) {
-            // If this fails too, the next complete upload for the item deletes them.
-            let _ = self.run(DropItemParts { owner, node, item, upload: upload.number }).await;
-        }
-        published
     }
 }

@@ -12,7 +12,7 @@ use super::{
     ITEMS, PubsubItem, PubsubNode, Used, delete_payload, item_key, node_key, number_key, options, within,
     write_node,
 };
-use crate::concern::{Change, Fault, ReadRows, Refusal, Tx, decode};
+use crate::concern::{Apply, Fault, ReadRows, Refusal, Tx, decode};
 use crate::keyspace::{Keyspace, number_in};
 
 /// `1` owner length(node, u16) node: no item has a lower number than this one. Only changes of protocol version 4 write it.
@@ -117,7 +117,7 @@ pub struct TrimItems {
     pub now: Option<Timestamp>,
 }
 
-impl Change for TrimItems {
+impl Apply for TrimItems {
     type Outcome = u32;
 
     fn room(&self) -> SpaceLevel {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::oldest::{self, Step};
 use super::{PubsubItem, PubsubNode, PutPubsubNode, item_key, node_key, within};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::{self, Keyspace};
 
 /// `2` owner length(node, u16) node: the [`NodeOptions`], unless they are the default ones.
@@ -56,7 +56,7 @@ pub struct ConfigureNode {
     pub options: NodeOptions,
 }
 
-impl Change for ConfigureNode {
+impl Apply for ConfigureNode {
     type Outcome = bool;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -86,7 +86,7 @@ pub struct GetConfiguredNode {
     pub node: String,
 }
 
-impl Question for GetConfiguredNode {
+impl Lookup for GetConfiguredNode {
     type Answer = Option<(PubsubNode, NodeOptions)>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -104,7 +104,7 @@ pub struct GetNodeOptions {
     pub nodes: Vec<NodeName>,
 }
 
-impl Question for GetNodeOptions {
+impl Lookup for GetNodeOptions {
     type Answer = Vec<NodeOptions>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -131,7 +131,7 @@ pub struct ExpiredNodes {
     pub next: Option<NodeName>,
 }
 
-impl Question for FindExpiredItems {
+impl Lookup for FindExpiredItems {
     type Answer = ExpiredNodes;
 
     fn read(&self, rows: &Rows) -> Result<ExpiredNodes, Fault> {

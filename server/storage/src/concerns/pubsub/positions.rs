@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::oldest::{self, Step};
 use super::{DeletePubsubNode, PublishItem, PubsubNode, RetractItems, node_key};
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 use crate::keyspace::{Keyspace, left_out};
-use crate::{Storage, StorageError};
+use crate::outcomes::ItemsChanged;
 
 /// `3`: the position of the last change. Only sessions compare positions, so a backup does not need it.
 pub(super) const POSITION: Keyspace = Keyspace::of_nobody(b'3').restored(left_out);
@@ -38,19 +39,6 @@ impl PubsubChange {
     }
 }
 
-/// The result of a [`PubsubChange`].
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct ItemsChanged {
-    /// `false` if a publication or a deletion has not found the node as its caller has seen it.
-    pub is_done: bool,
-    /// The position of the change, if it has one.
-    pub position: Option<u64>,
-    /// Of a retraction: the indexes of those ids that existed.
-    pub retracted: Vec<u32>,
-    /// The number of subscriptions right after a change that has a position.
-    pub subscriptions: u32,
-}
-
 /// Makes a change and gives it the next position. Of the items beyond the limit of the node, a publication deletes one step:
 /// [`TrimItems`](super::TrimItems) deletes the rest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +47,7 @@ pub struct ChangeItems {
     pub change: PubsubChange,
 }
 
-impl Change for ChangeItems {
+impl Apply for ChangeItems {
     type Outcome = ItemsChanged;
 
     fn check(&self) -> Result<(), StorageError> {
@@ -104,43 +92,10 @@ impl Change for ChangeItems {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetPubsubPosition {}
 
-impl Question for GetPubsubPosition {
+impl Lookup for GetPubsubPosition {
     type Answer = u64;
 
     fn read(&self, rows: &Rows) -> Result<u64, Fault> {
         Ok(rows.read(&KEY)?.unwrap_or(0))
-    }
-}
-
-impl Storage {
-    /// Makes a change of items. A payload may have any size up to [`MAX_DOCUMENT_BYTES`](crate::MAX_DOCUMENT_BYTES). The change gets
-    /// a position if `has_position`, which needs protocol version 4 on all nodes.
-    ///
-    /// # Errors
-    /// As for the change.
-    pub async fn change_items(
-        &self,
-        change: PubsubChange,
-        has_position: bool,
-    ) -> Result<ItemsChanged, StorageError> {
-        match change {
-            PubsubChange::Publish(change) => self.publish_in_parts(change, has_position).await,
-            change => self.run_item_change(change, has_position).await,
-        }
-    }
-
-    /// Runs a change that fits into one entry of the log.
-    pub(super) async fn run_item_change(
-        &self,
-        change: PubsubChange,
-        has_position: bool,
-    ) -> Result<ItemsChanged, StorageError> {
-        let (is_done, retracted) = match change {
-            change if has_position => return self.run(ChangeItems { change }).await,
-            PubsubChange::Publish(change) => (self.run(change).await?, Vec::new()),
-            PubsubChange::Retract(change) => (true, self.run(change).await?),
-            PubsubChange::Delete(change) => (self.run(change).await?, Vec::new()),
-        };
-        Ok(ItemsChanged { is_done, retracted, ..ItemsChanged::default() })
     }
 }

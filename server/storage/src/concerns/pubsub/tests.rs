@@ -5,7 +5,7 @@ use althing_proto::pubsub::{ItemReply, MAX_ITEMS, NodeOptions};
 use super::*;
 use crate::conformance::{on_every_place, with_users};
 use crate::tagged::assert_golden;
-use crate::{Answer, Command, LoadDocument, MeasureAccount, Query, Reply, Storage};
+use crate::{Answer, Command, ItemsChanged, LoadDocument, MeasureAccount, Query, Reply, Storage};
 
 const NODE: &str = "urn:xmpp:bookmarks:1";
 

@@ -11,7 +11,7 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{HEADS, MAX_PAGE_BYTES, MESSAGES, RoomHead, numbered_key};
-use crate::concern::{Fault, Question, Rows};
+use crate::concern::{Fault, Lookup, Rows};
 use crate::concerns::imports::find_imported_message;
 use crate::{
     ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, StorageError, UnknownStanzaId, check_query,
@@ -159,7 +159,7 @@ impl ReadRoomArchive {
     }
 }
 
-impl Question for ReadRoomArchive {
+impl Lookup for ReadRoomArchive {
     type Answer = Result<RoomMessages, UnknownStanzaId>;
 
     fn check(&self) -> Result<(), StorageError> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CREATED, CREATORS, CommitRoom, RoomChange, TOMBSTONE_ORDER, TOMBSTONES, pair_key};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 
 /// Maximum number of tombstones, and of those for the rooms of one creator. A further one replaces the oldest. The numbers never
 /// change, because all replicas have to decide alike.
@@ -70,7 +70,7 @@ pub struct CreateOrEndRoom {
     pub tombstone: Option<RoomTombstone>,
 }
 
-impl Change for CreateOrEndRoom {
+impl Apply for CreateOrEndRoom {
     type Outcome = bool;
 
     fn room(&self) -> FreeSpace {
@@ -177,7 +177,7 @@ pub struct GetRoomTombstone {
     pub room: BareJid,
 }
 
-impl Question for GetRoomTombstone {
+impl Lookup for GetRoomTombstone {
     type Answer = Option<RoomTombstone>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {

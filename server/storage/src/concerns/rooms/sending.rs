@@ -10,8 +10,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{CreateOrEndRoom, OVERFLOWS};
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::outbox::{self, OutboundRow, OutboxLimits};
+use crate::outcomes::RoomCopiesStored;
 
 /// Commits a step of a room, and appends its stanzas to the outboxes. Returns the result for each of `outboxes`; `None` if the
 /// room has another revision, and nothing is changed then.
@@ -55,16 +56,7 @@ pub struct RoomCopy {
     pub is_last: bool,
 }
 
-/// The result of a step for one outbox.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RoomCopiesStored {
-    /// The number of the last row that was appended.
-    pub last: Option<u64>,
-    /// Whether a row did not fit. The later ones were left out too, except those that are [last](RoomCopy::is_last).
-    pub is_full: bool,
-}
-
-impl Change for CommitRoomAndSend {
+impl Apply for CommitRoomAndSend {
     type Outcome = Option<Vec<RoomCopiesStored>>;
 
     fn room(&self) -> FreeSpace {
@@ -118,7 +110,7 @@ pub struct GetRoomOverflows {
     pub room: BareJid,
 }
 
-impl Question for GetRoomOverflows {
+impl Lookup for GetRoomOverflows {
     type Answer = Vec<Pair>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<Pair>, Fault> {

@@ -10,10 +10,9 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{DropTokens, IssueToken, MAX_TOKEN_DEVICES, Token, Tokens, UseToken, device_key};
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::concerns::accounts::{ACCOUNTS, Account, DISABLED};
 use crate::keyspace::Keyspace;
-use crate::{Query, Storage};
 
 /// `/` user device: a [`DeviceRecord`]. Backups leave it out, like the tokens.
 pub(super) const DEVICES: Keyspace = Keyspace::of_users(b'/').with_private_keys();
@@ -115,7 +114,7 @@ impl GrantToken {
     }
 }
 
-impl Change for GrantToken {
+impl Apply for GrantToken {
     type Outcome = bool;
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -152,7 +151,7 @@ pub struct RecordTokenLogin {
     pub now: Timestamp,
 }
 
-impl Change for RecordTokenLogin {
+impl Apply for RecordTokenLogin {
     type Outcome = bool;
 
     fn room(&self) -> SpaceLevel {
@@ -193,7 +192,7 @@ pub struct RevokeDevices {
     pub now: Timestamp,
 }
 
-impl Change for RevokeDevices {
+impl Apply for RevokeDevices {
     type Outcome = u32;
 
     fn room(&self) -> SpaceLevel {
@@ -237,7 +236,7 @@ pub struct GetTokenDevice {
     pub device: DeviceId,
 }
 
-impl Question for GetTokenDevice {
+impl Lookup for GetTokenDevice {
     type Answer = Option<Box<DeviceStanding>>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -257,7 +256,7 @@ pub struct ListTokenDevices {
     pub user: BareJid,
 }
 
-impl Question for ListTokenDevices {
+impl Lookup for ListTokenDevices {
     type Answer = Option<Vec<TokenDevice>>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
@@ -272,20 +271,12 @@ impl Question for ListTokenDevices {
     }
 }
 
-impl Storage {
-    /// Whether all nodes run a release that stores devices. Until then, no device has a token.
-    #[must_use]
-    pub fn has_token_devices(&self, user: &BareJid) -> bool {
-        self.engine.has_version(Query::from(ListTokenDevices { user: user.clone() }).since())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::conformance::{account, on_every_place, with_users};
     use crate::tagged::assert_golden;
-    use crate::{Answer, Command, SetCredentials};
+    use crate::{Answer, Command, Query, SetCredentials, Storage};
 
     fn juliet() -> BareJid {
         BareJid::new("juliet@example.com").unwrap()

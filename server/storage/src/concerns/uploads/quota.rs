@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::slots::{UploadSlot, slot_key};
 use super::{IN_BUCKET, MAX_UPLOADS, TOTALS, UPLOADS, Upload, UploadId, id_in, upload_key};
-use crate::concern::{Fault, Question, ReadRows, Rows, Tx, decode};
+use crate::concern::{Fault, Lookup, ReadRows, Rows, Tx, decode};
 
 /// The size that a smaller file counts as. This also limits the number of files of an account.
 pub const MIN_UPLOAD_BYTES: u64 = 65_536;
@@ -171,7 +171,7 @@ pub struct CheckUploadRoom {
     pub limit: UploadLimit,
 }
 
-impl Question for CheckUploadRoom {
+impl Lookup for CheckUploadRoom {
     type Answer = UploadRoom;
 
     fn read(&self, rows: &Rows) -> Result<UploadRoom, Fault> {

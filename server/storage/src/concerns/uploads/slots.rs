@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::quota::write_upload;
 use super::{MAX_UPLOADS, SLOTS, Upload, UploadId, id_in, owner_key, upload_key};
 use crate::StorageError;
-use crate::concern::{Change, Fault, Question, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 
 /// An open slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub struct SettleUploadSlots {
     pub missing: Vec<UploadId>,
 }
 
-impl Change for SettleUploadSlots {
+impl Apply for SettleUploadSlots {
     type Outcome = ();
 
     fn check(&self) -> Result<(), StorageError> {
@@ -96,7 +96,7 @@ pub struct DueSlots {
     pub next: Option<UploadId>,
 }
 
-impl Question for FindDueSlots {
+impl Lookup for FindDueSlots {
     type Answer = DueSlots;
 
     fn read(&self, rows: &Rows) -> Result<DueSlots, Fault> {

@@ -1,5 +1,7 @@
 //! Tests of backup and restore: which rows are restored, which are left out, and what is refused during a restore.
 
+use std::sync::Arc;
+
 use althing_cluster::routes::BindIndex;
 use althing_cluster::store_log::Replica as _;
 use althing_proto::privacy::{Connected, PrivacyChange, SessionKey};
@@ -11,6 +13,8 @@ use super::super::super::{EmbeddedOptions, PrivacyLimits, RosterUpdates, Storage
 use super::super::EmbeddedReplica;
 use super::super::tests::with_sled;
 use super::*;
+use crate::StorageError;
+use crate::embedded::Embedded;
 use crate::keyspace::user;
 use crate::tagged::assert_golden;
 use crate::{

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::super::super::StorageError;
+use super::super::batch::Batch;
 use super::super::keys::{COPY, OLD};
-use super::super::view::Batch;
 use super::super::{EmbeddedOptions, keys, parts};
 use super::{Database, Disk, OpenDatabase, folder, guarded, io};
 use crate::StorageEngine;

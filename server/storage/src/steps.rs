@@ -1,0 +1,295 @@
+//! Work that takes several changes or queries, so that other changes run between its steps.
+
+use std::time::Duration;
+
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use crate::concern::within;
+use crate::concerns::documents::{PART_BYTES, new_upload};
+use crate::concerns::retention::MESSAGES_PER_BATCH;
+use crate::concerns::*;
+use crate::outcomes::{DrainedRows, ItemsChanged, Swept};
+use crate::{Change as _, Storage, StorageError};
+
+/// How often an upload is started again after another upload of the same document has cancelled it.
+const DOCUMENT_ATTEMPTS: usize = 3;
+
+/// Number of messages that one step of a purge examines. Each of them may change several rows of a batch.
+const PURGED_AT_ONCE: u32 = 200;
+
+/// Number of accounts that one step of the purge of a sender examines.
+const ACCOUNTS_PER_PURGE_STEP: u32 = 100;
+
+/// Number of messages that the purge of a sender reads, and at most removes, at once.
+const PURGED_PAGE_MESSAGES: u32 = 200;
+
+/// Maximum pause between two steps of a sweep.
+const MAX_SWEEP_PAUSE: Duration = Duration::from_millis(50);
+
+/// The result of one step of [`Storage::purge_sender`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PurgedSender {
+    /// Number of removed messages.
+    pub messages: u64,
+    /// Number of accounts that had some.
+    pub accounts: u64,
+    /// The last account that was examined, after which the next step continues; `None` after the last step.
+    pub next: Option<BareJid>,
+}
+
+impl Storage {
+    /// Deletes an account as [`DeleteAccount`] does, without delaying other changes. Returns `false` if there is no such
+    /// account.
+    ///
+    /// # Errors
+    /// The same as for every write. If the deletion has begun, [`finish_deletions`](Self::finish_deletions) completes it.
+    pub async fn delete_account(&self, user: &BareJid, now: Timestamp) -> Result<bool, StorageError> {
+        let begin = BeginDeletion { user: user.clone(), now };
+        if !self.engine.has_version(Command::from(begin.clone()).since()) {
+            return self.run(DeleteAccount { user: user.clone() }).await;
+        }
+        let exists = self.run(begin).await?;
+        while exists && self.run(ContinueDeletion { user: user.clone() }).await? {}
+        Ok(exists)
+    }
+
+    /// Completes the deletions that a crash or an error has interrupted. Returns their accounts.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn finish_deletions(&self) -> Result<Vec<BareJid>, StorageError> {
+        if !self.engine.has_version(Query::from(ListDeletions).since()) {
+            return Ok(Vec::new());
+        }
+        let users = self.ask(ListDeletions).await?;
+        for user in &users {
+            while self.run(ContinueDeletion { user: user.clone() }).await? {}
+        }
+        Ok(users)
+    }
+
+    /// Stores a document, which replaces the old one. Returns its revision.
+    ///
+    /// # Errors
+    /// [`StorageError::TooLarge`] beyond the limits of [`NewDocument`]; [`StorageError::Busy`] if other uploads of the
+    /// same document cancel this one several times.
+    pub async fn store_document(
+        &self,
+        user: &BareJid,
+        name: &str,
+        new: NewDocument,
+    ) -> Result<u64, StorageError> {
+        let NewDocument { content, note, words, shown } = new;
+        within("document", content.len(), MAX_DOCUMENT_BYTES)?;
+        let (user, document) = (user.clone(), name.to_owned());
+        let last = Bytes::new();
+        let upload = new_upload();
+        let mut seal = SealDocument { user, document, upload, parts: 0, last, note, words, shown };
+        seal.check()?;
+        for _ in 0..DOCUMENT_ATTEMPTS {
+            if let Some(last) = self.put_parts(&mut seal, &content).await? {
+                seal.last = last;
+                if let Some(revision) = self.run(seal.clone()).await? {
+                    return Ok(revision);
+                }
+            }
+            (seal.upload, seal.parts) = (new_upload(), 0);
+        }
+        Err(StorageError::Busy)
+    }
+
+    /// Writes all parts except the last one, which is returned; `None` if another upload has cancelled this one.
+    async fn put_parts(
+        &self,
+        seal: &mut SealDocument,
+        content: &Bytes,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let mut left = content.clone();
+        while left.len() > PART_BYTES {
+            let (user, document, upload) = (seal.user.clone(), seal.document.clone(), seal.upload);
+            let bytes = left.split_to(PART_BYTES);
+            if !self.run(PutPart { user, document, upload, part: seal.parts, bytes }).await? {
+                return Ok(None);
+            }
+            seal.parts += 1;
+        }
+        Ok(Some(left))
+    }
+
+    /// Reads the next messages of an inbox, and makes them pending for the session.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn drain_inbox(&self, user: &BareJid, drain: InboxRead) -> Result<Drained, StorageError> {
+        let DrainedRows { seqs, next } = self.run(ClaimInbox { user: user.clone(), drain }).await?;
+        let messages = match seqs.is_empty() {
+            true => Vec::new(),
+            false => self.ask(ReadInbox { user: user.clone(), seqs }).await?,
+        };
+        Ok(Drained { messages, next })
+    }
+
+    /// Removes all messages from an inbox, as if `device` had received them ([`InboxAck`]).
+    /// Messages that are pending for one of the `live` sessions stay. Returns the number of removed messages. This
+    /// takes several changes.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn purge_inbox(
+        &self,
+        user: &BareJid,
+        device: Option<DeviceId>,
+        live: Vec<BindIndex>,
+    ) -> Result<u32, StorageError> {
+        let (mut after, mut count) = (0, 0_u32);
+        loop {
+            let (user, live) = (user.clone(), live.clone());
+            let purged = self.run(PurgeInbox { user, device, live, after, limit: PURGED_AT_ONCE }).await?;
+            count = count.saturating_add(purged.count);
+            match purged.next {
+                Some(next) => after = next,
+                None => return Ok(count),
+            }
+        }
+    }
+
+    /// Removes the messages of `sender` from the inboxes of the next accounts of `domain`, those after `after`. If
+    /// `sender` is a domain, this applies to all its addresses. The archives keep the messages.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn purge_sender(
+        &self,
+        domain: &str,
+        sender: &BareJid,
+        after: Option<BareJid>,
+    ) -> Result<PurgedSender, StorageError> {
+        // At the end of time, each inbox with a message has an expired one.
+        let rules =
+            SweepRules { now: Timestamp::from_millis(u64::MAX), archive_before: None, archive_bytes: None };
+        let due = self
+            .ask(FindDue { domain: domain.to_owned(), after, rules, look: ACCOUNTS_PER_PURGE_STEP })
+            .await?;
+        let mut purged = PurgedSender { next: due.next, ..PurgedSender::default() };
+        for user in due.users {
+            let removed = self.purge_sender_from(&user, sender).await?;
+            purged.messages += removed;
+            purged.accounts += u64::from(removed > 0);
+        }
+        Ok(purged)
+    }
+
+    async fn purge_sender_from(&self, user: &BareJid, sender: &BareJid) -> Result<u64, StorageError> {
+        let (mut after, mut removed) = (None, 0);
+        loop {
+            let page = self
+                .ask(ListInbox { user: user.clone(), device: None, after, limit: PURGED_PAGE_MESSAGES })
+                .await?;
+            let sent = page.iter().filter(|entry| {
+                entry.from.domain() == sender.domain()
+                    && sender.node().is_none_or(|node| entry.from.node() == Some(node))
+            });
+            let messages: Vec<_> =
+                sent.map(|entry| InboxAck { user: user.clone(), id: entry.id, device: None }).collect();
+            if !messages.is_empty() {
+                removed += u64::from(self.run(AcknowledgeMessages { messages }).await?);
+            }
+            match page.get(PURGED_PAGE_MESSAGES as usize - 1) {
+                Some(last) => after = Some(last.seq),
+                None => return Ok(removed),
+            }
+        }
+    }
+
+    /// Deletes the expired messages of an account in steps. `on_step` gets the result of each, and returns whether to
+    /// continue. A pause as long as the step follows it, so the sweep takes at most half of the writer's time.
+    ///
+    /// # Errors
+    /// The same as for every write.
+    pub async fn sweep_messages(
+        &self,
+        user: &BareJid,
+        rules: SweepRules,
+        mut on_step: impl FnMut(Swept) -> bool,
+    ) -> Result<(), StorageError> {
+        loop {
+            let began = Instant::now();
+            let swept = self
+                .run(SweepMessages { user: user.clone(), rules, limit: MESSAGES_PER_BATCH as u32 })
+                .await?;
+            if !on_step(swept) || !swept.more {
+                return Ok(());
+            }
+            sleep(began.elapsed().min(MAX_SWEEP_PAUSE)).await;
+        }
+    }
+
+    /// Makes a change of items. A payload may have any size up to [`MAX_DOCUMENT_BYTES`]. The change gets
+    /// a position if `has_position`, which needs protocol version 4 on all nodes.
+    ///
+    /// # Errors
+    /// As for the change.
+    pub async fn change_items(
+        &self,
+        change: PubsubChange,
+        has_position: bool,
+    ) -> Result<ItemsChanged, StorageError> {
+        match change {
+            PubsubChange::Publish(change) => self.publish_in_parts(change, has_position).await,
+            change => self.run_item_change(change, has_position).await,
+        }
+    }
+
+    /// Runs a change that fits into one entry of the log.
+    async fn run_item_change(
+        &self,
+        change: PubsubChange,
+        has_position: bool,
+    ) -> Result<ItemsChanged, StorageError> {
+        let (is_done, retracted) = match change {
+            change if has_position => return self.run(ChangeItems { change }).await,
+            PubsubChange::Publish(change) => (self.run(change).await?, Vec::new()),
+            PubsubChange::Retract(change) => (true, self.run(change).await?),
+            PubsubChange::Delete(change) => (self.run(change).await?, Vec::new()),
+        };
+        Ok(ItemsChanged { is_done, retracted, ..ItemsChanged::default() })
+    }
+
+    /// Runs a [`PublishItem`] whose payload may have any size up to [`MAX_DOCUMENT_BYTES`].
+    async fn publish_in_parts(
+        &self,
+        mut change: PublishItem,
+        has_position: bool,
+    ) -> Result<ItemsChanged, StorageError> {
+        let mut left = change.item.payload.clone();
+        if left.len() <= MAX_ITEM_BYTES {
+            return self.run_item_change(PubsubChange::Publish(change), has_position).await;
+        }
+        within("document", left.len(), MAX_DOCUMENT_BYTES)?;
+        change.item.document_bytes = u32::try_from(left.len()).unwrap_or(u32::MAX);
+        let (owner, node, item) = (change.owner.clone(), change.node.clone(), change.item.id.clone());
+        let mut upload = ItemUpload { number: new_upload(), parts: 0 };
+        let published = async {
+            while left.len() > PART_BYTES {
+                let (owner, node, item) = (owner.clone(), node.clone(), item.clone());
+                let (number, part, bytes) = (upload.number, upload.parts, left.split_to(PART_BYTES));
+                if !self.run(PutItemPart { owner, node, item, upload: number, part, bytes }).await? {
+                    return Ok(ItemsChanged::default());
+                }
+                upload.parts += 1;
+            }
+            (change.item.payload, change.upload) = (left, Some(upload));
+            self.run_item_change(PubsubChange::Publish(change), has_position).await
+        };
+        let published = published.await;
+        if !matches!(published, Ok(ItemsChanged { is_done: true, .. })) {
+            // If this fails too, the next complete upload for the item deletes them.
+            let _ = self.run(DropItemParts { owner, node, item, upload: upload.number }).await;
+        }
+        published
+    }
+}

@@ -60,8 +60,8 @@ use streams::{
 };
 
 use super::*;
-// `tests/postgres/main.rs` includes these tests with places of its own.
-pub(crate) use crate::places::*;
+// `tests/postgres/main.rs` includes these tests with backends of its own.
+pub(crate) use crate::test_backends::*;
 
 const LIMITS: RosterLimits = RosterLimits { items: 200, requests: 5 };
 
@@ -358,7 +358,7 @@ use profile::{
     the_directory_follows_the_documents,
 };
 
-on_every_place!(
+on_every_backend!(
     accounts_come_and_go,
     accounts_are_listed_by_domain_in_pages,
     who_is_disabled_keeps_everything,

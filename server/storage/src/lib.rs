@@ -50,7 +50,7 @@ mod conformance;
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
-mod places;
+mod test_backends;
 
 pub use backend::StorageBackend;
 pub use concern::Page;

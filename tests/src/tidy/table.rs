@@ -93,7 +93,7 @@ const FAULT_PLACES: &[&str] = &[
 const SLED_PLACES: &[&str] = &[
     "server/storage/src/sled/",
     "server/storage/src/embedded/",
-    "server/storage/src/places.rs",
+    "server/storage/src/test_backends.rs",
     "cluster/src/raft/log_store",
     "server/src/config/log_filter.rs",
     "server/src/config/node.rs",

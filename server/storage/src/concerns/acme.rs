@@ -117,7 +117,7 @@ impl Lookup for ListAcmeVersions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::on_every_place;
+    use crate::conformance::on_every_backend;
     use crate::tagged::assert_golden;
     use crate::{Command, Query, Storage};
 
@@ -126,7 +126,7 @@ mod tests {
         SwapAcmeRow { key: "a".to_owned(), expected, row }
     }
 
-    on_every_place!(a_change_from_an_old_version_is_refused,);
+    on_every_backend!(a_change_from_an_old_version_is_refused,);
 
     async fn a_change_from_an_old_version_is_refused(storage: Storage) {
         assert!(storage.run(swap(None, Some(7))).await.unwrap());

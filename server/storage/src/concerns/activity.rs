@@ -101,11 +101,11 @@ fn summarize(rows: &Rows, user: &BareJid) -> Result<Option<AccountSummary>, Faul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{jid, on_every_place, with_users};
+    use crate::conformance::{jid, on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{Answer, Command, Query, Storage};
 
-    on_every_place!(the_latest_login_of_an_account_stays);
+    on_every_backend!(the_latest_login_of_an_account_stays);
 
     async fn the_latest_login_of_an_account_stays(storage: Storage) {
         with_users(&storage).await;

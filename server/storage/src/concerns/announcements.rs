@@ -151,7 +151,7 @@ impl Lookup for ListAnnouncements {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::on_every_place;
+    use crate::conformance::on_every_backend;
     use crate::tagged::assert_golden;
     use crate::{Command, Query, Storage};
 
@@ -164,7 +164,7 @@ mod tests {
         RecordAnnouncement { session: session.clone(), receivers }
     }
 
-    on_every_place!(a_session_is_withdrawn_once_and_its_successor_stays,);
+    on_every_backend!(a_session_is_withdrawn_once_and_its_successor_stays,);
 
     async fn a_session_is_withdrawn_once_and_its_successor_stays(storage: Storage) {
         let (old, new, other) = (session("a@b/r", 1), session("a@b/r", 2), session("a@b/rr", 3));

@@ -553,9 +553,9 @@ mod tests {
     use super::*;
     use crate::Storage;
     use crate::conformance::messages::{JULIET, id, keep};
-    use crate::conformance::{jid, on_every_place, with_users};
+    use crate::conformance::{jid, on_every_backend, with_users};
 
-    on_every_place!(conditions_that_exclude_each_other_match_no_message);
+    on_every_backend!(conditions_that_exclude_each_other_match_no_message);
 
     async fn conditions_that_exclude_each_other_match_no_message(storage: Storage) {
         with_users(&storage).await;

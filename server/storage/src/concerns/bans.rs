@@ -115,11 +115,11 @@ impl Lookup for ListBans {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::on_every_place;
+    use crate::conformance::on_every_backend;
     use crate::tagged::assert_golden;
     use crate::{Answer, Command, Storage};
 
-    on_every_place!(bans_are_replaced_and_removed_and_end);
+    on_every_backend!(bans_are_replaced_and_removed_and_end);
 
     fn ban(network: &str, since: u64, until: Option<u64>) -> Ban {
         let (since, until) = (Timestamp::from_millis(since), until.map(Timestamp::from_millis));

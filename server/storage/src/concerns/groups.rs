@@ -438,14 +438,14 @@ mod tests {
     use althing_proto::roster::RosterChange;
 
     use super::*;
-    use crate::conformance::{account, jid, on_every_place};
+    use crate::conformance::{account, jid, on_every_backend};
     use crate::tagged::assert_golden;
     use crate::{
         Answer, ChangeRoster, Command, CreateAccount, DeleteAccount, LoadRoster, MeasureAccount, Query,
         Reply, Storage,
     };
 
-    on_every_place!(
+    on_every_backend!(
         a_group_takes_only_what_it_gave,
         an_interrupted_change_is_completed,
         a_deleted_account_leaves,

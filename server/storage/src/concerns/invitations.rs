@@ -444,7 +444,7 @@ mod tests {
     use InvitationRefusal::{Expired, NameTaken, OtherName, RosterFull, TooMany, Unknown, Unsuitable, Used};
 
     use super::*;
-    use crate::conformance::{account, jid, on_every_place, with_users};
+    use crate::conformance::{account, jid, on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{
         Answer, Command, DeleteAccount, GetAccount, GetRosterItem, Query, Reply, SetDisabled, Storage,
@@ -505,7 +505,7 @@ mod tests {
         storage.ask(IsNameReserved { user: jid(NEW), now: at(now) }).await.unwrap()
     }
 
-    on_every_place!(
+    on_every_backend!(
         an_invitation_creates_one_account,
         an_invitation_approves_one_request,
         a_full_roster_does_not_prevent_the_account,

@@ -188,7 +188,7 @@ mod tests {
     use althing_proto::jid::Jid;
 
     use super::*;
-    use crate::conformance::{on_every_place, with_users};
+    use crate::conformance::{on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{
         AcknowledgeMessages, Answer, ArchiveDefault, DeliverySession, InboxAck, InboxDelivery, InboxQuota,
@@ -232,7 +232,7 @@ mod tests {
         (page.messages.iter().map(|message| message.number).collect(), page.through)
     }
 
-    on_every_place!(messages_are_found_by_number_wherever_they_are, a_page_says_how_far_it_goes);
+    on_every_backend!(messages_are_found_by_number_wherever_they_are, a_page_says_how_far_it_goes);
 
     async fn messages_are_found_by_number_wherever_they_are(storage: Storage) {
         with_users(&storage).await;

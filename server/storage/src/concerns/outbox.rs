@@ -424,7 +424,7 @@ impl Lookup for ReadOutbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{on_every_place, with_users};
+    use crate::conformance::{on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{ArchiveDefault, Command, MessageOwner, Query, Storage};
 
@@ -465,7 +465,7 @@ mod tests {
         page.rows.into_iter().map(|(number, _)| number).collect()
     }
 
-    on_every_place!(rows_are_bounded_and_stored_once_and_leave_nothing, one_process_holds_an_outbox,);
+    on_every_backend!(rows_are_bounded_and_stored_once_and_leave_nothing, one_process_holds_an_outbox,);
 
     async fn rows_are_bounded_and_stored_once_and_leave_nothing(storage: Storage) {
         with_users(&storage).await;

@@ -219,7 +219,7 @@ mod tests {
     use althing_proto::pubsub::NodeConfig;
 
     use super::*;
-    use crate::conformance::{on_every_place, with_users};
+    use crate::conformance::{on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{Command, DeletePubsubNode, GetPubsubNode, PutPubsubNode, Query, Storage};
 
@@ -246,7 +246,7 @@ mod tests {
         }
     }
 
-    on_every_place!(subscriptions_are_found_by_node_and_by_user,);
+    on_every_backend!(subscriptions_are_found_by_node_and_by_user,);
 
     async fn subscriptions_are_found_by_node_and_by_user(storage: Storage) {
         with_users(&storage).await;

@@ -210,7 +210,7 @@ impl Lookup for GetTokens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{on_every_place, with_users};
+    use crate::conformance::{on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{Answer, Command, DeleteAccount, Query, Storage};
 
@@ -242,7 +242,7 @@ mod tests {
         tokens != Tokens::default()
     }
 
-    on_every_place!(
+    on_every_backend!(
         a_token_is_good_until_a_newer_one_was_used,
         no_count_is_used_twice,
         the_devices_with_tokens_are_bounded,

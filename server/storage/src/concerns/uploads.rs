@@ -332,7 +332,7 @@ impl Lookup for ListUploads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{on_every_place, with_users};
+    use crate::conformance::{on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{Answer, Command, DeleteAccount, Query, Storage};
 
@@ -374,7 +374,7 @@ mod tests {
         found.iter().map(Option::is_some).collect()
     }
 
-    on_every_place!(
+    on_every_backend!(
         a_file_is_stored_once_and_goes_with_its_account,
         a_user_has_a_limit_for_each_kind,
         files_expire,

@@ -60,11 +60,11 @@ impl Lookup for MeasureAccount {
 mod tests {
     use super::*;
     use crate::conformance::messages::{JULIET, keep};
-    use crate::conformance::{jid, on_every_place, with_users};
+    use crate::conformance::{jid, on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{Answer, DeleteAccount, Query, Storage};
 
-    on_every_place!(an_account_has_what_its_concerns_have, a_deleted_account_has_nothing);
+    on_every_backend!(an_account_has_what_its_concerns_have, a_deleted_account_has_nothing);
 
     async fn measured(storage: &Storage) -> Vec<Usage> {
         storage.ask(MeasureAccount { user: jid(JULIET) }).await.unwrap()

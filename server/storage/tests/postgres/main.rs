@@ -24,8 +24,8 @@ use althing_storage::*;
 use library::conformance;
 
 /// Runs the conformance tests on PostgreSQL.
-mod places {
-    macro_rules! on_every_place {
+mod test_backends {
+    macro_rules! on_every_backend {
         ($($part:ident),* $(,)?) => {
             mod in_postgres {
                 $(
@@ -39,5 +39,5 @@ mod places {
         };
     }
 
-    pub(crate) use on_every_place;
+    pub(crate) use on_every_backend;
 }

@@ -6,14 +6,14 @@ use althing_proto::sasl::ScramKeys;
 
 use super::*;
 use crate::conformance::messages::{JULIET, archived, id, ids, keep};
-use crate::conformance::{jid, on_every_place, with_users};
+use crate::conformance::{jid, on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{
     ArchiveQuery, Command, DeleteAccount, GetArchiveEnds, GetLastNumber, Query, ReadArchive, Storage,
     SweepMessages, SweepRules,
 };
 
-on_every_place!(
+on_every_backend!(
     imported_messages_come_before_the_others_in_every_page,
     a_deleted_account_stays_deleted_and_leaves_no_missing_keys,
 );

@@ -108,7 +108,7 @@ mod tests {
     use althing_proto::pubsub::{NodeConfig, SubscriptionState};
 
     use super::*;
-    use crate::conformance::{on_every_place, with_users};
+    use crate::conformance::{on_every_backend, with_users};
     use crate::{
         ChangeSubscriptions, DeleteAccount, DeletePubsubNode, GetPubsubNode, ListSubscriptions,
         MeasureAccount, PutPubsubNode, Storage,
@@ -118,7 +118,7 @@ mod tests {
         BareJid::new(text).unwrap()
     }
 
-    on_every_place!(the_next_user_of_a_name_has_no_rights_at_the_nodes_of_others,);
+    on_every_backend!(the_next_user_of_a_name_has_no_rights_at_the_nodes_of_others,);
 
     async fn the_next_user_of_a_name_has_no_rights_at_the_nodes_of_others(storage: Storage) {
         with_users(&storage).await;

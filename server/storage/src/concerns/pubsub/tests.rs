@@ -3,7 +3,7 @@
 use althing_proto::pubsub::{ItemReply, MAX_ITEMS, NodeOptions};
 
 use super::*;
-use crate::conformance::{on_every_place, with_users};
+use crate::conformance::{on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{Answer, Command, ItemsChanged, LoadDocument, MeasureAccount, Query, Reply, Storage};
 
@@ -51,7 +51,7 @@ async fn ids(storage: &Storage, choice: ItemChoice) -> Vec<String> {
     storage.ask(read).await.unwrap().into_iter().map(|item| item.id).collect()
 }
 
-on_every_place!(
+on_every_backend!(
     items_are_read_in_the_order_of_publication,
     a_change_applies_only_to_the_node_that_was_seen,
     a_node_keeps_as_many_items_as_it_may,

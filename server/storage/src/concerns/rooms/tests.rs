@@ -5,7 +5,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::server::Pair;
 
 use super::*;
-use crate::conformance::{on_every_place, with_users};
+use crate::conformance::{on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{
     Answer, ArchiveQuery, ArchivedMessage, Command, DeleteAccount, OutboxLimits, Query, ReadOutbox, Storage,
@@ -36,7 +36,7 @@ fn message(number: u64) -> RoomMessage {
     RoomMessage { archived, author: Some(jid("u@d")), nick: format!("n{}", number % 3), is_history: true }
 }
 
-on_every_place!(
+on_every_backend!(
     only_a_commit_on_the_current_revision_changes_a_room,
     a_full_outbox_is_recorded_and_stops_only_its_own_copies,
     rows_are_read_in_pages_and_only_of_their_room,

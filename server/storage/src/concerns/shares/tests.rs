@@ -5,13 +5,13 @@ use althing_proto::jid::Jid;
 
 use super::*;
 use crate::conformance::messages::{JULIET, id, message};
-use crate::conformance::{change, jid, named, on_every_place, with_users};
+use crate::conformance::{change, jid, named, on_every_backend, with_users};
 use crate::tagged::assert_golden;
 use crate::{Command, DeliverySession, GetInboxSummary, Storage, StoreOptions};
 
 const SHARES: InboxShares = InboxShares { sender: 50, strangers: 40 };
 
-on_every_place!(
+on_every_backend!(
     strangers_leave_room_for_contacts,
     large_messages_count_by_their_size,
     messages_for_an_ended_session_do_not_count_against_others,

@@ -274,7 +274,7 @@ impl Lookup for ListTokenDevices {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{account, on_every_place, with_users};
+    use crate::conformance::{account, on_every_backend, with_users};
     use crate::tagged::assert_golden;
     use crate::{Answer, Command, Query, SetCredentials, Storage};
 
@@ -308,7 +308,7 @@ mod tests {
         devices.iter().map(|device| device.record.agent.id.0[0]).collect()
     }
 
-    on_every_place!(
+    on_every_backend!(
         no_token_survives_a_new_password,
         a_revoked_device_gets_no_new_token,
         unused_tokens_displace_no_device_in_use,

@@ -32,24 +32,24 @@ pub(crate) async fn ask<Q: Asked>(
 }
 
 /// Defines a test of each function for each backend. Every test gets an empty store.
-macro_rules! on_every_place {
+macro_rules! on_every_backend {
     ($($part:ident),* $(,)?) => {
-        crate::places::on_every_place!(@at memory, (crate::Storage::memory(), ()), [$($part)*]);
-        crate::places::on_every_place!(
-            @at sled, crate::places::fresh_embedded(crate::StorageEngine::Sled), [$($part)*]
+        crate::test_backends::on_every_backend!(@at memory, (crate::Storage::memory(), ()), [$($part)*]);
+        crate::test_backends::on_every_backend!(
+            @at sled, crate::test_backends::fresh_embedded(crate::StorageEngine::Sled), [$($part)*]
         );
-        crate::places::on_every_place!(
-            @at fjall, crate::places::fresh_embedded(crate::StorageEngine::Fjall), [$($part)*]
+        crate::test_backends::on_every_backend!(
+            @at fjall, crate::test_backends::fresh_embedded(crate::StorageEngine::Fjall), [$($part)*]
         );
-        crate::places::on_every_place!(
+        crate::test_backends::on_every_backend!(
             @at replicated, crate::replicated::fake::one_replica(), [$($part)*]
         );
-        crate::places::on_every_place!(
+        crate::test_backends::on_every_backend!(
             @at replicated_elsewhere, crate::replicated::fake::without_a_replica(), [$($part)*]
         );
     };
-    (@at $place:ident, $make:expr, [$($part:ident)*]) => {
-        mod $place {
+    (@at $backend:ident, $make:expr, [$($part:ident)*]) => {
+        mod $backend {
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
                 async fn $part() {
@@ -61,7 +61,7 @@ macro_rules! on_every_place {
     };
 }
 
-pub(crate) use on_every_place;
+pub(crate) use on_every_backend;
 
 pub(crate) fn fresh_embedded(engine: crate::StorageEngine) -> (Storage, Arc<tempfile::TempDir>) {
     let directory = tempfile::tempdir().unwrap();

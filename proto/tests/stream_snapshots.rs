@@ -86,7 +86,7 @@ fn starttls_plain_bind_stanzas_and_an_orderly_end() {
 }
 
 #[test]
-fn registration_failed_logins_and_the_end_of_patience() {
+fn registration_failed_logins_and_the_limit_of_attempts() {
     insta::assert_snapshot!(converse(
         open_house(),
         &[
@@ -476,15 +476,15 @@ proptest! {
         let mut whole = Shell::new(config(), Transport::DirectTls(tls()));
         whole.feed(&script);
         let mut cut = Shell::new(config(), Transport::DirectTls(tls()));
-        let mut places: Vec<usize> = if each {
+        let mut offsets: Vec<usize> = if each {
             (0..script.len()).collect()
         } else {
             cuts.iter().map(|cut| cut.index(script.len() + 1)).collect()
         };
-        places.push(script.len());
-        places.sort_unstable();
+        offsets.push(script.len());
+        offsets.sort_unstable();
         let mut from = 0;
-        for to in places {
+        for to in offsets {
             cut.feed(&script.as_bytes()[from..to]);
             from = to;
         }

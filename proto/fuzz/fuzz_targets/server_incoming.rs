@@ -93,5 +93,5 @@ fuzz_target!(|data: &[u8]| {
             }
         }
     }
-    drop(machine.last_words(Count(0)));
+    drop(machine.closing_bytes(Count(0)));
 });

@@ -29,7 +29,8 @@ const PHRASES: [&str; 16] = [
 ];
 
 fuzz_target!(|data: &[u8]| {
-    let (Ok(local), Ok(remote), [mode, rest @ ..]) = (Jid::new("a.example"), Jid::new("b.example"), data) else {
+    let (Ok(local), Ok(remote), [mode, rest @ ..]) = (Jid::new("a.example"), Jid::new("b.example"), data)
+    else {
         return;
     };
     let purpose = match mode % 4 {

@@ -12,8 +12,8 @@ use althing_proto::sasl::{Credentials, Mechanism, SaslCondition, TlsInfo};
 use althing_proto::stream::error::StreamCondition;
 use althing_proto::stream::management::Count;
 use althing_proto::stream::{
-    Action, Bar, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict, ResumeError,
-    Resumption, StreamConfig, StreamMachine, TokenGrant, Transport,
+    AccountRestriction, Action, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict,
+    ResumeError, Resumption, StreamConfig, StreamMachine, TokenGrant, Transport,
 };
 use althing_proto::time::Timestamp;
 use althing_proto::xml::Element;
@@ -97,7 +97,7 @@ fn input(kind: u8, text: &[u8]) -> Input<'_> {
         3 => Input::Credentials(CredentialsReply::Unavailable),
         4 => Input::PasswordChecked(PasswordVerdict::Right),
         5 => Input::PasswordChecked(PasswordVerdict::Wrong),
-        6 => Input::PasswordChecked(PasswordVerdict::Barred(Bar::Disabled)),
+        6 => Input::PasswordChecked(PasswordVerdict::Barred(AccountRestriction::Disabled)),
         7 => FullJid::new("juliet@example.com/r").map_or(Input::Timer, |jid| Input::Bound(Ok(jid))),
         8 => Input::Bound(Err(BindError::Conflict)),
         9 => Input::PreLoginReply(Element::bare("iq", ns::CLIENT)),

@@ -441,12 +441,12 @@ impl<T: PartialEq> Session<T> {
 
     fn inactivity_deadline(&self) -> Option<Timestamp> {
         let mut requests = self.held.iter().chain(self.queued.values().map(|queued| &queued.request));
-        let patience = match (&self.phase, self.is_bound) {
+        let timeout = match (&self.phase, self.is_bound) {
             (Phase::Ended { .. }, _) | (Phase::Open, false) => return None,
             (Phase::Ending(_), false) => LINGER,
             (_, true) => self.inactivity,
         };
-        requests.all(|request| request.requester.is_none()).then(|| self.last_seen.after(patience))
+        requests.all(|request| request.requester.is_none()).then(|| self.last_seen.after(timeout))
     }
 
     fn answer(&mut self, request: Request<T>, mut attributes: Vec<u8>, payload: &[u8], now: Timestamp) {

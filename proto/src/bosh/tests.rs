@@ -229,7 +229,7 @@ fn the_client_ends_after_its_payload_and_the_server_after_its_stanzas() {
     ] {
         let mut test = Test::new(USUAL);
         test.write("<message/>");
-        test.session.write(&Framing::Bosh.last_words(error.map(StreamError::from).as_ref()));
+        test.session.write(&Framing::Bosh.closing_bytes(error.map(StreamError::from).as_ref()));
         test.session.lose_stream();
         assert_eq!(test.post(11, "", ""), "11 message");
         assert_eq!(test.post(12, "", ""), format!("12 {expected}"));

@@ -106,8 +106,8 @@ impl Jid {
             text.push('/');
             text.push_str(resource);
         }
-        let place = |place: usize| u16::try_from(place).unwrap_or(u16::MAX);
-        Jid { at: node.map(|node| place(node.len())), slash: resource.map(|_| place(length)), text }
+        let offset = |offset: usize| u16::try_from(offset).unwrap_or(u16::MAX);
+        Jid { at: node.map(|node| offset(node.len())), slash: resource.map(|_| offset(length)), text }
     }
 
     /// The address as text.

@@ -83,7 +83,7 @@ impl List {
     pub fn rules(&self) -> Vec<Item> {
         let (placed, free): (Vec<&Entry>, Vec<&Entry>) =
             self.entries.iter().partition(|entry| entry.order.is_some());
-        let room = u32::try_from(free.len()).unwrap_or(u32::MAX);
+        let needed = u32::try_from(free.len()).unwrap_or(u32::MAX);
         let entry = |entry: &Entry, order| Item {
             order,
             subject: Subject::Jid(entry.jid.clone()),
@@ -93,12 +93,12 @@ impl List {
         let placed = placed.into_iter().map(|placed| entry(placed, placed.order.unwrap_or_default()));
         let mut rules: Vec<Item> = placed.chain(self.items.iter().cloned()).collect();
         rules.sort_by_key(|rule| rule.order);
-        if rules.first().is_some_and(|first| first.order < room) {
+        if rules.first().is_some_and(|first| first.order < needed) {
             let end = rules.last().map_or(0, |last| last.order);
-            if end.checked_add(room).is_some() {
-                rules.iter_mut().for_each(|rule| rule.order += room);
+            if end.checked_add(needed).is_some() {
+                rules.iter_mut().for_each(|rule| rule.order += needed);
             } else {
-                (room..).zip(&mut rules).for_each(|(order, rule)| rule.order = order);
+                (needed..).zip(&mut rules).for_each(|(order, rule)| rule.order = order);
             }
         }
         let free = free.into_iter().zip(0..).map(|(free, order)| entry(free, order));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_come_back_in_the_places_that_they_were_given() {
+    fn rules_come_back_in_the_order_that_they_were_given() {
         let rules = vec![
             rule(9, Subject::Subscription(Subscription::None), false),
             block(5, "a@b"),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_without_a_place_comes_first_and_places_stay_distinct() {
+    fn an_entry_without_an_order_comes_first_and_orders_stay_distinct() {
         for first in [0, 2, u32::MAX - 1] {
             let rules = vec![rule(first, Subject::Any, true), rule(u32::MAX, Subject::Any, true)];
             let mut list = List::divided(1, rules);

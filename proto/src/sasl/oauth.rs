@@ -11,7 +11,7 @@ use super::scram::unescape;
 /// Maximum length of a token in octets. Tokens that list a user's groups have several thousand.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
-/// The size of an element that holds the longest token in base64, with room for the other parts of a login.
+/// The size of an element that holds the longest token in base64, with space for the other parts of a login.
 pub const ELEMENT_BYTES: usize = 2 * MAX_TOKEN_BYTES;
 
 /// The initial response of a client (RFC 7628 §3.1).

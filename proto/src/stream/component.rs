@@ -259,14 +259,14 @@ impl ComponentMachine {
             let header = self.header();
             out.push(ComponentAction::Send(header));
         }
-        out.push(ComponentAction::Send(last_words(Some(error))));
+        out.push(ComponentAction::Send(closing_bytes(Some(error))));
         out.push(ComponentAction::StreamFailed(error.condition));
         self.close(out);
     }
 
     fn end(&mut self, out: &mut Vec<ComponentAction>) {
         if self.header_sent {
-            out.push(ComponentAction::Send(last_words(None)));
+            out.push(ComponentAction::Send(closing_bytes(None)));
         }
         self.close(out);
     }
@@ -302,7 +302,7 @@ pub fn handshake(id: &str, secret: &Secret) -> String {
 
 /// The stream error, if there is one, and the end tag.
 #[must_use]
-pub fn last_words(error: Option<&StreamError>) -> Bytes {
+pub fn closing_bytes(error: Option<&StreamError>) -> Bytes {
     let mut out = Vec::new();
     if let Some(error) = error {
         write_element(&error.to_element(), ns::COMPONENT_ACCEPT, &mut out);
@@ -318,6 +318,13 @@ impl std::fmt::Debug for ComponentMachine {
             .field("state", &self.state)
             .finish_non_exhaustive()
     }
+}
+
+/// The earlier name of [`closing_bytes`].
+#[deprecated(since = "0.4.0", note = "renamed to `closing_bytes`")]
+#[must_use]
+pub fn last_words(error: Option<&StreamError>) -> Bytes {
+    closing_bytes(error)
 }
 
 #[cfg(test)]

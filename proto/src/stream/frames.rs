@@ -326,22 +326,22 @@ mod tests {
 
     /// Reads `bytes` in pieces of this size and describes the results.
     fn read(bytes: &[u8], piece: usize, limit: usize) -> Result<Vec<String>, Violation> {
-        let (mut reader, mut said, mut text) = (FrameReader::default(), Vec::new(), Vec::new());
+        let (mut reader, mut events, mut text) = (FrameReader::default(), Vec::new(), Vec::new());
         let mut chunk = [0; 64];
         for mut input in bytes.chunks(piece) {
             while let Some(frame) = reader.next(&mut input, limit, &mut chunk)? {
                 match frame {
                     Frame::Text(count) => text.extend_from_slice(&chunk[..count]),
-                    Frame::End => said.push(String::from_utf8(std::mem::take(&mut text)).unwrap()),
+                    Frame::End => events.push(String::from_utf8(std::mem::take(&mut text)).unwrap()),
                     Frame::Ping(payload) => {
-                        said.push(format!("ping {}", String::from_utf8(payload).unwrap()))
+                        events.push(format!("ping {}", String::from_utf8(payload).unwrap()))
                     }
-                    Frame::Close(code) => said.push(format!("close {code:?}")),
+                    Frame::Close(code) => events.push(format!("close {code:?}")),
                 }
             }
             assert!(input.is_empty());
         }
-        Ok(said)
+        Ok(events)
     }
 
     #[test]
@@ -407,22 +407,22 @@ mod tests {
                 bytes.iter().enumerate().map(|(at, byte)| if at == 1 { byte | 0x80 } else { *byte }).collect();
             for bytes in [bytes, masked] {
                 let say = |piece| {
-                    let (mut reader, mut said) = (FrameReader::default(), Vec::new());
+                    let (mut reader, mut events) = (FrameReader::default(), Vec::new());
                     let mut chunk = [0; 16];
                     for mut input in bytes.chunks(piece) {
                         loop {
                             match reader.next(&mut input, 150, &mut chunk) {
                                 Ok(None) => break,
-                                Ok(Some(Frame::Text(count))) => said.extend_from_slice(&chunk[..count]),
-                                Ok(Some(other)) => said.extend_from_slice(format!("{other:?}").as_bytes()),
+                                Ok(Some(Frame::Text(count))) => events.extend_from_slice(&chunk[..count]),
+                                Ok(Some(other)) => events.extend_from_slice(format!("{other:?}").as_bytes()),
                                 Err(error) => {
-                                    said.extend_from_slice(format!("{error:?}").as_bytes());
-                                    return said;
+                                    events.extend_from_slice(format!("{error:?}").as_bytes());
+                                    return events;
                                 }
                             }
                         }
                     }
-                    said
+                    events
                 };
                 prop_assert_eq!(say(piece), say(200));
             }

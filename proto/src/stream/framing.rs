@@ -60,7 +60,7 @@ impl Framing {
 
     /// The end of a stream: the error, if there is one, and the end tag (RFC 6120 §4.4; RFC 7395 §3.5, §3.6).
     #[must_use]
-    pub fn last_words(self, error: Option<&StreamError>) -> Vec<u8> {
+    pub fn closing_bytes(self, error: Option<&StreamError>) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some(error) = error {
             let mut element = Vec::new();
@@ -179,9 +179,9 @@ mod tests {
     #[test]
     fn last_words_are_error_end_and_closing_handshake() {
         let error = StreamError::from(StreamCondition::Conflict);
-        let words = Framing::WebSocket.last_words(Some(&error));
+        let closing = Framing::WebSocket.closing_bytes(Some(&error));
         assert_eq!(
-            frames::texts(&words),
+            frames::texts(&closing),
             [
                 "<stream:error xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>\
                  <conflict xmlns='urn:ietf:params:xml:ns:xmpp-streams'/></stream:error>",
@@ -189,6 +189,6 @@ mod tests {
                 "close 1000",
             ]
         );
-        assert_eq!(Framing::Tcp.last_words(None), b"</stream:stream>");
+        assert_eq!(Framing::Tcp.closing_bytes(None), b"</stream:stream>");
     }
 }

@@ -68,18 +68,18 @@ pub enum Input<'a> {
 /// The reason why an account cannot log in although the password is right. Clients only learn it after they have proven
 /// the password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bar {
+pub enum AccountRestriction {
     /// The account is temporarily disabled (RFC 6120 §6.5.2).
     Disabled,
     /// The credentials have expired (RFC 6120 §6.5.3).
     Expired,
 }
 
-impl Bar {
+impl AccountRestriction {
     pub(super) fn condition(self) -> SaslCondition {
         match self {
-            Bar::Disabled => SaslCondition::AccountDisabled,
-            Bar::Expired => SaslCondition::CredentialsExpired,
+            AccountRestriction::Disabled => SaslCondition::AccountDisabled,
+            AccountRestriction::Expired => SaslCondition::CredentialsExpired,
         }
     }
 }
@@ -92,7 +92,7 @@ pub enum CredentialsReply {
         /// The keys of the account.
         credentials: Box<Credentials>,
         /// The reason why the account cannot log in, if there is one.
-        bar: Option<Bar>,
+        bar: Option<AccountRestriction>,
     },
     /// The account does not exist. The login continues with fake keys, so that the client cannot notice this.
     Unknown,
@@ -108,7 +108,7 @@ pub enum PasswordVerdict {
     /// The password is wrong, or the account does not exist.
     Wrong,
     /// The password is right, but the account cannot log in.
-    Barred(Bar),
+    Barred(AccountRestriction),
     /// The store temporarily cannot answer.
     Unavailable,
 }

@@ -6,7 +6,7 @@ use minidom::Element;
 
 use super::action::{Action, Output};
 use super::error::{StreamCondition, StreamError};
-use super::input::{Bar, CredentialsReply, PasswordVerdict};
+use super::input::{AccountRestriction, CredentialsReply, PasswordVerdict};
 use super::machine::StreamMachine;
 use super::negotiate::premature;
 use super::state::State;
@@ -253,7 +253,7 @@ impl StreamMachine {
         &mut self,
         user: BareJid,
         known: bool,
-        bar: Option<Bar>,
+        bar: Option<AccountRestriction>,
         checked: Result<Vec<u8>, SaslFailure>,
         out: &mut Output<'_>,
     ) {

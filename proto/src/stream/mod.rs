@@ -31,6 +31,7 @@ mod bind;
 mod bind2;
 pub mod component;
 mod config;
+mod deprecated;
 pub mod error;
 mod fast;
 mod features;
@@ -52,10 +53,13 @@ mod websocket;
 pub use action::Action;
 pub use bind::second_bind;
 pub use config::{AccountSource, BearerLogin, StreamConfig};
+#[allow(deprecated, reason = "the earlier name stays available")]
+pub use deprecated::Bar;
 pub use framing::Framing;
 pub use inline::{Enable, FastRequest, InlineBinding, SessionFeatures, TokenAttempt, TokenGrant};
 pub use input::{
-    Bar, BindError, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption, Transport,
+    AccountRestriction, BindError, CredentialsReply, Input, PasswordVerdict, ResumeError, Resumption,
+    Transport,
 };
 pub use machine::{MAX_WAITING_BYTES, StreamMachine};
 

@@ -5,7 +5,7 @@ use crate::sasl::server::{ScramChallenge, ScramStart};
 use crate::sasl::{Mechanism, SaslFailure};
 use crate::time::Timestamp;
 
-use super::input::Bar;
+use super::input::AccountRestriction;
 
 pub(super) enum State {
     /// The client must send its header. `user` is set if it has logged in on the previous stream.
@@ -23,7 +23,7 @@ pub(super) enum State {
     /// The machine waits for the keys of `user`.
     ScramKeys { start: Box<ScramStart>, user: BareJid },
     /// A challenge was sent. The client must send its proof. `known` is false if the keys are fake.
-    ScramProof { challenge: Box<ScramChallenge>, user: BareJid, known: bool, bar: Option<Bar> },
+    ScramProof { challenge: Box<ScramChallenge>, user: BareJid, known: bool, bar: Option<AccountRestriction> },
     /// The error about a token was sent as a challenge. The client must answer, and then gets the failure.
     BearerRefused,
     /// The proof is checked. The machine waits until it may send `result`: the last message of SCRAM, or the failure.

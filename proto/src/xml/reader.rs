@@ -255,8 +255,8 @@ impl StreamReader {
             }
             // The tokenizer gets no bytes beyond the limit, so a longer stanza cannot complete.
             let limit = self.limits.stanza_bytes;
-            let room = if self.drain { 0 } else { limit.saturating_sub(self.used) };
-            let mut window = &input[..room.min(input.len())];
+            let bytes_left = if self.drain { 0 } else { limit.saturating_sub(self.used) };
+            let mut window = &input[..bytes_left.min(input.len())];
             let offered = window.len();
             let result = self.parser.parse(&mut window, false);
             let consumed = offered - window.len();

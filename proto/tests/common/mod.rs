@@ -14,8 +14,8 @@ use althing_proto::sasl::token::IssuedToken;
 use althing_proto::sasl::{Credentials, Mechanism, SaslCondition, TlsInfo, decoy};
 use althing_proto::stream::management::{self, Count};
 use althing_proto::stream::{
-    Action, Bar, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict, ResumeError,
-    Resumption, StreamConfig, StreamMachine, TokenGrant, Transport,
+    AccountRestriction, Action, BindError, CredentialsReply, Framing, InlineBinding, Input, PasswordVerdict,
+    ResumeError, Resumption, StreamConfig, StreamMachine, TokenGrant, Transport,
 };
 use althing_proto::time::Timestamp;
 use althing_proto::xml::limits::Limits;
@@ -138,7 +138,7 @@ impl Shell {
                     |bar| CredentialsReply::Found { credentials: Box::new(self.account.clone()), bar };
                 Some(Input::Credentials(match user.node().map(|node| node.as_str()) {
                     Some("juliet") => found(None),
-                    Some("tybalt") => found(Some(Bar::Disabled)),
+                    Some("tybalt") => found(Some(AccountRestriction::Disabled)),
                     Some("broken") => CredentialsReply::Unavailable,
                     _ => CredentialsReply::Unknown,
                 }))
@@ -151,7 +151,7 @@ impl Shell {
                 let right = credentials.verify_password(password.expose());
                 Some(Input::PasswordChecked(match name.as_str() {
                     "broken" => PasswordVerdict::Unavailable,
-                    "tybalt" if right => PasswordVerdict::Barred(Bar::Disabled),
+                    "tybalt" if right => PasswordVerdict::Barred(AccountRestriction::Disabled),
                     _ if right => PasswordVerdict::Right,
                     _ => PasswordVerdict::Wrong,
                 }))

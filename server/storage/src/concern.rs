@@ -1,7 +1,7 @@
 //! The traits that a stored concern implements: the effect of its changes and queries on the rows. They know nothing of the table
 //! of concerns; `request.rs` joins the two. CONTRIBUTING.md explains how to add a concern ("Add a stored concern").
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 
 use crate::StorageError;
 pub(crate) use crate::embedded::fault::Fault;
@@ -30,7 +30,7 @@ pub trait Apply: Send + 'static {
 
     /// How much free space the change needs: [`SpaceLevel::Enough`] if it takes space permanently, [`SpaceLevel::Nothing`] if it
     /// frees space and is accepted even on a full disk.
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Enough
     }
 

@@ -4,7 +4,8 @@
 //! Each change and query has a number, by which it is identified between nodes and in the log of the store's Raft
 //! group. A number is never reused. `since` is the first version of the protocol between nodes (`VERSION_MAX` in
 //! `cluster/src/link/hello.rs`) that knows the concern. It cannot be used while a node of the cluster speaks an older
-//! version. A change or query that is newer than its concern has a `since` of its own.
+//! version. A change or query that is newer than its concern has a `since` of its own. `Kind for Type` is a query whose
+//! variant in [`Query`] and [`Answer`] has another name than its type.
 
 pub(crate) mod accounts;
 pub(crate) mod acme;
@@ -55,11 +56,20 @@ macro_rules! last {
     };
 }
 
+macro_rules! query_type {
+    ($concern:ident $kind:ident) => {
+        $concern::$kind
+    };
+    ($concern:ident $kind:ident $type:ident) => {
+        $concern::$type
+    };
+}
+
 macro_rules! concerns {
     ($(
         $concern:ident since $since:literal
         { $($number:literal $change:ident $(since $change_since:literal)?),* $(,)? }
-        { $($asked:literal $question:ident $(since $question_since:literal)?),* $(,)? }
+        { $($asked:literal $question:ident $(for $type:ident)? $(since $question_since:literal)?),* $(,)? }
     )*) => {
         tagged! {
             /// A change of the store.
@@ -70,13 +80,13 @@ macro_rules! concerns {
         tagged! {
             /// A query to the store.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Query { $($($asked $question($concern::$question), since last!($since $($question_since)?);)*)* }
+            enum Query { $($($asked $question(query_type!($concern $question $($type)?)), since last!($since $($question_since)?);)*)* }
         }
 
         tagged! {
             /// The answer to a query. Each kind has the name and the number of its query.
             #[allow(missing_docs, reason = "each kind is described by the type with its name")]
-            enum Answer { $($($asked $question(<$concern::$question as Lookup>::Answer), since last!($since $($question_since)?);)*)* }
+            enum Answer { $($($asked $question(<query_type!($concern $question $($type)?) as Lookup>::Answer), since last!($since $($question_since)?);)*)* }
         }
 
         impl Command {
@@ -88,10 +98,10 @@ macro_rules! concerns {
                 match self { $($(Command::$change(change) => change.check(),)*)* }
             }
 
-            /// See [`Change::room`](crate::Change::room).
+            /// See [`Change::needed_space`](crate::Change::needed_space).
             #[must_use]
-            pub fn room(&self) -> SpaceLevel {
-                match self { $($(Command::$change(change) => change.room(),)*)* }
+            pub fn needed_space(&self) -> SpaceLevel {
+                match self { $($(Command::$change(change) => change.needed_space(),)*)* }
             }
 
             /// See [`Change::wants`](crate::Change::wants).
@@ -134,13 +144,13 @@ macro_rules! concerns {
         )*)*
 
         $($(
-            impl From<$concern::$question> for Query {
-                fn from(question: $concern::$question) -> Self {
+            impl From<query_type!($concern $question $($type)?)> for Query {
+                fn from(question: query_type!($concern $question $($type)?)) -> Self {
                     Query::$question(question)
                 }
             }
 
-            impl Asked for $concern::$question {
+            impl Asked for query_type!($concern $question $($type)?) {
                 fn answer(answer: Answer) -> Option<Self::Answer> {
                     match answer {
                         Answer::$question(found) => Some(found),
@@ -168,8 +178,8 @@ concerns! {
     accounts since 1 {
         1 CreateAccount, 2 SetCredentials, 3 DeleteAccount, 40 SetDisabled,
         41 BeginDeletion since 4, 42 ContinueDeletion since 4,
-    } { 1 GetAccount, 2 ListAccounts, 40 GetStanding, 41 ListDisabled, 42 ListDeletions since 4 }
-    rosters since 1 { 4 ChangeRoster } { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterNews }
+    } { 1 GetAccount, 2 ListAccounts, 40 GetStanding for GetAccountStatus, 41 ListDisabled, 42 ListDeletions since 4 }
+    rosters since 1 { 4 ChangeRoster } { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterNews for GetRosterUpdates }
     privacy since 1 { 30 ChangePrivacy } { 30 LoadPrivacy, 31 CheckPeer }
     private since 1 { 5 PutPrivate, 6 DeletePrivate, 20 PutPrivateWithQuota } { 5 GetPrivate, 6 ListPrivate }
     documents since 1 { 21 PutPart, 22 SealDocument } { 20 LoadDocument, 21 SearchDirectory }
@@ -199,7 +209,7 @@ concerns! {
     }
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads, 193 RecordUpload since 4, 194 SettleUploadSlots since 4 }
-        { 190 GetUploads, 191 CheckUploadRoom, 192 FindDueUploads, 193 FindDueSlots since 4, 210 ListUploads since 4 }
+        { 190 GetUploads, 191 CheckUploadRoom for CheckUploadSpace, 192 FindDueUploads, 193 FindDueSlots since 4, 210 ListUploads since 4 }
     rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4, 270 CommitRoomAndSend since 4 } {
         200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
         206 GetRoomTombstone since 4, 270 GetRoomOverflows since 4,

@@ -28,12 +28,12 @@ use deletion::{
 };
 use disabled::{disabled_users_are_listed_in_pages, who_is_disabled_keeps_everything};
 use messages::{
-    a_long_inbox_is_taken_by_pages, an_inbox_is_purged, messages_are_bounded, messages_go_with_the_account,
-    r2_r6_what_waits_is_taken_in_order_and_goes_when_it_has_arrived,
-    r5_a_message_is_kept_once_for_all_its_owners, r18_r23_a_full_inbox_has_room_for_who_is_there,
-    r19_a_full_inbox_takes_nothing, r22_what_is_kept_for_too_long_goes, r23_each_device_gets_what_waits,
+    a_full_inbox_accepts_messages_for_online_sessions, a_full_inbox_takes_nothing,
+    a_long_inbox_is_taken_by_pages, a_message_is_kept_once_for_all_its_owners, an_inbox_is_purged,
+    each_device_gets_what_waits, messages_are_bounded, messages_go_with_the_account,
     the_sweep_looks_at_some_users_at_a_time, what_arrives_early_is_told_apart,
-    what_is_not_wanted_is_not_kept, what_is_pending_for_the_living_is_left_alone,
+    what_is_kept_for_too_long_goes, what_is_not_wanted_is_not_kept,
+    what_is_pending_for_the_living_is_left_alone, what_waits_is_taken_in_order_and_goes_when_it_has_arrived,
 };
 use privacy::{
     a_list_that_others_use_stays, blocks_at_the_same_time_lose_nothing, blocks_come_and_go,
@@ -52,11 +52,11 @@ use rosters::{
 };
 
 use streams::{
-    a_record_is_not_taken_for_gone_by_an_old_bind, a_record_is_of_the_last_stream_and_its_number_only_grows,
-    r1_a_message_advances_the_stream_that_it_came_by, r1_no_number_covers_what_was_refused,
-    r1_nothing_more_of_a_closed_stream_is_kept, r1_what_was_settled_is_not_kept_anew_in_its_place,
-    records_are_listed_in_pages_and_go_with_the_account, records_go_when_nobody_comes_for_them,
-    the_secret_of_streams_is_made_once,
+    a_message_advances_the_stream_that_it_came_by, a_record_is_not_taken_for_gone_by_an_old_bind,
+    a_record_is_of_the_last_stream_and_its_number_only_grows, no_number_covers_what_was_refused,
+    nothing_more_of_a_closed_stream_is_kept, records_are_listed_in_pages_and_go_with_the_account,
+    records_go_when_nobody_comes_for_them, the_secret_of_streams_is_made_once,
+    what_was_settled_is_not_kept_anew_in_its_place,
 };
 
 use super::*;
@@ -294,7 +294,7 @@ async fn deletion_takes_all_that_a_user_owns(storage: Storage) {
         Ok(Roster { version: 7, items: vec![] })
     );
     assert!(matches!(
-        storage.ask(GetRosterNews { owner: juliet.clone(), version: 6, most: 10 }).await,
+        storage.ask(GetRosterUpdates { owner: juliet.clone(), version: 6, most: 10 }).await,
         Ok(RosterUpdates::Whole(_))
     ));
     assert_eq!(
@@ -394,17 +394,17 @@ on_every_backend!(
     logouts_only_become_later,
     a_login_reads_all_at_once,
     deletion_takes_documents_and_logouts,
-    r5_a_message_is_kept_once_for_all_its_owners,
-    r19_a_full_inbox_takes_nothing,
-    r2_r6_what_waits_is_taken_in_order_and_goes_when_it_has_arrived,
+    a_message_is_kept_once_for_all_its_owners,
+    a_full_inbox_takes_nothing,
+    what_waits_is_taken_in_order_and_goes_when_it_has_arrived,
     what_is_pending_for_the_living_is_left_alone,
     what_arrives_early_is_told_apart,
     what_is_not_wanted_is_not_kept,
     a_long_inbox_is_taken_by_pages,
-    r23_each_device_gets_what_waits,
-    r18_r23_a_full_inbox_has_room_for_who_is_there,
+    each_device_gets_what_waits,
+    a_full_inbox_accepts_messages_for_online_sessions,
     an_inbox_is_purged,
-    r22_what_is_kept_for_too_long_goes,
+    what_is_kept_for_too_long_goes,
     the_sweep_looks_at_some_users_at_a_time,
     messages_go_with_the_account,
     messages_are_bounded,
@@ -416,12 +416,12 @@ on_every_backend!(
     archives_keep_what_their_owners_want,
     a_retraction_leaves_a_tombstone,
     a_record_is_of_the_last_stream_and_its_number_only_grows,
-    r1_a_message_advances_the_stream_that_it_came_by,
-    r1_no_number_covers_what_was_refused,
-    r1_what_was_settled_is_not_kept_anew_in_its_place,
+    a_message_advances_the_stream_that_it_came_by,
+    no_number_covers_what_was_refused,
+    what_was_settled_is_not_kept_anew_in_its_place,
     records_go_when_nobody_comes_for_them,
     a_record_is_not_taken_for_gone_by_an_old_bind,
-    r1_nothing_more_of_a_closed_stream_is_kept,
+    nothing_more_of_a_closed_stream_is_kept,
     records_are_listed_in_pages_and_go_with_the_account,
     the_secret_of_streams_is_made_once,
     a_closed_store_says_so,

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use althing_cluster::disk::SpaceLevel as Level;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::store_log::RowReader;
 
 use crate::embedded::{Embedded, Memory};
 use crate::postgres::Postgres;
 use crate::replicated::Replicated;
-use crate::{Room, StorageError};
+use crate::{FreeSpace, StorageError};
 
 /// Where the rows of a store are.
 #[derive(Clone)]
@@ -99,9 +99,9 @@ impl Engine {
     ///
     /// # Errors
     /// [`StorageError::Io`] if the system does not answer.
-    pub async fn room(&self) -> Result<Option<Room>, StorageError> {
+    pub async fn free_space(&self) -> Result<Option<FreeSpace>, StorageError> {
         let Some(space) = self.local().map(|local| local.disk()) else { return Ok(None) };
-        tokio::task::spawn_blocking(move || space.look()).await.map_err(|_| StorageError::Closed)?.map(Some)
+        tokio::task::spawn_blocking(move || space.check()).await.map_err(|_| StorageError::Closed)?.map(Some)
     }
 
     /// The free bytes of the disk that compactions of the store can need. Other files have to leave them free.
@@ -115,7 +115,7 @@ impl Engine {
     pub fn is_full(&self) -> bool {
         match self {
             Engine::Memory(_) => false,
-            Engine::Embedded(store) => store.space.admit(Level::Enough).is_err(),
+            Engine::Embedded(store) => store.space.admit(SpaceLevel::Enough).is_err(),
             Engine::Replicated(store) => !store.log.has_space(),
             Engine::Postgres { database, .. } => database.is_full(),
         }

@@ -48,7 +48,7 @@ pub enum StorageError {
     /// Most replicas of a cluster's store are down, or have less free space than `storage.reserve_mib`. Nothing was
     /// done; the request may be repeated.
     #[error(
-        "too few of the nodes that keep the store have room on their disks (storage.reserve_mib): nothing new is kept before \
+        "too few of the nodes that keep the store have space on their disks (storage.reserve_mib): nothing new is kept before \
          there is more; althing_storage_free_bytes of each node says where"
     )]
     NoRoomInGroup,
@@ -152,7 +152,7 @@ pub enum StorageError {
 impl StorageError {
     /// Whether the same request may succeed a moment later.
     #[must_use]
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             StorageError::Busy

@@ -188,14 +188,14 @@ fn golden_bytes_of_queries() {
     let privacy = |which| Query::LoadPrivacy(LoadPrivacy { owner: jid(), which });
     let samples = [
         ("0001036a4064", Query::GetAccount(GetAccount { user: jid() })),
-        ("0028036a4064", Query::GetStanding(GetStanding { user: jid() })),
+        ("0028036a4064", Query::GetStanding(GetAccountStatus { user: jid() })),
         ("0029016401036a406403", Query::ListDisabled(ListDisabled { list: list.clone() })),
         ("0002016401036a406403", Query::ListAccounts(list)),
         ("0003036a4064", Query::LoadRoster(LoadRoster { owner: jid() })),
         ("0004036a4064036a4064", Query::GetRosterItem(GetRosterItem { owner: jid(), contact: jid() })),
         ("0005036a4064016e016b", Query::GetPrivate(row)),
         ("0006036a4064016e01016bfb2c01", Query::ListPrivate(rows)),
-        ("0007036a40640907", Query::GetRosterNews(GetRosterNews { owner: jid(), version: 9, most: 7 })),
+        ("0007036a40640907", Query::GetRosterNews(GetRosterUpdates { owner: jid(), version: 9, most: 7 })),
         ("0014036a4064016e", Query::LoadDocument(LoadDocument { user: jid(), document: namespace() })),
         ("0015016402016b0109", {
             let word = Word { field: 2, text: key() };
@@ -220,7 +220,7 @@ fn golden_bytes_of_answers() {
     let item = RosterItem::new(jid());
     let roster = Roster { version: 9, items: vec![item.clone()] };
     let gone = ItemChange { version: 9, contact: jid(), item: None };
-    let news = RosterUpdates::Changes { version: 10, changes: vec![gone] };
+    let updates = RosterUpdates::Changes { version: 10, changes: vec![gone] };
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
     let head = DocumentHead { revision: 7, note: bytes("n") };
     let document = Document { head: head.clone(), content: bytes("c") };
@@ -240,7 +240,7 @@ fn golden_bytes_of_answers() {
         archive: None,
     };
     let judged = PeerPolicy { item: None, denied: Kinds::MESSAGE.or(Kinds::PRESENCE_OUT) };
-    let standing = Standing { account: account.clone(), disabled: Some(Timestamp::from_millis(9)) };
+    let standing = AccountStatus { account: account.clone(), disabled: Some(Timestamp::from_millis(9)) };
     let samples = [
         ("00140107016e0163", Answer::LoadDocument(Some(document))),
         ("001501036a40640173", Answer::SearchDirectory(vec![(jid(), bytes("s"))])),
@@ -261,7 +261,7 @@ fn golden_bytes_of_answers() {
         ("000601016b017600", {
             Answer::ListPrivate(Page { rows: vec![("k".to_owned(), b"v".to_vec())], more: false })
         }),
-        ("0007000a0109036a406400", Answer::GetRosterNews(news)),
+        ("0007000a0109036a406400", Answer::GetRosterNews(updates)),
         ("001e0901020102016e080503010201036a40640107010900001f", Answer::LoadPrivacy(lists)),
         ("001f0009", Answer::CheckPeer(judged)),
     ];

@@ -120,7 +120,7 @@ impl Keyspace {
 
     /// The common prefix of all keys of `user`. If a user has only one row of this kind, it is the key of that row.
     pub(crate) fn of(&self, user: &BareJid) -> Vec<u8> {
-        // With room for what most callers append: numbers, or another user.
+        // With capacity for what most callers append: numbers, or another user.
         let mut key = Vec::with_capacity(user.as_str().len() + 48);
         key.push(self.kind);
         push_user(&mut key, user);

@@ -29,6 +29,7 @@
 mod backend;
 mod concern;
 mod concerns;
+mod deprecated;
 mod engine;
 mod error;
 mod keyspace;
@@ -65,9 +66,11 @@ pub use outcomes::{
 };
 pub use reply::{Outcome, Refusal, Reply};
 pub use request::{Asked, Change, Paged, Question};
-pub use space::Room;
+pub use space::FreeSpace;
 pub use steps::PurgedSender;
 pub use storage::{Storage, StoreMessageFuture, StoreOptions};
+#[allow(deprecated, reason = "the earlier names stay available")]
+pub use {deprecated::*, space::Room};
 
 /// The log filter for the database engines: only warnings and errors, which is what operators need.
 /// `tokio_postgres` would log the parameters of statements, which are the data of users.

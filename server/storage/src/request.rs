@@ -1,7 +1,7 @@
 //! The traits by which callers name any change or query: a type of a concern (`concern.rs`) that has a number in the table of concerns
 //! (`concerns.rs`). Each such type has them without further code.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, Refusal, Rows, Tx};
 use crate::concerns::{Answer, Command, Query};
@@ -22,8 +22,15 @@ pub trait Change: Into<Command> + Send + 'static {
     }
 
     /// The level of free disk space that the change needs.
-    fn room(&self) -> Room {
-        Room::Enough
+    #[allow(deprecated, reason = "a type may implement only the earlier name")]
+    fn needed_space(&self) -> SpaceLevel {
+        self.room()
+    }
+
+    /// The earlier name of [`needed_space`](Self::needed_space).
+    #[deprecated(since = "0.4.0", note = "renamed to `needed_space`")]
+    fn room(&self) -> SpaceLevel {
+        SpaceLevel::Enough
     }
 
     /// Adds the keys that [`apply`](Self::apply) usually reads first.
@@ -43,8 +50,12 @@ impl<T: Apply + Into<Command>> Change for T {
         Apply::check(self)
     }
 
-    fn room(&self) -> Room {
-        Apply::room(self)
+    fn needed_space(&self) -> SpaceLevel {
+        Apply::needed_space(self)
+    }
+
+    fn room(&self) -> SpaceLevel {
+        Apply::needed_space(self)
     }
 
     fn wants(&self, keys: &mut Vec<Vec<u8>>) {

@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use althing_cluster::disk::{Disk, SpaceLevel as Level};
+use althing_cluster::disk::{Disk, SpaceLevel};
 use tokio::sync::watch;
 
 use super::StorageError;
@@ -23,24 +23,28 @@ pub struct DiskSpace {
     free: AtomicU64,
     /// The part of them that compactions of the store can need.
     compaction: AtomicU64,
-    level: watch::Sender<Level>,
+    level: watch::Sender<SpaceLevel>,
 }
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct FreeSpace {
     /// Free bytes on the disk, without those that compactions of the store can need.
     pub free: u64,
     /// Whether this is less than the reserve.
     pub is_low: bool,
 }
 
+/// The earlier name of [`FreeSpace`].
+#[deprecated(since = "0.4.0", note = "renamed to `FreeSpace`")]
+pub type Room = FreeSpace;
+
 impl DiskSpace {
     /// The disk that contains `path`. `reserve` bytes of it should stay free; 0: all may be used. Until the first
     /// check, there is enough space.
     #[must_use]
     pub fn new(path: &Path, reserve: u64) -> Self {
-        let (free, level) = (AtomicU64::new(u64::MAX), watch::Sender::new(Level::Enough));
+        let (free, level) = (AtomicU64::new(u64::MAX), watch::Sender::new(SpaceLevel::Enough));
         DiskSpace { path: path.to_owned(), reserve, free, compaction: AtomicU64::new(0), level }
     }
 
@@ -67,7 +71,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// [`StorageError::Io`] if the system does not answer.
-    pub fn look(&self) -> Result<Room, StorageError> {
+    pub fn check(&self) -> Result<FreeSpace, StorageError> {
         let stat = rustix::fs::statvfs(&self.path).map_err(|error| StorageError::Io {
             path: self.path.clone(),
             what: "ask for the free space of",
@@ -75,7 +79,7 @@ impl DiskSpace {
         })?;
         self.free.store(stat.f_bavail.saturating_mul(stat.f_frsize), Ordering::Relaxed);
         let free = self.free();
-        let (mut was, mut now) = (Level::Enough, Level::Enough);
+        let (mut was, mut now) = (SpaceLevel::Enough, SpaceLevel::Enough);
         self.level.send_if_modified(|level| {
             was = *level;
             now = level_of(was, free, self.reserve);
@@ -84,48 +88,48 @@ impl DiskSpace {
         });
         match now {
             _ if now == was => {}
-            Level::Enough => tracing::info!("the disk has room again: new things are kept"),
-            _ if was == Level::Enough => {
+            SpaceLevel::Enough => tracing::info!("the disk has enough space again: new data is accepted"),
+            _ if was == SpaceLevel::Enough => {
                 tracing::error!(error = %self.refusal(), "the disk is nearly full");
             }
-            Level::Low => tracing::info!("the disk has a little room again"),
-            Level::Routes | Level::Nothing => {
+            SpaceLevel::Low => tracing::info!("the disk has some space again"),
+            SpaceLevel::Routes | SpaceLevel::Nothing => {
                 tracing::error!(error = %self.refusal(), "the disk is nearly full, and the cluster goes on without it");
             }
         }
-        Ok(Room { free: free.usable(Level::Enough), is_low: now < Level::Enough })
+        Ok(FreeSpace { free: free.usable(SpaceLevel::Enough), is_low: now < SpaceLevel::Enough })
     }
 
     /// Refuses a request that needs the level `least` while there is less free space.
     ///
     /// # Errors
     /// [`StorageError::NoRoom`].
-    pub(crate) fn admit(&self, least: Level) -> Result<(), StorageError> {
+    pub(crate) fn admit(&self, least: SpaceLevel) -> Result<(), StorageError> {
         if *self.level.borrow() < least { Err(self.refusal()) } else { Ok(()) }
     }
 
     fn refusal(&self) -> StorageError {
-        let free = self.free().usable(Level::Enough);
+        let free = self.free().usable(SpaceLevel::Enough);
         StorageError::NoRoom { path: self.path.clone(), free, reserve: self.reserve }
     }
 }
 
 impl Disk for DiskSpace {
-    fn look(&self) -> Level {
+    fn look(&self) -> SpaceLevel {
         // If the system does not answer, the last known level stays valid.
-        let _unknown = DiskSpace::look(self);
+        let _unknown = DiskSpace::check(self);
         *self.level.borrow()
     }
 
-    fn watch(&self) -> watch::Receiver<Level> {
+    fn watch(&self) -> watch::Receiver<SpaceLevel> {
         self.level.subscribe()
     }
 
-    fn spare(&self, least: Level) -> u64 {
+    fn spare(&self, least: SpaceLevel) -> u64 {
         if Disk::look(self) < least {
             return 0;
         }
-        self.free().usable(least).saturating_sub(need(least, self.reserve))
+        self.free().usable(least).saturating_sub(needed_bytes(least, self.reserve))
     }
 }
 
@@ -139,27 +143,29 @@ struct Free {
 
 impl Free {
     /// The bytes that count for a level. The route table causes no compactions, and goes on while the store waits.
-    fn usable(self, level: Level) -> u64 {
-        if level >= Level::Low { self.all.saturating_sub(self.compaction) } else { self.all }
+    fn usable(self, level: SpaceLevel) -> u64 {
+        if level >= SpaceLevel::Low { self.all.saturating_sub(self.compaction) } else { self.all }
     }
 }
 
 /// PURE: the level for `free` bytes. The store of a cluster works until half of the reserve is left, the route table
 /// until an eighth is left. A level that was lost returns only when a quarter more is free than it needs, because
 /// everything that waited is then written at once.
-fn level_of(was: Level, free: Free, reserve: u64) -> Level {
+fn level_of(was: SpaceLevel, free: Free, reserve: u64) -> SpaceLevel {
     let more = |level, least: u64| if level > was { least.saturating_add(least / 4) } else { least };
-    let mut levels = [Level::Enough, Level::Low, Level::Routes].into_iter();
-    levels.find(|level| free.usable(*level) >= more(*level, need(*level, reserve))).unwrap_or(Level::Nothing)
+    let mut levels = [SpaceLevel::Enough, SpaceLevel::Low, SpaceLevel::Routes].into_iter();
+    levels
+        .find(|level| free.usable(*level) >= more(*level, needed_bytes(*level, reserve)))
+        .unwrap_or(SpaceLevel::Nothing)
 }
 
 /// PURE: the bytes that must be free for this level.
-fn need(level: Level, reserve: u64) -> u64 {
+fn needed_bytes(level: SpaceLevel, reserve: u64) -> u64 {
     match level {
-        Level::Enough => reserve,
-        Level::Low => reserve / 2,
-        Level::Routes => reserve / 8,
-        Level::Nothing => 0,
+        SpaceLevel::Enough => reserve,
+        SpaceLevel::Low => reserve / 2,
+        SpaceLevel::Routes => reserve / 8,
+        SpaceLevel::Nothing => 0,
     }
 }
 
@@ -168,8 +174,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_refused_is_taken_again_only_when_there_is_some_room() {
-        use althing_cluster::disk::SpaceLevel::{Enough, Low, Nothing, Routes};
+    fn what_was_refused_is_taken_again_only_when_there_is_some_space() {
+        use SpaceLevel::{Enough, Low, Nothing, Routes};
         for (was, free, now) in [
             (Enough, 1_000, Enough),
             (Enough, 999, Low),
@@ -196,19 +202,19 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_too_small_refuses_what_takes_room_and_nothing_else() {
+    fn a_disk_that_is_too_small_refuses_what_takes_space_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
         let space = DiskSpace::new(dir.path(), u64::MAX);
-        assert_eq!(space.admit(Level::Enough), Ok(()), "nobody has looked");
-        let room = space.look().unwrap();
-        assert!(room.is_low && room.free > 0, "{room:?}");
-        let refused = space.admit(Level::Enough).unwrap_err().to_string();
+        assert_eq!(space.admit(SpaceLevel::Enough), Ok(()), "no check so far");
+        let free = space.check().unwrap();
+        assert!(free.is_low && free.free > 0, "{free:?}");
+        let refused = space.admit(SpaceLevel::Enough).unwrap_err().to_string();
         assert!(refused.contains("storage.reserve_mib"), "{refused}");
-        assert_eq!(space.admit(Level::Nothing), Ok(()));
-        assert_eq!(space.spare(Level::Enough), 0);
-        assert!(space.spare(Level::Nothing) > 0);
+        assert_eq!(space.admit(SpaceLevel::Nothing), Ok(()));
+        assert_eq!(space.spare(SpaceLevel::Enough), 0);
+        assert!(space.spare(SpaceLevel::Nothing) > 0);
         let all = DiskSpace::new(dir.path(), 0);
-        assert!(!all.look().unwrap().is_low);
-        assert!(all.spare(Level::Enough) > 0);
+        assert!(!all.check().unwrap().is_low);
+        assert!(all.spare(SpaceLevel::Enough) > 0);
     }
 }

@@ -248,9 +248,9 @@ mod tests {
         }
     }
 
-    /// R19: each message is queued at once, however many arrive in one poll.
+    /// Each message is queued at once, however many arrive in one poll.
     #[tokio::test]
-    async fn r19_each_message_has_its_place_when_it_is_taken() {
+    async fn each_message_has_its_position_when_it_is_submitted() {
         const MANY: usize = 1_000;
         let queue = Arc::new(Queue::default());
         let storage = Storage { backend: queue.clone(), ..Storage::memory() };

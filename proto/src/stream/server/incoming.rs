@@ -115,7 +115,7 @@ pub enum IncomingAction {
     Received(Received),
     /// The condition of the stream error with which the stream ends. This is only for metrics and logs.
     StreamFailed(StreamCondition),
-    /// Nothing more is read. Wait briefly until the stanzas are handled, send [`IncomingMachine::last_words`], and close the
+    /// Nothing more is read. Wait briefly until the stanzas are handled, send [`IncomingMachine::closing_bytes`], and close the
     /// connection. This is the last action of each stream.
     Close,
 }
@@ -273,7 +273,7 @@ impl IncomingMachine {
 
     /// The end of the stream: the last acknowledgement (XEP-0198 §4), the stream error if there is one, and the end tag.
     #[must_use]
-    pub fn last_words(&mut self, handled: Count) -> Bytes {
+    pub fn closing_bytes(&mut self, handled: Count) -> Bytes {
         let mut words = Vec::new();
         if let (State::Ended(error), true) = (&self.state, std::mem::take(&mut self.is_writable)) {
             self.counters.handled = handled;
@@ -886,9 +886,9 @@ mod tests {
         let mut shell = Shell::new(true, false);
         shell.read(&[HEADER]);
         let claims: String = (0..30).map(|n| CLAIM.replace('B', &n.to_string())).collect();
-        let said = shell.read(&[&claims]);
-        assert_eq!(said.matches("[verify]").count(), MAX_PENDING_VERIFICATIONS);
-        assert_eq!(said.matches("<resource-constraint").count(), MAX_FAILURES);
+        let output = shell.read(&[&claims]);
+        assert_eq!(output.matches("[verify]").count(), MAX_PENDING_VERIFICATIONS);
+        assert_eq!(output.matches("<resource-constraint").count(), MAX_FAILURES);
         assert!(shell.0.is_ended());
         let large = CLAIM.replace("key", &"k".repeat(20_000));
         assert!(Shell::new(true, false).read(&[HEADER, &large]).contains("PolicyViolation"));
@@ -910,13 +910,13 @@ mod tests {
     fn handled_stanzas_are_counted_from_enable_on() {
         let mut shell = Shell::new(true, true);
         assert!(shell.read(&[HEADER, ENABLE]).contains("<failed"));
-        let said = shell.read(&[AUTH, HEADER, MESSAGE, MESSAGE, ENABLE, MESSAGE, MESSAGE, ASK, MESSAGE]);
-        assert!(said.ends_with("<enabled xmlns='urn:xmpp:sm:3'/>[stanza][stanza][stanza]"), "{said}");
+        let output = shell.read(&[AUTH, HEADER, MESSAGE, MESSAGE, ENABLE, MESSAGE, MESSAGE, ASK, MESSAGE]);
+        assert!(output.ends_with("<enabled xmlns='urn:xmpp:sm:3'/>[stanza][stanza][stanza]"), "{output}");
         let answers = [1, 3, 4, 5].map(|handled| shell.input(IncomingInput::Handled(Count(handled))));
         let answer = |handled| format!("<a xmlns='urn:xmpp:sm:3' h='{handled}'/>");
         assert_eq!(answers, [answer(0), answer(1), answer(2), String::new()]);
         assert_eq!(shell.input(IncomingInput::Shutdown), "[Close]");
-        assert_eq!(shell.0.last_words(Count(5)), answer(3) + "</stream:stream>");
+        assert_eq!(shell.0.closing_bytes(Count(5)), answer(3) + "</stream:stream>");
     }
 
     proptest! {

@@ -15,7 +15,7 @@ use super::dialback::{self, NS_DIALBACK};
 use super::{Authentication, NS_SERVER, Pair};
 use crate::jid::{DomainPart, DomainRef};
 use crate::ns;
-use crate::stream::component::last_words;
+use crate::stream::component::closing_bytes;
 use crate::stream::error::{StreamCondition, StreamError};
 use crate::stream::management::{self, Count};
 use crate::xml::limits::Limits;
@@ -214,7 +214,7 @@ impl OutgoingMachine {
             (OutgoingInput::End(None), State::Connecting) => self.close(Ending::Lost, out),
             (OutgoingInput::End(None), State::Closing) => {}
             (OutgoingInput::End(None), _) => {
-                out.push(OutgoingAction::Send(last_words(None)));
+                out.push(OutgoingAction::Send(closing_bytes(None)));
                 self.state = State::Closing;
             }
             (OutgoingInput::Connected | OutgoingInput::TlsEstablished, _) => {}
@@ -418,7 +418,7 @@ impl OutgoingMachine {
             (None, _) => {}
             (Some(verdict @ ("valid" | "invalid")), Purpose::Verify { .. }) => {
                 out.push(OutgoingAction::Verified(verdict == "valid"));
-                self.send(last_words(None), State::Closing, out);
+                self.send(closing_bytes(None), State::Closing, out);
             }
             (Some("valid"), Purpose::Send { .. }) => {
                 self.authentication = Some(Authentication::Dialback);
@@ -463,7 +463,7 @@ impl OutgoingMachine {
                 Ending::OwnError(error) => Some(error),
                 _ => None,
             };
-            out.push(OutgoingAction::Send(last_words(error)));
+            out.push(OutgoingAction::Send(closing_bytes(error)));
         }
         self.close(ending, out);
     }

@@ -39,7 +39,7 @@ pub struct Account {
 
 /// An account, and whether it is disabled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct AccountStatus {
     /// The account.
     pub account: Account,
     /// The time since which the account is disabled; `None` if it is not.
@@ -79,7 +79,7 @@ pub struct SetCredentials {
 impl Apply for SetCredentials {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -105,7 +105,7 @@ pub struct SetDisabled {
 impl Apply for SetDisabled {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -140,18 +140,18 @@ impl Lookup for GetAccount {
 
 /// The account of a user, and whether it is disabled, as of the same moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GetStanding {
+pub struct GetAccountStatus {
     /// The user.
     pub user: BareJid,
 }
 
-impl Lookup for GetStanding {
-    type Answer = Option<Standing>;
+impl Lookup for GetAccountStatus {
+    type Answer = Option<AccountStatus>;
 
-    fn read(&self, rows: &Rows) -> Result<Option<Standing>, Fault> {
+    fn read(&self, rows: &Rows) -> Result<Option<AccountStatus>, Fault> {
         rows.between_batches(|rows| {
             let Some(account) = rows.read(&ACCOUNTS.of(&self.user))? else { return Ok(None) };
-            Ok(Some(Standing { account, disabled: rows.read(&DISABLED.of(&self.user))? }))
+            Ok(Some(AccountStatus { account, disabled: rows.read(&DISABLED.of(&self.user))? }))
         })
     }
 }

@@ -66,7 +66,7 @@ impl Apply for SwapAcmeRow {
     }
 
     /// The rows are few and small, and a certificate has to be renewed on a nearly full disk too.
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 

@@ -5,7 +5,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::accounts::GetStanding;
+use super::accounts::GetAccountStatus;
 use super::groups::groups_of;
 use super::logouts::GetLogout;
 use super::rosters::count_contacts;
@@ -34,7 +34,7 @@ impl Apply for NoteLogins {
         within("list of owners", self.logins.len(), MAX_ACCOUNTS_AT_ONCE)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -84,7 +84,7 @@ impl Lookup for SummarizeAccounts {
 }
 
 fn summarize(rows: &Rows, user: &BareJid) -> Result<Option<AccountSummary>, Fault> {
-    let Some(standing) = (GetStanding { user: user.clone() }).read(rows)? else { return Ok(None) };
+    let Some(standing) = (GetAccountStatus { user: user.clone() }).read(rows)? else { return Ok(None) };
     let last_login = match rows.read::<Timestamp>(&LAST_LOGINS.of(user))? {
         Some(at) => Some(at),
         None => (GetLogout { user: user.clone() }).read(rows)?.map(|logout| logout.at),

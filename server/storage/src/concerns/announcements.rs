@@ -68,7 +68,7 @@ impl Apply for RecordAnnouncement {
         within("value", self.receivers.iter().map(|jid| jid.as_str().len()).sum(), MAX_RECEIVER_BYTES)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         if self.receivers.is_empty() { SpaceLevel::Nothing } else { SpaceLevel::Routes }
     }
 
@@ -104,7 +104,7 @@ pub struct WithdrawAnnouncement {
 impl Apply for WithdrawAnnouncement {
     type Outcome = Vec<Withdrawal>;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 

@@ -136,7 +136,7 @@ impl ArchivePreferences {
     }
 
     /// A summary of the preferences.
-    pub(crate) fn wish(&self) -> PreferencesSummary {
+    pub(crate) fn summary(&self) -> PreferencesSummary {
         match self.always.is_empty() && self.never.is_empty() {
             true => PreferencesSummary::Plain(self.default),
             false => PreferencesSummary::Lists,
@@ -219,7 +219,7 @@ impl Apply for SetArchivePreferences {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
         rows.put(ARCHIVE_PREFERENCES.of(&self.user), &self.preferences)?;
-        change_totals(rows, self.user, |head| head.wish = self.preferences.wish())
+        change_totals(rows, self.user, |head| head.preferences = self.preferences.summary())
     }
 }
 

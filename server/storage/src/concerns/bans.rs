@@ -59,7 +59,7 @@ impl Apply for PutBan {
         within("note", self.ban.reason.as_ref().map_or(0, String::len), MAX_BAN_REASON_BYTES)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -91,7 +91,7 @@ pub struct RemoveBan {
 impl Apply for RemoveBan {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

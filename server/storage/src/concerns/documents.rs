@@ -175,11 +175,11 @@ impl Apply for PutPart {
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
         rows.need_account(&self.user)?;
-        let place = (&self.user, self.document.as_str());
+        let address = (&self.user, self.document.as_str());
         if self.part == 0 {
-            cancel_others(rows, place, self.upload)?;
+            cancel_others(rows, address, self.upload)?;
         }
-        Ok(put_part(rows, place, self.upload, self.part, self.bytes)?)
+        Ok(put_part(rows, address, self.upload, self.part, self.bytes)?)
     }
 }
 

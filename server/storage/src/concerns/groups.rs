@@ -184,7 +184,7 @@ pub struct DeleteGroup {
 impl Apply for DeleteGroup {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -212,7 +212,7 @@ pub struct ChangeGroupMember {
 impl Apply for ChangeGroupMember {
     type Outcome = GroupMemberOutcome;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         if self.is_member { SpaceLevel::Enough } else { SpaceLevel::Routes }
     }
 
@@ -260,7 +260,7 @@ pub struct UpdateGroupRosters {
 impl Apply for UpdateGroupRosters {
     type Outcome = GroupRostersUpdated;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -274,8 +274,8 @@ impl Apply for UpdateGroupRosters {
         for other in others.iter().filter(|other| other.user != user) {
             let (contact, is_shared) = (&other.user, !member.is_leaving && !other.is_leaving);
             if is_shared
-                && !(rosters::has_room(rows, &user, contact, limits)?
-                    && rosters::has_room(rows, contact, &user, limits)?)
+                && !(rosters::can_add_item(rows, &user, contact, limits)?
+                    && rosters::can_add_item(rows, contact, &user, limits)?)
             {
                 updated.skipped += 1;
                 continue;

@@ -385,7 +385,7 @@ impl Apply for ClaimInbox {
         check_ids(self.drain.live.len())
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -434,7 +434,7 @@ impl Apply for ReleaseMessages {
         check_ids(self.messages.len())
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -467,7 +467,7 @@ impl Apply for AcknowledgeMessages {
         check_ids(self.messages.len())
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -501,7 +501,7 @@ impl Apply for AcknowledgeEarlyMessages {
         check_ids(self.messages.len())
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -540,7 +540,7 @@ impl Apply for MoveToInbox {
         check_ids(self.inbox.sessions.len())
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -585,7 +585,7 @@ impl Apply for PurgeInbox {
         check_ids(self.live.len())
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -627,7 +627,7 @@ pub struct RecordDevice {
 impl Apply for RecordDevice {
     type Outcome = ();
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -773,9 +773,9 @@ mod tests {
         assert_eq!(row.arrive(None), Arrived::Gone);
     }
 
-    /// R9, R23: a message that the phone has received still waits for the desktop.
+    /// A message that the phone has received still waits for the desktop.
     #[test]
-    fn r9_r23_each_device_has_its_own() {
+    fn each_device_has_its_own() {
         let mut row = row(&[DeviceId(1), DeviceId(2)]);
         assert_eq!(row.take(&drain(1, PHONE, 1, &[1, 2])), ClaimResult::Taken);
         assert_eq!(row.take(&drain(2, DESK, 1, &[1, 2])), ClaimResult::Taken);

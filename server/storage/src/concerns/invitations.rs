@@ -363,7 +363,7 @@ pub struct DeleteInvitation {
 impl Apply for DeleteInvitation {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

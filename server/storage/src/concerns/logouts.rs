@@ -51,7 +51,7 @@ impl Apply for NoteLogouts {
         within("list of logouts", self.logouts.iter().map(Logout::size).sum(), MAX_LOGOUT_BYTES)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 

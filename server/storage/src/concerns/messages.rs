@@ -203,7 +203,7 @@ impl Apply for StoreMessage {
     }
 
     /// A message that no owner stores only waits for earlier messages, and takes no space.
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         let is_stored = self.owners.iter().any(|owner| owner.archive.is_some() || owner.inbox.is_some());
         if is_stored { SpaceLevel::Enough } else { SpaceLevel::Routes }
     }
@@ -258,8 +258,8 @@ impl Scope<'_, '_, '_> {
             }
             let Some(head) = self.head(user)? else { continue };
             owner.inbox.as_ref().map_or(Ok(()), |inbox| head.takes(inbox, xml.len()))?;
-            let wish = head.wish;
-            let archives = self.archives(owner, wish)?;
+            let preferences = head.preferences;
+            let archives = self.archives(owner, preferences)?;
             if (!archives && owner.inbox.is_none()) || body.owners.len() >= MAX_TEXT_OWNERS {
                 outcomes.push(OwnerOutcome::Skipped);
                 continue;
@@ -306,17 +306,17 @@ impl Scope<'_, '_, '_> {
     }
 
     /// Whether the message goes into the owner's archive.
-    fn archives(&self, owner: &MessageOwner, wish: PreferencesSummary) -> Result<bool, Fault> {
+    fn archives(&self, owner: &MessageOwner, preferences: PreferencesSummary) -> Result<bool, Fault> {
         let Some(default) = owner.archive else { return Ok(false) };
-        let wish = match wish {
+        let policy = match preferences {
             PreferencesSummary::Unset => default,
-            PreferencesSummary::Plain(wish) => wish,
+            PreferencesSummary::Plain(policy) => policy,
             PreferencesSummary::Lists => {
                 let lists: Option<ArchivePreferences> = self.read(&ARCHIVE_PREFERENCES.of(&owner.owner))?;
                 lists.map_or(default, |lists| lists.of(&owner.peer))
             }
         };
-        Ok(match wish {
+        Ok(match policy {
             ArchiveDefault::Always => true,
             ArchiveDefault::Never => false,
             ArchiveDefault::Roster => {
@@ -346,7 +346,7 @@ impl Apply for RetractMessage {
         within("message", self.tombstone.len(), MAX_MESSAGE_BYTES)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -386,7 +386,7 @@ pub(crate) struct MailboxTotals {
     /// No waiting message expires before this time.
     pub(crate) expires: Timestamp,
     /// The archive preferences of the account, if they fit into this value.
-    pub(crate) wish: PreferencesSummary,
+    pub(crate) preferences: PreferencesSummary,
     pub(crate) devices: Vec<(DeviceId, Timestamp)>,
 }
 
@@ -411,7 +411,7 @@ impl Default for MailboxTotals {
             waiting: 0,
             waiting_bytes: 0,
             expires: Timestamp::from_millis(u64::MAX),
-            wish: PreferencesSummary::Unset,
+            preferences: PreferencesSummary::Unset,
             devices: Vec::new(),
         }
     }
@@ -659,8 +659,8 @@ impl BodyHead {
     /// The bit of `user` in the row for owners that have deleted the message; `None` if the user does not have it under
     /// the number `seq`.
     pub(crate) fn bit(&self, user: &BareJid, seq: u64) -> Option<u64> {
-        let place = self.owners.iter().position(|(owner, number)| owner == user && *number == seq)?;
-        u32::try_from(place).ok().and_then(|place| 1_u64.checked_shl(place))
+        let index = self.owners.iter().position(|(owner, number)| owner == user && *number == seq)?;
+        u32::try_from(index).ok().and_then(|index| 1_u64.checked_shl(index))
     }
 
     /// The bits of all owners.
@@ -705,8 +705,8 @@ impl PageFill {
     /// Adds a message of `size` bytes if it fits on the page of at most `limit` messages. Returns whether it fits.
     pub(crate) fn takes(&mut self, limit: u32, size: usize) -> bool {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(MAX_PAGE);
-        let room = self.messages == 0 || self.bytes + size <= MAX_PAGE_BYTES;
-        let taken = self.messages < limit && room;
+        let fits = self.messages == 0 || self.bytes + size <= MAX_PAGE_BYTES;
+        let taken = self.messages < limit && fits;
         if taken {
             self.messages += 1;
             self.bytes += size;

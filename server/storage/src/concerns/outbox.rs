@@ -282,7 +282,7 @@ pub struct ClaimOutbox {
 impl Apply for ClaimOutbox {
     type Outcome = Option<u64>;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -318,7 +318,7 @@ impl Apply for SettleOutbox {
         self.errors.iter().try_for_each(Apply::check)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

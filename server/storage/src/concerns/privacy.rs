@@ -113,7 +113,7 @@ impl Apply for ChangePrivacy {
         within("value", self.change.size(), PrivacyChange::MAX_BYTES)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -145,7 +145,7 @@ pub(crate) fn denies_messages(rows: &Tx<'_, '_>, user: &BareJid, peer: &Jid) -> 
         return Ok(false);
     }
     let item = rows.read(&item_key(user, &peer.to_bare()))?;
-    Ok(judge(rows, user, peer, item)?.denied.meets(Kinds::MESSAGE))
+    Ok(policy_for(rows, user, peer, item)?.denied.meets(Kinds::MESSAGE))
 }
 
 /// The overview of a user's privacy lists, with the content of one list.
@@ -181,7 +181,7 @@ impl Lookup for CheckPeer {
     fn read(&self, rows: &Rows) -> Result<PeerPolicy, Fault> {
         rows.between_batches(|source| {
             let item = source.read(&item_key(&self.owner, &self.peer.to_bare()))?;
-            judge(source, &self.owner, &self.peer, item)
+            policy_for(source, &self.owner, &self.peer, item)
         })
     }
 }
@@ -261,7 +261,7 @@ fn load(rows: &impl ReadRows, owner: &BareJid, which: &WhichList) -> Result<List
 }
 
 /// The effect of the default list on `peer`, whose roster item is `item`.
-fn judge(
+fn policy_for(
     rows: &impl ReadRows,
     owner: &BareJid,
     peer: &Jid,

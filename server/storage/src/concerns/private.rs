@@ -137,7 +137,7 @@ pub struct DeletePrivate {
 impl Apply for DeletePrivate {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

@@ -59,7 +59,7 @@ const ROW_BYTES: usize = 64;
 pub const MAX_NODE_USERS: usize = 500;
 /// Maximum size of the ids and payloads of one answer, in bytes. One item is always returned.
 const MAX_ANSWER_BYTES: usize = 1 << 20;
-/// An answer of at most this size has room for any item, so nothing was left out of it.
+/// An answer of at most this size has space for any item, so nothing was left out of it.
 const COMPLETE_ANSWER_BYTES: usize = MAX_ANSWER_BYTES - MAX_ITEM_BYTES - MAX_NODE_NAME_BYTES;
 /// Maximum number of nodes in one answer.
 const NODES_PER_PAGE: usize = 100;
@@ -263,15 +263,15 @@ impl PutPubsubNode {
         }
         let (is_new, used) = (before.is_none(), Used::by(before.as_ref()));
         let before = before.unwrap_or(PubsubNode { creator: self.creator, ..PubsubNode::default() });
-        let place = (&self.owner, self.node.as_str());
-        memberships::change_affiliations(rows, place, &before.affiliations, &self.affiliations)?;
+        let address = (&self.owner, self.node.as_str());
+        memberships::change_affiliations(rows, address, &before.affiliations, &self.affiliations)?;
         let mut node = PubsubNode {
             config: self.config,
             affiliations: self.affiliations,
             revision: before.revision + 1,
             ..before
         };
-        oldest::delete_excess(rows, place, &mut node, self.most_items, step)?;
+        oldest::delete_excess(rows, address, &mut node, self.most_items, step)?;
         let used = write_node(rows, (&self.owner, &self.node), node.creator.as_ref(), used, Some(&node))?;
         match is_new && used.nodes > self.limit {
             true => Err(StorageError::Full { what: "rows", limit: u64::from(self.limit) }.into()),
@@ -326,25 +326,25 @@ impl Apply for PublishItem {
 impl PublishItem {
     /// Makes the change, and deletes as many items beyond the limit as `step` permits.
     fn publish(mut self, rows: &mut Tx<'_, '_>, step: oldest::Step) -> Result<bool, Refusal> {
-        let place = (&self.owner, self.node.as_str());
+        let address = (&self.owner, self.node.as_str());
         let found = rows.read::<PubsubNode>(&node_key(&self.owner, &self.node))?;
         let Some(mut node) = found.filter(|node| node.revision == self.seen) else { return Ok(false) };
         let used = Used::by(Some(&node));
         // The new document replaces that of an older item with this id, which is therefore not deleted.
         let has_document = self.upload.is_some();
         if let Some(upload) = self.upload.take()
-            && !upload.seal(rows, place, &mut self.item)?
+            && !upload.seal(rows, address, &mut self.item)?
         {
             return Ok(false);
         }
-        delete_item(rows, place, &mut node, &self.item.id, has_document)?;
+        delete_item(rows, address, &mut node, &self.item.id, has_document)?;
         node.add(&self.node, &self.item);
         node.last += 1;
         self.item.number = node.last;
         rows.put(number_key(&self.owner, &self.node, &self.item.id), &node.last)?;
         rows.put(item_key(&self.owner, &self.node, node.last), &self.item)?;
-        oldest::delete_excess(rows, place, &mut node, self.most_items, step)?;
-        let used = write_node(rows, place, node.creator.as_ref(), used, Some(&node))?;
+        oldest::delete_excess(rows, address, &mut node, self.most_items, step)?;
+        let used = write_node(rows, address, node.creator.as_ref(), used, Some(&node))?;
         match used.bytes > self.limit {
             true => Err(StorageError::Full { what: "bytes", limit: self.limit }.into()),
             false => Ok(true),
@@ -402,7 +402,7 @@ pub struct RetractItems {
 impl Apply for RetractItems {
     type Outcome = Vec<u32>;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -444,8 +444,12 @@ fn is_published_by(
 }
 
 /// Deletes all items of a node. The caller writes the node.
-fn delete_items(rows: &mut Tx<'_, '_>, place: (&BareJid, &str), node: &mut PubsubNode) -> Result<(), Fault> {
-    oldest::delete_while(rows, place, node, oldest::Step::UNLIMITED, 0, |_| true)?;
+fn delete_items(
+    rows: &mut Tx<'_, '_>,
+    address: (&BareJid, &str),
+    node: &mut PubsubNode,
+) -> Result<(), Fault> {
+    oldest::delete_while(rows, address, node, oldest::Step::UNLIMITED, 0, |_| true)?;
     (node.items, node.bytes) = (0, 0);
     Ok(())
 }
@@ -462,7 +466,7 @@ pub struct DeletePubsubNode {
 impl Apply for DeletePubsubNode {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

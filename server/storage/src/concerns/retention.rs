@@ -1,6 +1,6 @@
 //! The deletion of expired messages, and of the messages of a deleted account.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -98,7 +98,7 @@ pub struct SweepMessages {
 impl Apply for SweepMessages {
     type Outcome = Swept;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

@@ -11,7 +11,7 @@ mod sending;
 use std::ops::Bound::{Excluded, Included};
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel as FreeSpace;
+use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::NodeId;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -183,11 +183,11 @@ pub struct CommitRoom {
 impl Apply for CommitRoom {
     type Outcome = bool;
 
-    fn room(&self) -> FreeSpace {
+    fn needed_space(&self) -> SpaceLevel {
         let grows = |change: &RoomChange| {
             matches!(change, RoomChange::Created { .. } | RoomChange::Message(_) | RoomChange::Vcard(Some(_)))
         };
-        if self.changes.iter().any(grows) { FreeSpace::Enough } else { FreeSpace::Routes }
+        if self.changes.iter().any(grows) { SpaceLevel::Enough } else { SpaceLevel::Routes }
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -113,7 +113,7 @@ pub struct ChangeRoster {
 impl Apply for ChangeRoster {
     type Outcome = Result<Changed, RosterError>;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         if matches!(self.change, RosterChange::Remove) { SpaceLevel::Routes } else { SpaceLevel::Enough }
     }
 
@@ -191,7 +191,7 @@ pub(crate) fn add_item(
 }
 
 /// Whether `contact` is in the roster of `owner`, or can be added.
-pub(crate) fn has_room(
+pub(crate) fn can_add_item(
     rows: &Tx<'_, '_>,
     owner: &BareJid,
     contact: &BareJid,
@@ -311,7 +311,7 @@ impl Lookup for GetRosterItem {
 
 /// The changes of a roster since a version, or the whole roster if there are too many.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GetRosterNews {
+pub struct GetRosterUpdates {
     /// The owner of the roster.
     pub owner: BareJid,
     /// The version that the client has.
@@ -320,7 +320,7 @@ pub struct GetRosterNews {
     pub most: u32,
 }
 
-impl Lookup for GetRosterNews {
+impl Lookup for GetRosterUpdates {
     type Answer = RosterUpdates;
 
     fn read(&self, rows: &Rows) -> Result<RosterUpdates, Fault> {
@@ -331,10 +331,10 @@ impl Lookup for GetRosterNews {
     }
 }
 
-impl GetRosterNews {
+impl GetRosterUpdates {
     /// The changes; `None` if some are no longer stored, or if there are too many.
     fn changes(&self, rows: &Tree) -> Result<Option<RosterUpdates>, Fault> {
-        let GetRosterNews { owner, version, most } = self;
+        let GetRosterUpdates { owner, version, most } = self;
         let head = match rows.read(&ROSTERS.of(owner))? {
             Some(head) => head,
             None => new_head(rows, owner)?,

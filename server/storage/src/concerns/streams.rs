@@ -159,8 +159,8 @@ impl CommitOrder {
             return None;
         }
         let (mut last, mut handled) = (position.number, handled);
-        let next = |(number, said): &(u64, Count)| {
-            (*number == last + 1).then(|| (last, handled) = (*number, later(handled, *said))).is_some()
+        let next = |(number, reported): &(u64, Count)| {
+            (*number == last + 1).then(|| (last, handled) = (*number, later(handled, *reported))).is_some()
         };
         let many = self.early.iter().map(next).take_while(|is_next| *is_next).count();
         self.early.drain(..many);
@@ -327,7 +327,7 @@ impl Apply for ChangeStreams {
         within("list of ids", self.changes.len(), MAX_CHANGES)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -359,7 +359,7 @@ pub struct MakeStreamSecret(pub [u8; 32]);
 impl Apply for MakeStreamSecret {
     type Outcome = [u8; 32];
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 

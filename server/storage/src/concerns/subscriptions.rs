@@ -91,7 +91,7 @@ impl Apply for ChangeSubscriptions {
         if size > limit { Err(StorageError::TooLarge { what: "entry", size, limit }) } else { Ok(()) }
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         match self.changes.iter().all(|(_, state)| state.is_none()) {
             true => SpaceLevel::Nothing,
             false => SpaceLevel::Enough,
@@ -104,11 +104,11 @@ impl Apply for ChangeSubscriptions {
         let Some(mut node) = found.filter(|node| node.revision == self.seen) else { return Ok(false) };
         let (before, used) = (node.subscriptions, Used::by(Some(&node)));
         for (jid, state) in self.changes {
-            let place = (&self.owner, self.node.as_str());
-            remove(rows, place, &mut node, &jid)?;
+            let address = (&self.owner, self.node.as_str());
+            remove(rows, address, &mut node, &jid)?;
             if let Some(state) = state {
                 rows.put(key(&self.owner, &self.node, &jid.stored()), &state)?;
-                membership(place, &jid).begin(rows, &jid.to_bare())?;
+                membership(address, &jid).begin(rows, &jid.to_bare())?;
                 node.subscriptions += 1;
                 node.subscription_bytes += bytes(&self.node, &jid);
             }
@@ -117,8 +117,8 @@ impl Apply for ChangeSubscriptions {
             return Err(StorageError::Full { what: "rows", limit: u64::from(self.limit) }.into());
         }
         let is_more = node.subscription_bytes > used.subscription_bytes;
-        let place = (&self.owner, self.node.as_str());
-        let all = write_node(rows, place, node.creator.as_ref(), used, Some(&node))?;
+        let address = (&self.owner, self.node.as_str());
+        let all = write_node(rows, address, node.creator.as_ref(), used, Some(&node))?;
         match is_more && all.subscription_bytes > self.bytes {
             true => Err(StorageError::Full { what: "bytes", limit: self.bytes }.into()),
             false => Ok(true),

@@ -15,7 +15,7 @@ use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode};
 use crate::keyspace::Keyspace;
 
 pub use devices::{
-    DeviceRecord, DeviceStanding, GetTokenDevice, GrantToken, ListTokenDevices, RecordTokenLogin,
+    DeviceRecord, DeviceStatus, GetTokenDevice, GrantToken, ListTokenDevices, RecordTokenLogin,
     RevokeDevices, TokenDevice,
 };
 
@@ -136,7 +136,7 @@ pub struct UseToken {
 impl Apply for UseToken {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -176,7 +176,7 @@ pub struct DropTokens {
 impl Apply for DropTokens {
     type Outcome = ();
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

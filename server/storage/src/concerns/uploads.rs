@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx, decode, within};
 use crate::keyspace::Keyspace;
-pub use quota::{CheckUploadRoom, MIN_UPLOAD_BYTES, UploadLimit, UploadRoom, counted_upload_bytes};
-use quota::{count_step, room, write_upload};
+pub use quota::{CheckUploadSpace, MIN_UPLOAD_BYTES, UploadLimit, UploadSpace, counted_upload_bytes};
+use quota::{count_step, space_for, write_upload};
 use slots::slot_key;
 pub use slots::{DueSlots, FindDueSlots, SettleUploadSlots, UploadSlot};
 
@@ -108,7 +108,7 @@ impl Apply for RecordUpload {
         if rows.get(&owner_key(&self.id))?.is_some() {
             return Ok(false);
         }
-        // Sums that do not include all files yet are too low. `CheckUploadRoom` is exact during that time too.
+        // Sums that do not include all files yet are too low. `CheckUploadSpace` is exact during that time too.
         let used = count_step(rows, &self.owner)?.bytes(self.upload.is_lasting);
         let wanted = used.saturating_add(counted_upload_bytes(self.upload.size));
         if let Some(limit) = self.limit_bytes.filter(|limit| wanted > *limit) {
@@ -153,7 +153,7 @@ impl Apply for StoreUpload {
             let others: Vec<Upload> =
                 others.iter().map(|(key, value)| decode(key, value)).collect::<Result<_, _>>()?;
             let Upload { size, is_lasting, .. } = self.upload;
-            if room(&others, size, is_lasting, limit) != UploadRoom::Now {
+            if space_for(&others, size, is_lasting, limit) != UploadSpace::Now {
                 return Err(StorageError::Full { what: "bytes", limit: limit.bytes }.into());
             }
         }
@@ -177,7 +177,7 @@ impl Apply for DropUploads {
         within("list of ids", self.ids.len(), MAX_UPLOADS)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -394,15 +394,15 @@ mod tests {
         RecordUpload { owner, id, upload, limit_bytes, slot: None }
     }
 
-    async fn room_of_juliet(storage: &Storage, size: u64, bytes: u64) -> UploadRoom {
+    async fn space_of_juliet(storage: &Storage, size: u64, bytes: u64) -> UploadSpace {
         let limit = UploadLimit { bytes, now: at(0) };
-        storage.ask(CheckUploadRoom { user: juliet(), size, is_lasting: false, limit }).await.unwrap()
+        storage.ask(CheckUploadSpace { user: juliet(), size, is_lasting: false, limit }).await.unwrap()
     }
 
     /// Asserts that the files of Juliet take exactly `bytes` from her limit.
     async fn assert_used(storage: &Storage, bytes: u64) {
-        assert_eq!(room_of_juliet(storage, MIB, bytes + MIB).await, UploadRoom::Now);
-        assert_ne!(room_of_juliet(storage, MIB + 1, bytes + MIB).await, UploadRoom::Now);
+        assert_eq!(space_of_juliet(storage, MIB, bytes + MIB).await, UploadSpace::Now);
+        assert_ne!(space_of_juliet(storage, MIB + 1, bytes + MIB).await, UploadSpace::Now);
     }
 
     async fn earlier_files_are_counted_in_steps(storage: Storage) {
@@ -448,7 +448,7 @@ mod tests {
         let due = async |now| storage.ask(FindDueSlots { after: None, now: at(now) }).await.unwrap();
         let expired =
             async |now| storage.ask(FindDueUploads { after: None, now: at(now) }).await.unwrap().ids;
-        assert_eq!(room_of_juliet(&storage, 3 * MIB, 4 * MIB).await, UploadRoom::At(at(10)));
+        assert_eq!(space_of_juliet(&storage, 3 * MIB, 4 * MIB).await, UploadSpace::At(at(10)));
         assert_eq!(due(9).await, DueSlots::default());
         let missing = due(10).await.open;
         storage.run(SettleUploadSlots { uploaded: Vec::new(), missing }).await.unwrap();
@@ -463,7 +463,7 @@ mod tests {
         storage.run(SettleUploadSlots { uploaded: Vec::new(), missing: vec![[1; 16]] }).await.unwrap();
         assert_used(&storage, 2 * MIB).await;
         assert_eq!(due(99).await, DueSlots::default());
-        assert_eq!(room_of_juliet(&storage, 3 * MIB, 4 * MIB).await, UploadRoom::At(at(900)));
+        assert_eq!(space_of_juliet(&storage, 3 * MIB, 4 * MIB).await, UploadSpace::At(at(900)));
     }
 
     async fn a_new_account_does_not_pay_for_the_files_of_a_deleted_one(storage: Storage) {
@@ -509,13 +509,13 @@ mod tests {
         assert_eq!(store(&storage, 3, upload(3 * MIB, None), limit).await, Ok(true));
         let asked = |size, is_lasting| {
             let limit = UploadLimit { bytes: 3 * MIB, now: at(0) };
-            storage.ask(CheckUploadRoom { user: juliet(), size, is_lasting, limit })
+            storage.ask(CheckUploadSpace { user: juliet(), size, is_lasting, limit })
         };
-        assert_eq!(asked(MIB, false).await, Ok(UploadRoom::Now));
-        assert_eq!(asked(2 * MIB, false).await, Ok(UploadRoom::At(at(100))));
-        assert_eq!(asked(3 * MIB, false).await, Ok(UploadRoom::At(at(200))));
-        assert_eq!(asked(4 * MIB, false).await, Ok(UploadRoom::Never));
-        assert_eq!(asked(1, true).await, Ok(UploadRoom::Never));
+        assert_eq!(asked(MIB, false).await, Ok(UploadSpace::Now));
+        assert_eq!(asked(2 * MIB, false).await, Ok(UploadSpace::At(at(100))));
+        assert_eq!(asked(3 * MIB, false).await, Ok(UploadSpace::At(at(200))));
+        assert_eq!(asked(4 * MIB, false).await, Ok(UploadSpace::Never));
+        assert_eq!(asked(1, true).await, Ok(UploadSpace::Never));
     }
 
     async fn files_expire(storage: Storage) {
@@ -562,10 +562,10 @@ mod tests {
     fn small_files_count_as_larger_ones() {
         let limit = UploadLimit { bytes: 2 * MIN_UPLOAD_BYTES, now: at(0) };
         let files = |count| vec![upload(1, Some(5)); count];
-        assert_eq!(room(&files(1), 1, false, limit), UploadRoom::Now);
-        assert_eq!(room(&files(2), 1, false, limit), UploadRoom::At(at(5)));
+        assert_eq!(space_for(&files(1), 1, false, limit), UploadSpace::Now);
+        assert_eq!(space_for(&files(2), 1, false, limit), UploadSpace::At(at(5)));
         // They have expired, but are not deleted yet.
-        assert_eq!(room(&files(2), 1, false, UploadLimit { now: at(5), ..limit }), UploadRoom::Now);
+        assert_eq!(space_for(&files(2), 1, false, UploadLimit { now: at(5), ..limit }), UploadSpace::Now);
     }
 
     #[test]
@@ -593,7 +593,7 @@ mod tests {
             (hex("00bf01ID"), Command::DropUploads(DropUploads { ids: vec![[2; 16]] })),
         ];
         assert_golden!(Command, commands);
-        let check = CheckUploadRoom { user: user(), size: 3, is_lasting: true, limit: limit() };
+        let check = CheckUploadSpace { user: user(), size: 3, is_lasting: true, limit: limit() };
         let due = FindDueUploads { after: Some([2; 16]), now: at(5) };
         let queries = [
             (hex("00be01ID"), Query::GetUploads(GetUploads { ids: vec![[2; 16]] })),
@@ -609,7 +609,7 @@ mod tests {
             (hex("00d201ID030400"), Answer::ListUploads(list)),
             (hex("00c101ID0000"), Answer::FindDueSlots(slots)),
             (hex("00be0101fb2c01016e01740705010601"), Answer::GetUploads(vec![Some(upload())])),
-            (hex("00bf0105"), Answer::CheckUploadRoom(UploadRoom::At(at(5)))),
+            (hex("00bf0105"), Answer::CheckUploadRoom(UploadSpace::At(at(5)))),
             (
                 hex("00c001ID01ID"),
                 Answer::FindDueUploads(DueUploads { ids: vec![[2; 16]], next: Some([2; 16]) }),

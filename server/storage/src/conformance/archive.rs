@@ -283,7 +283,7 @@ pub(crate) async fn a_retraction_leaves_a_tombstone(storage: Storage) {
         assert_eq!(page.messages[1].xml, "<gone/>");
     }
     let after = ArchiveQuery { after: ids([2]), ..query() };
-    assert_eq!(found(&storage, after).await, (ids([3]), true), "its id is a place still");
+    assert_eq!(found(&storage, after).await, (ids([3]), true), "its id is still a position");
     let recipient = DeliverySession { bind: althing_cluster::routes::BindIndex(1), device: None };
     let drain = InboxRead { recipient, pass: 1, live: vec![recipient.bind], after: Some(1), limit: 1 };
     let drained = storage.drain_inbox(&jid(JULIET), drain).await.unwrap();

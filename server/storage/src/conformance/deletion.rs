@@ -10,7 +10,7 @@ use super::messages::{JULIET, ROMEO, message};
 use super::{account, jid, stanza, with_users};
 use crate::{
     ArchiveQuery, BeginDeletion, ChangeRoster, ContinueDeletion, CreateAccount, DeleteAccount, GetAccount,
-    GetInboxSummary, GetRosterItem, GetRosterNews, LoadRoster, MeasureAccount, OwnerOutcome, ReadArchive,
+    GetInboxSummary, GetRosterItem, GetRosterUpdates, LoadRoster, MeasureAccount, OwnerOutcome, ReadArchive,
     SetDisabled,
 };
 
@@ -79,8 +79,10 @@ async fn ends_subscriptions(
     }
     assert_eq!(storage.ask(GetRosterItem { owner: romeo.clone(), contact: juliet.clone() }).await, Ok(None));
     // Clients that log in later learn of the change.
-    let RosterUpdates::Changes { version, changes } =
-        storage.ask(GetRosterNews { owner: contacts[0].clone(), version: before, most: 10 }).await.unwrap()
+    let RosterUpdates::Changes { version, changes } = storage
+        .ask(GetRosterUpdates { owner: contacts[0].clone(), version: before, most: 10 })
+        .await
+        .unwrap()
     else {
         panic!("the whole roster");
     };

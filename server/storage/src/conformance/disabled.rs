@@ -2,16 +2,16 @@
 
 use althing_proto::time::Timestamp;
 
-use super::super::{Standing, Storage};
+use super::super::{AccountStatus, Storage};
 use super::{account, jid, with_users};
 use crate::{
-    CreateAccount, DeleteAccount, GetAccount, GetPrivate, GetStanding, ListAccounts, ListDisabled, Login,
-    PutPrivate, SetCredentials, SetDisabled,
+    CreateAccount, DeleteAccount, GetAccount, GetAccountStatus, GetPrivate, ListAccounts, ListDisabled,
+    Login, PutPrivate, SetCredentials, SetDisabled,
 };
 
 pub(crate) async fn who_is_disabled_keeps_everything(storage: Storage) {
     let (storage, juliet) = (&storage, jid("juliet@example.com"));
-    assert_eq!(storage.ask(GetStanding { user: juliet.clone() }).await, Ok(None));
+    assert_eq!(storage.ask(GetAccountStatus { user: juliet.clone() }).await, Ok(None));
     assert_eq!(
         storage.run(SetDisabled { user: juliet.clone(), since: Some(Timestamp::from_millis(5)) }).await,
         Ok(false)
@@ -27,15 +27,15 @@ pub(crate) async fn who_is_disabled_keeps_everything(storage: Storage) {
         .await
         .unwrap();
     let standing = |disabled: Option<u64>| {
-        Ok(Some(Standing { account: account(0), disabled: disabled.map(Timestamp::from_millis) }))
+        Ok(Some(AccountStatus { account: account(0), disabled: disabled.map(Timestamp::from_millis) }))
     };
-    assert_eq!(storage.ask(GetStanding { user: juliet.clone() }).await, standing(None));
+    assert_eq!(storage.ask(GetAccountStatus { user: juliet.clone() }).await, standing(None));
 
     assert_eq!(
         storage.run(SetDisabled { user: juliet.clone(), since: Some(Timestamp::from_millis(5)) }).await,
         Ok(true)
     );
-    assert_eq!(storage.ask(GetStanding { user: juliet.clone() }).await, standing(Some(5)));
+    assert_eq!(storage.ask(GetAccountStatus { user: juliet.clone() }).await, standing(Some(5)));
     assert_eq!(storage.ask(GetAccount { user: juliet.clone() }).await, Ok(Some(account(0))));
     assert!(
         !storage.ask(Login { user: juliet.clone(), documents: Vec::new() }).await.unwrap().account,
@@ -48,19 +48,22 @@ pub(crate) async fn who_is_disabled_keeps_everything(storage: Storage) {
         Ok(Some(b"v".to_vec()))
     );
     let romeo = jid("romeo@example.com");
-    assert_eq!(storage.ask(GetStanding { user: romeo.clone() }).await.unwrap().unwrap().disabled, None);
+    assert_eq!(storage.ask(GetAccountStatus { user: romeo.clone() }).await.unwrap().unwrap().disabled, None);
     assert_eq!(
         storage.run(SetCredentials { user: juliet.clone(), credentials: account(7).credentials }).await,
         Ok(true)
     );
     assert_eq!(
-        storage.ask(GetStanding { user: juliet.clone() }).await.unwrap().unwrap().disabled,
+        storage.ask(GetAccountStatus { user: juliet.clone() }).await.unwrap().unwrap().disabled,
         Some(Timestamp::from_millis(5))
     );
 
     for _ in 0..2 {
         assert_eq!(storage.run(SetDisabled { user: juliet.clone(), since: None }).await, Ok(true));
-        assert_eq!(storage.ask(GetStanding { user: juliet.clone() }).await.unwrap().unwrap().disabled, None);
+        assert_eq!(
+            storage.ask(GetAccountStatus { user: juliet.clone() }).await.unwrap().unwrap().disabled,
+            None
+        );
     }
     assert!(storage.ask(Login { user: juliet.clone(), documents: Vec::new() }).await.unwrap().account);
 
@@ -76,7 +79,7 @@ pub(crate) async fn who_is_disabled_keeps_everything(storage: Storage) {
         Ok(vec![])
     );
     assert_eq!(storage.run(CreateAccount { user: juliet.clone(), account: account(0) }).await, Ok(true));
-    assert_eq!(storage.ask(GetStanding { user: juliet.clone() }).await, standing(None));
+    assert_eq!(storage.ask(GetAccountStatus { user: juliet.clone() }).await, standing(None));
 }
 
 pub(crate) async fn disabled_users_are_listed_in_pages(storage: Storage) {

@@ -90,8 +90,8 @@ pub(crate) fn ids(numbers: impl IntoIterator<Item = u64>) -> Vec<StanzaId> {
     numbers.into_iter().map(id).collect()
 }
 
-/// R5: a message is found by its id, and the messages of a user by the user.
-pub(crate) async fn r5_a_message_is_kept_once_for_all_its_owners(storage: Storage) {
+/// A message is found by its id, and the messages of a user by the user.
+pub(crate) async fn a_message_is_kept_once_for_all_its_owners(storage: Storage) {
     with_users(&storage).await;
     assert_eq!(
         storage.store_message(message(1, 0)).await,
@@ -131,8 +131,8 @@ pub(crate) async fn r5_a_message_is_kept_once_for_all_its_owners(storage: Storag
     assert_eq!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(3) }).await, Ok(None));
 }
 
-/// R19: the inbox is limited in number and size.
-pub(crate) async fn r19_a_full_inbox_takes_nothing(storage: Storage) {
+/// The inbox is limited in number and size.
+pub(crate) async fn a_full_inbox_takes_nothing(storage: Storage) {
     with_users(&storage).await;
     let kept = |number, messages, bytes| {
         let mut new = message(number, 100);
@@ -150,9 +150,9 @@ pub(crate) async fn r19_a_full_inbox_takes_nothing(storage: Storage) {
     assert!(kept(3, 2, 200).await.is_ok());
 }
 
-/// R2, R6: messages are read in the order in which they were stored. Acknowledged ones are deleted, and a second
+/// Messages are read in the order in which they were stored. Acknowledged ones are deleted, and a second
 /// acknowledgement has no effect.
-pub(crate) async fn r2_r6_what_waits_is_taken_in_order_and_goes_when_it_has_arrived(storage: Storage) {
+pub(crate) async fn what_waits_is_taken_in_order_and_goes_when_it_has_arrived(storage: Storage) {
     with_users(&storage).await;
     keep(&storage, [5, 3, 4]).await;
     assert_eq!(drained(&storage, drain(7, 1, &[7])).await, ids([5, 3, 4]));
@@ -292,8 +292,8 @@ pub(crate) async fn a_long_inbox_is_taken_by_pages(storage: Storage) {
     assert_eq!(page.next, Some(25 + MAX_PAGE_BYTES as u64 / large));
 }
 
-/// R23: a message that one device has received still waits for the other one.
-pub(crate) async fn r23_each_device_gets_what_waits(storage: Storage) {
+/// A message that one device has received still waits for the other one.
+pub(crate) async fn each_device_gets_what_waits(storage: Storage) {
     with_users(&storage).await;
     let (juliet, phone, desk) = (jid(JULIET), DeviceId(1), DeviceId(2));
     for device in [phone, desk] {
@@ -331,9 +331,9 @@ pub(crate) async fn r23_each_device_gets_what_waits(storage: Storage) {
     assert_eq!(storage.ask(GetInboxSummary { user: juliet.clone() }).await, Ok(InboxSummary::default()));
 }
 
-/// R18, R23: in a full inbox a message is stored if it is being delivered to a session, but it does not wait for other
+/// In a full inbox a message is stored if it is being delivered to a session, but it does not wait for other
 /// devices. Other messages are refused.
-pub(crate) async fn r18_r23_a_full_inbox_has_room_for_who_is_there(storage: Storage) {
+pub(crate) async fn a_full_inbox_accepts_messages_for_online_sessions(storage: Storage) {
     with_users(&storage).await;
     let (juliet, phone, desk) = (jid(JULIET), DeviceId(1), DeviceId(2));
     for device in [phone, desk] {
@@ -368,7 +368,7 @@ pub(crate) async fn r18_r23_a_full_inbox_has_room_for_who_is_there(storage: Stor
     assert_eq!(listed(&storage).await, ids([1, 11]));
 }
 
-/// XEP-0013 §2.6, R17: all messages are removed, except those that are being delivered.
+/// XEP-0013 §2.6: all messages are removed, except those that are being delivered.
 pub(crate) async fn an_inbox_is_purged(storage: Storage) {
     with_users(&storage).await;
     let mut new = message(500, 0);
@@ -382,8 +382,8 @@ pub(crate) async fn an_inbox_is_purged(storage: Storage) {
     assert_eq!(storage.ask(GetInboxSummary { user: jid(JULIET) }).await, Ok(InboxSummary::default()));
 }
 
-/// R22: expired messages are deleted, according to the time in the command.
-pub(crate) async fn r22_what_is_kept_for_too_long_goes(storage: Storage) {
+/// Expired messages are deleted, according to the time in the command.
+pub(crate) async fn what_is_kept_for_too_long_goes(storage: Storage) {
     with_users(&storage).await;
     keep(&storage, [1, 2, 300, 301]).await;
     let rules = |now, archive_before: Option<u64>| SweepRules {

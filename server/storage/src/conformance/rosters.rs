@@ -6,7 +6,7 @@ use althing_proto::time::Timestamp;
 use super::super::{Account, Roster, RosterUpdates, Storage};
 use super::{LIMITS, account, change, jid, named, stanza, with_users};
 use crate::HISTORY;
-use crate::{CreateAccount, DeleteAccount, GetRosterItem, GetRosterNews, LoadRoster};
+use crate::{CreateAccount, DeleteAccount, GetRosterItem, GetRosterUpdates, LoadRoster};
 
 pub(crate) async fn rosters_keep_what_is_set(storage: Storage) {
     with_users(&storage).await;
@@ -67,7 +67,7 @@ pub(crate) async fn a_client_learns_what_it_has_missed(storage: Storage) {
     let juliet = jid("juliet@example.com");
     let contact = |number: u64| format!("c{number}@example.net");
     let since = async |version| {
-        storage.ask(GetRosterNews { owner: juliet.clone(), version, most: 10 }).await.unwrap()
+        storage.ask(GetRosterUpdates { owner: juliet.clone(), version, most: 10 }).await.unwrap()
     };
     let nothing = |version| RosterUpdates::Changes { version, changes: vec![] };
     assert_eq!(since(0).await, nothing(0));
@@ -110,7 +110,7 @@ pub(crate) async fn an_account_made_again_repeats_no_version(storage: Storage) {
     let second = change(&storage, "juliet@example.com", "b@example.net", named("B")).await.unwrap().version;
     assert_eq!((first, second), (1_001, 2_001));
     assert!(matches!(
-        storage.ask(GetRosterNews { owner: juliet.clone(), version: first, most: 10 }).await,
+        storage.ask(GetRosterUpdates { owner: juliet.clone(), version: first, most: 10 }).await,
         Ok(RosterUpdates::Whole(_))
     ));
 }

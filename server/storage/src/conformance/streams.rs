@@ -68,8 +68,8 @@ pub(crate) async fn a_record_is_of_the_last_stream_and_its_number_only_grows(sto
     assert_eq!(storage.ask(GetStream { jid: new.jid.clone() }).await, Ok(None));
 }
 
-/// R1: the message and the number of handled stanzas are stored together or not at all.
-pub(crate) async fn r1_a_message_advances_the_stream_that_it_came_by(storage: Storage) {
+/// The message and the number of handled stanzas are stored together or not at all.
+pub(crate) async fn a_message_advances_the_stream_that_it_came_by(storage: Storage) {
     with_users(&storage).await;
     let key = stream("romeo@example.com", "orchard", 1);
     change(&storage, [StreamChange::Began(began(key.clone(), 5, 0))]).await;
@@ -87,9 +87,9 @@ pub(crate) async fn r1_a_message_advances_the_stream_that_it_came_by(storage: St
     assert_eq!((again, number(&storage, &key).await), (kept, Some(3)));
 }
 
-/// R1: the number of handled stanzas increases only if all earlier messages are stored too. After a refused message it
+/// The number of handled stanzas increases only if all earlier messages are stored too. After a refused message it
 /// increases again in the next epoch.
-pub(crate) async fn r1_no_number_covers_what_was_refused(storage: Storage) {
+pub(crate) async fn no_number_covers_what_was_refused(storage: Storage) {
     with_users(&storage).await;
     let key = stream("romeo@example.com", "orchard", 1);
     change(&storage, [StreamChange::Began(began(key.clone(), 5, 0))]).await;
@@ -118,9 +118,9 @@ pub(crate) async fn r1_no_number_covers_what_was_refused(storage: Storage) {
     assert_eq!(number(&storage, &key).await, Some(8), "it goes on");
 }
 
-/// R1: a session repeats a message whose result is unknown. If the message was received and deleted since, it is not
+/// A session repeats a message whose result is unknown. If the message was received and deleted since, it is not
 /// stored again.
-pub(crate) async fn r1_what_was_settled_is_not_kept_anew_in_its_place(storage: Storage) {
+pub(crate) async fn what_was_settled_is_not_kept_anew_in_its_place(storage: Storage) {
     with_users(&storage).await;
     let key = stream("romeo@example.com", "orchard", 1);
     change(&storage, [StreamChange::Began(began(key.clone(), 5, 0))]).await;
@@ -145,9 +145,9 @@ pub(crate) async fn r1_what_was_settled_is_not_kept_anew_in_its_place(storage: S
     assert_eq!(keep(2, 2, (5, 0, 2)).await, [OwnerOutcome::Closed]);
 }
 
-/// R1: after a client was told the number of handled stanzas, it sends the others on another stream. A node that was
+/// After a client was told the number of handled stanzas, it sends the others on another stream. A node that was
 /// cut off and tries to store them later is refused, unless the old stream was resumed after all.
-pub(crate) async fn r1_nothing_more_of_a_closed_stream_is_kept(storage: Storage) {
+pub(crate) async fn nothing_more_of_a_closed_stream_is_kept(storage: Storage) {
     with_users(&storage).await;
     let [closed, next] = [1, 2].map(|seed| stream("romeo@example.com", "orchard", seed));
     change(

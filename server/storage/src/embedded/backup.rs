@@ -4,7 +4,7 @@
 //! While a backup is being restored, a row contains the number of the restore, and the store refuses all other commands
 //! and queries. So users never see an incompletely restored store.
 
-use althing_cluster::disk::Room;
+use althing_cluster::disk::SpaceLevel;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +69,7 @@ pub struct SplitRows {
 /// A description of what is wrong with the rows.
 pub fn split_rows(bytes: &[u8]) -> Result<SplitRows, String> {
     let rows = chunk::rows(bytes).ok_or("its rows are cut off")?;
-    let (mut parts, mut part, mut room) = (Vec::new(), Chunk::default(), PART_BYTES);
+    let (mut parts, mut part, mut bytes_left) = (Vec::new(), Chunk::default(), PART_BYTES);
     let (mut accounts, all) = (0, rows.len() as u64);
     for (key, value) in rows {
         if !keyspaces().any(|kind| kind.has(key)) {
@@ -78,11 +78,11 @@ pub fn split_rows(bytes: &[u8]) -> Result<SplitRows, String> {
         }
         accounts += u64::from(ACCOUNTS.has(key));
         let size = key.len() + value.len() + 8;
-        if size > room {
+        if size > bytes_left {
             parts.extend(std::mem::take(&mut part).into_bytes());
-            room = PART_BYTES;
+            bytes_left = PART_BYTES;
         }
-        room = room.saturating_sub(size);
+        bytes_left = bytes_left.saturating_sub(size);
         part.push(key, value).map_err(|_| "a row is too large")?;
     }
     parts.extend(part.into_bytes());
@@ -170,7 +170,7 @@ fn take(rows: &mut Tx<'_, '_>, (key, value): (&[u8], &[u8]), id: u64) -> Result<
 impl Apply for FinishRestore {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 

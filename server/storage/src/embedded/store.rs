@@ -95,7 +95,7 @@ impl Embedded {
     async fn write(&self, command: Command, is_durable: bool) -> Result<Reply, StorageError> {
         command.check()?;
         // Checked before the change is queued, because a store cannot be used after the system has refused a write.
-        self.space.admit(command.room())?;
+        self.space.admit(command.needed_space())?;
         let (reply, answer) = oneshot::channel();
         self.queue(Write::Command(Box::new(command), Caller { reply, is_durable }))?;
         answer.await.unwrap_or_else(|_| Err(self.gone()))

@@ -341,7 +341,7 @@ async fn a_full_queue_refuses_and_what_it_took_is_done() {
 /// The last part of the reserve is for changes that free space. If the system refused a write, the store could not be
 /// used.
 #[tokio::test]
-async fn on_a_full_disk_only_what_makes_room_is_done() {
+async fn on_a_full_disk_only_what_frees_space_is_done() {
     let dir = tempfile::tempdir().unwrap();
     let juliet = jid("juliet@example.com");
     let storage = open(dir.path()).unwrap();
@@ -352,7 +352,7 @@ async fn on_a_full_disk_only_what_makes_room_is_done() {
     let storage = Storage::open_embedded(dir.path(), options).unwrap();
     let since = Some(Timestamp::from_millis(5));
     assert_eq!(storage.run(SetDisabled { user: juliet.clone(), since }).await, Ok(true), "nobody has looked");
-    assert!(storage.engine.room().await.unwrap().unwrap().is_low);
+    assert!(storage.engine.free_space().await.unwrap().unwrap().is_low);
     let refused = storage.run(SetDisabled { user: juliet.clone(), since: None }).await;
     assert!(matches!(refused, Err(StorageError::NoRoom { .. })), "{refused:?}");
     assert_eq!(

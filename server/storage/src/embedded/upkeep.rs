@@ -4,7 +4,8 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use althing_cluster::disk::{Disk as _, SpaceLevel};
+use althing_cluster::disk::Disk as _;
+use althing_cluster::disk::SpaceLevel;
 
 use super::fault::Fault;
 use super::lsm::{HeldMemoryTables, Lsm};

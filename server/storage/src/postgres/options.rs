@@ -28,7 +28,7 @@ pub struct PostgresOptions {
     pub queue: usize,
     /// Maximum number of changes in one transaction.
     pub batch: usize,
-    /// How long a request waits for the database, and how long one round trip may take. Messages wait three times as long.
+    /// The timeout of a request to the database, and of one round trip. That of a message is three times as long.
     pub patience: Duration,
     /// Number of rows to lock, if this node creates the tables. With more, unrelated changes meet less often.
     pub slots: u32,

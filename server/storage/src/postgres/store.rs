@@ -258,7 +258,7 @@ impl Drop for Postgres {
 impl StorageBackend for Postgres {
     async fn run(&self, command: Command) -> Result<Reply, StorageError> {
         command.check()?;
-        if command.room() == SpaceLevel::Enough && self.is_full() {
+        if command.needed_space() == SpaceLevel::Enough && self.is_full() {
             return Err(StorageError::DatabaseFull);
         }
         // A message that is refused overtakes nothing, but its sender sees an error. So it waits for a whole failover.

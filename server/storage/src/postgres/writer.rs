@@ -320,7 +320,7 @@ impl<'a> Writer<'a> {
             self.changes.remove(0).refuse(&error);
         }
         if is_full {
-            self.refuse_if(|change| change.command.room() == SpaceLevel::Enough, &error);
+            self.refuse_if(|change| change.command.needed_space() == SpaceLevel::Enough, &error);
         }
     }
 }

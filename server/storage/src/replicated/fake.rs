@@ -33,7 +33,7 @@ pub(crate) struct Member {
     /// While this is `false`, the replica applies nothing.
     pub(crate) runs: watch::Sender<bool>,
     /// Whether the node has a replica.
-    pub(crate) has_seat: AtomicBool,
+    pub(crate) has_replica: AtomicBool,
     /// Errors that the next writes return.
     pub(crate) faults: Mutex<VecDeque<StoreLogError>>,
     /// Number of attempted writes.
@@ -52,7 +52,7 @@ impl Member {
             applied: watch::Sender::new(0),
             replies: Mutex::default(),
             runs: watch::Sender::new(true),
-            has_seat: AtomicBool::new(true),
+            has_replica: AtomicBool::new(true),
             faults: Mutex::default(),
             tried: AtomicUsize::new(0),
             replicas: Mutex::default(),
@@ -89,7 +89,7 @@ impl Member {
 #[async_trait]
 impl StoreLog for Member {
     fn is_replica(&self) -> bool {
-        self.has_seat.load(Ordering::SeqCst)
+        self.has_replica.load(Ordering::SeqCst)
     }
 
     fn replicas(&self) -> Vec<NodeId> {
@@ -185,7 +185,7 @@ impl RemoteStore for Links {
 }
 
 /// A store with long time limits, so that tests also pass on a busy machine.
-fn patient(node: Replicated) -> Replicated {
+fn with_long_timeouts(node: Replicated) -> Replicated {
     let long = Duration::from_secs(120);
     Replicated { deadlines: Deadlines { request: 2 * long, serving: long, read: long, lag: long }, ..node }
 }
@@ -209,12 +209,12 @@ impl Cluster {
             .iter()
             .map(|member| {
                 let rows = Some(member.rows.clone());
-                Arc::new(patient(Replicated::new(member.clone(), rows, nowhere.clone())))
+                Arc::new(with_long_timeouts(Replicated::new(member.clone(), rows, nowhere.clone())))
             })
             .collect();
         let links = Arc::new(Links { nodes: nodes.clone(), ..Links::default() });
         let outside = Outside { replicas: nodes.len() as u64, leader: members[0].clone(), version: u16::MAX };
-        let outsider = Arc::new(patient(Replicated::new(Arc::new(outside), None, links.clone())));
+        let outsider = Arc::new(with_long_timeouts(Replicated::new(Arc::new(outside), None, links.clone())));
         Cluster { members, nodes, links, outsider, dirs }
     }
 

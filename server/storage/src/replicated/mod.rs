@@ -131,8 +131,8 @@ const ANSWERING: Duration = Duration::from_millis(500);
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_millis(400);
 
-/// Interval in which a read that waits for the replica of this node checks whether the node still has its seat.
-const SEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval in which a read that waits for the replica of this node checks whether the node still has one.
+const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The store of a node in a cluster.
 pub struct Replicated {
@@ -210,20 +210,20 @@ impl Replicated {
             passed = self.log.barrier() => {
                 passed.map_err(|error| StorageError::Unavailable { why: error.to_string() })?;
             }
-            () = self.seat_lost() => {
+            () = self.replica_lost() => {
                 return Err(StorageError::Unavailable { why: "this node has given up its replica".to_owned() });
             }
             () = self.gate.closed() => {
-                return Err(StorageError::Unavailable { why: "the disk of this node has no room".to_owned() });
+                return Err(StorageError::Unavailable { why: "the disk of this node has no space".to_owned() });
             }
         }
         rows.ask(query.clone()).await
     }
 
     /// Returns when this node has no replica any more. It gets no further entries then, so a barrier would never pass.
-    async fn seat_lost(&self) {
+    async fn replica_lost(&self) {
         loop {
-            sleep(SEAT_INTERVAL).await;
+            sleep(REPLICA_CHECK_INTERVAL).await;
             if !self.log.is_replica() {
                 return;
             }
@@ -233,7 +233,7 @@ impl Replicated {
     /// Refuses a change that takes space permanently, while too few replicas have free space. This is checked once,
     /// before the change is submitted, so that a repeated change keeps its position.
     fn admit(&self, command: &Command) -> Result<(), StorageError> {
-        match command.room() == SpaceLevel::Enough && !self.log.has_space() {
+        match command.needed_space() == SpaceLevel::Enough && !self.log.has_space() {
             true => Err(StorageError::NoRoomInGroup),
             false => Ok(()),
         }

@@ -124,7 +124,7 @@ async fn a_replica_that_stands_still_delays_one_read_and_is_then_avoided() {
 }
 
 #[tokio::test]
-async fn a_read_that_waits_when_the_seat_is_lost_is_answered_by_another_replica() {
+async fn a_read_that_waits_when_the_own_replica_is_lost_is_answered_by_another_replica() {
     let (cluster, query) = with_juliet().await;
     let member = &cluster.members[1];
     *member.replicas.lock() = vec![NodeId::new(0)];
@@ -133,7 +133,7 @@ async fn a_read_that_waits_when_the_seat_is_lost_is_answered_by_another_replica(
     let node = Replicated::new(member.clone(), Some(member.rows.clone()), cluster.links.clone());
     let mut read = Box::pin(ask(&node, query));
     assert!((&mut read).now_or_never().is_none());
-    member.has_seat.store(false, Ordering::SeqCst);
+    member.has_replica.store(false, Ordering::SeqCst);
     assert_eq!(read.await, Ok(None));
 }
 
@@ -285,10 +285,10 @@ impl StoreLog for Leaderless {
     }
 }
 
-/// R19: a message that had its position in the log for long and was given up is not repeated behind later ones. It is
+/// A message that had its position in the log for long and was given up is not repeated behind later ones. It is
 /// certain that it is not stored, so the result is not [`StorageError::Unknown`].
 #[tokio::test]
-async fn r19_a_message_that_has_had_its_place_for_long_is_given_up_for_sure() {
+async fn a_message_that_has_had_its_position_for_long_is_given_up_for_sure() {
     let cluster = Cluster::start(1);
     let log = Arc::new(Leaderless { after: Duration::from_millis(1_500), tried: AtomicUsize::new(0) });
     let rows = Some(cluster.members[0].rows.clone());
@@ -299,9 +299,9 @@ async fn r19_a_message_that_has_had_its_place_for_long_is_given_up_for_sure() {
     assert_eq!(log.tried.load(Ordering::SeqCst), 1);
 }
 
-/// R19: the messages of a node without a replica have their positions at once, without waiting for each other.
+/// The messages of a node without a replica have their positions at once, without waiting for each other.
 #[tokio::test]
-async fn r19_messages_of_a_node_without_a_replica_are_in_progress_together_and_keep_their_order() {
+async fn messages_of_a_node_without_a_replica_are_in_progress_together_and_keep_their_order() {
     let (cluster, _) = with_juliet().await;
     run(&cluster.outsider, CreateAccount { user: jid(ROMEO), account: account(1) }).await.unwrap();
     let storage = Storage::replicated(cluster.outsider.clone());
@@ -309,7 +309,7 @@ async fn r19_messages_of_a_node_without_a_replica_are_in_progress_together_and_k
     assert_eq!(cluster.members[0].tried.load(Ordering::SeqCst), 2 + 3);
     storage.wait_for_messages_of(&jid(ROMEO)).await.unwrap();
     assert!(storage.ask(GetInboxMessage { user: jid(JULIET), id: id(3) }).await.unwrap().is_some());
-    for (stored, place) in storing.into_iter().zip(1..) {
-        assert_eq!(stored.await, Ok(vec![OwnerOutcome::At(place), OwnerOutcome::At(place)]));
+    for (stored, number) in storing.into_iter().zip(1..) {
+        assert_eq!(stored.await, Ok(vec![OwnerOutcome::At(number), OwnerOutcome::At(number)]));
     }
 }

@@ -126,8 +126,9 @@ async fn nodes_follow_a_failover_and_outlast_a_crash() {
     }
     assert_eq!(node.storage.ask(GetLastNumber { user: jid(JULIET) }).await, Ok(50));
 
-    let impatient = PostgresOptions { patience: Duration::from_secs(1), queue: 4, batch: 4, ..options(&url) };
-    let other = Node::start(impatient);
+    let short_timeout =
+        PostgresOptions { patience: Duration::from_secs(1), queue: 4, batch: 4, ..options(&url) };
+    let other = Node::start(short_timeout);
     until(async || other.database.attach(identity(2)).await.is_ok()).await;
     standby.kill();
     other.until(|status| !status.is_connected).await;

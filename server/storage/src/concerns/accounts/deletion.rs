@@ -45,8 +45,8 @@ pub struct DeleteAccount {
 impl Apply for DeleteAccount {
     type Outcome = bool;
 
-    fn room(&self) -> Room {
-        Room::Nothing
+    fn needed_space(&self) -> SpaceLevel {
+        SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {
@@ -66,7 +66,7 @@ pub struct BeginDeletion {
 impl Apply for BeginDeletion {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -91,7 +91,7 @@ pub struct ContinueDeletion {
 impl Apply for ContinueDeletion {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -100,7 +100,7 @@ impl Apply for ContinueDeletion {
         if rows.get(&BEING_DELETED.of(&user))?.is_none() {
             return Ok(false);
         }
-        if take_messages(rows, &user)? || delete_nodes(rows, &user)? || end_ties(rows, &user)? {
+        if take_messages(rows, &user)? || delete_nodes(rows, &user)? || end_relations(rows, &user)? {
             return Ok(true);
         }
         delete(rows, user)?;
@@ -109,7 +109,7 @@ impl Apply for ContinueDeletion {
 }
 
 /// Deletes some of the roster items, memberships and uploads of a user. Returns whether there may be more.
-fn end_ties(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
+fn end_relations(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
     let mut ended = 0;
     for kind in [&ROSTERS, &groups::MEMBERSHIPS, &rooms::MEMBERSHIPS, &memberships::MEMBERSHIPS, &UPLOADS] {
         let prefix = kind.of(user);
@@ -118,7 +118,7 @@ fn end_ties(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
             if ended == CONTACTS_PER_BATCH || rows.writes() >= DELETIONS_PER_BATCH {
                 return Ok(true);
             }
-            end_tie(rows, user, &key)?;
+            end_relation(rows, user, &key)?;
             rows.remove(key);
             ended += 1;
         }
@@ -174,20 +174,20 @@ fn delete(rows: &mut Tx<'_, '_>, user: BareJid) -> Result<bool, Fault> {
 fn clear(rows: &mut Tx<'_, '_>, user: &BareJid) -> Result<bool, Fault> {
     let mut contacts = 0;
     // Reads one more than is deleted, to know whether rows are left.
-    let keys = belongings(rows, user, DELETIONS_PER_BATCH + 1)?;
+    let keys = keys_of_account(rows, user, DELETIONS_PER_BATCH + 1)?;
     let is_all = keys.len() <= DELETIONS_PER_BATCH;
     for key in keys.into_iter().take(DELETIONS_PER_BATCH) {
         if contacts == CONTACTS_PER_BATCH {
             return Ok(false);
         }
-        contacts += usize::from(end_tie(rows, user, &key)?);
+        contacts += usize::from(end_relation(rows, user, &key)?);
         rows.remove(key);
     }
     Ok(is_all && !take_messages(rows, user)?)
 }
 
 /// Changes the rows of others that belong to a row of `user`. Returns whether the row is of a kind that has such rows.
-fn end_tie(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
+fn end_relation(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fault> {
     if ROSTERS.has(key)
         && key != ROSTERS.of(user)
         && let Some(item) = rows.read::<RosterItem>(key)?
@@ -202,7 +202,7 @@ fn end_tie(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) -> Result<bool, Fa
 }
 
 /// Up to `limit` keys of rows that are deleted with the account.
-fn belongings(rows: &Tx<'_, '_>, user: &BareJid, limit: usize) -> Result<Vec<Vec<u8>>, Fault> {
+fn keys_of_account(rows: &Tx<'_, '_>, user: &BareJid, limit: usize) -> Result<Vec<Vec<u8>>, Fault> {
     let mut keys = Vec::new();
     for kind in keyspaces().filter(|kind| kind.goes_with_account) {
         keys.extend(rows.keys(&kind.of(user), limit - keys.len())?);

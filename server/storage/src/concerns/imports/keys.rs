@@ -54,7 +54,7 @@ pub struct CompleteKeys {
 impl Apply for CompleteKeys {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 

@@ -243,7 +243,7 @@ fn golden_bytes_of_rows() {
         waiting: 1,
         waiting_bytes: 200,
         expires: at(9),
-        wish: PreferencesSummary::Plain(ArchiveDefault::Roster),
+        preferences: PreferencesSummary::Plain(ArchiveDefault::Roster),
         devices: vec![(DeviceId(4), at(5))],
     };
     golden(&head, "fb2c010502fb900101c8090102010405");

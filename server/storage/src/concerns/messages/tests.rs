@@ -75,13 +75,13 @@ pub(crate) fn any_command(users: &'static [&'static str]) -> BoxedStrategy<Comma
         (1..4_u64, device()).prop_map(|(bind, device)| DeliverySession { bind: BindIndex(bind), device })
     };
     let live = || prop::collection::vec((1..4_u64).prop_map(BindIndex), 0..3);
-    let wish =
+    let policy =
         || prop::sample::select(vec![ArchiveDefault::Always, ArchiveDefault::Never, ArchiveDefault::Roster]);
     let at = Timestamp::from_millis;
     prop_oneof![
         20 => (
             (number(), prop::sample::select(users), prop::sample::select(users), 0..2_000_usize),
-            prop::option::weighted(0.8, wish()),
+            prop::option::weighted(0.8, policy()),
             prop::option::weighted(0.8, prop::collection::vec(recipient(), 0..3)),
             any::<bool>(),
             1..20_u32,
@@ -121,7 +121,7 @@ pub(crate) fn any_command(users: &'static [&'static str]) -> BoxedStrategy<Comma
             let (device, seen, forget) = (DeviceId(device), at(seen), at(seen / 2));
             Command::RecordDevice(RecordDevice { user, device, seen, forget })
         }),
-        1 => (user(), wish(), user(), user()).prop_map(|(user, default, always, never)| {
+        1 => (user(), policy(), user(), user()).prop_map(|(user, default, always, never)| {
             let (always, never) = (vec![always.into()], vec![never.into()]);
             let preferences = ArchivePreferences { default, always, never };
             Command::SetArchivePreferences(SetArchivePreferences { user, preferences })

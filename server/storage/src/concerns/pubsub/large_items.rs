@@ -5,7 +5,7 @@ use althing_proto::jid::BareJid;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{PubsubItem, Room, check_sizes, need_owner};
+use super::{PubsubItem, SpaceLevel, check_sizes, need_owner};
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Refusal, Tx};
 use crate::concerns::documents::{PART_BYTES, SealDocument, cancel_upload, put_part, seal};
@@ -92,7 +92,7 @@ pub struct DropItemParts {
 impl Apply for DropItemParts {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

@@ -92,13 +92,13 @@ pub(super) fn delete_while(
 /// Deletes the oldest items beyond what `most` and the configuration of the node permit. The caller writes the node.
 pub(super) fn delete_excess(
     rows: &mut Tx<'_, '_>,
-    place: (&BareJid, &str),
+    address: (&BareJid, &str),
     node: &mut PubsubNode,
     most: u32,
     step: Step,
 ) -> Result<u32, Fault> {
     let keep = node.config.max_items.min(most);
-    delete_while(rows, place, node, step, keep, |_| true)
+    delete_while(rows, address, node, step, keep, |_| true)
 }
 
 /// Deletes some of the oldest items of a node, at most [`ITEMS_PER_STEP`]. Returns their number: the caller repeats the change until
@@ -120,20 +120,20 @@ pub struct TrimItems {
 impl Apply for TrimItems {
     type Outcome = u32;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<u32, Refusal> {
-        let place = (&self.owner, self.node.as_str());
+        let address = (&self.owner, self.node.as_str());
         let found = rows.read::<PubsubNode>(&node_key(&self.owner, &self.node))?;
         let Some(mut node) = found.filter(|node| node.revision == self.seen) else { return Ok(0) };
-        let (used, options) = (Used::by(Some(&node)), options::read(rows, place)?);
+        let (used, options) = (Used::by(Some(&node)), options::read(rows, address)?);
         let is_due = |item: &PubsubItem| self.now.is_none_or(|now| options.has_expired(item.stamp, now));
-        let deleted = delete_while(rows, place, &mut node, Step::SHORT, self.keep, is_due)?;
+        let deleted = delete_while(rows, address, &mut node, Step::SHORT, self.keep, is_due)?;
         if deleted > 0 {
-            record(rows, place, &node)?;
-            write_node(rows, place, node.creator.as_ref(), used, Some(&node))?;
+            record(rows, address, &node)?;
+            write_node(rows, address, node.creator.as_ref(), used, Some(&node))?;
         }
         Ok(deleted)
     }

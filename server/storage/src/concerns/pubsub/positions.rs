@@ -30,7 +30,7 @@ pub enum PubsubChange {
 }
 
 impl PubsubChange {
-    fn place(&self) -> (&BareJid, &str) {
+    fn address(&self) -> (&BareJid, &str) {
         match self {
             PubsubChange::Publish(PublishItem { owner, node, .. })
             | PubsubChange::Retract(RetractItems { owner, node, .. })
@@ -58,16 +58,16 @@ impl Apply for ChangeItems {
         }
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         match &self.change {
-            PubsubChange::Publish(change) => change.room(),
-            PubsubChange::Retract(change) => change.room(),
-            PubsubChange::Delete(change) => change.room(),
+            PubsubChange::Publish(change) => change.needed_space(),
+            PubsubChange::Retract(change) => change.needed_space(),
+            PubsubChange::Delete(change) => change.needed_space(),
         }
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<ItemsChanged, Refusal> {
-        let (owner, name) = self.change.place();
+        let (owner, name) = self.change.address();
         let (owner, name) = (owner.clone(), name.to_owned());
         let (is_done, retracted) = match self.change {
             PubsubChange::Publish(change) => (change.publish(rows, Step::SHORT)?, Vec::new()),

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel as FreeSpace;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -73,8 +73,8 @@ pub struct CreateOrEndRoom {
 impl Apply for CreateOrEndRoom {
     type Outcome = bool;
 
-    fn room(&self) -> FreeSpace {
-        self.commit.room()
+    fn needed_space(&self) -> SpaceLevel {
+        self.commit.needed_space()
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<bool, Refusal> {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use althing_cluster::disk::SpaceLevel as FreeSpace;
+use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stream::server::Pair;
 use althing_proto::time::Timestamp;
@@ -59,8 +59,8 @@ pub struct RoomCopy {
 impl Apply for CommitRoomAndSend {
     type Outcome = Option<Vec<RoomCopiesStored>>;
 
-    fn room(&self) -> FreeSpace {
-        self.step.room()
+    fn needed_space(&self) -> SpaceLevel {
+        self.step.needed_space()
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {

@@ -12,7 +12,7 @@ use crate::{Command, DeliverySession, GetInboxSummary, Storage, StoreOptions};
 const SHARES: InboxShares = InboxShares { sender: 50, strangers: 40 };
 
 on_every_backend!(
-    strangers_leave_room_for_contacts,
+    strangers_leave_space_for_contacts,
     large_messages_count_by_their_size,
     messages_for_an_ended_session_do_not_count_against_others,
     a_sender_among_many_keeps_its_count,
@@ -65,7 +65,7 @@ impl Senders {
     }
 }
 
-async fn strangers_leave_room_for_contacts(storage: Storage) {
+async fn strangers_leave_space_for_contacts(storage: Storage) {
     let mut senders = Senders::new(storage.clone()).await;
     let mut stored = Vec::new();
     for sender in ["spam1", "spam2", "spam3", "nurse", "mother"] {

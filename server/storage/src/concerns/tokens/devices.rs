@@ -92,9 +92,9 @@ pub struct GrantToken {
 }
 
 impl GrantToken {
-    /// Deletes the devices without a valid token, and makes room for this one. Devices that never used their token go first: a
+    /// Deletes the devices without a valid token, and makes space for this one. Devices that never used their token go first: a
     /// program that has a new id at each start must not displace the user's phone.
-    fn make_room(&self, rows: &mut Tx<'_, '_>, account: &Account) -> Result<(), Fault> {
+    fn evict_devices(&self, rows: &mut Tx<'_, '_>, account: &Account) -> Result<(), Fault> {
         let mut others = Vec::new();
         for record in read_records(&*rows, &self.user)? {
             let id = record.agent.id;
@@ -122,7 +122,7 @@ impl Apply for GrantToken {
         let Some(account) = account.filter(|account| account.credentials.has_stamp(self.stamp)) else {
             return Ok(false);
         };
-        self.make_room(rows, &account)?;
+        self.evict_devices(rows, &account)?;
         let GrantToken { user, agent, stamp, token, now } = self;
         let (key, device) = (record_key(&user, agent.id), agent.id.to_string());
         let first_login = rows.read::<DeviceRecord>(&key)?.map_or(now, |before| before.first_login);
@@ -154,7 +154,7 @@ pub struct RecordTokenLogin {
 impl Apply for RecordTokenLogin {
     type Outcome = bool;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Routes
     }
 
@@ -195,7 +195,7 @@ pub struct RevokeDevices {
 impl Apply for RevokeDevices {
     type Outcome = u32;
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 
@@ -220,7 +220,7 @@ impl Apply for RevokeDevices {
 
 /// A device and the state of its account, as of the same moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceStanding {
+pub struct DeviceStatus {
     /// Whether the account is disabled.
     pub is_disabled: bool,
     /// The device, unless it is unknown or revoked.
@@ -237,14 +237,14 @@ pub struct GetTokenDevice {
 }
 
 impl Lookup for GetTokenDevice {
-    type Answer = Option<Box<DeviceStanding>>;
+    type Answer = Option<Box<DeviceStatus>>;
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         rows.between_batches(|rows| {
             let Some(account) = rows.read::<Account>(&ACCOUNTS.of(&self.user))? else { return Ok(None) };
             let is_disabled = rows.contains_key(DISABLED.of(&self.user))?;
             let device = read_device(rows, &self.user, &account, self.device)?;
-            Ok(Some(Box::new(DeviceStanding { is_disabled, device })))
+            Ok(Some(Box::new(DeviceStatus { is_disabled, device })))
         })
     }
 }
@@ -374,7 +374,7 @@ mod tests {
         assert_golden!(Query, queries);
         let record = DeviceRecord { agent: agent(1), stamp, first_login: NOW, last_login: NOW };
         let device = TokenDevice { record, tokens: Tokens { new: Some(token(2)), current: None } };
-        let standing = Box::new(DeviceStanding { is_disabled: false, device: Some(device.clone()) });
+        let standing = Box::new(DeviceStatus { is_disabled: false, device: Some(device.clone()) });
         let answers = [
             (hex("0168010001AGENTSTAMP050501TOKEN00"), Answer::GetTokenDevice(Some(standing))),
             (hex("01690101AGENTSTAMP050501TOKEN00"), Answer::ListTokenDevices(Some(vec![device]))),

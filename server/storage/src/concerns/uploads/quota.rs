@@ -17,17 +17,17 @@ pub const MIN_UPLOAD_BYTES: u64 = 65_536;
 /// Maximum number of files that one change adds to the sums.
 pub(super) const COUNTED_PER_STEP: usize = 200;
 
-/// Maximum number of files that are read to tell when there is room again. Further files could only make this time earlier.
+/// Maximum number of files that are read to tell when there is space again. Further files could only make this time earlier.
 const MAX_EXAMINED: usize = 4 * MAX_UPLOADS;
 
 /// Whether a file fits into the limit of its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum UploadRoom {
-    /// There is room now.
+pub enum UploadSpace {
+    /// There is space now.
     Now,
-    /// There is room as soon as the files that are due at this time have been deleted. The time can be in the past.
+    /// There is space as soon as the files that are due at this time have been deleted. The time can be in the past.
     At(Timestamp),
-    /// No time is known at which there is room.
+    /// No time is known at which there is space.
     Never,
 }
 
@@ -132,25 +132,25 @@ struct Release {
 }
 
 /// PURE: when at least `missing` bytes are released.
-fn room_after(mut releases: Vec<Release>, mut missing: u64) -> UploadRoom {
+fn space_after(mut releases: Vec<Release>, mut missing: u64) -> UploadSpace {
     releases.sort_unstable_by_key(|release| release.at);
     for release in releases {
         missing = missing.saturating_sub(release.bytes);
         if missing == 0 {
-            return UploadRoom::At(release.at);
+            return UploadSpace::At(release.at);
         }
     }
-    UploadRoom::Never
+    UploadSpace::Never
 }
 
 /// PURE: whether a file of `size` bytes fits beside `others`, of which the expired ones do not count.
-pub(super) fn room(others: &[Upload], size: u64, is_lasting: bool, limit: UploadLimit) -> UploadRoom {
+pub(super) fn space_for(others: &[Upload], size: u64, is_lasting: bool, limit: UploadLimit) -> UploadSpace {
     let is_current = |other: &&Upload| other.expires.is_none_or(|expires| expires > limit.now);
     let others = others.iter().filter(|other| other.is_lasting == is_lasting).filter(is_current);
     let sizes = others.clone().map(|other| counted_upload_bytes(other.size));
     match sizes.fold(counted_upload_bytes(size), u64::saturating_add).saturating_sub(limit.bytes) {
-        0 => UploadRoom::Now,
-        missing => room_after(others.filter_map(expiry).collect(), missing),
+        0 => UploadSpace::Now,
+        missing => space_after(others.filter_map(expiry).collect(), missing),
     }
 }
 
@@ -160,7 +160,7 @@ fn expiry(upload: &Upload) -> Option<Release> {
 
 /// Asks whether an owner can upload a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckUploadRoom {
+pub struct CheckUploadSpace {
     /// The user, or the domain of a component.
     pub user: BareJid,
     /// The size of the file in bytes.
@@ -171,19 +171,19 @@ pub struct CheckUploadRoom {
     pub limit: UploadLimit,
 }
 
-impl Lookup for CheckUploadRoom {
-    type Answer = UploadRoom;
+impl Lookup for CheckUploadSpace {
+    type Answer = UploadSpace;
 
-    fn read(&self, rows: &Rows) -> Result<UploadRoom, Fault> {
+    fn read(&self, rows: &Rows) -> Result<UploadSpace, Fault> {
         let totals = rows.read::<Totals>(&TOTALS.of(&self.user))?;
         let Some(totals) = totals.filter(|totals| totals.counted_through.is_none()) else {
             let files = read_files(rows, &self.user, usize::MAX)?;
             let others: Vec<Upload> = files.into_iter().map(|(_, upload)| upload).collect();
-            return Ok(room(&others, self.size, self.is_lasting, self.limit));
+            return Ok(space_for(&others, self.size, self.is_lasting, self.limit));
         };
         let wanted = totals.bytes(self.is_lasting).saturating_add(counted_upload_bytes(self.size));
         if wanted <= self.limit.bytes {
-            return Ok(UploadRoom::Now);
+            return Ok(UploadSpace::Now);
         }
         let mut releases = Vec::new();
         let files = read_files(rows, &self.user, MAX_EXAMINED)?;
@@ -198,7 +198,7 @@ impl Lookup for CheckUploadRoom {
                 None => releases.extend(expiry(upload)),
             }
         }
-        Ok(room_after(releases, wanted - self.limit.bytes))
+        Ok(space_after(releases, wanted - self.limit.bytes))
     }
 }
 

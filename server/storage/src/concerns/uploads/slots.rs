@@ -44,7 +44,7 @@ impl Apply for SettleUploadSlots {
         within("list of ids", self.uploaded.len() + self.missing.len(), MAX_UPLOADS)
     }
 
-    fn room(&self) -> SpaceLevel {
+    fn needed_space(&self) -> SpaceLevel {
         SpaceLevel::Nothing
     }
 

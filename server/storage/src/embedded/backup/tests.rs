@@ -19,7 +19,7 @@ use crate::keyspace::user;
 use crate::tagged::assert_golden;
 use crate::{
     ChangePrivacy, Command, CreateAccount, DeleteAccount, DeliverySession, GetAccount, GetInboxSummary,
-    GetRosterNews, InboxRead, LoadRoster, MakeStreamSecret,
+    GetRosterUpdates, InboxRead, LoadRoster, MakeStreamSecret,
 };
 
 fn open(dir: &std::path::Path) -> Storage {
@@ -166,17 +166,17 @@ async fn what_a_client_knows_of_a_roster_from_before_a_restore_is_no_version_of_
         change(&other, owner, "friar@example.com", named("Friar")).await.unwrap();
     }
     for (owner, version, most) in known {
-        let news = other.ask(GetRosterNews { owner: jid(owner), version, most }).await.unwrap();
-        let RosterUpdates::Whole(roster) = news else {
-            panic!("{owner} is told of changes since {version}: {news:?}")
+        let updates = other.ask(GetRosterUpdates { owner: jid(owner), version, most }).await.unwrap();
+        let RosterUpdates::Whole(roster) = updates else {
+            panic!("{owner} is told of changes since {version}: {updates:?}")
         };
         assert_eq!(roster.items.len(), if owner == JULIET { 2 } else { 1 });
     }
     // Versions of the restored roster work as usual.
     let version = other.ask(LoadRoster { owner: jid(JULIET) }).await.unwrap().version;
     change(&other, JULIET, "paris@example.com", named("Paris")).await.unwrap();
-    let news = other.ask(GetRosterNews { owner: jid(JULIET), version, most: 9 }).await.unwrap();
-    assert!(!matches!(news, RosterUpdates::Whole(_)), "{news:?}");
+    let updates = other.ask(GetRosterUpdates { owner: jid(JULIET), version, most: 9 }).await.unwrap();
+    assert!(!matches!(updates, RosterUpdates::Whole(_)), "{updates:?}");
 }
 
 /// A `Begin` step whose answer was lost is repeated, and may arrive late.

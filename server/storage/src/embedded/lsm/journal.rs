@@ -69,7 +69,7 @@ struct Journal {
     path: PathBuf,
     /// The file that fjall cuts off. It may also delete it.
     original: File,
-    /// `None` if the disk has no room for it.
+    /// `None` if the disk has no space for it.
     copy: Option<PathBuf>,
 }
 

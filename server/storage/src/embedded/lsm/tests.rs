@@ -146,7 +146,7 @@ fn a_loss_in_an_older_journal_is_refused_although_the_last_is_whole() {
 }
 
 #[test]
-fn compactions_get_room_and_deleted_rows_give_it_back() {
+fn compactions_get_space_and_deleted_rows_give_it_back() {
     let dir = tempfile::tempdir().unwrap();
     let lsm = Lsm::open(dir.path(), CACHE_BYTES).unwrap();
     lsm.set_format([0, 0, 0, 2]).unwrap();

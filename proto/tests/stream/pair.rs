@@ -1,10 +1,5 @@
 //! Tests in which a client and a server machine exchange messages until both have nothing more to send.
 
-// Helper functions panic to fail a test. By default, the lint only permits this in the test functions themselves.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
-mod common;
-
 use althing_proto::ns;
 use althing_proto::sasl::client::{ClientBinding, ScramClient, ScramVerify};
 use althing_proto::sasl::{ChannelBinding, Mechanism, TlsInfo, plain};
@@ -14,7 +9,8 @@ use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use common::{HEADER, PASSWORD, Shell, config, tls};
+
+use crate::common::{HEADER, PASSWORD, Shell, config, tls};
 
 enum Step {
     Features,
@@ -215,7 +211,7 @@ fn plaintext_logins_work_where_they_are_allowed() {
 
 /// Logs in with SCRAM and returns the last message of the server.
 fn scram_with(username: &str, password: &str) -> String {
-    let mut server = common::secure();
+    let mut server = crate::common::secure();
     let client = ScramClient::new(
         Mechanism::ScramSha256,
         username,
@@ -248,7 +244,7 @@ fn an_unknown_user_and_a_wrong_password_look_alike() {
 #[test]
 fn plain_tells_no_more_than_scram() {
     let try_plain =
-        |user, password| common::secure().feed(auth(Mechanism::Plain, &plain::write(user, password)));
+        |user, password| crate::common::secure().feed(auth(Mechanism::Plain, &plain::write(user, password)));
     let wrong = try_plain("juliet", "wrong");
     assert!(wrong.contains("<not-authorized/>"), "{wrong}");
     assert_eq!(try_plain("nobody", PASSWORD), wrong);

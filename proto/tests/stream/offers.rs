@@ -1,15 +1,11 @@
 //! Tests of the features before the login, and of the time limits.
 
-// Helper functions panic to fail a test. By default, the lint only permits this in the test functions themselves.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
-mod common;
-
 use std::time::Duration;
 
 use althing_proto::sasl::TlsInfo;
 use althing_proto::stream::{StreamConfig, Transport};
-use common::{BIND, HEADER, START, Shell, config, tls};
+
+use crate::common::{BIND, HEADER, START, Shell, config, tls};
 
 /// Clients that use certain libraries send a newline after `<starttls/>`, although RFC 6120 §5.3.3 forbids it.
 #[test]

@@ -1,14 +1,9 @@
 //! Tests of XEP-0198 in the stream machine: requests that arrive too early, and successful and failed resumptions.
 
-// Helper functions panic to fail a test. By default, the lint only permits this in the test functions themselves.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
-mod common;
-mod sasl2;
-
 use althing_proto::stream::management::{Count, TooHigh};
 use althing_proto::stream::{ResumeError, Transport};
-use common::{AUTH_PLAIN, BIND, Shell, config, established, frame, logged_in, secure, tls};
+
+use crate::common::{AUTH_PLAIN, BIND, Shell, config, established, frame, logged_in, secure, tls};
 
 const ENABLE: &str = "<enable xmlns='urn:xmpp:sm:3' resume='true'/>";
 const RESUME: &str = "<resume xmlns='urn:xmpp:sm:3' h='3' previd='some&apos;id'/>";
@@ -27,7 +22,7 @@ fn what_comes_too_early_fails_and_can_be_done_later() {
         assert_eq!(shell.feed(early), failed("unexpected-request"));
     }
     assert!(shell.feed(AUTH_PLAIN).contains("<success"));
-    shell.feed(common::HEADER);
+    shell.feed(crate::common::HEADER);
     assert_eq!(shell.feed(ENABLE), failed("unexpected-request"));
     assert_eq!(shell.feed("<resume xmlns='urn:xmpp:sm:3' h='3'/>"), failed("bad-request"));
     shell.feed(BIND);
@@ -121,7 +116,7 @@ fn a_bound_clients_elements_are_its_sessions() {
 }
 
 #[test]
-fn t1_over_a_websocket_each_is_a_message() {
+fn over_a_websocket_each_is_a_message() {
     let mut shell = Shell::new(config(), Transport::WebSocket(Some(tls())));
     let mut say = |text: &str| shell.feed(frame(0x81, text.as_bytes()));
     let open = "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' to='example.com' version='1.0'/>";

@@ -1,8 +1,5 @@
 //! The server side of a stream without sockets: a stream machine, and a shell that performs its actions.
 
-// Each test file only uses a part of this module.
-#![allow(dead_code)]
-
 pub(crate) mod sasl2;
 
 use std::sync::Arc;

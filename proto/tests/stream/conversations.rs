@@ -1,10 +1,5 @@
 //! Tests with complete conversations, as they are sent on the wire, and with hostile clients.
 
-// Helper functions panic to fail a test. By default, the lint only permits this in the test functions themselves.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
-mod common;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +8,11 @@ use althing_proto::stream::{
     Action, BindError, Input, MAX_WAITING_BYTES, StreamConfig, StreamMachine, Transport,
 };
 use althing_proto::xml::limits::Limits;
-use common::sasl2::{AGENT, BIND2, PLAIN_JULIET, REQUEST_TOKEN, RESUME, authenticate, token_message};
-use common::{AUTH_PLAIN, BIND, HEADER, START, Shell, config, established, logged_in, secure, tls};
-use common::{TOKEN_SECRET, sasl2_config};
 use proptest::prelude::*;
+
+use crate::common::sasl2::{AGENT, BIND2, PLAIN_JULIET, REQUEST_TOKEN, RESUME, authenticate, token_message};
+use crate::common::{AUTH_PLAIN, BIND, HEADER, START, Shell, config, established, logged_in, secure, tls};
+use crate::common::{TOKEN_SECRET, sasl2_config};
 
 const STARTTLS: &str = "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>";
 const ABORT: &str = "<abort xmlns='urn:ietf:params:xml:ns:xmpp-sasl'/>";

@@ -1,16 +1,12 @@
 //! Tests of streams over a WebSocket (RFC 7395), with the messages on the wire, and with hostile clients.
 
-// Helper functions panic to fail a test. By default, the lint only permits this in the test functions themselves.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
-mod common;
-
 use althing_proto::stream::error::{StreamCondition, StreamError};
 use althing_proto::stream::{Input, Transport};
 use althing_proto::xml::Element;
 use althing_proto::xml::limits::Limits;
-use common::{AUTH_PLAIN, Shell, config, frame, spoken, tls};
 use proptest::prelude::*;
+
+use crate::common::{AUTH_PLAIN, Shell, config, frame, spoken, tls};
 
 const OPEN: &str = "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' to='example.com' version='1.0'/>";
 const CLOSE: &str = "<close xmlns='urn:ietf:params:xml:ns:xmpp-framing'/>";
@@ -42,7 +38,7 @@ fn established() -> Shell {
 }
 
 #[test]
-fn t1_open_plain_bind_stanzas_and_an_orderly_end() {
+fn open_plain_bind_stanzas_and_an_orderly_end() {
     let mut shell = fresh();
     let mut log = String::new();
     for message in [
@@ -174,7 +170,7 @@ proptest! {
 
     /// The output does not depend on how the input is split into frames and reads.
     #[test]
-    fn t1_cuts_make_no_difference(
+    fn cuts_make_no_difference(
         frames in 1_usize..60,
         reads in 1_usize..60,
         all in prop::bool::ANY,

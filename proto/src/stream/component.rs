@@ -398,7 +398,7 @@ mod tests {
 
     /// XEP-0114 §3: header, handshake, acknowledgement and stanzas.
     #[test]
-    fn t18_a_component_connects_and_its_stanzas_are_told_as_a_clients() {
+    fn a_component_connects_and_its_stanzas_are_told_as_a_clients() {
         let shell = Shell::attached();
         assert!(shell.0.is_established());
         let attach = ComponentAction::Attach(DomainPart::new("plays.shakespeare.lit").unwrap().into_owned());

@@ -119,9 +119,7 @@ impl Storage {
     pub async fn ask<Q: Asked>(&self, question: Q) -> Result<Q::Answer, StorageError> {
         let answer = measure(self.meter.as_deref(), Work::Read, self.backend.ask(question.into())).await?;
         let name = answer.name();
-        Q::answer(answer).ok_or_else(|| StorageError::Unavailable {
-            why: format!("a replica answered another question: {name}"),
-        })
+        Q::answer(answer).ok_or_else(|| wrong_answer(name))
     }
 
     /// Repeats a query page by page, up to its limit.
@@ -220,6 +218,11 @@ impl Storage {
     pub async fn close(&self) -> Result<(), StorageError> {
         self.engine.close().await
     }
+}
+
+/// The error for an answer of another kind. It is compiled once, not for each kind of query.
+fn wrong_answer(name: &str) -> StorageError {
+    StorageError::Unavailable { why: format!("a replica answered another question: {name}") }
 }
 
 #[cfg(test)]

@@ -21,6 +21,17 @@ fn unavailable() -> StoreLogError {
     StoreLogError::Unavailable("an election is going on".to_owned())
 }
 
+/// tokio rounds its timers up to this.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
+
+/// Until the result is dropped, a paused clock moves only by `advance`. It would otherwise jump to the next timeout whenever the test
+/// waits for a thread of the store.
+fn hold_clock() -> std::sync::mpsc::Sender<()> {
+    let (guard, dropped) = std::sync::mpsc::channel();
+    drop(tokio::task::spawn_blocking(move || dropped.recv()));
+    guard
+}
+
 /// The same store with this time limit for a request.
 fn within(limit: Duration, node: Replicated) -> Replicated {
     Replicated { deadlines: Deadlines { request: limit, ..Deadlines::default() }, ..node }
@@ -42,8 +53,9 @@ async fn a_replica_that_lags_answers_when_it_has_caught_up() {
     assert_eq!(read.await.unwrap(), Ok(Some(account(1))));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn while_a_replica_is_behind_its_node_uses_others() {
+    let _clock = hold_clock();
     let cluster = Cluster::start(3);
     let member = &cluster.members[1];
     *member.replicas.lock() = vec![NodeId::new(0), NodeId::new(2)];
@@ -51,7 +63,10 @@ async fn while_a_replica_is_behind_its_node_uses_others() {
     let user = jid("juliet@example.com");
     run(&cluster.nodes[0], CreateAccount { user: user.clone(), account: account(1) }).await.unwrap();
     let node = Replicated::new(member.clone(), Some(member.rows.clone()), cluster.links.clone());
-    assert_eq!(ask(&node, GetAccount { user: user.clone() }).await, Ok(Some(account(1))));
+    let mut read = Box::pin(ask(&node, GetAccount { user: user.clone() }));
+    assert!((&mut read).now_or_never().is_none());
+    tokio::time::advance(Deadlines::default().lag + TIMER_RESOLUTION).await;
+    assert_eq!(read.await, Ok(Some(account(1))));
     assert_eq!(run(&cluster.nodes[0], DeleteAccount { user: user.clone() }).await, Ok(true));
     assert!(node.current_replica().is_none());
     member.runs.send_replace(true);
@@ -111,14 +126,31 @@ async fn replicas_are_asked_in_turn_and_the_next_one_when_one_refuses() {
     assert_eq!(*cluster.links.asked.lock(), [0, 1, 2, 0, 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_stands_still_delays_one_read_and_is_then_avoided() {
+    let _clock = hold_clock();
     let (cluster, query) = with_juliet().await;
     cluster.members[1].runs.send_replace(false);
     run(&cluster.outsider, DeleteAccount { user: jid(JULIET) }).await.unwrap();
     let node = Replicated::new(Arc::new(cluster.outside()), None, cluster.links.clone());
-    for _ in 0..6 {
-        assert_eq!(ask(&node, query.clone()).await, Ok(None));
+    let reads = async {
+        for _ in 0..6 {
+            assert_eq!(ask(&node, query.clone()).await, Ok(None));
+        }
+    };
+    let delay = async {
+        while !cluster.links.asked.lock().contains(&1) {
+            tokio::task::yield_now().await;
+        }
+        tokio::time::advance(Deadlines::default().lag + TIMER_RESOLUTION).await;
+        // A second read of this replica would wait forever.
+        while cluster.links.asked.lock().iter().filter(|node| **node == 1).count() == 1 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = reads => {}
+        () = delay => {}
     }
     assert_eq!(cluster.links.asked.lock().iter().filter(|node| **node == 1).count(), 1);
 }
@@ -144,7 +176,7 @@ async fn a_node_without_a_replica_reports_a_restore_too() {
     assert_eq!(ask(&*cluster.outsider, GetAccount { user: jid(JULIET) }).await, Err(StorageError::Restoring));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_group_requests_end_at_the_deadline() {
     let cluster = Cluster::start(1);
     cluster.members[0].faults.lock().extend(vec![unavailable(); 100]);
@@ -287,7 +319,7 @@ impl StoreLog for Leaderless {
 
 /// A message that had its position in the log for long and was given up is not repeated behind later ones. It is
 /// certain that it is not stored, so the result is not [`StorageError::Unknown`].
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_that_has_had_its_position_for_long_is_given_up_for_sure() {
     let cluster = Cluster::start(1);
     let log = Arc::new(Leaderless { after: Duration::from_millis(1_500), tried: AtomicUsize::new(0) });

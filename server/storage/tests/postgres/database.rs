@@ -1,4 +1,4 @@
-//! An empty database for each test, as a schema of a server that all tests share, and nodes that use it.
+//! An empty database for each test, as a schema of a server that the tests of one process share, and nodes that use it.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -24,12 +24,13 @@ static SERVER: LazyLock<Result<Server, String>> =
 
 /// Whether PostgreSQL is installed. If not, reports the test as skipped, in the form that `tests/steps` counts.
 pub fn is_installed() -> bool {
-    if let Err(reason) = &*SERVER {
+    let programs = server::programs();
+    if let Err(reason) = &programs {
         let line = format!("\nSKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("test"));
         // The harness would hide the output of `eprintln!`.
         std::io::stderr().write_all(line.as_bytes()).unwrap();
     }
-    SERVER.is_ok()
+    programs.is_ok()
 }
 
 pub struct Database {
@@ -95,6 +96,14 @@ impl Node {
     pub async fn attached(options: PostgresOptions, number: u64) -> Node {
         let node = Node::start(options);
         node.database.attach(identity(number)).await.unwrap();
+        node
+    }
+
+    /// As [`attached`](Self::attached), with timeouts so short that the first attempts can fail on a busy machine.
+    pub async fn with_short_timeouts(options: PostgresOptions) -> Node {
+        let url = format!("{}&connect_timeout=1", options.url);
+        let node = Node::start(PostgresOptions { url, patience: Duration::from_secs(2), ..options });
+        until(async || node.database.attach(identity(1)).await.is_ok()).await;
         node
     }
 

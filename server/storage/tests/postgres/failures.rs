@@ -38,10 +38,8 @@ async fn a_change_is_made_once_wherever_its_commit_is_cut() {
 async fn a_server_that_stops_answering_is_left_for_the_next_host() {
     let Some(database) = Database::create().await else { return };
     let proxy = Proxy::start(database.port);
-    let mut options = database.options_at(&[proxy.port, database.port]);
-    (options.patience, options.url) = (Duration::from_secs(2), format!("{}&connect_timeout=1", options.url));
-    let node = Node::attached(options, 1).await;
-    with_users(&node.storage).await;
+    let node = Node::with_short_timeouts(database.options_at(&[proxy.port, database.port])).await;
+    until(async || node.create("earlier").await.is_ok()).await;
     proxy.switches.is_frozen.store(true, Ordering::SeqCst);
     until(async || node.create("later").await.is_ok()).await;
     assert_eq!(node.database.status().host, format!("127.0.0.1:{}", database.port));
@@ -54,9 +52,8 @@ async fn the_result_is_unknown_while_the_database_cannot_tell() {
     let proxy = Proxy::start(database.port);
     let switches = Arc::clone(&proxy.switches);
     let mut options = database.options_at(&[proxy.port]);
-    (options.patience, options.url) = (Duration::from_secs(2), format!("{}&connect_timeout=1", options.url));
     options.observer = Some(Arc::new(move |_, _| switches.is_frozen.store(true, Ordering::SeqCst)));
-    let node = Node::attached(options, 1).await;
+    let node = Node::with_short_timeouts(options).await;
     assert_eq!(node.create("unsure").await, Err(StorageError::Unknown));
     proxy.switches.is_frozen.store(false, Ordering::SeqCst);
     node.until(|status| status.is_connected).await;

@@ -11,7 +11,7 @@ import subprocess
 import threading
 import time
 
-from node import START_S, binary, free_address
+from harness.node import START_S, binary, free_address
 
 # The port at which pebble verifies names, instead of 80.
 CHALLENGE_PORT = 5002

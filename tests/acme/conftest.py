@@ -11,7 +11,7 @@ import urllib.request
 import pytest
 
 from authority import CHALLENGE_PORT, Authority, until
-from node import START_S, Cluster, Node, binary
+from harness.node import START_S, Cluster, Node, binary
 
 
 class Server:

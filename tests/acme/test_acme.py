@@ -8,7 +8,7 @@ import socket
 import threading
 
 from authority import CHALLENGE_PORT, until
-from node import free_address
+from harness.node import free_address
 
 
 def federation(server, more=""):

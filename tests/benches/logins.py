@@ -24,7 +24,7 @@ import time
 import uuid
 from collections.abc import Awaitable, Callable
 
-from node import DOMAIN, Cluster, Node, binary
+from harness.node import DOMAIN, Cluster, Node, binary
 
 PHONES = 12
 SECONDS = float(os.environ.get("ALTHING_BENCH_SECONDS", "3"))

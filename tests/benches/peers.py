@@ -18,8 +18,8 @@ from collections.abc import Callable
 
 from client import Client, in_parallel, register
 from figures import Figures, Traffic, baseline_of
+from harness.node import ROOT, binary
 from load import Crowd, Result
-from node import ROOT, binary
 from plot import plot
 from servers import DATABASE_PACKAGES, BenchLab, BenchServer, Database, administer, enter_lab, report, stop
 from table import table

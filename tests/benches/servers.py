@@ -14,8 +14,8 @@ import time
 import typing
 from collections.abc import Callable, Iterator
 
+from harness.node import binary
 from lab import INSIDE, POLL_S, START_S, Lab, Place, Server, enter_namespaces, get, install, is_answering
-from node import binary
 
 # A file of each Debian package that the lab itself does not need.
 DATABASE_PACKAGES = {

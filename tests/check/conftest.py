@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from node import ROOT, START_S, Node, binary
+from harness.node import ROOT, START_S, Node, binary
 
 # The check warns about the addresses for documentation, since they are not public. These exist only in the namespace.
 OWN, OTHER, SILENT = "11.0.0.2", "11.0.0.3", "11.0.1.1"

@@ -11,8 +11,8 @@ import time
 
 import pytest
 
-from node import DOMAIN, START_S, Cluster, binary
-from source_client import Login, althing, attempt, begin_plain, configure, failing_step, metric, session
+from harness.node import DOMAIN, START_S, Cluster, binary
+from harness.sources import Login, althing, attempt, begin_plain, configure, failing_step, metric, session
 
 BASE, SERVICE_PASSWORD = "dc=example,dc=org", "of the service account"
 PASSWORD = " pass-word:\u20ac(*)\\\u00a0"

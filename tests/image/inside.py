@@ -11,7 +11,7 @@ import types
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
 
-from person import Person  # noqa: E402  (needs the path above)
+from harness.slix import Person  # noqa: E402  (needs the path above)
 
 ADDRESS = "127.0.0.1"
 READY_S = 120

@@ -11,9 +11,9 @@ import urllib.parse
 import slixmpp
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from chatter import Chatter
+from harness.node import SECRET
+from harness.omemo import Chatter
 from lab import Place, Server
-from node import SECRET
 from user import PASSWORD, STEP_S, Inbox, Scene, User, unique
 
 PUBSUB = "http://jabber.org/protocol/pubsub"

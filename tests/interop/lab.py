@@ -22,7 +22,7 @@ import time
 from collections.abc import Iterator
 from typing import Self
 
-from node import SECRET, binary
+from harness.node import SECRET, binary
 
 START_S = 120
 POLL_S = 0.05

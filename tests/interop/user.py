@@ -12,8 +12,8 @@ from xml.etree.ElementTree import Element
 import elementpath
 from slixmpp.xmlstream import StanzaBase, XMLStream
 
+from harness.slix import Person
 from lab import Server
-from person import Person
 
 STEP_S = int(os.environ.get("ALTHING_TEST_DEADLINE_S", "30"))
 PASSWORD = "password of the tests"

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Iterator
 from typing import Any
 
-from node import Node, binary
+from harness.node import Node, binary
 
 IMPORT_S = 120
 # The fixtures get older than the default.

@@ -3,7 +3,7 @@
 from typing import Any
 from xml.etree.ElementTree import Element, tostring
 
-from person import Person
+from harness.slix import Person
 from user import Inbox, matches
 
 PASSWORDS = {"alice": "wonder & <land>", "bob": "grüße aus Köln", "carol": "carol's secret", "zoë.o-k": "zoë's"}

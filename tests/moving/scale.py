@@ -14,7 +14,7 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
 
-from node import DOMAIN, Node, binary
+from harness.node import DOMAIN, Node, binary
 from test_moving import KEEP_ALL, PUBSUB, archived, sha1_credentials
 
 

@@ -14,7 +14,7 @@ import termios
 import time
 from collections.abc import Callable, Iterator
 
-from node import ROOT
+from harness.node import ROOT
 
 WAIT_S = 240
 POLL_S = 0.1

@@ -10,8 +10,8 @@ import urllib.request
 
 import slixmpp
 
+from harness.node import ROOT
 from machine import WAIT_S, run, until
-from node import ROOT
 
 PICTURE = ROOT / "docs/images/invitation.png"
 

@@ -11,8 +11,8 @@ import re
 import sys
 import time
 
+from harness.node import ROOT, binary
 from machine import WAIT_S, Machine, enter_namespaces, run, until
-from node import ROOT, binary
 from people import PICTURE, download, join_and_send_picture, log_in
 
 DOMAIN, ADMIN, PASSWORD = "example.org", "admin@example.org", "the administrator's password"

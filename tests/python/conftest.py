@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from node import Cluster, Node
+from harness.node import Cluster, Node
 
 
 @pytest.fixture(scope="session")

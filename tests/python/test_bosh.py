@@ -8,11 +8,11 @@ import urllib.request
 
 import pytest
 
-import sasl2_client
-from bosh_client import BOSH, CREATION, Client, Request
-from node import DOMAIN, Cluster, binary
-from person import STEP_S, fresh
-from sasl2_client import ENABLE, SM, bind, name, names, plain
+from harness import client as sasl2_client
+from harness.bosh import BOSH, CREATION, Client, Request
+from harness.client import ENABLE, SM, bind, name, names, plain
+from harness.node import DOMAIN, Cluster, binary
+from harness.slix import STEP_S, fresh
 
 WEB = 5282
 PING = f"<iq type='get' id='ping' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></iq>"

@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from node import START_S, Node, binary
+from harness.node import START_S, Node, binary
 
 
 def run(node, *words, code=0):

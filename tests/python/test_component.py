@@ -6,8 +6,8 @@ import signal
 
 import slixmpp
 
-from node import DOMAIN, SECRET
-from person import STEP_S, Person, fresh
+from harness.node import DOMAIN, SECRET
+from harness.slix import STEP_S, Person, fresh
 
 GATEWAY = f"gateway.{DOMAIN}"
 

@@ -13,9 +13,9 @@ from xml.sax.saxutils import escape
 
 import pytest
 
-from node import DOMAIN, Cluster, Node
-from person import STEP_S, fresh
-from sasl2_client import Client, agent, request_token
+from harness.client import Client, agent, request_token
+from harness.node import DOMAIN, Cluster, Node
+from harness.slix import STEP_S, fresh
 from test_accounts import ADMIN, althing, rows
 
 NONE, ENDP = "HT-SHA-256-NONE", "HT-SHA-256-ENDP"

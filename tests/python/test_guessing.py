@@ -11,8 +11,8 @@ import time
 
 import pytest
 
-from node import DOMAIN, Node
-from person import STEP_S, Person, fresh
+from harness.node import DOMAIN, Node
+from harness.slix import STEP_S, Person, fresh
 
 SASL, SASL2 = "urn:ietf:params:xml:ns:xmpp-sasl", "urn:xmpp:sasl:2"
 HEADER = (

@@ -9,8 +9,8 @@ import tomllib
 
 import pytest
 
-from node import START_S, Node, binary
-from person import Person
+from harness.node import START_S, Node, binary
+from harness.slix import Person
 
 # Nothing listens there, and no test starts a node with it.
 ACME = ["--accept-terms", "--acme-directory", "https://localhost:1/dir"]

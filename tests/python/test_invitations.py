@@ -16,8 +16,8 @@ from xml.etree import ElementTree
 import pytest
 from slixmpp.exceptions import IqError
 
-from node import DOMAIN, Cluster, Node, binary
-from person import STEP_S, Person, fresh
+from harness.node import DOMAIN, Cluster, Node, binary
+from harness.slix import STEP_S, Person, fresh
 
 ADMIN = f"root@{DOMAIN}"
 INVITE, CREATE_ACCOUNT = "urn:xmpp:invite#invite", "urn:xmpp:invite#create-account"

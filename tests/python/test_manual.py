@@ -4,8 +4,8 @@ import os
 import re
 import subprocess
 
-from node import ROOT, binary
-from person import Person, fresh
+from harness.node import ROOT, binary
+from harness.slix import Person, fresh
 
 
 def pages():

@@ -15,7 +15,7 @@ import xml.etree.ElementTree as ET
 
 import pytest
 
-from node import DOMAIN, Cluster, Node, binary
+from harness.node import DOMAIN, Cluster, Node, binary
 
 PASSWORD = "an old pass word"
 SALT = b"06b6cd9e-6843-47cd-9d13-67d694ee7186"

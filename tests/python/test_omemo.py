@@ -1,7 +1,7 @@
 """Two clients on different nodes of a cluster encrypt their messages with OMEMO (XEP-0384)."""
 
-from chatter import Chatter
-from person import Person, fresh
+from harness.omemo import Chatter
+from harness.slix import Person, fresh
 from test_slixmpp import befriend
 
 

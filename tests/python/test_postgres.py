@@ -12,9 +12,9 @@ import urllib.request
 
 import pytest
 
-from database import PASSWORD, PORT, Postgres, programs
-from node import START_S, Cluster, Node, binary
-from person import STEP_S, Person, fresh
+from harness.node import START_S, Cluster, Node, binary
+from harness.postgres import PASSWORD, PORT, Postgres, programs
+from harness.slix import STEP_S, Person, fresh
 
 pytestmark = pytest.mark.skipif(not programs(), reason="PostgreSQL is not installed: apt install postgresql")
 

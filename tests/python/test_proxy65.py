@@ -10,8 +10,8 @@ import time
 import pytest
 from slixmpp.exceptions import IqError
 
-from node import DOMAIN, SECRET, Cluster, Node
-from person import STEP_S, Person, fresh
+from harness.node import DOMAIN, SECRET, Cluster, Node
+from harness.slix import STEP_S, Person, fresh
 
 PROXY, PORT, TARGET = f"proxy.{DOMAIN}", 7777, "target@elsewhere.example/Phone"
 FILE = random.Random(65).randbytes(1_000_003)

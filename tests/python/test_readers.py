@@ -12,8 +12,8 @@ import xml.etree.ElementTree as ET
 
 import pytest
 
+from harness.node import Node, binary
 from new_server import KEEP_ALL, import_twice, new_server, report_of, run_import
-from node import Node, binary
 from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, find
 
 DATA = pathlib.Path(__file__).parents[1] / "moving/data"

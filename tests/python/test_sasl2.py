@@ -10,9 +10,7 @@ import uuid
 
 import pytest
 
-from node import DOMAIN, Cluster, Node, binary
-from person import STEP_S, fresh
-from sasl2_client import (
+from harness.client import (
     BIND2,
     ENABLE,
     FAST,
@@ -27,6 +25,8 @@ from sasl2_client import (
     plain,
     request_token,
 )
+from harness.node import DOMAIN, Cluster, Node, binary
+from harness.slix import STEP_S, fresh
 
 SASL = "urn:ietf:params:xml:ns:xmpp-sasl"
 PRESENCE = "<presence xmlns='jabber:client'/>"

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from person import Person, fresh
+from harness.slix import Person, fresh
 
 # Ten thousand each way are in tests/tests/order.rs, whose client costs less time than slixmpp.
 MESSAGES = 1_000

@@ -16,11 +16,11 @@ import pytest
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
 
-from node import DOMAIN, Node
-from node import SECRET as COMPONENT_SECRET
-from person import STEP_S
-from sasl2_client import FAST, STREAM, agent, authenticate, bind, names, request_token
-from source_client import SASL, Login, althing, attempt, begin_plain, configure, failing_step, metric, session
+from harness.client import FAST, STREAM, agent, authenticate, bind, names, request_token
+from harness.node import DOMAIN, Node
+from harness.node import SECRET as COMPONENT_SECRET
+from harness.slix import STEP_S
+from harness.sources import SASL, Login, althing, attempt, begin_plain, configure, failing_step, metric, session
 
 JWT, FILE, DOWN, WEB = (f"{label}.{DOMAIN}" for label in ("jwt", "file", "down", "web"))
 ISSUER, DISCOVERY = "https://id.example/", "https://id.example/.well-known/openid-configuration"

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from person import STEP_S, Person, fresh
+from harness.slix import STEP_S, Person, fresh
 from test_slixmpp import befriend
 
 MESSAGES = 100

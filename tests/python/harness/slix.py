@@ -11,7 +11,7 @@ import slixmpp
 from slixmpp.xmlstream.handler import Callback
 from slixmpp.xmlstream.matcher import StanzaPath
 
-from node import DOMAIN
+from harness.node import DOMAIN
 
 STEP_S = 20
 _names = itertools.count()

@@ -13,7 +13,7 @@ DOMAIN = "localhost"
 START_S = 30
 # What all components of the tests know, and nobody else.
 SECRET = "the tests know this secret"
-ROOT = pathlib.Path(__file__).resolve().parents[2]
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 _numbers = itertools.count()
 
 

@@ -12,7 +12,7 @@ import subprocess
 import tempfile
 import time
 
-from node import START_S, binary, free_address
+from harness.node import START_S, binary, free_address
 
 PORT = 5432
 PASSWORD = "nobody may read this"

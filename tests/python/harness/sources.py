@@ -5,9 +5,9 @@ import re
 import subprocess
 import urllib.request
 
-from node import DOMAIN, binary
-from person import STEP_S
-from sasl2_client import STREAM, Client, b64, bind, name, plain
+from harness.client import STREAM, Client, b64, bind, name, plain
+from harness.node import DOMAIN, binary
+from harness.slix import STEP_S
 
 SASL = "urn:ietf:params:xml:ns:xmpp-sasl"
 

@@ -9,7 +9,7 @@ import omemo
 from slixmpp.exceptions import IqError
 from twomemo import Twomemo, etree
 
-from person import STEP_S, Person
+from harness.slix import STEP_S, Person
 
 OMEMO = "urn:xmpp:omemo:2"
 DEVICES, BUNDLES = f"{OMEMO}:devices", f"{OMEMO}:bundles"

@@ -9,8 +9,8 @@ import ssl
 import struct
 from xml.etree import ElementTree
 
-from node import DOMAIN
-from person import STEP_S
+from harness.node import DOMAIN
+from harness.slix import STEP_S
 
 SASL2, BIND2, FAST, SM = "urn:xmpp:sasl:2", "urn:xmpp:bind:0", "urn:xmpp:fast:0", "urn:xmpp:sm:3"
 STREAM = "http://etherx.jabber.org/streams"

@@ -8,9 +8,9 @@ import socket
 import ssl
 from xml.etree import ElementTree
 
-from node import DOMAIN
-from person import STEP_S
-from sasl2_client import b64, name
+from harness.client import b64, name
+from harness.node import DOMAIN
+from harness.slix import STEP_S
 
 BOSH = "http://jabber.org/protocol/httpbind"
 XMPP = "xmlns:xmpp='urn:xmpp:xbosh'"

@@ -13,7 +13,7 @@ import select
 import time
 from typing import NamedTuple
 
-from client import MANAGEMENT, STEP_S, Client, in_parallel
+from sessions import MANAGEMENT, STEP_S, Client, in_parallel
 from lab import Server
 
 # After this time without data, the server has no more requests for acknowledgements.

@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from client import Client, in_parallel, register
+from sessions import Client, in_parallel, register
 from figures import Figures, Traffic, baseline_of
 from harness.node import ROOT, binary
 from load import Crowd, Result

@@ -10,7 +10,7 @@ import statistics
 import sys
 import time
 
-from client import STEP_S, register
+from sessions import STEP_S, register
 from lab import POLL_S, Server
 from load import Crowd, Load
 from servers import DATABASE_PACKAGES, BenchLab, Database, enter_lab, metric, report, stop

@@ -17,7 +17,7 @@ from collections.abc import Callable
 
 import usage
 import visits
-from client import STEP_S, Client, in_parallel, register
+from sessions import STEP_S, Client, in_parallel, register
 from lab import Server
 from load import Crowd
 from servers import BenchLab, enter_lab, metric, report

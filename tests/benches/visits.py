@@ -9,7 +9,7 @@ import dataclasses
 import itertools
 import time
 
-from client import Client
+from sessions import Client
 from lab import Server
 
 ROOMS = 5

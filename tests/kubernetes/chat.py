@@ -10,7 +10,7 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from xml.etree.ElementTree import Element
 
-from stream import DOMAIN, MAM, ROOM, Server, Stream, archive_query, name_of, text_of
+from service import DOMAIN, MAM, ROOM, Server, Stream, archive_query, name_of, text_of
 
 USERS = [f"user{number}" for number in range(6)]
 INTERVALS_S = {"chat": 0.5, "groupchat": 2.0}

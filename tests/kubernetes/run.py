@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from chat import USERS, Chat, Series
 from monitoring import Prometheus
 from release import CHART, DEADLINE_S, HELM, NAME, RELEASE, Failed, Release, require, run, wait_until
-from stream import DOMAIN, ROOM, Server, read_archive, upload
+from service import DOMAIN, ROOM, Server, read_archive, upload
 
 LOGS = CHART.parents[1] / "target/kubernetes-test"
 FIRST_POD = f"{NAME}-0"

@@ -67,12 +67,13 @@ lints:
 scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and shellcheck
 	$(VENV)/bin/ruff check tests
 	$(VENV)/bin/ruff format --check tests
+	$(VENV)/bin/mypy --disallow-untyped-defs tests/python/harness
 	MYPYPATH=tests/python $(VENV)/bin/mypy $(TOOLS)
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/interop
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/package
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/moving
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/benches
-	$(VENV)/bin/mypy tests/kubernetes
+	MYPYPATH=tests/python $(VENV)/bin/mypy tests/kubernetes
 	shellcheck $(SHELL_SCRIPTS)
 
 fix: ## format the code, apply lint suggestions and regenerate the reference pages
@@ -159,25 +160,25 @@ bench-federation: $(VENV)/.installed ## compare the CPU time of a federated mess
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/interop/bench.py
 
-bench-logins: ## compare the round trips and the CPU time of logins by token and by password
+bench-logins: $(VENV)/.installed ## compare the round trips and the CPU time of logins by token and by password
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(PYTHON) tests/benches/logins.py
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python $(VENV)/bin/python tests/benches/logins.py
 
-bench-postgres: ## compare the CPU time of a stored message with that of ejabberd, and four nodes with one (root)
+bench-postgres: $(VENV)/.installed ## compare the CPU time of a stored message with that of ejabberd, and four nodes with one (root)
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(PYTHON) tests/benches/postgres.py $(ONLY)
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/postgres.py $(ONLY)
 
 # The flag $(1) with the variable $(2), if the user has set it. The defaults are in the scripts.
 option = $(if $(and $(filter command environment,$(origin $(2))),$($(2))),--$(1) $($(2)))
 
-bench-peers: ## compare CPU time, latency and memory with Prosody, ejabberd and BASELINE=FILE (root); ONLY, SERVERS, SECONDS
+bench-peers: $(VENV)/.installed ## compare CPU time, latency and memory with Prosody, ejabberd and BASELINE=FILE (root); ONLY, SERVERS, SECONDS
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(PYTHON) tests/benches/peers.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/peers.py \
 		$(call option,baseline,BASELINE) $(call option,only,ONLY) $(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(OPTIONS)
 
-bench-soak: ## check that memory, descriptors and latency do not grow under a steady load (root); MINUTES, NODES, RATE
+bench-soak: $(VENV)/.installed ## check that memory, descriptors and latency do not grow under a steady load (root); MINUTES, NODES, RATE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
-	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(PYTHON) tests/benches/soak.py \
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/soak.py \
 		$(call option,minutes,MINUTES) $(call option,nodes,NODES) $(call option,rate,RATE) $(OPTIONS)
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
@@ -194,7 +195,7 @@ moving-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test the imp
 	PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/moving/run.py
 
 ops: $(VENV)/.ops ## check the manifests, alerts, dashboard and compose file in deploy/ and k8s/
-	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q
+	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python -m pytest tests/ops -q -n 2 --dist loadfile
 
 .PHONY: deb dist package-test
 deb: ## build a Debian package in target/dist; BINARY=FILE packs an existing program
@@ -214,7 +215,7 @@ image-test: $(VENV)/.ops ## test the image as a cluster of three containers (roo
 	$(VENV)/bin/python tests/image/run.py
 
 kubernetes-test: $(VENV)/.ops ## test the Helm chart on kubectl's current cluster; STEPS selects steps
-	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" $(VENV)/bin/python tests/kubernetes/run.py $(STEPS)
+	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" PYTHONPATH=tests/python $(VENV)/bin/python tests/kubernetes/run.py $(STEPS)
 
 # On two cores. Later builds take seconds.
 .PHONY: first-build

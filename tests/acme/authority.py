@@ -9,25 +9,17 @@ import socket
 import ssl
 import subprocess
 import threading
-import time
 
-from harness.node import START_S, binary, free_address
+from harness.certificates import Authority
+from harness.node import free_address
+from harness.wait import TIMEOUT_S, until
 
 # The port at which pebble verifies names, instead of 80.
 CHALLENGE_PORT = 5002
 PEBBLE_PORT, MANAGEMENT_PORT, DNS_PORT, DNS_MANAGEMENT_PORT = 14000, 15000, 8053, 8055
 
 
-def until(condition, what, seconds=120):
-    """Waits until `condition` returns something true, and returns that."""
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(0.1)
-    return found
-
-
-class Authority:
+class Pebble:
     """Issues certificates that are valid for `lifetime` seconds. It knows only the names that `resolve` has added."""
 
     def __init__(self, directory, lifetime=90 * 24 * 3600):
@@ -39,9 +31,10 @@ class Authority:
         # Gets the path of a request and a function that forwards it. Returns status, header fields and body.
         self.intercept = lambda path, forward: forward()
         self.proxy = self.pebble = None
-        command = [binary(), "cert", "dev", "--dir", str(directory), "--domain", "localhost"]
-        subprocess.run(command, check=True, capture_output=True, timeout=START_S)
-        self.ca, self.root = directory / "ca.pem", directory / "root.pem"
+        # The CA of pebble's own port. The root of the certificates that it issues is in `root`.
+        self.tls = Authority(directory)
+        self.tls.issue(["localhost"])
+        self.ca, self.root = self.tls.path, directory / "root.pem"
         settings = {
             "listenAddress": f"{self.address}:{PEBBLE_PORT}",
             "managementListenAddress": f"{self.address}:{MANAGEMENT_PORT}",
@@ -78,7 +71,7 @@ class Authority:
     def _send(self, port, method, path, body=None, headers=None):
         context = ssl.create_default_context(cafile=self.ca)
         context.check_hostname = False
-        connection = http.client.HTTPSConnection(self.address, port, context=context, timeout=START_S)
+        connection = http.client.HTTPSConnection(self.address, port, context=context, timeout=TIMEOUT_S)
         try:
             connection.request(method, path, body, headers or {})
             answer = connection.getresponse()
@@ -114,8 +107,7 @@ class Authority:
 
             do_GET = do_HEAD = do_POST = answer
 
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(self.directory / "server.pem", self.directory / "server.key")
+        context = self.tls.server_context()
         self.proxy = http.server.ThreadingHTTPServer(("127.0.0.1", self.port), Handler)
         self.proxy.socket = context.wrap_socket(self.proxy.socket, server_side=True, do_handshake_on_connect=False)
         # Nodes are killed in the middle of requests.
@@ -125,7 +117,7 @@ class Authority:
     def resolve(self, name, address):
         """Lets `name` lead to `address`, and to no other."""
         for path, fields in (("/clear-a", {}), ("/add-a", {"addresses": [address]})):
-            connection = http.client.HTTPConnection(self.address, DNS_MANAGEMENT_PORT, timeout=START_S)
+            connection = http.client.HTTPConnection(self.address, DNS_MANAGEMENT_PORT, timeout=TIMEOUT_S)
             connection.request("POST", path, json.dumps({"host": f"{name}.", **fields}))
             assert connection.getresponse().status == 200
             connection.close()

@@ -2,16 +2,13 @@
 
 import hashlib
 import json
-import re
-import socket
 import ssl
-import subprocess
-import urllib.request
 
 import pytest
 
-from authority import CHALLENGE_PORT, Authority, until
-from harness.node import START_S, Cluster, Node, binary
+from authority import CHALLENGE_PORT, Pebble
+from harness.node import Cluster, Node, to_toml
+from harness.wait import TIMEOUT_S, until
 
 
 class Server:
@@ -19,9 +16,8 @@ class Server:
 
     def __init__(self, node, authority, domain, more="", acme=""):
         self.node, self.authority, self.domain, self.address = node, authority, domain, node.address
-        self.file = node.directory / "althing.toml"
-        self.cluster = "".join(re.findall(r"\[cluster\].*", self.file.read_text(), re.DOTALL))
-        self.name = re.search(r'name = "(.*)"', self.file.read_text())[1]
+        self.file, self.name = node.config_file, node.settings["node"]["name"]
+        self.cluster = to_toml({name: keys for name, keys in node.settings.items() if name == "cluster"})
         self.configure(more, acme)
 
     def configure(self, more="", acme=""):
@@ -50,11 +46,9 @@ class Server:
             """
         )
 
-    def run(self, *words, code=0, stdin=None):
+    def run(self, *words, code=0, stdin=""):
         """Runs a command, and returns all its output."""
-        command = [binary(), *words, "--config", str(self.file)]
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=4 * START_S, check=False)
-        assert code in (None, done.returncode), f"{words}: {done.returncode}\n{done.stdout}{done.stderr}"
+        done = self.node.execute(*words, code=code, stdin=stdin)
         return done.stdout + done.stderr
 
     def status(self, name=None):
@@ -67,7 +61,7 @@ class Server:
         context = ssl.create_default_context(cafile=self.authority.root)
         try:
             with (
-                socket.create_connection((self.address, port), START_S) as plain,
+                self.node.connect(port) as plain,
                 context.wrap_socket(plain, server_hostname=name or self.domain) as secured,
             ):
                 return hashlib.sha256(secured.getpeercert(binary_form=True)).hexdigest()
@@ -76,17 +70,11 @@ class Server:
 
     def until_served(self, name=None, port=5223):
         """Waits for an accepted certificate, and returns its hash."""
-        return until(lambda: self.served(name, port), f"a certificate for {name or self.domain}")
+        return until(lambda: self.served(name, port), f"a certificate for {name or self.domain}", 2 * TIMEOUT_S)
 
     def until_error(self, name=None):
         """Waits for a failed attempt, and returns its text."""
-        return until(lambda: self.status(name)["error"], f"an error for {name or self.domain}")
-
-    def metric(self, name):
-        """The value of a series."""
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://{self.address}:5280/metrics", timeout=START_S) as answer:
-            return float(re.search(rf"^{re.escape(name)} (.*)$", answer.read().decode(), re.MULTILINE)[1])
+        return until(lambda: self.status(name)["error"], f"an error for {name or self.domain}", 2 * TIMEOUT_S)
 
 
 class Lab:
@@ -97,7 +85,7 @@ class Lab:
 
     def authority(self, is_up=True, **settings):
         """A new authority."""
-        self.authorities.append(Authority(self.directory / f"authority-{len(self.authorities)}", **settings))
+        self.authorities.append(Pebble(self.directory / f"authority-{len(self.authorities)}", **settings))
         if is_up:
             self.authorities[-1].start()
         return self.authorities[-1]

@@ -7,8 +7,9 @@ import signal
 import socket
 import threading
 
-from authority import CHALLENGE_PORT, until
+from authority import CHALLENGE_PORT
 from harness.node import free_address
+from harness.wait import TIMEOUT_S, until
 
 
 def federation(server, more=""):
@@ -26,7 +27,7 @@ def federation(server, more=""):
 
 def get(server, path):
     """The status of a request to the port for challenges."""
-    connection = http.client.HTTPConnection(server.address, CHALLENGE_PORT, timeout=10)
+    connection = http.client.HTTPConnection(server.address, CHALLENGE_PORT, timeout=TIMEOUT_S)
     connection.request("GET", path)
     return connection.getresponse().status
 
@@ -54,9 +55,9 @@ def test_each_name_gets_its_certificate_although_others_fail(lab):
     }
     assert "conference.chat.test: the authority cannot verify" in server.run("cert", "status", code=1)
     assert server.node.log.count("certificate not issued") == 3
-    until(lambda: server.metric("althing_acme_names_failing") == 3, "three failing names")
-    assert server.metric("althing_acme_names_missing") == 3
-    assert server.metric('althing_acme_orders_total{result="issued"}') == 2
+    until(lambda: server.node.metric("althing_acme_names_failing") == 3, "three failing names")
+    assert server.node.metric("althing_acme_names_missing") == 3
+    assert server.node.metric('althing_acme_orders_total{result="issued"}') == 2
     checked = server.run("check", "certificates", "--ca", str(authority.root))
     assert "ok: next order for chat.test" in checked and "conference.chat.test: the authority cannot verify" in checked
     assert "users can log in and chat" in server.run("check", "chat")
@@ -106,7 +107,7 @@ def test_a_certificate_is_renewed_before_it_expires(lab):
     server = lab.server(lab.authority(lifetime=24))
     server.node.start()
     first = server.until_served()
-    expiry = server.metric("althing_tls_certificate_expiry_timestamp_seconds")
+    expiry = server.node.metric("althing_tls_certificate_expiry_timestamp_seconds")
 
     def is_renewed():
         served = server.served()
@@ -114,7 +115,7 @@ def test_a_certificate_is_renewed_before_it_expires(lab):
         return served != first
 
     until(is_renewed, "a new certificate")
-    assert server.metric("althing_tls_certificate_expiry_timestamp_seconds") >= expiry + 15
+    assert server.node.metric("althing_tls_certificate_expiry_timestamp_seconds") >= expiry + 15
     assert server.authority.issued == 2
 
 

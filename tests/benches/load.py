@@ -13,8 +13,9 @@ import select
 import time
 from typing import NamedTuple
 
-from sessions import MANAGEMENT, STEP_S, Client, in_parallel
+from harness.wait import TIMEOUT_S
 from lab import Server
+from sessions import MANAGEMENT, Session, in_parallel
 
 # After this time without data, the server has no more requests for acknowledgements.
 QUIET_S = 0.3
@@ -53,8 +54,8 @@ class Result:
 class Message(NamedTuple):
     """A message that has not arrived yet."""
 
-    sender: Client
-    receiver: Client
+    sender: Session
+    receiver: Session
     due: float
 
 
@@ -64,7 +65,7 @@ class Crowd:
     def __init__(self, server: Server, accounts: int, has_management: bool = True) -> None:
         # It is opened before the sockets, because `select` takes only descriptors below 1024.
         self._poller = select.epoll()
-        self.clients = in_parallel(lambda account: Client(server, account, has_management), range(accounts))
+        self.clients = in_parallel(lambda account: Session(server, account, has_management), range(accounts))
         # All messages so far. The number is also the `id` of the next one.
         self.messages = 0
         self._random = random.Random(1)
@@ -104,7 +105,7 @@ class Crowd:
         result.messages, result.per_second = self.messages - first, done / seconds
         return result
 
-    def run_open(self, rate: float, seconds: float, backlog_s: float = STEP_S) -> Result:
+    def run_open(self, rate: float, seconds: float, backlog_s: float = TIMEOUT_S) -> Result:
         """Sends evenly spaced messages, whether or not earlier ones are done. Returns when the last one is done.
 
         It stops early if the messages of `backlog_s` seconds are on their way.
@@ -125,14 +126,14 @@ class Crowd:
 
     def _drain(self, begin: float, result: Result) -> None:
         """Waits until all messages are done."""
-        deadline = time.monotonic() + STEP_S
+        deadline = time.monotonic() + TIMEOUT_S
         while self._on_the_way or not all(client.is_acknowledged for client in self.clients):
             if time.monotonic() > deadline:
                 missing, senders = len(self._on_the_way), sum(not client.is_acknowledged for client in self.clients)
                 raise TimeoutError(f"{missing} messages have not arrived, and {senders} senders still wait")
             self._read(QUIET_S, begin, result)
 
-    def _send(self, sender: Client, count: int, due: float) -> None:
+    def _send(self, sender: Session, count: int, due: float) -> None:
         while (receiver := self._random.choice(self.clients)) is sender:
             pass
         text = b""
@@ -182,7 +183,7 @@ class Crowd:
                         raise ConnectionError(f"{client.jid!r} has got an error: {data!r}")
         return bool(ready)
 
-    def _release(self, sender: Client) -> None:
+    def _release(self, sender: Session) -> None:
         if sender.is_acknowledged and not sender.awaited:
             self._idle.append(sender)
 
@@ -192,16 +193,16 @@ class Crowd:
 
     def check_archives(self) -> None:
         """Fails unless the archive of each account has all messages that it has sent and received."""
-        for client, count in zip(self.clients, in_parallel(Client.count_archive, self.clients)):
+        for client, count in zip(self.clients, in_parallel(Session.count_archive, self.clients)):
             assert count == client.messages, f"{client.jid!r} has {count} of {client.messages} messages in its archive"
 
     def log_out(self) -> None:
         """Ends all sessions, so that none waits for its resumption."""
         for client in self.clients:
-            client.socket.settimeout(STEP_S)
+            client.socket.settimeout(TIMEOUT_S)
             if client.has_management:
                 client.acknowledge()
-        in_parallel(Client.close, self.clients)
+        in_parallel(Session.close, self.clients)
 
     def close(self) -> None:
         self._poller.close()

@@ -9,49 +9,46 @@ other load on the machine affects all alike.
 import asyncio
 import base64
 import functools
-import hashlib
-import hmac
 import itertools
 import os
 import pathlib
 import re
-import secrets
-import ssl
 import statistics
-import subprocess
 import tempfile
 import time
 import uuid
 from collections.abc import Awaitable, Callable
 
-from harness.node import DOMAIN, Cluster, Node, binary
+from harness.endpoint import DOMAIN, Account
+from harness.node import Cluster, Node
+from harness.wait import TIMEOUT_S
+from harness.xmpp import (
+    ENABLE,
+    FAST,
+    SASL,
+    SASL2,
+    STREAM_END,
+    Scram,
+    agent,
+    auth,
+    authenticate,
+    bind,
+    bind2,
+    request_token,
+    response,
+    resume,
+    stream_header,
+    token_message,
+)
+from usage import cpu_s
 
 PHONES = 12
 SECONDS = float(os.environ.get("ALTHING_BENCH_SECONDS", "3"))
 ROUNDS = 3
-STEP_S = 60
 PASSWORD = "benchmark"
 TOKEN_MECHANISM = "HT-SHA-256-NONE"
-SASL = "xmlns='urn:ietf:params:xml:ns:xmpp-sasl'"
-SASL2 = "xmlns='urn:xmpp:sasl:2'"
-FAST = "xmlns='urn:xmpp:fast:0'"
 CARBONS = "<enable xmlns='urn:xmpp:carbons:2'/>"
-MANAGEMENT = "<enable xmlns='urn:xmpp:sm:3' resume='true'/>"
 FEATURES = "</stream:features>|<stream:features/>"
-
-
-def encode(data: bytes) -> str:
-    return base64.b64encode(data).decode()
-
-
-def sign(key: bytes, text: str) -> bytes:
-    return hmac.digest(key, text.encode(), "sha256")
-
-
-@functools.cache
-def client_key(salt: str, iterations: str) -> bytes:
-    """RFC 5802 §3. Clients may keep it."""
-    return sign(hashlib.pbkdf2_hmac("sha256", PASSWORD.encode(), base64.b64decode(salt), int(iterations)), "Client Key")
 
 
 class Connection:
@@ -85,31 +82,24 @@ class Phone:
     """A device with an account of its own. Each connection goes to the next node."""
 
     def __init__(self, user: str, nodes: list[Node]) -> None:
-        self.user, self.device = user, uuid.uuid4()
-        self.places = itertools.cycle([(node, ssl.create_default_context(cafile=node.authority)) for node in nodes])
+        self.account, self.device = Account(f"{user}@{DOMAIN}", PASSWORD), agent(uuid.uuid4())
+        self.endpoints = itertools.cycle([(node, node.tls_context()) for node in nodes])
         self.token = self.stream_id = ""
 
     async def visit(self, way: "Way", resumes: bool, stays: bool) -> int:
         """Connects and logs in. If the session `stays`, the connection breaks. Returns the round trips after TLS."""
-        node, context = next(self.places)
-        async with asyncio.timeout(STEP_S):
+        node, context = next(self.endpoints)
+        async with asyncio.timeout(TIMEOUT_S):
             streams = await asyncio.open_connection(node.address, node.c2s_tls, ssl=context, server_hostname=DOMAIN)
             connection = Connection(*streams)
-            self._open_stream(connection)
+            connection.send(stream_header(DOMAIN, self.account.jid))
             await way(self, connection, resumes)
             round_trips = connection.round_trips
             if not stays:
-                connection.send("</stream:stream>")
-                await connection.expect("</stream:stream>")
+                connection.send(STREAM_END)
+                await connection.expect(STREAM_END)
         connection.writer.transport.abort()
         return round_trips
-
-    def _open_stream(self, connection: Connection) -> None:
-        names = "xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'"
-        connection.send(f"<stream:stream {names} from='{self.user}@{DOMAIN}' to='{DOMAIN}' version='1.0'>")
-
-    def _resume(self) -> str:
-        return f"<resume xmlns='urn:xmpp:sm:3' previd='{self.stream_id}' h='0'/>"
 
     async def _until_online(self, connection: Connection, resumes: bool) -> None:
         if resumes:
@@ -117,25 +107,17 @@ class Phone:
         else:
             self.stream_id = (await connection.expect(r"<enabled [^>]*\bid=['\"]([^'\"]+)['\"]"))[1]
 
-    async def _scram(self, connection: Connection, namespace: str, start: Callable[[str], None]) -> None:
+    async def _scram(self, connection: Connection, profile: str, start: Callable[[bytes], None]) -> None:
         """SCRAM-SHA-256 (RFC 7677) up to the proof. `start` sends the first message."""
-        first = f"n={self.user},r={secrets.token_hex(12)}"
-        start(encode(f"n,,{first}".encode()))
+        scram = Scram(self.account, "SCRAM-SHA-256")
+        start(scram.first)
         challenge = base64.b64decode((await connection.expect("<challenge[^>]*>([^<]+)</challenge>"))[1]).decode()
-        fields = dict(field.split("=", 1) for field in challenge.split(","))
-        key, final = client_key(fields["s"], fields["i"]), f"c=biws,r={fields['r']}"
-        signature = sign(hashlib.sha256(key).digest(), f"{first},{challenge},{final}")
-        proof = encode(bytes(one ^ other for one, other in zip(key, signature)))
-        connection.send(f"<response {namespace}>{encode(f'{final},p={proof}'.encode())}</response>")
+        connection.send(response(profile, scram.final(challenge)))
 
-    def _authenticate(self, connection: Connection, mechanism: str, resumes: bool, more: str, response: str) -> None:
+    def _authenticate(self, connection: Connection, mechanism: str, resumes: bool, more: str, message: bytes) -> None:
         """XEP-0388 lets a client that remembers the features send this with its stream header."""
-        connection.send(
-            f"<authenticate {SASL2} mechanism='{mechanism}'><initial-response>{response}</initial-response>"
-            f"<user-agent id='{self.device}'><software>benchmark</software></user-agent>{more}"
-            f"{self._resume() if resumes else ''}"
-            f"<bind xmlns='urn:xmpp:bind:0'><tag>phone</tag>{CARBONS}{MANAGEMENT}</bind></authenticate>"
-        )
+        inline = self.device, more, resume(self.stream_id) if resumes else "", bind2(CARBONS, ENABLE, tag="phone")
+        connection.send(authenticate(mechanism, message, *inline))
 
     async def _until_success(self, connection: Connection, resumes: bool) -> None:
         success = (await connection.expect("(?s)<success.*</success>"))[0]
@@ -147,13 +129,13 @@ class Phone:
 
     async def by_token(self, connection: Connection, resumes: bool) -> None:
         """XEP-0484."""
-        response = encode(f"{self.user}\0".encode() + sign(self.token.encode(), "Initiator"))
-        self._authenticate(connection, TOKEN_MECHANISM, resumes, f"<fast {FAST}/>", response)
+        message = token_message(self.account.user, self.token)
+        self._authenticate(connection, TOKEN_MECHANISM, resumes, f"<fast xmlns='{FAST}'/>", message)
         await self._until_success(connection, resumes)
 
     async def by_sasl2(self, connection: Connection, resumes: bool) -> None:
         """XEP-0388. The first login asks for a token."""
-        more = "" if self.token else f"<request-token {FAST} mechanism='{TOKEN_MECHANISM}'/>"
+        more = "" if self.token else request_token(TOKEN_MECHANISM)
         start = functools.partial(self._authenticate, connection, "SCRAM-SHA-256", resumes, more)
         await self._scram(connection, SASL2, start)
         await self._until_success(connection, resumes)
@@ -161,17 +143,17 @@ class Phone:
     async def by_sasl(self, connection: Connection, resumes: bool) -> None:
         """RFC 6120 §6 and §7: each step waits for the one before."""
         await connection.expect(FEATURES)
-        start = lambda response: connection.send(f"<auth {SASL} mechanism='SCRAM-SHA-256'>{response}</auth>")
+        start = lambda message: connection.send(auth("SCRAM-SHA-256", message))
         await self._scram(connection, SASL, start)
         await connection.expect("</success>")
-        self._open_stream(connection)
+        connection.send(stream_header(DOMAIN, self.account.jid))
         await connection.expect(FEATURES)
         if resumes:
-            connection.send(self._resume())
+            connection.send(resume(self.stream_id))
         else:
-            connection.send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>")
+            connection.send(bind())
             await connection.expect("</iq>")
-            connection.send(f"<iq type='set' id='c'>{CARBONS}</iq>{MANAGEMENT}")
+            connection.send(f"<iq type='set' id='c'>{CARBONS}</iq>{ENABLE}")
             await connection.expect("<iq [^>]*type=.result")
         await self._until_online(connection, resumes)
 
@@ -185,26 +167,20 @@ REFERENCE = "SASL, SCRAM"
 WAYS: dict[str, Way] = {"FAST": Phone.by_token, "SASL2, SCRAM": Phone.by_sasl2, REFERENCE: Phone.by_sasl}
 
 
-def cpu_s(nodes: list[Node]) -> float:
-    """The processor time that the nodes have used, in user and system mode (proc(5))."""
-    stats = [pathlib.Path(f"/proc/{node.process.pid}/stat").read_text() for node in nodes]
-    ticks = sum(int(field) for stat in stats for field in stat.rpartition(")")[2].split()[11:13])
-    return ticks / os.sysconf("SC_CLK_TCK")
-
-
 async def measure(nodes: list[Node], phones: list[Phone], way: Way, resumes: bool) -> tuple[float, list[int]]:
     """Microseconds of processor time for a connection, and the round trips of each."""
     if resumes:
         await asyncio.gather(*(phone.visit(way, resumes=False, stays=True) for phone in phones))
     round_trips: list[int] = []
-    before, end = cpu_s(nodes), time.monotonic() + SECONDS
+    processes = [node.process for node in nodes if node.process]
+    before, end = cpu_s(processes), time.monotonic() + SECONDS
 
     async def repeat(phone: Phone) -> None:
         while time.monotonic() < end:
             round_trips.append(await phone.visit(way, resumes, stays=resumes))
 
     await asyncio.gather(*map(repeat, phones))
-    cost = (cpu_s(nodes) - before) * 1e6 / len(round_trips)
+    cost = (cpu_s(processes) - before) * 1e6 / len(round_trips)
     if resumes:
         await asyncio.gather(*(phone.visit(way, resumes=True, stays=False) for phone in phones))
     return cost, round_trips
@@ -214,10 +190,7 @@ async def compare(nodes: list[Node]) -> None:
     """Prints the figures of a running server."""
     phones = [Phone(f"user{number}", nodes) for number in range(PHONES)]
     for phone in phones:
-        command = [binary(), "user", "add", "--config", str(nodes[0].directory / "althing.toml"), "--password-stdin"]
-        subprocess.run(
-            [*command, f"{phone.user}@{DOMAIN}"], input=PASSWORD.encode(), check=True, stdout=subprocess.PIPE
-        )
+        nodes[0].add_user(phone.account)
         await phone.visit(Phone.by_sasl2, resumes=False, stays=False)
     for title, resumes in (("resumed stream", True), ("new session", False)):
         ways = WAYS if resumes else {**WAYS, "no login": Phone.no_login}
@@ -243,11 +216,8 @@ def main() -> None:
         node, cluster = Node(pathlib.Path(directory) / "single"), Cluster(directory)
         for title, server, nodes in (("one node", node, [node]), ("three nodes", cluster, cluster.nodes)):
             print(title, flush=True)
-            try:
-                server.start()
+            with server:
                 asyncio.run(compare(nodes))
-            finally:
-                server.end()
 
 
 if __name__ == "__main__":

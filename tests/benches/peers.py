@@ -16,12 +16,12 @@ import sys
 import time
 from collections.abc import Callable
 
-from sessions import Client, in_parallel, register
 from figures import Figures, Traffic, baseline_of
 from harness.node import ROOT, binary
 from load import Crowd, Result
 from plot import plot
 from servers import DATABASE_PACKAGES, BenchLab, BenchServer, Database, administer, enter_lab, report, stop
+from sessions import Session, in_parallel, register
 from table import table
 from usage import cpu_s, resident_bytes
 
@@ -79,7 +79,7 @@ class Subject:
     figures: Figures = dataclasses.field(default_factory=Figures)
 
     def cpu_s(self) -> float:
-        return cpu_s(self.server.processes + ([self.database.process] if self.database else []))
+        return cpu_s([*self.server.processes, *([self.database.server] if self.database else [])])
 
     def resident_bytes(self) -> int:
         """Of all nodes, without the database."""
@@ -157,7 +157,7 @@ class Comparison:
             if "memory" in rows:
                 subjects[0].wait_after_start()
                 for subject in subjects:
-                    subject.figures.idle_node_mib = subject.resident_bytes() / len(subject.server.places) / 2**20
+                    subject.figures.idle_node_mib = subject.resident_bytes() / len(subject.server.endpoints) / 2**20
             for subject in subjects:
                 if backup:
                     administer(subject.server, "restore", str(backup))
@@ -221,7 +221,7 @@ class Comparison:
             def repeat(account: int) -> int:
                 count = 0
                 while count == 0 or time.monotonic() < end:
-                    Client(subject.server, account).close()
+                    Session(subject.server, account).close()
                     count += 1
                 return count
 

@@ -10,10 +10,11 @@ import statistics
 import sys
 import time
 
-from sessions import STEP_S, register
+from harness.wait import TIMEOUT_S
 from lab import POLL_S, Server
 from load import Crowd, Load
 from servers import DATABASE_PACKAGES, BenchLab, Database, enter_lab, metric, report, stop
+from sessions import register
 from usage import cpu_s
 
 SECONDS = float(os.environ.get("ALTHING_BENCH_SECONDS", "3"))
@@ -64,11 +65,11 @@ class Subject:
 
     def cpu_s(self) -> tuple[float, float]:
         """The processor time of the server, and of PostgreSQL if the server uses it."""
-        return cpu_s(self.server.processes), cpu_s([self.database.process]) if self.database else 0
+        return cpu_s(self.server.processes), cpu_s([self.database.server]) if self.database else 0
 
     def finish(self) -> None:
         """Completes the work that the messages so far cause later."""
-        deadline = time.monotonic() + STEP_S
+        deadline = time.monotonic() + TIMEOUT_S
         while unsettled := self.unsettled():
             assert time.monotonic() < deadline, f"{unsettled} messages stay pending"
             time.sleep(POLL_S)

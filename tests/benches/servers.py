@@ -7,15 +7,16 @@ import itertools
 import os
 import pathlib
 import resource
-import signal
 import subprocess
 import sys
 import time
 import typing
 from collections.abc import Callable, Iterator
 
+from harness.endpoint import Endpoint
 from harness.node import binary
-from lab import INSIDE, POLL_S, START_S, Lab, Place, Server, enter_namespaces, get, install, is_answering
+from harness.postgres import SUPERUSER, Postgres
+from lab import INSIDE, POLL_S, START_S, Lab, Server, enter_namespaces, install, is_answering
 
 # A file of each Debian package that the lab itself does not need.
 DATABASE_PACKAGES = {
@@ -23,7 +24,6 @@ DATABASE_PACKAGES = {
     "erlang-p1-pgsql": "usr/lib/erlang/lib/p1_pgsql-*",
 }
 DATABASE_ADDRESS = "127.0.0.1"
-DATABASE_USER = "bench"
 _addresses = (f"127.0.1.{number}" for number in itertools.count(1))
 
 
@@ -42,15 +42,9 @@ def report(progress: str) -> None:
 
 def metric(server: Server, series: str) -> float:
     """The sum of a series over the nodes of Althing."""
-    lines = [line for place in server.places for line in (get(place.address, "/metrics") or "").splitlines()]
-    values = [float(line.split()[-1]) for line in lines if line.startswith(series + " ")]
+    values = [value for endpoint in server.endpoints for value in endpoint.samples(f"{series} ")]
     assert values, f"no node has the metric {series}"
     return sum(values)
-
-
-def postgres_program(name: str) -> str:
-    """A program of the newest installed PostgreSQL."""
-    return str(max(pathlib.Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), key=lambda path: float(path.parts[4])))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -58,23 +52,19 @@ class Database:
     """A database in the PostgreSQL of the lab."""
 
     name: str
-    process: subprocess.Popen[bytes]
+    server: Postgres
 
     @property
     def url(self) -> str:
-        return f"postgresql://{DATABASE_USER}@{DATABASE_ADDRESS}:5432/{self.name}?sslmode=disable"
+        return f"{self.server.url(self.name)}?sslmode=disable"
 
     def sql(self, statements: str) -> str:
         """Runs the statements one by one, and returns their rows."""
-        command = [postgres_program("psql"), "-XAtq", "--set=ON_ERROR_STOP=1", self.url]
-        done = subprocess.run(command, input=statements, capture_output=True, text=True, env={})
-        if done.returncode != 0:
-            raise RuntimeError(f"the database {self.name} has refused a statement: {done.stderr}")
-        return done.stdout.strip()
+        return self.server.sql(statements, self.name)
 
     def create_another(self, name: str) -> "Database":
         self.sql(f"CREATE DATABASE {name}")
-        return Database(name, self.process)
+        return Database(name, self.server)
 
     def vacuum(self) -> None:
         """Does the work that PostgreSQL would do some minutes later."""
@@ -116,17 +106,8 @@ class BenchLab(Lab):
     @contextlib.contextmanager
     def start_postgres(self) -> Iterator[Database]:
         """PostgreSQL with its defaults, so each commit is flushed. Only `Database.vacuum` vacuums."""
-        create = f"{postgres_program('initdb')} -D data -U {DATABASE_USER} -A trust -E UTF8 --no-locale --no-sync"
-        start = f"{postgres_program('postgres')} -D data -h {DATABASE_ADDRESS} -p 5432 -k '' -c autovacuum=off"
-        database = Database("postgres", self._spawn("postgres", ["sh", "-c", f"{create} && exec {start}"], "postgres"))
-        try:
-            is_ready = [postgres_program("pg_isready"), "--quiet", f"--dbname={database.url}"]
-            self._until(lambda: subprocess.run(is_ready).returncode == 0, [database.process])
-            yield database
-        finally:
-            # After SIGKILL, its shared memory would stay.
-            database.process.send_signal(signal.SIGQUIT)
-            database.process.wait()
+        with Postgres(DATABASE_ADDRESS, "autovacuum = off") as server:
+            yield Database("postgres", server)
 
     def start_althing(
         self,
@@ -148,7 +129,7 @@ class BenchLab(Lab):
             config = f"""
                 xmpp.domains = ["{domain}"]
                 node = {{ name = "{name}", data_dir = "{self.directory / name}/data" }}
-                tls = {{ certificate = "{self.certificates / domain}.crt", key = "{self.certificates / domain}.key" }}
+                tls = {{ certificate = "{self.certificates / domain}.pem", key = "{self.certificates / domain}.key" }}
                 auth = {{ allow_plaintext = true, scram_iterations = 4096 }}
                 registration = {{ enabled = true, unlimited_on_loopback = true }}
                 log.filter = "warn"
@@ -174,9 +155,9 @@ class BenchLab(Lab):
             path = self._write(f"{name}.toml", config + (cluster if nodes > 1 else ""))
             command = [program, "run", "--config", str(path)]
             launchers.append(functools.partial(self._spawn, name, command, None, **variables or {}))
-        places = [Place(address, str(self.issuer)) for address in addresses.values()]
-        is_ready = lambda: all(get(place.address, "/readyz") is not None for place in places)
-        return self._start(BenchServer(domain, places, [], launchers, is_ready))
+        endpoints = [Endpoint(address, str(self.issuer), domain) for address in addresses.values()]
+        is_ready = lambda: all(endpoint.is_ready() for endpoint in endpoints)
+        return self._start(BenchServer(domain, endpoints, [], launchers, is_ready))
 
     def start_prosody(self) -> BenchServer:
         """Prosody with its archive in files, which it does not flush."""
@@ -202,8 +183,8 @@ class BenchLab(Lab):
         return self._start_peer(domain, address, functools.partial(self._spawn, name, command, "prosody"))
 
     def _start_peer(self, domain: str, address: str, launch: Callable[[], subprocess.Popen[bytes]]) -> BenchServer:
-        places = [Place(address, str(self.issuer))]
-        return self._start(BenchServer(domain, places, [], [launch], lambda: is_answering(address)))
+        endpoints = [Endpoint(address, str(self.issuer), domain)]
+        return self._start(BenchServer(domain, endpoints, [], [launch], lambda: is_answering(address)))
 
     def start_ejabberd(self, database: Database) -> BenchServer:
         """ejabberd with its archive in this database. All other data stays in Mnesia, where it costs least."""
@@ -213,13 +194,13 @@ class BenchLab(Lab):
             hosts: [{domain}]
             loglevel: warning
             acme: {{auto: false}}
-            certfiles: [{self.certificates / domain}.crt, {self.certificates / domain}.key]
+            certfiles: [{self.certificates / domain}.pem, {self.certificates / domain}.key]
             registration_timeout: infinity
             auth_password_format: scram
             sql_type: pgsql
             sql_server: {DATABASE_ADDRESS}
             sql_database: {database.name}
-            sql_username: {DATABASE_USER}
+            sql_username: {SUPERUSER}
             listen: [{{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128}}]
             modules:
               mod_mam: {{db_type: sql, default: always}}

@@ -17,10 +17,11 @@ from collections.abc import Callable
 
 import usage
 import visits
-from sessions import STEP_S, Client, in_parallel, register
+from harness.wait import TIMEOUT_S
 from lab import Server
 from load import Crowd
 from servers import BenchLab, enter_lab, metric, report
+from sessions import Session, in_parallel, register
 
 FAKETIME = "usr/lib/*/faketime/libfaketimeMT.so.1"
 CLIENTS = 200
@@ -144,7 +145,7 @@ def soak(lab: BenchLab, options: argparse.Namespace) -> list[str]:
     # In the process of the generator, the visits would add to the latency.
     with multiprocessing.Pool(1) as pool:
         crowd = Crowd(server, CLIENTS, options.management)
-        address = Server(server.domain, server.places, [])
+        address = Server(server.domain, server.endpoints, [])
         visited = pool.apply_async(visits.run_visits, (address, CLIENTS, seconds, DAY_S / 2))
         threading.Thread(target=clock.run, daemon=True).start()
         report(f"nodes: {options.nodes}; {CLIENTS} clients send {options.rate} messages a second")
@@ -155,9 +156,9 @@ def soak(lab: BenchLab, options: argparse.Namespace) -> list[str]:
             print(f"minute {minute:2}: {samples[-1]}", flush=True)
             if visited.ready():
                 visited.get()
-        visits_done = visited.get(2 * STEP_S)
+        visits_done = visited.get(2 * TIMEOUT_S)
         print(f"All {crowd.messages} chat messages have arrived once, and those of {visits_done} visits too.")
-    archived = sum(in_parallel(Client.count_archive, crowd.clients)) // 2
+    archived = sum(in_parallel(Session.count_archive, crowd.clients)) // 2
     print(f"{archived} chat messages are still archived; {samples[-1].expired} messages for absent users have expired.")
     failures = [f"{name} has grown" for name in check_growth(samples)]
     if archived < options.rate * min(seconds, DAY_S / 2) - 1:

@@ -3,10 +3,14 @@
 import contextlib
 import os
 import pathlib
-import subprocess
 import time
+from collections.abc import Iterable
+from typing import Protocol
 
-Process = subprocess.Popen[bytes]
+
+class Process(Protocol):
+    @property
+    def pid(self) -> int: ...
 
 
 def cpu_clock(pid: int) -> int:
@@ -14,7 +18,7 @@ def cpu_clock(pid: int) -> int:
     return ~pid << 3 | 2
 
 
-def cpu_s(processes: list[Process]) -> float:
+def cpu_s(processes: Iterable[Process]) -> float:
     """The user and system time of these processes and of all their descendants, also the ended ones."""
     parents: dict[int, int] = {}
     seconds: dict[int, float] = {}

@@ -9,8 +9,8 @@ import dataclasses
 import itertools
 import time
 
-from sessions import Client
 from lab import Server
+from sessions import Session
 
 ROOMS = 5
 # The accounts of each room.
@@ -40,13 +40,13 @@ class Room:
         self.absent = range(first + OCCUPANTS + VISITORS, first + OCCUPANTS + VISITORS + ABSENT)
         self.visits = 0
         self.letters: list[Letter] = []
-        self.occupants = [Client(server, account) for account in range(first, first + OCCUPANTS)]
+        self.occupants = [Session(server, account) for account in range(first, first + OCCUPANTS)]
         create(self.occupants[0], self.jid)
         for occupant in self.occupants[1:]:
             enter(occupant, self.jid)
 
     def visit(self) -> None:
-        visitor = Client(self.server, next(self.visitors))
+        visitor = Session(self.server, next(self.visitors))
         enter(visitor, self.jid)
         for speaker in (visitor, self.occupants[self.visits % OCCUPANTS]):
             body = f"<body>{speaker.user} in visit {self.visits}</body>"
@@ -74,7 +74,7 @@ class Room:
             self.visit()
         for account in self.absent:
             oldest = time.monotonic() - valid_s
-            client = Client(self.server, account)
+            client = Session(self.server, account)
             for letter in self.letters:
                 if letter.account == account and letter.sent > oldest:
                     client.ask("", letter.body)
@@ -82,19 +82,19 @@ class Room:
         return self.visits
 
 
-def enter(client: Client, room: str) -> None:
+def enter(client: Session, room: str) -> None:
     muc = "<x xmlns='http://jabber.org/protocol/muc'/>"
     client.ask(f"<presence to='{room}/{client.user}'>{muc}</presence>", OWN_PRESENCE)
 
 
-def create(client: Client, room: str) -> None:
+def create(client: Session, room: str) -> None:
     """XEP-0045 §10.1.2."""
     enter(client, room)
     query = "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'/></query>"
     client.ask(f"<iq type='set' id='create' to='{room}'>{query}</iq>", "id=.create[^>]*>")
 
 
-def leave(client: Client, room: str) -> None:
+def leave(client: Session, room: str) -> None:
     client.ask(f"<presence to='{room}/{client.user}' type='unavailable'/>", OWN_PRESENCE)
 
 

@@ -11,7 +11,8 @@ import time
 
 import pytest
 
-from harness.node import ROOT, START_S, Node, binary
+from harness.node import ROOT, Node
+from harness.wait import TIMEOUT_S
 
 # The check warns about the addresses for documentation, since they are not public. These exist only in the namespace.
 OWN, OTHER, SILENT = "11.0.0.2", "11.0.0.3", "11.0.1.1"
@@ -26,7 +27,7 @@ CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 
 
 def shell(command):
-    subprocess.run(command, shell=True, check=True, timeout=START_S)
+    subprocess.run(command, shell=True, check=True, timeout=TIMEOUT_S)
 
 
 def recipe(page, first_line):
@@ -59,9 +60,8 @@ class Machine:
     def __init__(self, directory, hosts):
         self.directory, self.hosts, self.programs = directory, hosts, {}
         hosts.write_text("127.0.0.1 localhost\n")
-        self.node = Node(directory, address="127.0.0.1")
-        shell(f"{binary()} cert dev --dir {directory}/certs --domain example.org > /dev/null")
-        self.file = directory / "althing.toml"
+        self.node = Node(directory, domain="example.org", address="127.0.0.1")
+        self.file = self.node.config_file
 
     def start(self, listen='web_tls = ["[::]:443"]', more="federation.enabled = true"):
         """Starts the node with further keys of `[listen]`, and further keys before that section."""
@@ -85,7 +85,7 @@ class Machine:
         self.end(name)
         with open(self.directory / f"{name}.log", "ab") as log:
             self.programs[name] = subprocess.Popen([name, *arguments], stdout=log, stderr=log)
-        deadline = time.monotonic() + START_S
+        deadline = time.monotonic() + TIMEOUT_S
         while True:
             with socket.socket() as probe:
                 if probe.connect_ex(address) == 0:
@@ -97,7 +97,7 @@ class Machine:
     def end(self, name):
         if program := self.programs.pop(name, None):
             program.terminate()
-            program.wait(START_S)
+            program.wait(TIMEOUT_S)
 
     def dns(self, *records):
         """Serves these lines of dnsmasq as all that exists."""
@@ -131,10 +131,8 @@ class Machine:
 
     def run(self, *words, code=0):
         """Runs a command, and returns all its output with single spaces."""
-        command = [binary(), *words, "--config", str(self.file)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=3 * START_S, check=False)
+        done = self.node.execute(*words, code=code)
         print(done.stdout + done.stderr)
-        assert done.returncode == code
         return " ".join((done.stdout + done.stderr).split())
 
     def check(self, *words, code=0):

@@ -11,8 +11,12 @@ import time
 
 import pytest
 
-from harness.node import DOMAIN, START_S, Cluster, binary
-from harness.sources import Login, althing, attempt, begin_plain, configure, failing_step, metric, session
+from harness.certificates import Authority
+from harness.endpoint import DOMAIN
+from harness.node import Cluster
+from harness.sources import attempt, available, begin_plain, domains, failing_step, stream_to
+from harness.wait import TIMEOUT_S
+from harness.xmpp import outcome
 
 BASE, SERVICE_PASSWORD = "dc=example,dc=org", "of the service account"
 PASSWORD = " pass-word:\u20ac(*)\\\u00a0"
@@ -60,8 +64,7 @@ def entries():
 
 
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
+    with socket.create_server(("127.0.0.1", 0)) as probe:
         return probe.getsockname()[1]
 
 
@@ -92,7 +95,7 @@ class Slapd:
     def start(self):
         urls = f"{self.ldap} {self.ldaps}".replace("localhost", "127.0.0.1")
         self.process = subprocess.Popen(["/usr/sbin/slapd", "-f", self.config, "-h", urls, "-d", "0"])
-        deadline = time.monotonic() + START_S
+        deadline = time.monotonic() + TIMEOUT_S
         while True:
             assert self.process.poll() is None and time.monotonic() < deadline, "slapd does not start"
             with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.ports[1])):
@@ -126,15 +129,15 @@ def set_sources(cluster, node, more="", timeout_s=20):
     one, two = cluster.slapds
     staff = table(cluster, STAFF, one.ldap, two.ldaps, filter="(employeeType=staff)")
     mail = table(cluster, MAIL, two.ldaps, name_attribute="MAIL")
-    configure(node, [STAFF, MAIL, OTHER], f"[sources]\ntimeout_s = {timeout_s}\n{staff}{mail}{more}")
+    node.configure(f"[sources]\ntimeout_s = {timeout_s}\n{staff}{mail}{more}")
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("ldap")
-    cluster = Cluster(folder)
+    cluster = Cluster(folder, domains(STAFF, MAIL, OTHER))
     cluster.certificates = folder / "certs"
-    subprocess.run([binary(), "cert", "dev", "--dir", cluster.certificates], check=True, capture_output=True)
+    Authority(cluster.certificates).issue(["localhost"])
     cluster.slapds = [Slapd(folder / name, cluster.certificates) for name in ("one", "two")]
     try:
         for slapd in cluster.slapds:
@@ -152,25 +155,25 @@ def cluster(tmp_path_factory):
 
 def test_users_log_in_on_any_node_and_chat(cluster):
     first, second, third = cluster.nodes
-    assert Login(first, STAFF).mechanisms() == {"PLAIN"}
+    assert stream_to(first, STAFF).mechanisms() == {"PLAIN"}
     at_once = [begin_plain(node, f"alice@{STAFF}", PASSWORD) for node in cluster.nodes]
     assert [login.result() for login in at_once] == ["success"] * 3
-    alice, texts = session(first, f"Alice@{STAFF}", PASSWORD), [str(number) for number in range(20)]
+    alice, texts = available(first, f"Alice@{STAFF}", PASSWORD), [str(number) for number in range(20)]
     alice.chat(f"ubob@{STAFF}", *texts)
     alice.send(f"<presence type='subscribe' to='new@{STAFF}'/>")
-    alice.settle()
-    bob = session(second, f"ubob@{STAFF}", PASSWORD)
+    alice.sync()
+    bob = available(second, f"ubob@{STAFF}", PASSWORD)
     assert [bob.body() for _ in texts] == texts
     bob.chat(f"alice@{STAFF}", "hello")
     assert alice.body() == "hello"
-    new = session(third, f"new@{STAFF}", PASSWORD)
+    new = available(third, f"new@{STAFF}", PASSWORD)
     while new.next("presence").get("type") != "subscribe":
         pass
     for user in ("nobody", "former", "al*", "carol"):
         alice.chat(f"{user}@{STAFF}", "anybody?")
-    alice.settle()
-    assert re.findall(rf"(\S+)@{STAFF}", althing(second, "user", "list")[1]) == ["alice", "new", "ubob"]
-    assert althing(third, "user", "disable", f"new@{STAFF}")[0]
+    alice.sync()
+    assert re.findall(rf"(\S+)@{STAFF}", second.run("user", "list")) == ["alice", "new", "ubob"]
+    third.run("user", "disable", f"new@{STAFF}")
     assert attempt(first, f"new@{STAFF}", PASSWORD) == "account-disabled"
 
 
@@ -219,29 +222,29 @@ def test_the_check_names_each_mistake(cluster):
         (answer_once(b"HTTP/1.1 400 Bad Request\r\n\r\n"), {"starttls": False}, "its port and scheme"),
     ]:
         set_sources(cluster, node, table(cluster, OTHER, url, **changes))
-        assert althing(node, "reload")[0]
-        works, output = althing(node, "check", "login", f"alice@{OTHER}", "--password-stdin", stdin=PASSWORD)
-        assert words in output and works == ("first login" in words), output
+        node.run("reload")
+        done = node.execute("check", "login", f"alice@{OTHER}", "--password-stdin", code=None, stdin=PASSWORD)
+        assert words in done.stdout + done.stderr and (done.returncode == 0) == ("first login" in words), done
 
 
 def test_the_next_server_answers_and_an_outage_is_temporary(cluster):
     (first, second, _), (one, two) = cluster.nodes, cluster.slapds
     for node in (first, second):
         set_sources(cluster, node, timeout_s=5)
-        assert althing(node, "reload")[0]
+        node.run("reload")
     jid, failures = f"alice@{STAFF}", 'althing_source_failures_total{source="ldap"}'
-    alice, before = session(first, jid, PASSWORD), metric(first, failures)
+    alice, before = available(first, jid, PASSWORD), first.metric(failures)
     one.process.send_signal(signal.SIGSTOP)
     assert [attempt(first, jid, PASSWORD) for _ in range(3)] == ["success"] * 3
-    assert metric(first, failures) == before + 1
+    assert first.metric(failures) == before + 1
     two.end()
     waiting = begin_plain(second, jid, PASSWORD)
     # Users who have an account get their messages without the directory.
     alice.chat(f"first@{STAFF}", "stored")
-    alice.settle()
+    alice.sync()
     assert waiting.result() == TEMPORARY
     one.end()
     alice.chat(f"unseen@{STAFF}", "later")
-    assert alice.refusal() == "resource-constraint"
+    assert outcome(alice.message()) == "resource-constraint"
     two.start()
-    assert session(second, f"first@{STAFF}", PASSWORD).body() == "stored"
+    assert available(second, f"first@{STAFF}", PASSWORD).body() == "stored"

@@ -1,5 +1,5 @@
 """The part of the image test that runs where the containers' ports are. The first argument says what to do; the
-particulars come as JSON on standard input."""
+details come as JSON on standard input."""
 
 import asyncio
 import http.client
@@ -7,11 +7,11 @@ import json
 import pathlib
 import sys
 import time
-import types
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
 
-from harness.slix import Person  # noqa: E402  (needs the path above)
+from harness.endpoint import Account, Endpoint  # noqa: E402  (needs the path above)
+from harness.slix import SlixClient  # noqa: E402
 
 ADDRESS = "127.0.0.1"
 READY_S = 120
@@ -30,11 +30,11 @@ def answer(port):
         connection.close()
 
 
-def ready(words):
+def ready(arguments):
     """Waits until all nodes are ready."""
     deadline = time.monotonic() + READY_S
     while True:
-        answers = {port: answer(port) for port in words["ports"]}
+        answers = {port: answer(port) for port in arguments["ports"]}
         if all(status == 200 for status, _ in answers.values()):
             return
         if time.monotonic() > deadline:
@@ -42,24 +42,24 @@ def ready(words):
         time.sleep(0.2)
 
 
-async def chat(words):
+async def chat(arguments):
     """Two clients, each on a node of its own, send each other a message."""
-    people = []
-    for account, port in zip(words["accounts"], words["ports"], strict=True):
-        node = types.SimpleNamespace(address=ADDRESS, c2s=port, authority=words["authority"])
-        people.append(await Person(node, (account["jid"], account["password"])).arrive())
-    alice, bob = people
+    clients = []
+    for account, port in zip(arguments["accounts"], arguments["ports"], strict=True):
+        node = Endpoint(ADDRESS, arguments["authority"], c2s=port)
+        clients.append(await SlixClient(node, Account(**account)).log_in())
+    alice, bob = clients
     for one, other, text in ((alice, bob, "Can you hear me?"), (bob, alice, "Loud and clear.")):
         one.send_message(mto=other.boundjid.full, mbody=text)
-        heard = await other.message()
-        assert (heard["body"], heard["from"].full) == (text, one.boundjid.full), heard
-    for person in people:
-        await person.leave()
+        received = await other.message()
+        assert (received["body"], received["from"].full) == (text, one.boundjid.full), received
+    for client in clients:
+        await client.log_out()
 
 
 if __name__ == "__main__":
-    particulars = json.load(sys.stdin)
+    details = json.load(sys.stdin)
     if sys.argv[1] == "ready":
-        ready(particulars)
+        ready(details)
     else:
-        asyncio.run(asyncio.wait_for(chat(particulars), 120))
+        asyncio.run(asyncio.wait_for(chat(details), 120))

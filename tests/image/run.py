@@ -36,7 +36,7 @@ HTTP = {"althing-0": 5280, "althing-1": 5380, "althing-2": 5480}
 STOP_S = 30
 
 
-def say(text):
+def report(text):
     print(f"-- {text}", flush=True)
 
 
@@ -86,7 +86,7 @@ def daemon(keep):
         yield inside
     finally:
         if keep:
-            say(f"kept: export DOCKER_HOST={os.environ['DOCKER_HOST']}; enter with {' '.join(inside)}")
+            report(f"kept: export DOCKER_HOST={os.environ['DOCKER_HOST']}; enter with {' '.join(inside)}")
         else:
             process.terminate()
             process.wait(60)
@@ -120,9 +120,9 @@ def stop(containers):
         logs = [
             subprocess.run(["docker", "logs", "--tail", "30", one], capture_output=True, text=True) for one in codes
         ]
-        said = "\n".join(log.stderr for log in logs)
-        raise SystemExit(f"FAILED: after SIGTERM: exit codes {codes}, {took:.1f} s\n{said}")
-    say(f"{len(containers)} ended in order, {took:.1f} s after SIGTERM")
+        output = "\n".join(log.stderr for log in logs)
+        raise SystemExit(f"FAILED: after SIGTERM: exit codes {codes}, {took:.1f} s\n{output}")
+    report(f"{len(containers)} ended in order, {took:.1f} s after SIGTERM")
 
 
 def account(name):
@@ -145,7 +145,7 @@ class Trial:
 
     def chat(self, alice, bob, at):
         self.ask("chat", accounts=[alice, bob], ports=[C2S[name] for name in at])
-        say(f"clients on {at[0]} and {at[1]} talk")
+        report(f"clients on {at[0]} and {at[1]} talk")
 
 
 def single(inside, folder, keep):
@@ -190,7 +190,7 @@ def cluster(inside, folder, keep):
         run("docker", "cp", f"{containers['althing-0']}:/etc/althing/tls/ca.pem", folder / "ca.pem")
         trial = Trial(inside, folder / "ca.pem")
         trial.ready(NODES)
-        say("three nodes are ready")
+        report("three nodes are ready")
         for name, container in containers.items():
             check_container(container)
             healthy = lambda one=container: inspect(one, "{{.State.Health.Status}}") == "healthy"  # noqa: E731
@@ -223,11 +223,11 @@ def main():
     parser.add_argument("--keep", action="store_true")
     options = parser.parse_args()
     with daemon(options.keep) as inside, tempfile.TemporaryDirectory(prefix="althing-image-test-") as folder:
-        say("building the image")
+        report("building the image")
         run(ROOT / "deploy/image/build", IMAGE, env={**os.environ, "IMAGE_TOOL": "docker"})
         trial = single if options.single else cluster
         trial(inside, pathlib.Path(folder), options.keep)
-    say("passed")
+    report("passed")
 
 
 if __name__ == "__main__":

@@ -9,7 +9,6 @@ dialback    from a CA that no server trusts  dialback
 
 import contextlib
 import dataclasses
-import http.client
 import os
 import pathlib
 import shutil
@@ -22,7 +21,10 @@ import time
 from collections.abc import Iterator
 from typing import Self
 
+from harness.certificates import Authority
+from harness.endpoint import Endpoint
 from harness.node import SECRET, binary
+from harness.xmpp import stream_header
 
 START_S = 120
 POLL_S = 0.05
@@ -44,7 +46,6 @@ PACKAGES = {
     "ejabberd": "usr/sbin/ejabberdctl",
     "dnsmasq-base": "usr/sbin/dnsmasq",
     "iproute2": "bin/ip",
-    "openssl": "usr/bin/openssl",
 }
 INSIDE = "ALTHING_INTEROP_INSIDE"
 
@@ -86,20 +87,11 @@ def enter_namespaces() -> None:
 
 
 @dataclasses.dataclass
-class Place:
-    """Where a client connects."""
-
-    address: str
-    authority: str
-    c2s: int = 5222
-
-
-@dataclasses.dataclass
 class Server:
     """A running server with open registration."""
 
     domain: str
-    places: list[Place]
+    endpoints: list[Endpoint]
     processes: list[subprocess.Popen[bytes]]
 
     def cpu_s(self) -> float:
@@ -118,7 +110,7 @@ def is_answering(address: str) -> bool:
     """Whether the port for clients answers a header. ejabberd listens long before it accepts."""
     try:
         with socket.create_connection((address, 5222), 1) as probe:
-            probe.sendall(b"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>")
+            probe.sendall(stream_header("probe.test").encode())
             return bool(probe.recv(1))
     except OSError:
         return False
@@ -127,17 +119,6 @@ def is_answering(address: str) -> bool:
 def is_serving(address: str) -> bool:
     """Whether Prosody or ejabberd serves clients, servers and components."""
     return is_answering(address) and all(is_listening(address, port) for port in (5269, 5347))
-
-
-def get(address: str, path: str) -> str | None:
-    """The answer of the HTTP port of an Althing node, if it is a success."""
-    with contextlib.closing(http.client.HTTPConnection(address, 5280, timeout=10)) as connection:
-        try:
-            connection.request("GET", path)
-            answer = connection.getresponse()
-            return answer.read().decode() if answer.status == 200 else None
-        except OSError:
-            return None
 
 
 class Lab:
@@ -153,9 +134,9 @@ class Lab:
         # Further lines for the section `[federation]` of Althing.
         self.federation_keys = ""
         self.level = os.environ.get("ALTHING_INTEROP_LEVEL", "info")
-        # Servers trust `ca.crt`. Clients trust the issuer, which is another authority in the mode dialback.
-        self.trusted = self.certificates / "ca.crt"
-        self.issuer = self.certificates / ("issuer.crt" if mode == "dialback" else "ca.crt")
+        # Servers trust `ca.pem`. Clients trust the issuer, which is another authority in the mode dialback.
+        self.trusted = self.certificates / "ca.pem"
+        self.issuer = self.certificates / ("issuer.pem" if mode == "dialback" else "ca.pem")
 
     @classmethod
     @contextlib.contextmanager
@@ -176,24 +157,14 @@ class Lab:
                     if folder := os.environ.get("ALTHING_INTEROP_LOGS"):
                         shutil.copy(lab.directory / name / "log", f"{folder}/{mode}-{name}.log")
 
-    def _new_key(self, name: str, extensions: list[str], *options: str) -> None:
-        key, certificate = self.certificates / f"{name}.key", self.certificates / f"{name}.crt"
-        command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -config /dev/null".split()
-        command += ["-subj", f"/CN={name}", "-keyout", str(key), "-out", str(certificate), *options]
-        command += [word for extension in extensions for word in ("-addext", extension)]
-        subprocess.run(command, check=True, capture_output=True)
-        key.chmod(0o644)
-
     def _issue_certificates(self) -> None:
-        self.certificates.mkdir()
-        for name in ("ca", "issuer"):
-            self._new_key(name, ["basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign"])
-        usage = "serverAuth,clientAuth" if self.mode in ("certs", "dialback") else "serverAuth"
+        authority = Authority(self.certificates)
+        if self.issuer != self.trusted:
+            authority = Authority(self.certificates, self.issuer.stem)
         for domain in HOSTS:
-            extensions = ["basicConstraints=critical,CA:FALSE", "keyUsage=critical,digitalSignature"]
-            names = ",".join(f"DNS:{prefix}{domain}" for prefix in PREFIXES)
-            extensions += [f"extendedKeyUsage={usage}", f"subjectAltName={names}"]
-            self._new_key(domain, extensions, "-CA", str(self.issuer), "-CAkey", str(self.issuer.with_suffix(".key")))
+            authority.issue([prefix + domain for prefix in PREFIXES], domain, self.mode in ("certs", "dialback"))
+            # Prosody looks for this name.
+            (self.certificates / f"{domain}.crt").symlink_to(f"{domain}.pem")
 
     def _start_dns(self) -> None:
         """Most names have only SRV records. ejabberd has no direct TLS, and its services have only addresses."""
@@ -238,7 +209,7 @@ class Lab:
         return self.processes[name]
 
     def _server(self, domain: str, processes: list[subprocess.Popen[bytes]]) -> Server:
-        return Server(domain, [Place(address, str(self.issuer)) for address in HOSTS[domain]], processes)
+        return Server(domain, [Endpoint(address, str(self.issuer), domain) for address in HOSTS[domain]], processes)
 
     def althing(self, domain: str, archive: bool = True) -> Server:
         """Starts a node on each address of the domain."""
@@ -252,8 +223,9 @@ class Lab:
             config = f"""
                 xmpp.domains = ["{domain}"]
                 node = {{ name = "{name}", data_dir = "{self.directory}/{domain}-{name}/data" }}
-                tls = {{ certificate = "{self.certificates / domain}.crt", key = "{self.certificates / domain}.key" }}
+                tls = {{ certificate = "{self.certificates / domain}.pem", key = "{self.certificates / domain}.key" }}
                 registration = {{ enabled = true, unlimited_on_loopback = true }}
+                auth.scram_iterations = 4096
                 archive.enabled = {str(archive).lower()}
                 log.filter = "info,althing_server={self.level}"
                 [listen]
@@ -303,6 +275,7 @@ class Lab:
             s2s_direct_tls_ports = {{ 5270 }}
             modules_enabled = {{ {", ".join(map(repr, modules))} }}
             authentication = "internal_hashed"
+            default_iteration_count = 4096
             allow_registration = true
             s2s_secure_auth = {str(not self.has_dialback).lower()}
             ssl = {{ cafile = "{self.trusted}" }}
@@ -330,7 +303,7 @@ class Lab:
             hosts: [{domain}]
             loglevel: {self.level}
             acme: {{auto: false}}
-            certfiles: [{self.certificates / domain}.crt, {self.certificates / domain}.key]
+            certfiles: [{self.certificates / domain}.pem, {self.certificates / domain}.key]
             ca_file: {self.trusted}
             registration_timeout: infinity
             s2s_use_starttls: required
@@ -372,7 +345,7 @@ class Lab:
         # A server is asked only until it has answered: the questions would slow down those that still start.
         nodes, peers = self.althing_addresses, self.peer_addresses
         while True:
-            nodes = [address for address in nodes if get(address, "/readyz") is None]
+            nodes = [address for address in nodes if not Endpoint(address).is_ready()]
             peers = [address for address in peers if not is_serving(address)]
             if not nodes and not peers:
                 return

@@ -15,42 +15,43 @@ import traceback
 from collections.abc import Awaitable, Callable
 
 from checks import BOTH_WAYS, ONE_WAY, exchange
+from harness.wait import TIMEOUT_S
 from lab import Lab, Server, enter_namespaces
-from user import Scene
+from user import Clients
 
 MODES = ("certs", "serverauth", "dialback", "mixed")
-CHECK_S = 120
+CHECK_TIMEOUT_S = 5 * TIMEOUT_S
 # More would only make each of them slower.
 CHECKS_AT_ONCE = 4
 
-Check = Callable[[Scene, Server, Server], Awaitable[None]]
+Check = Callable[[Clients, Server, Server], Awaitable[None]]
 
 
-async def play(title: str, check: Check, here: Server, there: Server, turns: asyncio.Semaphore) -> bool:
+async def run_check(title: str, check: Check, here: Server, there: Server, turns: asyncio.Semaphore) -> bool:
     """Runs a check and prints its result."""
     async with turns:
-        scene, began = Scene(), time.monotonic()
+        clients, began = Clients(), time.monotonic()
         try:
-            await asyncio.wait_for(check(scene, here, there), CHECK_S)
+            await asyncio.wait_for(check(clients, here, there), CHECK_TIMEOUT_S)
         except Exception:
             print(f"FAILED: {title}\n{traceback.format_exc()}", flush=True)
             return False
         finally:
-            scene.close()
+            clients.close()
         print(f"ok: {title} ({time.monotonic() - began:.1f} s)", flush=True)
         return True
 
 
-async def play_all(mode: str, ours: Server, peers: list[Server], is_whole: bool, pattern: str) -> list[bool]:
+async def run_checks(mode: str, ours: Server, peers: list[Server], is_whole: bool, pattern: str) -> list[bool]:
     """Runs the checks of a mode."""
-    turns, plays = asyncio.Semaphore(CHECKS_AT_ONCE), []
+    turns, runs = asyncio.Semaphore(CHECKS_AT_ONCE), []
     for check in BOTH_WAYS + ONE_WAY if is_whole else [exchange]:
         for peer in peers:
             for here, there in [(ours, peer), (peer, ours)] if check in BOTH_WAYS else [(ours, peer)]:
                 title = f"{mode}: {check.__name__} from {here.domain} to {there.domain}"
                 if re.search(pattern, title):
-                    plays.append(play(title, check, here, there, turns))
-    return list(await asyncio.gather(*plays))
+                    runs.append(run_check(title, check, here, there, turns))
+    return list(await asyncio.gather(*runs))
 
 
 def main() -> int:
@@ -68,7 +69,7 @@ def main() -> int:
             peers = [lab.prosody()] if mode == "serverauth" else [lab.prosody(), lab.ejabberd()]
             ours = lab.althing("althing.test")
             lab.until_ready()
-            passed = asyncio.run(play_all(mode, ours, peers, bool(chosen) or mode == "mixed", pattern))
+            passed = asyncio.run(run_checks(mode, ours, peers, bool(chosen) or mode == "mixed", pattern))
             if not all(passed):
                 print(lab.log_ends())
             results += passed

@@ -10,14 +10,15 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 from xml.etree.ElementTree import Element
 
-from service import DOMAIN, MAM, ROOM, Server, Stream, archive_query, name_of, text_of
+from harness.client import Client
+from harness.xmpp import ENABLE, SM, name, resume
+from service import DOMAIN, MAM, ROOM, Server, archive_query, end, text_of
 
 USERS = [f"user{number}" for number in range(6)]
 INTERVALS_S = {"chat": 0.5, "groupchat": 2.0}
 # A machine that is switched off closes no connection.
 SILENCE_TIMEOUT_S = 6
 RETRY_DELAY_S = 0.2
-SM = "urn:xmpp:sm:3"
 
 
 @dataclass(frozen=True)
@@ -51,7 +52,7 @@ class Chat:
         self.lock = threading.Lock()
         self.seen = Observations()
         self.log: list[str] = []
-        self.clients = [Client(self, user) for user in USERS]
+        self.clients = [User(self, user) for user in USERS]
         for client in self.clients:
             client.start()
 
@@ -84,7 +85,7 @@ class Chat:
             client.join()
 
 
-class Client(threading.Thread):
+class User(threading.Thread):
     """One user with one device."""
 
     def __init__(self, chat: Chat, user: str) -> None:
@@ -109,12 +110,12 @@ class Client(threading.Thread):
     def run(self) -> None:
         while not self.chat.stopped.is_set():
             try:
-                stream = Stream(self.chat.server, self.user)
+                stream = self.chat.server.authenticate(self.user)
                 with stream.socket:
                     if not self.resume(stream):
                         self.begin(stream)
                     self.talk(stream)
-                    stream.close()
+                    end(stream)
             except OSError as error:
                 self.note(repr(error))
                 self.chat.stopped.wait(RETRY_DELAY_S)
@@ -127,16 +128,16 @@ class Client(threading.Thread):
         with self.chat.lock:
             self.chat.seen.breaches.append(f"{self.user}: {breach}")
 
-    def resume(self, stream: Stream) -> bool:
+    def resume(self, stream: Client) -> bool:
         if not self.stream_id:
             return False
-        stream.send(f"<resume xmlns='{SM}' previd='{self.stream_id}' h='{self.handled}'/>")
-        answer = stream.expect("resumed", "failed")
-        self.note(f"{name_of(answer)} h={answer.get('h')}")
+        stream.send(resume(self.stream_id, self.handled))
+        answer = stream.next("resumed", "failed", skip=())
+        self.note(f"{name(answer)} h={answer.get('h')}")
         if "h" in answer.attrib:
             self.acknowledge(answer)
         with self.chat.lock:
-            if name_of(answer) == "failed":
+            if name(answer) == "failed":
                 self.chat.seen.not_resumed += 1
                 self.stream_id = ""
                 return False
@@ -144,11 +145,11 @@ class Client(threading.Thread):
         stream.send("".join(self.unacknowledged))
         return True
 
-    def begin(self, stream: Stream) -> None:
+    def begin(self, stream: Client) -> None:
         """Starts a session, enters the room, and repeats the messages that the last session has not handled."""
         stream.bind("phone")
-        stream.send(f"<enable xmlns='{SM}' resume='true'/>")
-        self.stream_id = stream.expect("enabled").attrib["id"]
+        stream.send(ENABLE)
+        self.stream_id = stream.next("enabled", skip=()).attrib["id"]
         self.streams += 1
         self.handled = self.acknowledged = 0
         self.held = []
@@ -157,7 +158,7 @@ class Client(threading.Thread):
         join = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>"
         self.send(stream, "<presence/>", f"<presence to='{ROOM}/{self.user}'>{join}</presence>", *repeated)
 
-    def send(self, stream: Stream, *stanzas: str) -> None:
+    def send(self, stream: Client, *stanzas: str) -> None:
         self.unacknowledged.extend(stanzas)
         stream.send("".join(stanzas) + f"<r xmlns='{SM}'/>")
 
@@ -170,8 +171,8 @@ class Client(threading.Thread):
             self.unacknowledged.popleft()
         self.acknowledged = count
 
-    def talk(self, stream: Stream) -> None:
-        heard = time.monotonic()
+    def talk(self, stream: Client) -> None:
+        last_read = time.monotonic()
         while not self.chat.stopped.is_set():
             for kind, receiver in self.receivers.items():
                 while self.sent[kind] < self.chat.due(kind, time.monotonic()):
@@ -184,18 +185,20 @@ class Client(threading.Thread):
                 raise ConnectionError("the client has dropped the connection")
             element = stream.poll(0.1)
             if element is not None:
-                heard = time.monotonic()
+                last_read = time.monotonic()
                 self.handle(stream, element)
-            elif self.unacknowledged and time.monotonic() - heard > SILENCE_TIMEOUT_S:
+            elif self.unacknowledged and time.monotonic() - last_read > SILENCE_TIMEOUT_S:
                 raise TimeoutError("the server is silent")
         stream.send(f"<a xmlns='{SM}' h='{self.handled}'/>")
 
-    def handle(self, stream: Stream, element: Element) -> None:
-        name = name_of(element)
-        if name == "r":
+    def handle(self, stream: Client, element: Element) -> None:
+        tag = name(element)
+        if tag == "error":
+            raise ConnectionError(f"stream error {name(element[0])}")
+        if tag == "r":
             stream.send(f"<a xmlns='{SM}' h='{self.handled}'/>")
             return
-        if name == "a":
+        if tag == "a":
             self.acknowledge(element)
             return
         self.handled += 1
@@ -204,9 +207,9 @@ class Client(threading.Thread):
             self.report(f"got {text_of(element)}")
         elif is_own_presence and self.held is not None:
             self.ask_archive(stream, self.last_room_id)
-        elif (end := element.find(f"{{{MAM}}}fin")) is not None:
-            if end.get("complete") != "true":
-                self.ask_archive(stream, end.findtext(".//{*}last", ""))
+        elif (fin := element.find(f"{{{MAM}}}fin")) is not None:
+            if fin.get("complete") != "true":
+                self.ask_archive(stream, fin.findtext(".//{*}last", ""))
                 return
             held, self.held = self.held or [], None
             for message in held:
@@ -216,10 +219,10 @@ class Client(threading.Thread):
             self.record(result, result.attrib["id"])
         elif element.get("type") == "groupchat" and self.held is not None:
             self.held.append(element)
-        elif name == "message":
+        elif tag == "message":
             self.record(element, stanza_id(element))
 
-    def ask_archive(self, stream: Stream, after: str) -> None:
+    def ask_archive(self, stream: Client, after: str) -> None:
         self.send(stream, f"<iq type='set' id='archive' to='{ROOM}'>{archive_query(after)}</iq>")
 
     def record(self, message: Element, identifier: str) -> None:
@@ -230,7 +233,7 @@ class Client(threading.Thread):
         _, sender, kind, digits = text.split()
         series, number = Series(sender, kind), int(digits)
         earlier_stream = self.stanza_ids.get(identifier)
-        is_archived = name_of(message) == "result"
+        is_archived = name(message) == "result"
         # The archive can be ahead of the room's messages on the same stream: 0 stands for it.
         self.stanza_ids[identifier] = 0 if is_archived else self.streams
         if earlier_stream == 0:

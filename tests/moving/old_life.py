@@ -1,10 +1,9 @@
 """What four users do on their old server, and what they have to find after the move."""
 
-from typing import Any
 from xml.etree.ElementTree import Element, tostring
 
-from harness.slix import Person
-from user import Inbox, matches
+from harness.endpoint import Account, Endpoint
+from harness.slix import Inbox, SlixClient, matches
 
 PASSWORDS = {"alice": "wonder & <land>", "bob": "grüße aus Köln", "carol": "carol's secret", "zoë.o-k": "zoë's"}
 PUBSUB = "http://jabber.org/protocol/pubsub"
@@ -31,12 +30,12 @@ def form(kind: str, **fields: str) -> str:
     return f"<x xmlns='jabber:x:data' type='submit'>{inside}</x>"
 
 
-class Mover(Inbox):
+class User(Inbox):
     """A client of one of the users."""
 
-    def __init__(self, place: Any, domain: str, name: str, register: bool) -> None:
+    def __init__(self, endpoint: Endpoint, domain: str, name: str, register: bool) -> None:
         self.bare = f"{name}@{domain}"
-        self.client = Person(place, (self.bare, PASSWORDS[name]), register=register, resource="phone")
+        self.client = SlixClient(endpoint, Account(self.bare, PASSWORDS[name]), register=register, resource="phone")
         super().__init__(self.client, lambda: self.bare)
 
     async def publish(self, node: str, item: str, payload: str, **options: str) -> None:
@@ -52,7 +51,7 @@ class Mover(Inbox):
         self.send(f"<presence to='{occupant}'><x xmlns='{MUC}'>{inside}</x></presence>")
         await self.expect(f"/presence[@from='{occupant}'][x/status/@code='110']")
 
-    async def settle(self) -> None:
+    async def sync(self) -> None:
         """Waits until the server has handled all that was sent."""
         await self.ask("get", self.bare.partition("@")[2], "<ping xmlns='urn:xmpp:ping'/>")
 
@@ -64,15 +63,15 @@ class Mover(Inbox):
         return [result for stanza in found for result in stanza.findall("result")]
 
 
-async def arrive(place: Any, domain: str, name: str, register: bool = False) -> Mover:
-    mover = Mover(place, domain, name, register)
-    await mover.client.arrive()
-    return mover
+async def log_in(endpoint: Endpoint, domain: str, name: str, register: bool = False) -> User:
+    user = User(endpoint, domain, name, register)
+    await user.client.log_in()
+    return user
 
 
-async def live(place: Any, domain: str) -> list[str]:
+async def populate(endpoint: Endpoint, domain: str) -> list[str]:
     """Fills the old server. Returns the ids in Alice's archive."""
-    alice, bob, carol, zoe = [await arrive(place, domain, name, register=True) for name in PASSWORDS]
+    alice, bob, carol, zoe = [await log_in(endpoint, domain, name, register=True) for name in PASSWORDS]
     await _make_contacts(alice, bob, carol, zoe)
     await _fill_account(alice, f"team@conference.{domain}")
     for number, text in enumerate(TEXTS):
@@ -80,18 +79,18 @@ async def live(place: Any, domain: str) -> list[str]:
         sender.send(f"<message to='{receiver.bare}' type='chat' id='m{number}'><body>{escape(text)}</body></message>")
         await receiver.expect(f"/message[@id='m{number}']")
     await _fill_room(alice, bob, carol, zoe, f"team@conference.{domain}")
-    await zoe.client.leave()
+    await zoe.client.log_out()
     for number in range(2):
         body = f"<body xml:lang='de'>waiting {number}</body><markable xmlns='urn:xmpp:chat-markers:0'/>"
         bob.send(f"<message to='{zoe.bare}' type='chat' id='w{number}'>{body}</message>")
-    await bob.settle()
+    await bob.sync()
     ids = [result.attrib["id"] for result in await alice.archive(None)]
-    for mover in (alice, bob, carol):
-        await mover.client.leave()
+    for user in (alice, bob, carol):
+        await user.client.log_out()
     return ids
 
 
-async def _make_contacts(alice: Mover, bob: Mover, carol: Mover, zoe: Mover) -> None:
+async def _make_contacts(alice: User, bob: User, carol: User, zoe: User) -> None:
     item = f"<item jid='{bob.bare}' name='Bób \"B\"'><group>Friends</group><group>Büro</group></item>"
     await alice.ask("set", None, f"<query xmlns='jabber:iq:roster'>{item}</query>")
     for one, other in ((alice, bob), (bob, alice)):
@@ -103,7 +102,7 @@ async def _make_contacts(alice: Mover, bob: Mover, carol: Mover, zoe: Mover) -> 
     await zoe.expect(f"/presence[@from='{carol.bare}'][@type='subscribe']")
 
 
-async def _fill_account(alice: Mover, room: str) -> None:
+async def _fill_account(alice: User, room: str) -> None:
     photo = f"<PHOTO><TYPE>image/png</TYPE><BINVAL>{PHOTO}</BINVAL></PHOTO>"
     names = "<FN>Alice Liddell</FN><N><FAMILY>Liddell</FAMILY><GIVEN>Alice</GIVEN></N><NICKNAME>Alíce</NICKNAME>"
     more = "<EMAIL><HOME/><USERID>alice@example.org</USERID></EMAIL><TEL><CELL/><NUMBER>+49 221 0</NUMBER></TEL>"
@@ -130,7 +129,7 @@ async def _fill_account(alice: Mover, room: str) -> None:
     await alice.ask("set", None, f"<prefs xmlns='urn:xmpp:mam:2' default='always'>{never}</prefs>")
 
 
-async def _fill_room(alice: Mover, bob: Mover, carol: Mover, zoe: Mover, room: str) -> None:
+async def _fill_room(alice: User, bob: User, carol: User, zoe: User, room: str) -> None:
     await alice.join(f"{room}/Alice")
     config = form(
         f"{MUC}#roomconfig",
@@ -144,8 +143,8 @@ async def _fill_room(alice: Mover, bob: Mover, carol: Mover, zoe: Mover, room: s
         **({"muc__roomconfig_passwordprotectedroom": "1"} if "ejabberd" in room else {}),
     )
     await alice.ask("set", room, f"<query xmlns='{MUC}#owner'>{config}</query>")
-    for mover, affiliation in ((bob, "admin"), (zoe, "member"), (carol, "outcast")):
-        item = f"<item jid='{mover.bare}' affiliation='{affiliation}'/>"
+    for user, affiliation in ((bob, "admin"), (zoe, "member"), (carol, "outcast")):
+        item = f"<item jid='{user.bare}' affiliation='{affiliation}'/>"
         await alice.ask("set", room, f"<query xmlns='{MUC}#admin'>{item}</query>")
     await bob.join(f"{room}/Bob", "sesame")
     alice.send(f"<message to='{room}' type='groupchat'><subject>Plans für 2030</subject></message>")
@@ -156,10 +155,10 @@ async def _fill_room(alice: Mover, bob: Mover, carol: Mover, zoe: Mover, room: s
             await receiver.expect(f"/message[body='room {number}']")
 
 
-async def find(place: Any, domain: str, parts: frozenset[str], ids: list[str] | None = None) -> None:
-    """Logs in to the new server with the old passwords, and looks for all that `live` has done."""
-    alice, bob, carol, zoe = [await arrive(place, domain, name) for name in PASSWORDS]
-    await _find_contacts(alice, bob, carol, zoe, "[status='it is me']" if "request text" in parts else "")
+async def verify(endpoint: Endpoint, domain: str, parts: frozenset[str], ids: list[str] | None = None) -> None:
+    """Logs in to the new server with the old passwords, and looks for all that `populate` has done."""
+    alice, bob, carol, zoe = [await log_in(endpoint, domain, name) for name in PASSWORDS]
+    await _verify_contacts(alice, bob, carol, zoe, "[status='it is me']" if "request text" in parts else "")
     card = f"/iq/vCard[FN='Alice Liddell'][NICKNAME='Alíce'][N/GIVEN='Alice'][PHOTO/BINVAL='{PHOTO}']"
     more = "[EMAIL[HOME]/USERID='alice@example.org'][TEL/NUMBER='+49 221 0']"
     await carol.ask("get", alice.bare, "<vCard xmlns='vcard-temp'/>", card + more)
@@ -176,10 +175,10 @@ async def find(place: Any, domain: str, parts: frozenset[str], ids: list[str] | 
         for number in range(2):
             message = await zoe.expect(f"/message[@from='{bob.bare}/phone'][markable][count(delay)=1]")
             assert message.findtext("body") == f"waiting {number}"
-    await zoe.settle()
+    await zoe.sync()
     assert not zoe.has("/message[body]"), "a message has come twice, or from the archive"
     if "pep" in parts:
-        await _find_pep(alice, bob, carol)
+        await _verify_pep(alice, bob, carol)
     if "archive" in parts:
         results = await alice.archive(None)
         assert [result.findtext(".//body") for result in results] == TEXTS
@@ -188,12 +187,12 @@ async def find(place: Any, domain: str, parts: frozenset[str], ids: list[str] | 
     if "preferences" in parts:
         await alice.ask("get", None, "<prefs xmlns='urn:xmpp:mam:2'/>", "/iq/prefs[never/jid='boss@example.org']")
     if "rooms" in parts:
-        await _find_room(alice, bob, carol, zoe, f"team@conference.{domain}")
-    for mover in (alice, bob, carol, zoe):
-        await mover.client.leave()
+        await _verify_room(alice, bob, carol, zoe, f"team@conference.{domain}")
+    for user in (alice, bob, carol, zoe):
+        await user.client.log_out()
 
 
-async def _find_contacts(alice: Mover, bob: Mover, carol: Mover, zoe: Mover, request: str) -> None:
+async def _verify_contacts(alice: User, bob: User, carol: User, zoe: User, request: str) -> None:
     roster = "<query xmlns='jabber:iq:roster'/>"
     item = f"item[@jid='{bob.bare}'][@subscription='both'][@name='Bób \"B\"'][group='Friends'][group='Büro']"
     await alice.ask("get", None, roster, f"/iq/query[count(item)=1]/{item}")
@@ -206,7 +205,7 @@ async def _find_contacts(alice: Mover, bob: Mover, carol: Mover, zoe: Mover, req
     await carol.expect(f"/presence[@from='{zoe.bare}/phone']")
 
 
-async def _find_pep(alice: Mover, contact: Mover, stranger: Mover) -> None:
+async def _verify_pep(alice: User, contact: User, stranger: User) -> None:
     refused = "/iq[@type='error']"
     await stranger.items(alice.bare, f"{OMEMO}.devicelist", "//item/list/device[@id='4711']")
     await stranger.items(alice.bare, f"{OMEMO}.bundles:4711", "//item/bundle[not(@*)][identityKey='BWtleQ==']")
@@ -222,7 +221,7 @@ async def _find_pep(alice: Mover, contact: Mover, stranger: Mover) -> None:
     await alice.publish(f"{OMEMO}.devicelist", "current", devices, pubsub__access_model="open")
 
 
-async def _find_room(alice: Mover, bob: Mover, carol: Mover, zoe: Mover, room: str) -> None:
+async def _verify_room(alice: User, bob: User, carol: User, zoe: User, room: str) -> None:
     features = ("persistent", "hidden", "membersonly", "nonanonymous", "passwordprotected", "unmoderated")
     info = "/iq/query[identity/@name='The Téam']" + "".join(f"[feature/@var='muc_{name}']" for name in features)
     await alice.ask("get", room, "<query xmlns='http://jabber.org/protocol/disco#info'/>", info)
@@ -231,9 +230,9 @@ async def _find_room(alice: Mover, bob: Mover, carol: Mover, zoe: Mover, room: s
         message = await zoe.expect("/message[@type='groupchat'][body][delay]")
         assert matches(message, f"/message[@from='{room}/{nick}'][body='room {number}']"), tostring(message)
     await zoe.expect("/message[subject='Plans für 2030']")
-    for mover, affiliation in ((alice, "owner"), (bob, "admin"), (zoe, "member"), (carol, "outcast")):
+    for user, affiliation in ((alice, "owner"), (bob, "admin"), (zoe, "member"), (carol, "outcast")):
         query = f"<query xmlns='{MUC}#admin'><item affiliation='{affiliation}'/></query>"
-        await alice.ask("get", room, query, f"/iq/query[count(item)=1]/item[@jid='{mover.bare}']")
+        await alice.ask("get", room, query, f"/iq/query[count(item)=1]/item[@jid='{user.bare}']")
     archived = [result for result in await alice.archive(room) if result.find(".//body") is not None]
     authors = [item.attrib["jid"].partition("/")[0] for result in archived for item in result.iterfind(".//x/item")]
     assert authors == [alice.bare, bob.bare, alice.bare]

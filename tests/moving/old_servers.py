@@ -73,7 +73,7 @@ class OldLab(Lab):
             hosts: [{domain}]
             loglevel: {self.level}
             acme: {{auto: false}}
-            certfiles: [{self.certificates / domain}.crt, {self.certificates / domain}.key]
+            certfiles: [{self.certificates / domain}.pem, {self.certificates / domain}.key]
             registration_timeout: infinity
             auth_password_format: scram
             listen:

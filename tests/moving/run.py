@@ -14,8 +14,9 @@ import sqlite3
 import sys
 
 import lab
-from new_server import import_twice, new_server
-from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, find, live
+from harness.node import Node
+from new_server import KEEP_ALL, import_twice
+from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, populate, verify
 from old_servers import OldLab
 
 FIXTURES = pathlib.Path(__file__).with_name("data")
@@ -38,7 +39,7 @@ def move(old: str, keeps_fixtures: bool) -> None:
     """`old` is ejabberd, or the storage of Prosody."""
     with OldLab.open("certs") as servers:
         server = servers.old_ejabberd() if old == "ejabberd" else servers.old_prosody(old)
-        ids = asyncio.run(live(server.places[0], server.domain))
+        ids = asyncio.run(populate(server.endpoints[0], server.domain))
         if old == "ejabberd":
             dump, folder = servers.ejabberd_exports()
             sources = [("ejabberd.dump", dump, EVERYTHING), ("ejabberd-xep0227", folder, EJABBERD_XEP0227)]
@@ -50,9 +51,9 @@ def move(old: str, keeps_fixtures: bool) -> None:
         for name, source, parts in sources:
             if keeps_fixtures:
                 keep(name, source)
-            with new_server(servers.directory / f"new-{name}", server.domain) as node:
+            with Node(servers.directory / f"new-{name}", KEEP_ALL, server.domain) as node:
                 import_twice(node, source)
-                asyncio.run(find(node, server.domain, parts, ids))
+                asyncio.run(verify(node, server.domain, parts, ids))
             print(f"ok: {name}", flush=True)
 
 

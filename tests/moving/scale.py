@@ -14,7 +14,8 @@ import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
 
-from harness.node import DOMAIN, Node, binary
+from harness.endpoint import DOMAIN
+from harness.node import Node
 from test_moving import KEEP_ALL, PUBSUB, archived, sha1_credentials
 
 
@@ -37,8 +38,7 @@ def write_source(path, accounts, each):
 
 
 def start(node, *arguments):
-    command = [binary(), *arguments, "--config", str(node.directory / "althing.toml")]
-    return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    return subprocess.Popen(node.command(*arguments), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
 def measure(node, *arguments):
@@ -57,7 +57,7 @@ def main():
     options = parser.parse_args()
     for accounts in options.accounts:
         with tempfile.TemporaryDirectory() as directory:
-            node, old, new = Node(directory, cluster=KEEP_ALL), f"{directory}/old.xml", f"{directory}/new.xml"
+            node, old, new = Node(directory, KEEP_ALL), f"{directory}/old.xml", f"{directory}/new.xml"
             write_source(old, accounts, options.each)
             node.start()
             try:

@@ -13,7 +13,7 @@ KUBERNETES = ["1.30", "1.33", "1.37"]
 
 
 def run(*command, **options):
-    """Runs a tool; when it fails, shows all that it said. Returns its standard output."""
+    """Runs a tool; when it fails, shows all its output. Returns its standard output."""
     if shutil.which(command[0]) is None:
         pytest.fail(f"{command[0]} is not installed: `tests/ops/tools` installs what is missing")
     done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=120, **options)

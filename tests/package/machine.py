@@ -14,6 +14,7 @@ import termios
 import time
 from collections.abc import Callable, Iterator
 
+from harness.certificates import Authority
 from harness.node import ROOT
 
 WAIT_S = 240
@@ -165,11 +166,9 @@ class Machine:
 
     def _start_authority(self) -> None:
         """Pebble validates on port 80, as a public authority does."""
-        own, key, root, root_key = (self.directory / name for name in ("own.pem", "own.key", "root.pem", "root.key"))
-        new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -config /dev/null".split()
-        run(*new, "-subj", "/CN=root", "-keyout", root_key, "-out", root, "-addext", "basicConstraints=CA:TRUE")
-        signed = ["-CA", root, "-CAkey", root_key, "-addext", "subjectAltName=DNS:authority.test"]
-        run(*new, "-subj", "/CN=authority.test", "-keyout", key, "-out", own, *signed)
+        ca = Authority(self.directory, "root")
+        ca.issue(["authority.test"], "own")
+        own, key, root = self.directory / "own.pem", self.directory / "own.key", ca.path
         ports = {"listenAddress": f"{OUTSIDE}:14000", "managementListenAddress": f"{OUTSIDE}:15000", "httpPort": 80}
         config = self.directory / "pebble.json"
         config.write_text(json.dumps({"pebble": {**ports, "certificate": str(own), "privateKey": str(key)}}))

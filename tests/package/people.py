@@ -8,9 +8,10 @@ import tempfile
 import urllib.parse
 import urllib.request
 
-import slixmpp
-
+from harness.endpoint import Account
 from harness.node import ROOT
+from harness.slix import SlixClient
+from harness.xmpp import iq
 from machine import WAIT_S, run, until
 
 PICTURE = ROOT / "docs/images/invitation.png"
@@ -21,33 +22,20 @@ def download(url: str) -> bytes:
         return bytes(answer.read())
 
 
-class Client(slixmpp.ClientXMPP):
-    """Finds the server by DNS and verifies its certificate. With a token, it first creates its account (XEP-0445)."""
+class Invitee(SlixClient):
+    """Creates its account with the token of an invitation before it logs in (XEP-0445)."""
 
-    def __init__(self, jid: str, password: str, token: str | None = None) -> None:
-        super().__init__(jid, password)
+    def __init__(self, account: Account, token: str) -> None:
+        super().__init__(None, account, register=True)
         self.token = token
-        self.bodies: asyncio.Queue[str] = asyncio.Queue()
-        self.add_event_handler("message", lambda message: self.bodies.put_nowait(message["body"]))
-        if token:
-            self.register_plugin("xep_0077")
-            # The plugin would ask for the form before the token is sent.
-            self.unregister_feature("register", 50)
-            self.register_feature("register", self._register, order=50)
+        # The plugin would ask for the form before the token is sent.
+        self.unregister_feature("register", 50)
+        self.register_feature("register", self.register_account, order=50)
 
-    async def _register(self, _features: object) -> None:
+    async def register_account(self, features: object) -> None:
         # slixmpp holds back unknown requests until the login. If the token is refused, the registration fails.
-        self.send_raw(f"<iq type='set' id='token'><preauth xmlns='urn:xmpp:pars:0' token='{self.token}'/></iq>")
-        request = self.make_iq_set()
-        request["register"]["username"], request["register"]["password"] = self.boundjid.user, self.password
-        await request.send()
-
-    async def log_in(self) -> "Client":
-        self.connect()
-        await self.wait_until("session_start", WAIT_S)
-        await self.get_roster()
-        self.send_presence()
-        return self
+        self.send_raw(iq("set", f"<preauth xmlns='urn:xmpp:pars:0' token='{self.token}'/>"))
+        await super().register_account(features)
 
 
 def send_picture(jid: str, password: str, receiver: str) -> None:
@@ -91,19 +79,18 @@ async def join_and_send_picture(link: str, admin: str, password: str) -> str:
     assert uri, "the page has no link for a client"
     token = re.search(r"[?;]preauth=([^;]+)", html.unescape(uri[1]))
     assert token, uri[1]
-    friend = f"friend@{slixmpp.JID(admin).domain}"
-    receiver = await Client(admin, password).log_in()
-    joined = await Client(friend, "a friend's password", urllib.parse.unquote(token[1])).log_in()
-    while joined.client_roster[admin]["subscription"] != "both":
-        await joined.get_roster()
-    await joined.disconnect()
-    await asyncio.to_thread(send_picture, friend, "a friend's password", admin)
-    while not (url := await receiver.bodies.get()).startswith("https://"):
+    friend = Account(f"friend@{admin.partition('@')[2]}", "a friend's password")
+    receiver = await SlixClient(None, Account(admin, password)).log_in()
+    joined = await Invitee(friend, urllib.parse.unquote(token[1])).log_in()
+    await joined.contact(admin, "both")
+    await joined.log_out()
+    await asyncio.to_thread(send_picture, *friend, admin)
+    while not (url := str((await receiver.message())["body"])).startswith("https://"):
         pass
-    await receiver.disconnect()
+    await receiver.log_out()
     assert download(url) == PICTURE.read_bytes()
     return url
 
 
 async def log_in(jid: str, password: str) -> None:
-    await (await Client(jid, password).log_in()).disconnect()
+    await (await SlixClient(None, Account(jid, password)).log_in()).log_out()

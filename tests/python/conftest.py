@@ -5,43 +5,40 @@ import asyncio
 import pytest
 
 from harness.node import Cluster, Node
+from harness.wait import TIMEOUT_S
 
 
 @pytest.fixture(scope="session")
 def node(tmp_path_factory):
     """A running node, shared."""
-    started = Node(tmp_path_factory.mktemp("node"))
-    started.start()
-    yield started
-    started.end()
+    with Node(tmp_path_factory.mktemp("node")) as started:
+        yield started
 
 
 @pytest.fixture
 def own_node(tmp_path):
     """A running node that the test may kill."""
-    started = Node(tmp_path)
-    started.start()
-    yield started
-    started.end()
+    with Node(tmp_path) as started:
+        yield started
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    """Three nodes that are one server."""
-    started = Cluster(tmp_path_factory.mktemp("cluster"))
-    started.start()
-    yield started
-    started.end()
+def cluster_of_module(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster")) as started:
+        yield started
 
 
 @pytest.fixture
-def play():
-    """Runs a coroutine to its end, within a deadline in seconds."""
+def cluster(cluster_of_module):
+    """Three nodes that are one server. Those that an earlier test has ended run again."""
+    cluster_of_module.start()
+    return cluster_of_module
 
-    def run(coroutine, seconds=60):
-        return asyncio.run(asyncio.wait_for(coroutine, seconds))
 
-    return run
+@pytest.fixture
+def run_async():
+    """Runs a coroutine to its end. The deadline is for loops that have none of their own."""
+    return lambda coroutine: asyncio.run(asyncio.wait_for(coroutine, 5 * TIMEOUT_S))
 
 
 @pytest.hookimpl(hookwrapper=True)

@@ -6,8 +6,10 @@ import signal
 
 import slixmpp
 
-from harness.node import DOMAIN, SECRET
-from harness.slix import STEP_S, Person, fresh
+from harness.endpoint import DOMAIN, Account
+from harness.node import SECRET
+from harness.slix import SlixClient, once
+from harness.wait import TIMEOUT_S
 
 GATEWAY = f"gateway.{DOMAIN}"
 
@@ -17,7 +19,7 @@ class Gateway(slixmpp.ComponentXMPP):
 
     def __init__(self, node, name="gateway", secret=SECRET):
         super().__init__(GATEWAY, secret, node.address, node.components)
-        self.node, self.called = node, name
+        self.node, self.label = node, name
         self.auto_authorize, self.auto_subscribe = None, False
         self.register_plugin("xep_0030")
         self.register_plugin("xep_0199")
@@ -30,27 +32,26 @@ class Gateway(slixmpp.ComponentXMPP):
     def _answer(self, message):
         if message["type"] in ("chat", "normal"):
             self.send_message(
-                mto=message["from"], mfrom=message["to"], mbody=f"{self.called} {message['body']}", mtype="chat"
+                mto=message["from"], mfrom=message["to"], mbody=f"{self.label} {message['body']}", mtype="chat"
             )
 
-    async def arrive(self):
+    async def log_in(self):
         """Connects and attaches."""
-        started = asyncio.get_running_loop().create_future()
-        self.add_event_handler("session_start", lambda event: started.done() or started.set_result(None))
+        started = once(self, "session_start")
         self.connect(self.node.address, self.node.components)
-        await asyncio.wait_for(started, STEP_S)
+        await asyncio.wait_for(started, TIMEOUT_S)
         return self
 
-    async def leave(self):
+    async def log_out(self):
         """Closes the stream in order."""
-        await asyncio.wait_for(self.disconnect(wait=2), STEP_S)
+        await self.disconnect(wait=TIMEOUT_S)
 
 
-async def asked(person, body, to=f"room@{GATEWAY}"):
+async def responder(client, body, to=f"room@{GATEWAY}"):
     """Which connection answers a message; it waits out the time in which none is there."""
     while True:
-        person.send_message(mto=to, mbody=body, mtype="chat")
-        answer = await person.message()
+        client.send_message(mto=to, mbody=body, mtype="chat")
+        answer = await client.message()
         if answer["type"] != "error":
             name, rest = answer["body"].split(" ", 1)
             assert (rest, answer["from"]) == (body, to)
@@ -60,115 +61,112 @@ async def asked(person, body, to=f"room@{GATEWAY}"):
 
 
 @contextlib.asynccontextmanager
-async def persons(node, count):
-    """People with accounts of their own, on one node."""
-    found = [await Person(node, fresh("user"), register=True).arrive() for _ in range(count)]
+async def users(node, count):
+    """Clients with accounts of their own, on one node."""
+    found = [await SlixClient(node, Account.unique("user"), register=True).log_in() for _ in range(count)]
     yield found
-    for person in found:
-        await person.leave()
+    for client in found:
+        await client.log_out()
 
 
-def test_a_gateway_is_found_asked_and_answers(node, play):
+def test_a_gateway_is_found_asked_and_answers(node, run_async):
     async def conversation():
-        async with persons(node, 1) as [alice]:
-            gateway = await Gateway(node).arrive()
-            items = await alice.plugin["xep_0030"].get_items(jid=DOMAIN, timeout=STEP_S)
+        async with users(node, 1) as [alice]:
+            gateway = await Gateway(node).log_in()
+            items = await alice.plugin["xep_0030"].get_items(jid=DOMAIN, timeout=TIMEOUT_S)
             listed = {item[0]: item[2] for item in items["disco_items"]["items"]}
             assert listed[GATEWAY] == "The gateway"
-            info = await alice.plugin["xep_0030"].get_info(jid=GATEWAY, timeout=STEP_S)
+            info = await alice.plugin["xep_0030"].get_info(jid=GATEWAY, timeout=TIMEOUT_S)
             assert ("gateway", "irc", None, "A gateway") in info["disco_info"]["identities"]
-            await alice.plugin["xep_0199"].ping(jid=GATEWAY, timeout=STEP_S)
-            assert await asked(alice, "hello") == "gateway"
+            await alice.plugin["xep_0199"].ping(jid=GATEWAY, timeout=TIMEOUT_S)
+            assert await responder(alice, "hello") == "gateway"
             # The other way: it asks the server and the user.
-            await gateway.plugin["xep_0199"].ping(jid=DOMAIN, ifrom=f"bot@{GATEWAY}", timeout=STEP_S)
-            await gateway.plugin["xep_0199"].ping(jid=alice.boundjid.full, ifrom=f"bot@{GATEWAY}", timeout=STEP_S)
+            await gateway.plugin["xep_0199"].ping(jid=DOMAIN, ifrom=f"bot@{GATEWAY}", timeout=TIMEOUT_S)
+            await gateway.plugin["xep_0199"].ping(jid=alice.boundjid.full, ifrom=f"bot@{GATEWAY}", timeout=TIMEOUT_S)
             # Directed presence, and its end with the session.
             alice.send_presence(pto=f"room@{GATEWAY}/nick")
-            seen = await asyncio.wait_for(gateway.presences.get(), STEP_S)
+            seen = await asyncio.wait_for(gateway.presences.get(), TIMEOUT_S)
             assert (seen["from"], seen["to"], seen["type"]) == (alice.boundjid, f"room@{GATEWAY}/nick", "available")
             alice.abort()
-            seen = await asyncio.wait_for(gateway.presences.get(), STEP_S)
+            seen = await asyncio.wait_for(gateway.presences.get(), TIMEOUT_S)
             assert (seen["to"], seen["type"]) == (f"room@{GATEWAY}/nick", "unavailable")
-            await gateway.leave()
+            await gateway.log_out()
 
-    play(conversation())
+    run_async(conversation())
 
 
-def test_a_wrong_secret_is_refused(node, play):
+def test_a_wrong_secret_is_refused(node, run_async):
     async def attempt():
         stranger = Gateway(node, secret="not what the server knows")
-        refused = asyncio.create_task(stranger.arrive())
-        assert await asyncio.wait_for(stranger.errors.get(), STEP_S) == "not-authorized"
+        refused = asyncio.create_task(stranger.log_in())
+        assert await asyncio.wait_for(stranger.errors.get(), TIMEOUT_S) == "not-authorized"
         refused.cancel()
-        await stranger.leave()
+        await stranger.log_out()
 
-    play(attempt())
+    run_async(attempt())
 
 
-def test_a_gateway_that_comes_back_is_asked_again(node, play):
+def test_a_gateway_that_comes_back_is_asked_again(node, run_async):
     async def conversation():
-        async with persons(node, 1) as [alice]:
-            gateway = await Gateway(node, "first").arrive()
-            assert await asked(alice, "one") == "first"
+        async with users(node, 1) as [alice]:
+            gateway = await Gateway(node, "first").log_in()
+            assert await responder(alice, "one") == "first"
             gateway.abort()
-            gateway = await Gateway(node, "second").arrive()
+            gateway = await Gateway(node, "second").log_in()
             # The first connection may live on a moment: it is asked until it is gone.
-            while await asked(alice, "two") != "second":
+            while await responder(alice, "two") != "second":
                 pass
-            await gateway.leave()
+            await gateway.log_out()
 
-    play(conversation())
+    run_async(conversation())
 
 
-def test_connections_on_two_nodes_share_the_users_and_take_over(cluster, play):
+def test_connections_on_two_nodes_share_the_users_and_take_over(cluster, run_async):
     async def conversation():
         home, one, two = cluster.nodes
-        async with persons(home, 10) as people:
-            gateways = {"one": await Gateway(one, "one").arrive(), "two": await Gateway(two, "two").arrive()}
+        async with users(home, 10) as clients:
+            gateways = {"one": await Gateway(one, "one").log_in(), "two": await Gateway(two, "two").log_in()}
             # The table of the users' node knows the second connection a moment after it.
-            while len({await asked(person, "begin") for person in people}) < 2:
+            while len({await responder(client, "begin") for client in clients}) < 2:
                 pass
-            owners = {person: await asked(person, "who") for person in people}
+            owners = {client: await responder(client, "who") for client in clients}
             assert set(owners.values()) == {"one", "two"}
-            for person, owner in owners.items():
-                assert await asked(person, "still") == owner
+            for client, owner in owners.items():
+                assert await responder(client, "still") == owner
             # One goes, in order: nobody notices but by the name.
-            await gateways["two"].leave()
-            for person in people:
-                assert await asked(person, "now") == "one"
+            await gateways["two"].log_out()
+            for client in clients:
+                assert await responder(client, "now") == "one"
             # It comes back: the users that it had are its again.
-            gateways["two"] = await Gateway(two, "two").arrive()
-            while len({await asked(person, "back") for person in people}) < 2:
+            gateways["two"] = await Gateway(two, "two").log_in()
+            while len({await responder(client, "back") for client in clients}) < 2:
                 pass
             # Its node dies: what is left of it goes on with the other.
             two.end(signal.SIGKILL)
             gateways["two"].abort()
-            for person in people:
-                person.send_message(mto=f"room@{GATEWAY}", mbody="after", mtype="chat")
-            for person in people:
+            for client in clients:
+                client.send_message(mto=f"room@{GATEWAY}", mbody="after", mtype="chat")
+            for client in clients:
                 # Asked twice where nobody knows whether the dead node had it; answered by the living one.
-                answer = await person.message()
+                answer = await client.message()
                 assert answer["body"] == "one after", answer
-            await gateways["one"].leave()
+            await gateways["one"].log_out()
 
-    play(conversation(), seconds=120)
+    run_async(conversation())
 
 
-def test_users_of_a_node_that_dies_leave_the_gateway(cluster, play):
+def test_users_of_a_node_that_dies_leave_the_gateway(cluster, run_async):
     async def conversation():
         home, one, _ = cluster.nodes
-        gateway = await Gateway(home).arrive()
-        lost = await Person(one, fresh("lost"), register=True).arrive()
+        gateway = await Gateway(home).log_in()
+        lost = await SlixClient(one, Account.unique("lost"), register=True).log_in()
         lost.send_presence(pto=f"room@{GATEWAY}/nick")
-        seen = await asyncio.wait_for(gateway.presences.get(), STEP_S)
+        seen = await asyncio.wait_for(gateway.presences.get(), TIMEOUT_S)
         assert seen["from"] == lost.boundjid
         one.end(signal.SIGKILL)
         lost.abort()
-        seen = await asyncio.wait_for(gateway.presences.get(), STEP_S)
+        seen = await asyncio.wait_for(gateway.presences.get(), TIMEOUT_S)
         assert (seen["from"], seen["type"]) == (lost.boundjid, "unavailable")
-        await gateway.leave()
+        await gateway.log_out()
 
-    home, one, two = cluster.nodes
-    if two.process is None:
-        two.start()
-    play(conversation(), seconds=120)
+    run_async(conversation())

@@ -9,8 +9,10 @@ import tomllib
 
 import pytest
 
-from harness.node import START_S, Node, binary
-from harness.slix import Person
+from harness.endpoint import Account
+from harness.node import Node, binary
+from harness.slix import SlixClient
+from harness.wait import TIMEOUT_S
 
 # Nothing listens there, and no test starts a node with it.
 ACME = ["--accept-terms", "--acme-directory", "https://localhost:1/dir"]
@@ -19,7 +21,7 @@ NOBODY = 65534
 
 def althing(*words, password="secret", **options):
     command = [binary(), *map(str, words)]
-    return subprocess.run(command, input=password, text=True, capture_output=True, timeout=START_S, **options)
+    return subprocess.run(command, input=password, text=True, capture_output=True, timeout=TIMEOUT_S, **options)
 
 
 def init(directory, *words, **options):
@@ -27,7 +29,7 @@ def init(directory, *words, **options):
     return althing("init", "--password-stdin", *places, *words, **options)
 
 
-def test_the_administrator_logs_in_and_nothing_is_replaced_in_silence(tmp_path, play, monkeypatch):
+def test_the_administrator_logs_in_and_nothing_is_replaced_in_silence(tmp_path, run_async, monkeypatch):
     node = Node(tmp_path)
     file, own = tmp_path / "althing.toml", ["--certificate", node.certificate, "--key", "certs/server.key"]
     former = file.read_text()
@@ -46,16 +48,13 @@ def test_the_administrator_logs_in_and_nothing_is_replaced_in_silence(tmp_path, 
         monkeypatch.setenv(f"ALTHING__{key}", f"{node.address}:{port}")
 
     async def look():
-        kim = await Person(node, ("kim@localhost", "secret")).arrive()
+        kim = await SlixClient(node, Account("kim@localhost", "secret")).log_in()
         items = await kim.plugin["xep_0030"].get_items(jid="localhost")
-        await kim.leave()
+        await kim.log_out()
         return {str(item[0]) for item in items["disco_items"]["items"]}
 
-    node.start()
-    try:
-        assert play(look()) >= {"conference.localhost", "upload.localhost"}
-    finally:
-        node.end()
+    with node:
+        assert run_async(look()) >= {"conference.localhost", "upload.localhost"}
 
 
 def test_it_prints_records_and_ports_for_the_name_in_dns(tmp_path):

@@ -5,10 +5,6 @@ import html
 import http.client
 import json
 import re
-import socket
-import ssl
-import subprocess
-import time
 import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 from xml.etree import ElementTree
@@ -16,60 +12,41 @@ from xml.etree import ElementTree
 import pytest
 from slixmpp.exceptions import IqError
 
-from harness.node import DOMAIN, Cluster, Node, binary
-from harness.slix import STEP_S, Person, fresh
+from harness.client import Client
+from harness.endpoint import DOMAIN, Account
+from harness.node import Cluster, Node
+from harness.slix import SlixClient
+from harness.wait import TIMEOUT_S, until
+from harness.xmpp import outcome
 
 ADMIN = f"root@{DOMAIN}"
 INVITE, CREATE_ACCOUNT = "urn:xmpp:invite#invite", "urn:xmpp:invite#create-account"
 # Each token that the tests have seen. No log may contain one.
 TOKENS = []
-
-
-def configure(node):
-    path = node.directory / "althing.toml"
-    text = re.sub(r"(\[registration\]\s+enabled =) true", r"\1 false", path.read_text())
-    text = text.replace("[xmpp]", f'[xmpp]\nadmins = ["{ADMIN}"]')
-    path.write_text(f'{text}\n[invitations]\nenabled = true\nper_user = 3\n[log]\nfilter = "debug"\n')
+CONFIG = f"""
+xmpp.admins = ["{ADMIN}"]
+registration.enabled = false
+invitations = {{ enabled = true, per_user = 3 }}
+log.filter = "debug"
+"""
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    started = Cluster(tmp_path_factory.mktemp("invitations"))
-    for node in started.nodes:
-        configure(node)
-    started.start()
-    yield started
-    started.end()
+    with Cluster(tmp_path_factory.mktemp("invitations"), CONFIG) as started:
+        yield started
     assert not [token for token in TOKENS for node in started.nodes if token in node.log]
 
 
 @pytest.fixture
 def own_node(tmp_path):
-    started = Node(tmp_path)
-    configure(started)
-    started.start()
-    yield started
-    started.end()
+    with Node(tmp_path, CONFIG) as started:
+        yield started
 
 
-def althing(node, *words, fails=False, stdin=None):
-    """Runs a command. Returns its output, or its error if it `fails`."""
-    command = [binary(), *words, "--config", str(node.directory / "althing.toml")]
-    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=STEP_S)
-    assert (done.returncode != 0) == fails, done
-    return done.stderr if fails else done.stdout
-
-
-def reconfigure(node, old, new):
-    path = node.directory / "althing.toml"
-    path.write_text(path.read_text().replace(old, new))
-    althing(node, "reload")
-
-
-def add_user(node, prefix):
-    account = fresh(prefix)
-    althing(node, "user", "add", account[0], "--password-stdin", stdin=account[1])
-    return account
+def reconfigure(node, config):
+    node.configure(config)
+    node.run("reload")
 
 
 def token_of(uri):
@@ -78,48 +55,29 @@ def token_of(uri):
 
 
 def invite(node, *words):
-    invitation = json.loads(althing(node, "invite", "--json", *words))
+    invitation = json.loads(node.run("invite", "--json", *words))
     return {**invitation, "token": token_of(invitation["uri"])}
 
 
 def listed(node):
-    rows = map(json.loads, althing(node, "invite", "list", "--all", "--json").splitlines())
-    return {row["id"]: row for row in rows}
+    return {row["id"]: row for row in node.rows("invite", "list", "--all")}
 
 
-def connect(node, port):
-    context = ssl.create_default_context(cafile=node.authority)
-    return context.wrap_socket(socket.create_connection((node.address, port), STEP_S), server_hostname=DOMAIN)
-
-
-class Guest:
+class Guest(Client):
     """A client that has not logged in. Its requests return `result` or the condition of the error."""
 
     def __init__(self, node):
-        self.socket = connect(node, node.c2s_tls)
-        streams = "xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'"
-        self.features = self._exchange(f"<stream:stream {streams} to='{DOMAIN}' version='1.0'>", "features>$")
+        super().__init__(node)
+        self.offer = ElementTree.tostring(self.open().features, "unicode")
 
-    def _exchange(self, text, end):
-        self.socket.sendall(text.encode())
-        received = ""
-        while not re.search(end, received):
-            more = self.socket.recv(4096).decode()
-            assert more, received
-            received += more
-        return received
-
-    def ask(self, kind, payload):
-        answer = self._exchange(f"<iq type='{kind}' id='g'>{payload}</iq>", "</iq>|^<iq[^>]*/>")
-        error = ElementTree.fromstring(answer).find("{*}error")
-        return "result" if error is None else error[0].tag.split("}")[1]
+    def ask_for_form(self):
+        return outcome(self.ask("get", "<query xmlns='jabber:iq:register'/>"))
 
     def present(self, token):
-        return self.ask("set", f"<preauth xmlns='urn:xmpp:pars:0' token='{token}'/>")
+        return outcome(self.ask("set", f"<preauth xmlns='urn:xmpp:pars:0' token='{token}'/>"))
 
     def register(self, jid, password="secret"):
-        fields = f"<username>{jid.split('@')[0]}</username><password>{password}</password>"
-        return self.ask("set", f"<query xmlns='jabber:iq:register'>{fields}</query>")
+        return super().register(Account(jid, password))
 
 
 def invited(node, token):
@@ -131,7 +89,7 @@ def invited(node, token):
 def fetch(node, token, method="GET", **form):
     """Requests the page of an invitation. The answer has the attribute `text`."""
     with contextlib.closing(http.client.HTTPConnection(DOMAIN)) as connection:
-        connection.sock = connect(node, node.web_tls)
+        connection.sock = node.secure(node.connect(node.web_tls))
         body = urllib.parse.urlencode(form) if form else None
         connection.request("POST" if form else method, f"/invite/{token}", body)
         answer = connection.getresponse()
@@ -140,17 +98,17 @@ def fetch(node, token, method="GET", **form):
 
 
 async def inviter(node, account):
-    person = Person(node, account)
-    person.register_plugin("xep_0050")
-    return await person.arrive()
+    client = SlixClient(node, account)
+    client.register_plugin("xep_0050")
+    return await client.log_in()
 
 
-async def execute(person, command, **answers):
+async def execute(client, command, **answers):
     """Runs a command of XEP-0401, and returns the fields of its result."""
-    commands = person.plugin["xep_0050"]
-    stage = (await commands.send_command(DOMAIN, command, timeout=STEP_S))["command"]
+    commands = client.plugin["xep_0050"]
+    stage = (await commands.send_command(DOMAIN, command, timeout=TIMEOUT_S))["command"]
     if stage["status"] == "executing":
-        form = person.plugin["xep_0004"].make_form("submit")
+        form = client.plugin["xep_0004"].make_form("submit")
         for name, value in answers.items():
             form.add_field(var=name.replace("_", "-"), value=value)
         answer = await commands.send_command(DOMAIN, command, payload=form, sessionid=stage["sessionid"])
@@ -165,8 +123,8 @@ async def refusal(request):
     return raised.value.condition
 
 
-def subscribe(person, contact, token):
-    person.send_raw(
+def subscribe(client, contact, token):
+    client.send_raw(
         f"<presence type='subscribe' to='{contact}'><preauth xmlns='urn:xmpp:pars:0' token='{token}'/></presence>"
     )
 
@@ -174,43 +132,43 @@ def subscribe(person, contact, token):
 def test_registration_is_closed_without_an_invitation(cluster):
     guest = Guest(cluster.nodes[0])
     for feature in ("urn:xmpp:ibr-token:0", "urn:xmpp:invite", "http://jabber.org/features/iq-register"):
-        assert feature in guest.features
-    assert guest.ask("get", "<query xmlns='jabber:iq:register'/>") == "not-allowed"
+        assert feature in guest.offer
+    assert guest.ask_for_form() == "not-allowed"
     for token in ("", "x", "0" * 24):
         assert guest.present(token) == "item-not-found"
     assert guest.register("stranger") == "not-allowed"
 
 
-def test_a_user_invites_a_friend_who_registers(cluster, play):
+def test_a_user_invites_a_friend_who_registers(cluster, run_async):
     first, second, third = cluster.nodes
-    account, friend = add_user(first, "alice"), fresh("friend")
+    account, friend = first.add_user("alice"), Account.unique("friend")
 
-    async def story():
+    async def scenario():
         alice = await inviter(first, account)
         pushed = []
         alice.add_event_handler("roster_update", pushed.append)
         invitation = await execute(alice, INVITE)
         token = invitation["token"]
-        assert invitation["uri"] == f"xmpp:{account[0]}?roster;preauth={token};ibr=y"
+        assert invitation["uri"] == f"xmpp:{account.jid}?roster;preauth={token};ibr=y"
         assert invitation["landing-url"] == f"https://{DOMAIN}:{first.web_tls}/invite/{token}"
         guest = invited(second, token)
-        assert guest.ask("get", "<query xmlns='jabber:iq:register'/>") == "result"
+        assert guest.ask_for_form() == "result"
         # Failed attempts leave the invitation open.
-        assert guest.register(account[0]) == "conflict"
+        assert guest.register(account.jid) == "conflict"
         assert guest.register(ADMIN) == "conflict"
         assert guest.register("a b") == "jid-malformed"
-        assert guest.register(friend[0], "\ue000") == "not-acceptable"
+        assert guest.register(friend.jid, "\ue000") == "not-acceptable"
         assert guest.register(*friend) == "result"
         assert guest.register("second") == "item-not-found"
         assert Guest(third).present(token) == "item-not-found"
 
-        bob = await Person(third, friend).arrive()
-        await bob.presence_from(account[0])
-        await alice.presence_from(friend[0])
-        await bob.contact(account[0], "both")
-        await alice.contact(friend[0], "both")
-        assert [iq for iq in pushed if iq["type"] == "set" and friend[0] in str(iq)], "no roster push"
-        bob.send_message(mto=account[0], mbody="hello", mtype="chat")
+        bob = await SlixClient(third, friend).log_in()
+        await bob.presence_from(account.jid)
+        await alice.presence_from(friend.jid)
+        await bob.contact(account.jid, "both")
+        await alice.contact(friend.jid, "both")
+        assert [iq for iq in pushed if iq["type"] == "set" and friend.jid in str(iq)], "no roster push"
+        bob.send_message(mto=account.jid, mbody="hello", mtype="chat")
         assert (await alice.message())["body"] == "hello"
 
         # The used invitation counts too.
@@ -222,38 +180,38 @@ def test_a_user_invites_a_friend_who_registers(cluster, play):
         assert invited(third, named["token"]).register("zoë") == "result"
         await alice.get_roster()
         assert not alice.client_roster.has_jid(f"zoë@{DOMAIN}")
-        await alice.leave()
-        await bob.leave()
-        althing(second, "user", "disable", account[0])
+        await alice.log_out()
+        await bob.log_out()
+        second.run("user", "disable", account.jid)
         assert Guest(third).present(last["token"]) == "item-not-found"
 
-    play(story())
+    run_async(scenario())
 
 
-def test_a_user_with_an_account_becomes_a_contact(cluster, play):
-    accounts = [add_user(cluster.nodes[0], name) for name in ("alice", "bob", "carol")]
+def test_a_user_with_an_account_becomes_a_contact(cluster, run_async):
+    accounts = [cluster.nodes[0].add_user(name) for name in ("alice", "bob", "carol")]
 
-    async def story():
+    async def scenario():
         alice, bob, carol = [await inviter(*pair) for pair in zip(cluster.nodes, accounts)]
         token = (await execute(alice, INVITE))["token"]
         # The token is not valid for another receiver.
-        subscribe(bob, accounts[2][0], token)
-        await carol.presence_from(accounts[1][0], ("subscribe",))
-        bob.send_presence(pto=accounts[0][0], ptype="subscribed")
-        subscribe(bob, accounts[0][0], token)
-        await bob.presence_from(accounts[0][0])
-        await alice.presence_from(accounts[1][0])
-        await alice.contact(accounts[1][0], "both")
-        await bob.contact(accounts[0][0], "both")
+        subscribe(bob, accounts[2].jid, token)
+        await carol.presence_from(accounts[1].jid, ("subscribe",))
+        bob.send_presence(pto=accounts[0].jid, ptype="subscribed")
+        subscribe(bob, accounts[0].jid, token)
+        await bob.presence_from(accounts[0].jid)
+        await alice.presence_from(accounts[1].jid)
+        await alice.contact(accounts[1].jid, "both")
+        await bob.contact(accounts[0].jid, "both")
         # With a used token, the inviter is asked as usual.
-        subscribe(carol, accounts[0][0], token)
-        await alice.presence_from(accounts[2][0], ("subscribe",))
-        await carol.contact(accounts[0][0], "none")
+        subscribe(carol, accounts[0].jid, token)
+        await alice.presence_from(accounts[2].jid, ("subscribe",))
+        await carol.contact(accounts[0].jid, "none")
         assert Guest(cluster.nodes[2]).present(token) == "item-not-found"
-        for person in (alice, bob, carol):
-            await person.leave()
+        for client in (alice, bob, carol):
+            await client.log_out()
 
-    play(story())
+    run_async(scenario())
 
 
 def test_of_clients_that_race_on_all_nodes_one_gets_an_account(cluster):
@@ -263,7 +221,7 @@ def test_of_clients_that_race_on_all_nodes_one_gets_an_account(cluster):
         with ThreadPoolExecutor(len(guests)) as pool:
             answers = list(pool.map(Guest.register, guests, [f"racer-{turn}-{number}" for number in range(6)]))
         assert sorted(answers) == ["item-not-found"] * 5 + ["result"]
-    assert althing(cluster.nodes[0], "user", "list").count("racer-") == 3
+    assert cluster.nodes[0].run("user", "list").count("racer-") == 3
 
 
 def test_the_operator_reserves_lists_and_revokes(cluster):
@@ -279,51 +237,53 @@ def test_the_operator_reserves_lists_and_revokes(cluster):
         (["--valid-for", "0s"], "1s to 365d"),
         (["revoke", "0000000000"], "no such invitation"),
     ]:
-        assert reason in althing(first, "invite", *words, fails=True)
+        assert reason in first.run("invite", *words, fails=True)
     guest = invited(third, named["token"])
     assert guest.register("other") == "not-acceptable"
     assert guest.register(ADMIN) == "result"
     assert listed(second)[named["id"]]["used_by"] == ADMIN
-    assert f"used by {ADMIN}" in althing(first, "invite", "revoke", named["id"], fails=True)
-    table = althing(third, "invite", "list")
+    assert f"used by {ADMIN}" in first.run("invite", "revoke", named["id"], fails=True)
+    table = third.run("invite", "list")
     assert other["id"] in table and named["id"] not in table and other["token"] not in table
 
     reserved = invite(first, "--user", "wanted")
     guest = invited(third, other["token"])
     assert guest.register("wanted") == "conflict"
-    althing(first, "invite", "revoke", other["url"])
+    first.run("invite", "revoke", other["url"])
     assert guest.register("late") == "item-not-found"
     assert fetch(second, other["token"]).status == 404
-    althing(second, "invite", "revoke", reserved["id"])
+    second.run("invite", "revoke", reserved["id"])
     assert invited(first, invite(first)["token"]).register("wanted") == "result"
 
 
-def test_an_invitee_joins_a_group(cluster, play):
+def test_an_invitee_joins_a_group(cluster, run_async):
     first, second, third = cluster.nodes
-    member, new = add_user(first, "member"), fresh("new")
-    althing(first, "group", "create", "Team")
-    althing(first, "group", "add", "Team", member[0])
+    member, new = first.add_user("member"), Account.unique("new")
+    first.run("group", "create", "Team")
+    first.run("group", "add", "Team", member.jid)
 
-    async def story():
-        colleague = await Person(first, member).arrive()
+    async def scenario():
+        colleague = await SlixClient(first, member).log_in()
         assert invited(second, invite(first, "--group", "Team")["token"]).register(*new) == "result"
-        invitee = await Person(third, new).arrive()
-        assert (await invitee.contact(member[0], "both"))["groups"] == ["Team"]
-        await colleague.presence_from(new[0])
-        await invitee.leave()
-        await colleague.leave()
+        invitee = await SlixClient(third, new).log_in()
+        assert (await invitee.contact(member.jid, "both"))["groups"] == ["Team"]
+        await colleague.presence_from(new.jid)
+        await invitee.log_out()
+        await colleague.log_out()
 
-    play(story())
+    run_async(scenario())
 
 
 def test_an_invitation_expires(cluster):
     node = cluster.nodes[0]
-    early = Guest(node)
-    invitation = invite(node, "--valid-for", "3s")
-    assert early.present(invitation["token"]) == "result"
-    deadline = time.monotonic() + STEP_S
-    while (page := fetch(node, invitation["token"])).status == 200 and time.monotonic() < deadline:
-        time.sleep(0.1)
+    # On a busy machine, a short validity can end before the token is presented.
+    for seconds in (2, 6, 20, TIMEOUT_S):
+        early, invitation = Guest(node), invite(node, "--valid-for", f"{seconds}s")
+        if (result := early.present(invitation["token"])) == "result":
+            break
+    assert result == "result"
+    until(lambda: fetch(node, invitation["token"]).status != 200, "the invitation expires", seconds + TIMEOUT_S)
+    page = fetch(node, invitation["token"])
     assert page.status == 410 and "has expired" in page.text
     assert listed(node)[invitation["id"]]["state"] == "expired"
     assert Guest(node).present(invitation["token"]) == "item-not-found"
@@ -332,10 +292,10 @@ def test_an_invitation_expires(cluster):
     assert early.register("early") == "result"
 
 
-def test_the_page_changes_nothing_until_its_form_is_sent(cluster, play):
+def test_the_page_changes_nothing_until_its_form_is_sent(cluster, run_async):
     first, second, third = cluster.nodes
-    contact = add_user(first, "alice")
-    invitation = invite(first, "--contact", contact[0])
+    contact = first.add_user("alice")
+    invitation = invite(first, "--contact", contact.jid)
     token = invitation["token"]
     for method in ("HEAD", "GET"):
         page = fetch(second, token, method)
@@ -352,7 +312,7 @@ def test_the_page_changes_nothing_until_its_form_is_sent(cluster, play):
     page = fetch(third, token, username=markup, password="secret")
     assert page.status == 422 and markup not in page.text and html.escape(markup) in page.text
     assert "password is empty" in fetch(third, token, username="web").text
-    assert fetch(third, token, username=contact[0], password="secret").status == 409
+    assert fetch(third, token, username=contact.jid, password="secret").status == 409
     assert "passwords differ" in fetch(third, token, username="web", password="one", repeated="two").text
     password = "a&b=c +ü"
     page = fetch(third, token, username="Web ", password=password, repeated=password)
@@ -361,39 +321,39 @@ def test_the_page_changes_nothing_until_its_form_is_sent(cluster, play):
     assert page.status == 410 and "already used" in page.text
 
     async def log_in():
-        person = await Person(first, (f"web@{DOMAIN}", password)).arrive()
-        await person.contact(contact[0], "both")
-        await person.leave()
+        client = await SlixClient(first, Account(f"web@{DOMAIN}", password)).log_in()
+        await client.contact(contact.jid, "both")
+        await client.log_out()
 
-    play(log_in())
+    run_async(log_in())
 
 
-def test_the_configuration_applies_to_open_invitations(own_node, play):
-    node, account = own_node, add_user(own_node, "alice")
+def test_the_configuration_applies_to_open_invitations(own_node, run_async):
+    node, account = own_node, own_node.add_user("alice")
     operators = invite(node, "--user", "wanted")
     node.end()
     node.start()
 
-    async def story():
+    async def scenario():
         alice = await inviter(node, account)
         earlier = await execute(alice, INVITE)
-        reconfigure(node, "per_user = 3", "by_users = false")
+        reconfigure(node, "invitations.by_users = false")
         later = await execute(alice, INVITE)
-        assert later["uri"] == f"xmpp:{account[0]}?roster;preauth={later['token']}"
+        assert later["uri"] == f"xmpp:{account.jid}?roster;preauth={later['token']}"
         assert await refusal(execute(alice, CREATE_ACCOUNT)) == "forbidden"
         for invitation in (earlier, later):
             assert Guest(node).present(invitation["token"]) == "item-not-found"
             assert "<form" not in fetch(node, invitation["token"]).text
             assert fetch(node, invitation["token"], username="x", password="y").status == 405
-        reconfigure(node, "enabled = false", "enabled = true")
+        reconfigure(node, "invitations.by_users = false\nregistration.enabled = true")
         assert Guest(node).register("wanted") == "conflict"
         guest = invited(node, operators["token"])
-        reconfigure(node, "[invitations]\nenabled = true", "[invitations]")
+        reconfigure(node, "invitations = { enabled = false, by_users = false }\nregistration.enabled = true")
         assert guest.register("wanted") == "item-not-found"
         assert await refusal(execute(alice, INVITE)) == "forbidden"
-        assert "ibr-token" not in Guest(node).features
+        assert "ibr-token" not in Guest(node).offer
         assert fetch(node, operators["token"]).status == 404
-        assert "[invitations]" in althing(node, "invite", fails=True)
-        await alice.leave()
+        assert "[invitations]" in node.run("invite", fails=True)
+        await alice.log_out()
 
-    play(story())
+    run_async(scenario())

@@ -4,8 +4,9 @@ import os
 import re
 import subprocess
 
+from harness.endpoint import Account
 from harness.node import ROOT, binary
-from harness.slix import Person, fresh
+from harness.slix import SlixClient
 
 
 def pages():
@@ -42,17 +43,17 @@ def test_the_readme_links_every_page():
     assert [name for name in names if f"]({name})" not in readme] == []
 
 
-def test_the_example_of_a_log_filter_selects_lines(own_node, play):
+def test_the_example_of_a_log_filter_selects_lines(own_node, run_async):
     row = re.search(r"^\| `filter` \|.*", (ROOT / "docs/reference/config.md").read_text(), re.MULTILINE)[0]
     example = re.search(r"`(info,[\w:]+=debug)`", row)[1]
-    environment = {**os.environ, "ALTHING_CONFIG": str(own_node.directory / "althing.toml")}
+    environment = {**os.environ, "ALTHING_CONFIG": str(own_node.config_file)}
     subprocess.run([binary(), "log-level", example], check=True, capture_output=True, env=environment)
 
     async def conversation():
-        alice = await Person(own_node, fresh("alice"), register=True).arrive()
+        alice = await SlixClient(own_node, Account.unique("alice"), register=True).log_in()
         alice.send_message(mto=alice.boundjid.full, mbody="a note", mtype="chat")
         await alice.message()
-        await alice.leave()
+        await alice.log_out()
 
-    play(conversation())
+    run_async(conversation())
     assert " DEBUG " in own_node.log

@@ -1,21 +1,18 @@
 """`althing import` and `althing export`, with files in the format of XEP-0227."""
 
 import base64
-import contextlib
-import hashlib
-import hmac
 import json
 import re
-import socket
-import ssl
 import stat
-import subprocess
 import time
-import xml.etree.ElementTree as ET
 
 import pytest
 
-from harness.node import DOMAIN, Cluster, Node, binary
+from harness.client import Client
+from harness.endpoint import DOMAIN, Account
+from harness.node import Cluster, Node
+from harness.wait import until
+from harness.xmpp import b64, scram_keys
 
 PASSWORD = "an old pass word"
 SALT = b"06b6cd9e-6843-47cd-9d13-67d694ee7186"
@@ -25,17 +22,6 @@ BUNDLE = "eu.siacs.conversations.axolotl.bundles:1"
 # Larger than one row of the store.
 PHOTO = base64.b64encode(bytes(range(256)) * 300).decode()
 KEEP_ALL = "[archive]\nretention_days = 0"
-
-
-def b64(data):
-    return base64.b64encode(data).decode()
-
-
-def scram_keys(name, password, salt, iterations):
-    """ClientKey, StoredKey and ServerKey (RFC 5802 §3)."""
-    salted = hashlib.pbkdf2_hmac(name, password.encode(), salt, iterations)
-    client = hmac.digest(salted, b"Client Key", name)
-    return client, hashlib.new(name, client).digest(), hmac.digest(salted, b"Server Key", name)
 
 
 def sha1_credentials():
@@ -87,209 +73,127 @@ USERS = f"""
 """
 
 
-class Client:
-    """A client that shows what the server sends, and lets the test choose the mechanism."""
+class User(Client):
+    """An open stream. `offer` has the mechanisms for the account that its header names."""
 
-    def __init__(self, node, claims=None):
-        context = ssl.create_default_context(cafile=node.authority)
-        self.socket = context.wrap_socket(
-            socket.create_connection((node.address, node.c2s_tls), 20), server_hostname=DOMAIN
-        )
-        self.others = []
-        features = self.open(claims)
-        self.mechanisms = [mechanism.text for mechanism in features.findall("{*}mechanisms/{*}mechanism")]
-        in_sasl2 = [mechanism.text for mechanism in features.findall("{*}authentication/{*}mechanism")]
-        assert in_sasl2 == self.mechanisms
+    def __init__(self, node, sender=None):
+        super().__init__(node)
+        features = self.open(sender=sender).features
+        self.offer = [mechanism.text for mechanism in features.findall("{*}mechanisms/{*}mechanism")]
+        assert self.offer == [mechanism.text for mechanism in features.findall("{*}authentication/{*}mechanism")]
 
-    def open(self, claims=None):
-        self.parser, self.depth = ET.XMLPullParser(["start", "end"]), 0
-        sender = f"from='{claims}' " if claims else ""
-        self.send(
-            f"<stream:stream {sender}to='{DOMAIN}' version='1.0' xmlns='jabber:client' "
-            "xmlns:stream='http://etherx.jabber.org/streams'>"
-        )
-        return self.read()
-
-    def send(self, xml):
-        self.socket.sendall(xml.encode())
-
-    def read(self):
-        while True:
-            for event, element in self.parser.read_events():
-                self.depth += 1 if event == "start" else -1
-                if event == "end" and self.depth == 1:
-                    return element
-            data = self.socket.recv(65536)
-            assert data, "the server has closed the connection"
-            self.parser.feed(data)
-
-    def sasl(self, element, data):
-        self.send(f"<{element} xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>{b64(data.encode())}</{element.split()[0]}>")
-        return self.read()
-
-    def log_in(self, user, mechanism, password=PASSWORD):
+    def try_log_in(self, user, mechanism, password=PASSWORD):
         """Returns the client with a bound resource, or None if the login fails."""
-        auth = f"auth mechanism='{mechanism}'"
-        if mechanism == "PLAIN":
-            answer = self.sasl(auth, f"\0{user}\0{password}")
-        else:
-            name, first = mechanism.replace("SCRAM-SHA-", "sha"), f"n={user},r=nonce"
-            challenge = base64.b64decode(self.sasl(auth, f"n,,{first}").text).decode()
-            fields = dict(field.split("=", 1) for field in challenge.split(","))
-            client, stored, _ = scram_keys(name, password, base64.b64decode(fields["s"]), int(fields["i"]))
-            last = f"c=biws,r={fields['r']}"
-            signature = hmac.digest(stored, f"{first},{challenge},{last}".encode(), name)
-            answer = self.sasl("response", f"{last},p={b64(bytes(a ^ b for a, b in zip(client, signature)))}")
-        if not answer.tag.endswith("success"):
-            return None
-        self.open()
-        self.iq("set", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>")
-        return self
-
-    def iq(self, kind, payload, to=None):
-        """The answer. What arrives before it is in `others`."""
-        receiver = f" to='{to}'" if to else ""
-        self.send(f"<iq type='{kind}' id='q'{receiver}>{payload}</iq>")
-        self.others = []
-        while (stanza := self.read()).get("id") != "q":
-            self.others.append(stanza)
-        return stanza
-
-    def until(self, path):
-        """The next stanza that has this path."""
-        while (stanza := self.read()).find(path) is None:
-            pass
-        return stanza
+        is_accepted = self.send_password(Account(user, password), mechanism).result() == "success"
+        return self.open().bind() if is_accepted else None
 
     def items(self, node, to=None):
-        return self.iq("get", f"<pubsub xmlns='{PUBSUB}'><items node='{node}'/></pubsub>", to)
+        return self.ask("get", f"<pubsub xmlns='{PUBSUB}'><items node='{node}'/></pubsub>", to)
 
     def archive(self, page="", to=None):
         """The ids of a page."""
         query = f"<query xmlns='urn:xmpp:mam:2'><set xmlns='http://jabber.org/protocol/rsm'>{page}</set></query>"
-        assert self.iq("set", query, to).get("type") == "result"
-        return [result.get("id") for stanza in self.others for result in stanza.findall("{*}result")]
+        assert self.ask("set", query, to).get("type") == "result"
+        return [result.get("id") for stanza in self.skipped for result in stanza.findall("{*}result")]
 
     def roster(self):
-        return {
-            item.get("jid"): item for item in self.iq("get", "<query xmlns='jabber:iq:roster'/>").findall(".//{*}item")
-        }
-
-
-def althing(node, *arguments, code=0, stdin=None):
-    command = [binary(), *map(str, arguments), "--config", str(node.directory / "althing.toml")]
-    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == code, done.stdout + done.stderr
-    return done
+        items = self.ask("get", "<query xmlns='jabber:iq:roster'/>").findall(".//{*}item")
+        return {item.get("jid"): item for item in items}
 
 
 def new_data(node, path, *options):
     """Imports, and returns how much of each kind was new."""
-    report = json.loads(althing(node, "import", path, "--json", *options).stdout)
+    report = json.loads(node.execute("import", path, "--json", *options).stdout)
     return {kind: count["new"] for kind, count in report["imported"].items() if count["new"]}
-
-
-@contextlib.contextmanager
-def running(server):
-    try:
-        server.start()
-        yield server
-    finally:
-        server.end()
 
 
 @pytest.fixture
 def stopped(tmp_path):
     """A single server that keeps all messages, and does not run."""
-    return Node(tmp_path / "first", cluster=KEEP_ALL)
+    return Node(tmp_path / "first", KEEP_ALL)
 
 
 def test_users_find_everything_and_keep_their_changes(stopped, tmp_path):
     path = source(tmp_path / "old.xml", USERS)
     planned = new_data(stopped, path, "--dry-run")
-    assert althing(stopped, "user", "list").stdout.count("@") == 0
+    assert stopped.execute("user", "list").stdout.count("@") == 0
     assert new_data(stopped, path) == planned
     assert (planned["accounts"], planned["archived_messages"]) == (3, 4)
-    with running(stopped) as node:
-        offered = Client(node).mechanisms
-        assert offered == ["SCRAM-SHA-1-PLUS", "SCRAM-SHA-1", "PLAIN"] == Client(node, JULIET).mechanisms
-        assert "SCRAM-SHA-512" in Client(node, ROMEO).mechanisms
-        assert not Client(node).log_in("juliet", "SCRAM-SHA-1", "wrong")
-        assert not Client(node).log_in("juliet", "PLAIN", "wrong")
-        juliet = Client(node).log_in("juliet", "SCRAM-SHA-1")
+    with stopped as node:
+        offered = User(node).offer
+        assert offered == ["SCRAM-SHA-1-PLUS", "SCRAM-SHA-1", "PLAIN"] == User(node, JULIET).offer
+        assert "SCRAM-SHA-512" in User(node, ROMEO).offer
+        assert not User(node).try_log_in("juliet", "SCRAM-SHA-1", "wrong")
+        assert not User(node).try_log_in("juliet", "PLAIN", "wrong")
+        juliet = User(node).try_log_in("juliet", "SCRAM-SHA-1")
 
         roster = juliet.roster()
         assert (roster[ROMEO].get("subscription"), roster[ROMEO][0].text) == ("both", "Love")
         assert roster["nurse@example.net"].get("ask") == "subscribe" and len(roster) == 2
-        assert juliet.iq("get", "<blocklist xmlns='urn:xmpp:blocking'/>")[0][0].get("jid") == "tybalt@example.net"
+        assert juliet.ask("get", "<blocklist xmlns='urn:xmpp:blocking'/>")[0][0].get("jid") == "tybalt@example.net"
         private = "<query xmlns='jabber:iq:private'>{}</query>"
-        assert juliet.iq("get", private.format("<prefs xmlns='exodus:prefs'/>")).findtext(".//{*}prefs") == "dark"
-        old_form = juliet.iq("get", private.format("<storage xmlns='storage:bookmarks'/>")).find(".//{*}conference")
+        assert juliet.ask("get", private.format("<prefs xmlns='exodus:prefs'/>")).findtext(".//{*}prefs") == "dark"
+        old_form = juliet.ask("get", private.format("<storage xmlns='storage:bookmarks'/>")).find(".//{*}conference")
         new_form = juliet.items("urn:xmpp:bookmarks:1").find(".//{*}item")
         assert old_form.get("jid") == new_form.get("id") == "ball@conference.example.net"
-        stranger = Client(node).log_in("stranger", "SCRAM-SHA-1")
+        stranger = User(node).try_log_in("stranger", "SCRAM-SHA-1")
         assert stranger.items(BUNDLE, JULIET).findtext(".//{*}bundle") == "keys"
         assert stranger.items("urn:xmpp:bookmarks:1", JULIET).get("type") == "error"
         assert stranger.items("urn:xmpp:avatar:data", JULIET).findtext(".//{*}data") == PHOTO
-        assert stranger.iq("get", "<vCard xmlns='vcard-temp'/>", JULIET).findtext(".//{*}BINVAL") == PHOTO
+        assert stranger.ask("get", "<vCard xmlns='vcard-temp'/>", JULIET).findtext(".//{*}BINVAL") == PHOTO
 
         juliet.send("<presence/>")
-        waiting = juliet.until("{*}body")
+        waiting = juliet.wait_for("{*}body")
         assert [element.get("id") for element in waiting.findall("{*}stanza-id")] == ["a-4"]
         assert waiting.find("{*}delay").get("stamp") == "2020-01-02T00:00:00.000Z"
         stranger.send(f"<message to='{JULIET}' type='chat'><body>new</body></message>")
-        new = juliet.until("{*}body").find("{*}stanza-id").get("id")
+        new = juliet.wait_for("{*}body").find("{*}stanza-id").get("id")
         assert juliet.archive() == [*IDS, new]
         for index, name in enumerate(IDS):
             assert juliet.archive(f"<after>{name}</after>") == [*IDS[index + 1 :], new]
         assert juliet.archive(f"<before>{new}</before><max>2</max>") == IDS[2:]
 
-        juliet.iq("set", f"<query xmlns='jabber:iq:roster'><item jid='{ROMEO}' subscription='remove'/></query>")
-        althing(node, "user", "delete", f"stranger@{DOMAIN}")
+        juliet.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{ROMEO}' subscription='remove'/></query>")
+        node.execute("user", "delete", f"stranger@{DOMAIN}")
         assert new_data(node, path) == {}
         assert ROMEO not in juliet.roster()
-        assert "<offline-messages>" not in althing(node, "export", "-", "--user", JULIET).stdout
+        assert "<offline-messages>" not in node.execute("export", "-", "--user", JULIET).stdout
         assert new_data(node, path, "--only", f"stranger@{DOMAIN}") == {"accounts": 1, "passwords": 1}
 
         # With the password, the server makes the missing keys.
-        assert Client(node).log_in("juliet", "PLAIN")
-        assert Client(node, JULIET).log_in("juliet", "SCRAM-SHA-512")
+        assert User(node).try_log_in("juliet", "PLAIN")
+        assert User(node, JULIET).try_log_in("juliet", "SCRAM-SHA-512")
 
 
 def test_an_export_is_imported_unchanged_into_a_cluster(stopped, tmp_path):
     first, second = tmp_path / "first.xml", tmp_path / "second.xml"
-    with running(stopped) as node:
-        althing(node, "import", source(tmp_path / "old.xml", USERS))
-        romeo = Client(node).log_in("romeo", "PLAIN")
+    with stopped as node:
+        node.execute("import", source(tmp_path / "old.xml", USERS))
+        romeo = User(node).try_log_in("romeo", "PLAIN")
         romeo.send(f"<message to='{JULIET}' type='chat' id='m'><body>new &lt;\u2764&gt;\n</body></message>")
-        romeo.iq("set", "<block xmlns='urn:xmpp:blocking'><item jid='example.org'/></block>")
-        romeo.iq("set", "<prefs xmlns='urn:xmpp:mam:2' default='roster'/>")
+        romeo.ask("set", "<block xmlns='urn:xmpp:blocking'><item jid='example.org'/></block>")
+        romeo.ask("set", "<prefs xmlns='urn:xmpp:mam:2' default='roster'/>")
         publish = "<publish node='n'><item><a xmlns='urn:a'/></item></publish>"
-        romeo.iq("set", f"<pubsub xmlns='{PUBSUB}'>{publish}</pubsub>")
+        romeo.ask("set", f"<pubsub xmlns='{PUBSUB}'>{publish}</pubsub>")
         assert len(romeo.archive()) == 1
-        althing(node, "user", "disable", f"stranger@{DOMAIN}")
-        althing(node, "export", first)
+        node.execute("user", "disable", f"stranger@{DOMAIN}")
+        node.execute("export", first)
     assert stat.S_IMODE(first.stat().st_mode) == 0o600
-    assert "Use --replace" in althing(stopped, "export", first, code=1).stderr
+    assert "Use --replace" in stopped.execute("export", first, code=1).stderr
 
-    (tmp_path / "cluster").mkdir()
-    cluster = Cluster(tmp_path / "cluster")
-    for node in cluster.nodes:
-        with open(node.directory / "althing.toml", "a") as config:
-            config.write(KEEP_ALL)
-    with running(cluster):
-        althing(cluster.nodes[0], "import", first)
-        althing(cluster.nodes[1], "export", second)
+    with Cluster(tmp_path / "cluster", KEEP_ALL) as cluster:
+        cluster.nodes[0].execute("import", first)
+        cluster.nodes[1].execute("export", second)
         assert second.read_text() == first.read_text()
-        client = Client(cluster.nodes[2])
-        assert "SCRAM-SHA-256" not in client.mechanisms
-        assert client.log_in("juliet", "SCRAM-SHA-1").archive()[:4] == IDS
+        client = User(cluster.nodes[2])
+        assert "SCRAM-SHA-256" not in client.offer
+        assert client.try_log_in("juliet", "SCRAM-SHA-1").archive()[:4] == IDS
 
 
 def test_what_is_not_imported_is_named(own_node, tmp_path):
     node, recent = own_node, time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - 60))
-    althing(node, "user", "add", JULIET, "--password-stdin", stdin="her new password\n")
-    juliet = Client(node).log_in("juliet", "PLAIN", "her new password")
+    node.execute("user", "add", JULIET, "--password-stdin", stdin="her new password\n")
+    juliet = User(node).try_log_in("juliet", "PLAIN", "her new password")
     juliet.send(f"<message to='{JULIET}' type='chat'><body>a note</body></message>")
     own = juliet.archive()
     messages = archived("expired", "2001-01-01T00:00:00Z") + archived("recent", recent)
@@ -300,16 +204,16 @@ def test_what_is_not_imported_is_named(own_node, tmp_path):
         "</host><host jid='example.net'><user name='other' password='x'/>"
     )
     path = source(tmp_path / "old.xml", users)
-    done = althing(node, "import", path, code=3)
+    done = node.execute("import", path, code=3)
     assert re.search(r"old\.xml:3 .*is no address", done.stderr), done.stderr
     assert "example.net is not in xmpp.domains" in done.stdout and "--merge" in done.stdout
-    assert list(Client(node).log_in("romeo", "PLAIN").roster()) == [JULIET]
+    assert list(User(node).try_log_in("romeo", "PLAIN").roster()) == [JULIET]
 
     merge = ["import", path, "--merge", "--only", JULIET]
-    assert "archive.retention_days = 365" in althing(node, *merge, code=1).stderr
-    assert "deletes imported messages too" in althing(node, *merge, "--skip-expired").stdout
-    assert not Client(node).log_in("juliet", "PLAIN")
-    assert Client(node).log_in("juliet", "PLAIN", "her new password").archive() == ["recent", *own]
+    assert "archive.retention_days = 365" in node.execute(*merge, code=1).stderr
+    assert "deletes imported messages too" in node.execute(*merge, "--skip-expired").stdout
+    assert not User(node).try_log_in("juliet", "PLAIN")
+    assert User(node).try_log_in("juliet", "PLAIN", "her new password").archive() == ["recent", *own]
 
 
 def test_a_room_keeps_its_rules_and_its_history(own_node, tmp_path):
@@ -334,22 +238,22 @@ def test_a_room_keeps_its_rules_and_its_history(own_node, tmp_path):
     assert new_data(node, rooms.parent)["room_messages"] == 4
 
     join = f"<presence to='{room}/Guest'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
-    stranger, romeo = (Client(node).log_in(user, "PLAIN") for user in ("stranger", "romeo"))
+    stranger, romeo = (User(node).try_log_in(user, "PLAIN") for user in ("stranger", "romeo"))
     stranger.send(join)
-    stranger.until("{*}error/{*}registration-required")
+    stranger.wait_for("{*}error/{*}registration-required")
     romeo.send(join)
-    assert [romeo.until("{*}body").find("{*}stanza-id").get("id") for _ in IDS] == IDS
-    assert romeo.until("{*}subject").findtext("{*}subject") == "Masks"
+    assert [romeo.wait_for("{*}body").find("{*}stanza-id").get("id") for _ in IDS] == IDS
+    assert romeo.wait_for("{*}subject").findtext("{*}subject") == "Masks"
     romeo.send(f"<message to='{room}' type='groupchat'><body>new</body></message>")
-    new = romeo.until("{*}body").find("{*}stanza-id").get("id")
+    new = romeo.wait_for("{*}body").find("{*}stanza-id").get("id")
     assert new_data(node, rooms.parent) == {}
     for index, name in enumerate(IDS):
         assert romeo.archive(f"<after>{name}</after>", room) == [*IDS[index + 1 :], new]
     retract = "<retract xmlns='urn:xmpp:message-retract:1'/>"
     moderate = f"<moderate xmlns='urn:xmpp:message-moderate:1' id='{IDS[0]}'>{retract}</moderate>"
-    assert romeo.iq("set", moderate, room).get("type") == "result"
+    assert romeo.ask("set", moderate, room).get("type") == "result"
     assert romeo.archive("<max>4</max>", room) == IDS
-    assert romeo.others[-4].find(".//{*}retracted") is not None
+    assert romeo.skipped[-4].find(".//{*}retracted") is not None
 
 
 def test_a_member_who_has_left_a_group_does_not_come_back(own_node, tmp_path):
@@ -364,22 +268,18 @@ def test_a_member_who_has_left_a_group_does_not_come_back(own_node, tmp_path):
         rows += [f'{{passwd,{user},<<"{PASSWORD}">>}}.', f"{{sr_user,{user},{group}}}."]
     path.write_text("\n".join(rows) + "\n")
     assert new_data(node, path)["group_members"] == 2
-    romeo = Client(node).log_in("romeo", "PLAIN")
+    romeo = User(node).try_log_in("romeo", "PLAIN")
     assert romeo.roster()[JULIET].get("subscription") == "both"
-    althing(node, "group", "remove", "Verona", JULIET)
+    node.execute("group", "remove", "Verona", JULIET)
     assert new_data(node, path) == {}
     assert JULIET not in romeo.roster()
 
 
 def test_an_anonymous_login_does_not_count_for_the_account_in_its_header(tmp_path):
     """While accounts lack keys, the server looks up the `from` of the header for its offer."""
-    node = Node(tmp_path / "node", cluster=f'[auth]\nanonymous_hosts = ["{DOMAIN}"]')
-    althing(node, "import", source(tmp_path / "old.xml", f"<user name='juliet'>{sha1_credentials()}</user>"))
-    with running(node):
-        client = Client(node, JULIET)
-        assert client.sasl("auth mechanism='ANONYMOUS'", "trace").tag.endswith("success")
-        deadline = time.monotonic() + 20
-        while not (logged := re.search(".*login succeeded.*", node.log)):
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+    node = Node(tmp_path / "node", f'[auth]\nanonymous_hosts = ["{DOMAIN}"]')
+    node.execute("import", source(tmp_path / "old.xml", f"<user name='juliet'>{sha1_credentials()}</user>"))
+    with node:
+        User(node, JULIET).begin("ANONYMOUS", b"trace").success()
+        logged = until(lambda: re.search(".*login succeeded.*", node.log))
         assert "ANONYMOUS" in logged[0] and JULIET not in logged[0]

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import http.client
 import random
 import secrets
 import time
@@ -10,66 +9,56 @@ import time
 import pytest
 from slixmpp.exceptions import IqError
 
-from harness.node import DOMAIN, SECRET, Cluster, Node
-from harness.slix import STEP_S, Person, fresh
+from harness.client import Client
+from harness.endpoint import DOMAIN, Account
+from harness.node import SECRET, Cluster, Node
+from harness.slix import SlixClient
+from harness.wait import TIMEOUT_S
 
 PROXY, PORT, TARGET = f"proxy.{DOMAIN}", 7777, "target@elsewhere.example/Phone"
 FILE = random.Random(65).randbytes(1_000_003)
 GREETING = b"\5\2\2\0"
+CONFIG = f'[proxy65]\nenabled = true\nhost = "{{address}}"\nlisten = ["{{address}}:{PORT}"]\n'
 LIMITS = "transfers_per_user = 2\nbytes_per_second = 2000000"
-
-
-def configure(node, more):
-    with open(node.directory / "althing.toml", "a") as file:
-        file.write(f'[proxy65]\nenabled = true\nhost = "{node.address}"\n{more}\n')
-    return node
-
-
-def listener(node):
-    return f'listen = ["{node.address}:{PORT}"]'
 
 
 @pytest.fixture(scope="module", name="node")
 def node_with_proxy(tmp_path_factory):
     """A single server with the proxy."""
-    started = Node(tmp_path_factory.mktemp("proxy"))
-    configure(started, f"{listener(started)}\n{LIMITS}").start()
-    yield started
-    started.end()
+    with Node(tmp_path_factory.mktemp("proxy"), CONFIG + LIMITS) as started:
+        yield started
 
 
 @pytest.fixture(scope="module", name="cluster")
 def cluster_with_proxy(tmp_path_factory):
     """Three nodes, of which the last one relays no files."""
-    started = Cluster(tmp_path_factory.mktemp("proxies"))
-    for node in started.nodes:
-        configure(node, "listen = []" if node is started.nodes[2] else listener(node))
-    started.start()
-    yield started
-    started.end()
+    cluster = Cluster(tmp_path_factory.mktemp("proxies"), CONFIG)
+    cluster.nodes[2].configure("proxy65.listen = []")
+    with cluster:
+        yield cluster
 
 
 async def user(node):
     """A new user who has found the proxy."""
-    person = Person(node, fresh("proxy"), register=True)
-    person.register_plugin("xep_0065", {"auto_accept": True})
-    await person.arrive(online=False)
+    client = SlixClient(node, Account.unique("proxy"), register=True)
+    client.register_plugin("xep_0065", {"auto_accept": True})
+    await client.log_in(online=False)
     # The nodes attach the component after they have begun to serve.
-    while PROXY not in str(await person.plugin["xep_0030"].get_items(DOMAIN, timeout=STEP_S)):
+    while PROXY not in str(await client.plugin["xep_0030"].get_items(DOMAIN, timeout=TIMEOUT_S)):
         await asyncio.sleep(0.05)
-    return person
+    return client
 
 
-def request(person, sid):
-    digits = hashlib.sha1(f"{sid}{person.boundjid.full}{TARGET}".encode()).hexdigest()
+def request(client, sid):
+    digits = hashlib.sha1(f"{sid}{client.boundjid.full}{TARGET}".encode()).hexdigest()
     return b"\5\1\0\3\x28" + digits.encode() + b"\0\0"
 
 
-async def connect(node, person, sid, early=b""):
+async def connect(node, client, sid, early=b""):
     """Sends the whole handshake in one piece, and returns (reader, writer)."""
     reader, writer = await asyncio.open_connection(node.address, PORT)
-    writer.write(GREETING + request(person, sid) + early)
-    assert await reader.readexactly(49) == b"\5\0\5\0" + request(person, sid)[2:]
+    writer.write(GREETING + request(client, sid) + early)
+    assert await reader.readexactly(49) == b"\5\0\5\0" + request(client, sid)[2:]
     return reader, writer
 
 
@@ -82,20 +71,16 @@ async def answer_to(node, data):
     return answer
 
 
-async def activate(person, sid, target=TARGET):
+async def activate(client, sid, target=TARGET):
     """`result`, or the condition of the error."""
     try:
-        return (await person.plugin["xep_0065"].activate(PROXY, sid, target, timeout=STEP_S))["type"]
+        return (await client.plugin["xep_0065"].activate(PROXY, sid, target, timeout=TIMEOUT_S))["type"]
     except IqError as error:
         return error.condition
 
 
 def metric(node, name):
-    connection = http.client.HTTPConnection(node.address, node.http, timeout=STEP_S)
-    connection.request("GET", "/metrics")
-    lines = connection.getresponse().read().decode().splitlines()
-    connection.close()
-    return next(int(line.split()[1]) for line in lines if line.startswith(f"althing_proxy65_{name} "))
+    return node.metric(f"althing_proxy65_{name}")
 
 
 async def send_file(sender, receiver):
@@ -103,34 +88,34 @@ async def send_file(sender, receiver):
     parts, closed = [], asyncio.Event()
     receiver.add_event_handler("socks5_data", parts.append)
     receiver.add_event_handler("socks5_closed", lambda _error: closed.set())
-    stream = await sender.plugin["xep_0065"].handshake(receiver.boundjid.full, timeout=STEP_S)
+    stream = await sender.plugin["xep_0065"].handshake(receiver.boundjid.full, timeout=TIMEOUT_S)
     await stream.write(FILE)
     stream.transport.close()
     await closed.wait()
     assert hashlib.sha1(b"".join(parts)).digest() == hashlib.sha1(FILE).digest()
 
 
-def test_slixmpp_sends_a_file_at_the_configured_speed(node, play):
-    async def story():
+def test_slixmpp_sends_a_file_at_the_configured_speed(node, run_async):
+    async def scenario():
         sender, receiver = await user(node), await user(node)
         before, began = metric(node, "bytes_total"), time.monotonic()
         await send_file(sender, receiver)
         assert time.monotonic() - began > 0.35
         assert metric(node, "bytes_total") - before == len(FILE)
 
-    play(story())
+    run_async(scenario())
 
 
-def test_a_slow_receiver_gets_the_whole_file_and_can_answer_after_its_end(node, play):
-    async def story():
-        person = await user(node)
+def test_a_slow_receiver_gets_the_whole_file_and_can_answer_after_its_end(node, run_async):
+    async def scenario():
+        client = await user(node)
         receiver, answers = await asyncio.open_connection(node.address, PORT)
-        for byte in GREETING + request(person, "slow"):
+        for byte in GREETING + request(client, "slow"):
             answers.write(bytes([byte]))
             await asyncio.sleep(0.001)
         await receiver.readexactly(49)
-        receipts, sender = await connect(node, person, "slow", early=FILE[:10])
-        assert await activate(person, "slow", "Target@Elsewhere.example/Phone") == "result"
+        receipts, sender = await connect(node, client, "slow", early=FILE[:10])
+        assert await activate(client, "slow", "Target@Elsewhere.example/Phone") == "result"
         sender.write(FILE[10:200_000])
         sender.write_eof()
         assert await receiver.read() == FILE[:200_000]
@@ -141,35 +126,35 @@ def test_a_slow_receiver_gets_the_whole_file_and_can_answer_after_its_end(node, 
         while metric(node, "transfers") > 0:
             await asyncio.sleep(0.02)
 
-    play(story())
+    run_async(scenario())
 
 
-def test_an_activation_needs_exactly_two_parties_and_their_requester(node, play):
-    async def story():
-        person, other = await user(node), await user(node)
-        assert await activate(person, "a") == "item-not-found"
-        assert await activate(person, "") == "bad-request"
-        _, gone = await connect(node, person, "a")
-        assert await activate(person, "a") == "not-allowed"
+def test_an_activation_needs_exactly_two_parties_and_their_requester(node, run_async):
+    async def scenario():
+        client, other = await user(node), await user(node)
+        assert await activate(client, "a") == "item-not-found"
+        assert await activate(client, "") == "bad-request"
+        _, gone = await connect(node, client, "a")
+        assert await activate(client, "a") == "not-allowed"
         gone.close()
-        while await activate(person, "a") != "item-not-found":
+        while await activate(client, "a") != "item-not-found":
             await asyncio.sleep(0.02)
-        parties = [await connect(node, person, sid) for sid in "aabbcc"]
-        assert (await answer_to(node, GREETING + request(person, "a")))[2:4] == b"\5\2", "a third party"
+        parties = [await connect(node, client, sid) for sid in "aabbcc"]
+        assert (await answer_to(node, GREETING + request(client, "a")))[2:4] == b"\5\2", "a third party"
         assert await activate(other, "a") == "item-not-found"
-        assert [await activate(person, sid) for sid in "abc"] == ["result", "result", "resource-constraint"]
+        assert [await activate(client, sid) for sid in "abc"] == ["result", "result", "resource-constraint"]
         for _, writer in parties[:2]:
             writer.close()
-        while await activate(person, "c") != "result":
+        while await activate(client, "c") != "result":
             await asyncio.sleep(0.02)
         for _, writer in parties:
             writer.close()
 
-    play(story())
+    run_async(scenario())
 
 
-def test_the_proxy_serves_only_bytestreams_and_only_local_users(node, play):
-    async def story():
+def test_the_proxy_serves_only_bytestreams_and_only_local_users(node, run_async):
+    async def scenario():
         await user(node)
         own_port = bytes(map(int, node.address.split("."))) + node.http.to_bytes(2, "big")
         for sent, expected in [
@@ -181,31 +166,23 @@ def test_the_proxy_serves_only_bytestreams_and_only_local_users(node, play):
         ]:
             assert (await answer_to(node, sent))[:4] == expected, sent
 
-        reader, writer = await asyncio.open_connection(node.address, node.components)
-        streams = "xmlns='jabber:component:accept' xmlns:stream='http://etherx.jabber.org/streams'"
-        writer.write(f"<stream:stream {streams} to='gateway.{DOMAIN}'>".encode())
-        await reader.readuntil(b" id=")
-        quote = await reader.readexactly(1)
-        digest = hashlib.sha1((await reader.readuntil(quote))[:-1] + SECRET.encode()).hexdigest()
-        writer.write(f"<handshake>{digest}</handshake>".encode())
-        await reader.readuntil(b"<handshake")
+        gateway = Client(node, "component", f"gateway.{DOMAIN}").handshake(SECRET)
         for kind in ("get", "set"):
             query = "<query xmlns='http://jabber.org/protocol/bytestreams' sid='a'><activate>a@b</activate></query>"
-            writer.write(f"<iq type='{kind}' id='1' from='a@gateway.{DOMAIN}/r' to='{PROXY}'>{query}</iq>".encode())
-            assert b"<forbidden" in await reader.readuntil(b"</iq>")
-        writer.close()
+            gateway.send(f"<iq type='{kind}' id='1' from='a@gateway.{DOMAIN}/r' to='{PROXY}'>{query}</iq>")
+            assert gateway.next("iq").find("{*}error/{*}forbidden") is not None
+        gateway.drop()
 
-    play(story())
+    run_async(scenario())
 
 
-def test_waiting_and_idle_connections_are_limited_and_closed(tmp_path, play):
-    node = Node(tmp_path)
-    configure(node, f"{listener(node)}\nwaiting = 2\nactivation_timeout_s = 2\nidle_timeout_s = 2").start()
+def test_waiting_and_idle_connections_are_limited_and_closed(tmp_path, run_async):
+    node = Node(tmp_path, f"{CONFIG}waiting = 2\nactivation_timeout_s = 2\nidle_timeout_s = 2")
 
-    async def story():
-        person = await user(node)
-        idle = [await connect(node, person, "idle") for _ in range(2)]
-        assert await activate(person, "idle") == "result"
+    async def scenario():
+        client = await user(node)
+        idle = [await connect(node, client, "idle") for _ in range(2)]
+        assert await activate(client, "idle") == "result"
         while metric(node, 'connections_total{result="activated"}') < 2:
             await asyncio.sleep(0.02)
         assert await asyncio.gather(*(answer_to(node, b"") for _ in range(3))) == [b""] * 3
@@ -214,14 +191,12 @@ def test_waiting_and_idle_connections_are_limited_and_closed(tmp_path, play):
             assert await reader.read() == b""
             writer.close()
 
-    try:
-        play(story())
-    finally:
-        node.end()
+    with node:
+        run_async(scenario())
 
 
-def test_a_transfer_works_whichever_nodes_have_the_users_and_the_connections(cluster, play):
-    async def story():
+def test_a_transfer_works_whichever_nodes_have_the_users_and_the_connections(cluster, run_async):
+    async def scenario():
         first, second, third = cluster.nodes
         sender, receiver = await user(third), await user(second)
         await send_file(sender, receiver)
@@ -239,5 +214,5 @@ def test_a_transfer_works_whichever_nodes_have_the_users_and_the_connections(clu
         for _, writer in apart:
             writer.close()
 
-    play(story())
+    run_async(scenario())
     assert any("proxy65.host must lead to one node only" in node.log for node in cluster.nodes)

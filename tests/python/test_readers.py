@@ -7,14 +7,13 @@ import pathlib
 import re
 import shutil
 import sqlite3
-import subprocess
 import xml.etree.ElementTree as ET
 
 import pytest
 
-from harness.node import Node, binary
-from new_server import KEEP_ALL, import_twice, new_server, report_of, run_import
-from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, find
+from harness.node import Node
+from new_server import KEEP_ALL, import_twice, report_of
+from old_life import EJABBERD_XEP0227, EVERYTHING, PROSODY_XEP0227, verify
 
 DATA = pathlib.Path(__file__).parents[1] / "moving/data"
 HOST = "prosody%2etest"
@@ -47,14 +46,13 @@ def broken(report):
 
 
 def exported(node):
-    command = [binary(), "export", "--config", str(node.directory / "althing.toml"), "-"]
-    return ET.fromstring(subprocess.run(command, check=True, capture_output=True, timeout=60).stdout)
+    return ET.fromstring(node.run("export", "-"))
 
 
 @pytest.fixture
 def stopped(tmp_path):
     """A server that does not run. The commands open its store."""
-    return Node(tmp_path / "node", cluster=KEEP_ALL, domain="prosody.test")
+    return Node(tmp_path / "node", KEEP_ALL, domain="prosody.test")
 
 
 @pytest.mark.parametrize(
@@ -67,12 +65,12 @@ def stopped(tmp_path):
         ("ejabberd-xep0227", EJABBERD_XEP0227),
     ],
 )
-def test_users_log_in_and_find_their_data(name, parts, tmp_path, play):
+def test_users_log_in_and_find_their_data(name, parts, tmp_path, run_async):
     domain = "prosody.test" if name.startswith("prosody") else "ejabberd.test"
     source = make_database(tmp_path / "old") if name == "prosody.sql" else DATA / name
-    with new_server(tmp_path / "node", domain) as node:
+    with Node(tmp_path / "node", KEEP_ALL, domain) as node:
         import_twice(node, source)
-        play(find(node, domain, parts), seconds=120)
+        run_async(verify(node, domain, parts))
 
 
 def test_damage_in_prosodys_files_costs_only_its_record(stopped, tmp_path):
@@ -133,7 +131,7 @@ def test_files_and_database_are_combined_unless_both_have_accounts(stopped, tmp_
     data = shutil.copytree(DATA / "prosody", tmp_path / "old")
     whole = new(report_of(stopped, data, "--dry-run"))
     make_database(data / "prosody.sqlite")
-    assert "has accounts in files and in prosody.sqlite" in run_import(stopped, data).stderr
+    assert "has accounts in files and in prosody.sqlite" in stopped.execute("import", data, code=None).stderr
     (data / "prosody.sqlite").unlink()
     shutil.rmtree(data / HOST / "archive")
     damage = "UPDATE prosodyarchive SET value = '<message>' WHERE user = 'alice' AND value LIKE '%>plain<%';"
@@ -152,7 +150,7 @@ def test_a_dump_with_damage_and_shared_groups(tmp_path):
         key = f'{{<<"{group}">>,<<"ejabberd.test">>}}'
         text += f"{{sr_group,{key},[{{displayed_groups,[{displayed}]}}]}}.\n"
         text += "".join(f'{{sr_user,{{<<"{name}">>,<<"ejabberd.test">>}},{key}}}.\n' for name in ("bob", "carol"))
-    with new_server(tmp_path / "node", "ejabberd.test") as node:
+    with Node(tmp_path / "node", KEEP_ALL, "ejabberd.test") as node:
         report = report_of(node, write(tmp_path / "dump", text), code=3)
     assert broken(report) == [f"dump:{line}"]
     assert (new(report)["accounts"], new(report)["group_members"]) == (4, 2)
@@ -209,7 +207,7 @@ def test_damaged_xml_costs_only_its_element_and_includes_stay_in_the_folder(stop
 )
 def test_what_is_no_source_gets_advice(node, tmp_path, content, advice):
     (tmp_path / "file").write_bytes(content)
-    done = run_import(node, tmp_path / "file")
+    done = node.execute("import", tmp_path / "file", code=None)
     assert done.returncode == 1 and advice in done.stderr, done.stderr
 
 
@@ -224,6 +222,5 @@ def test_a_vcard_stays_private_and_a_banned_account_stays_locked(stopped, tmp_pa
     report_of(stopped, write(tmp_path / "users.xml", users(text)))
     models = exported(stopped).findall(".//{jabber:x:data}field[@var='pubsub#access_model']/{jabber:x:data}value")
     assert [model.text for model in models] == ["presence"]
-    command = [binary(), "user", "list", "--long", "--config", str(stopped.directory / "althing.toml")]
-    lines = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout.splitlines()
+    lines = stopped.run("user", "list", "--long").splitlines()
     assert [line.split()[0] for line in lines if "disabled" in line] == ["spammer@prosody.test"]

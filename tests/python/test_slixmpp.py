@@ -5,46 +5,36 @@ import contextlib
 
 import pytest
 
-from harness.slix import Person, fresh
+from harness.endpoint import Account
+from harness.slix import SlixClient, befriend
+from harness.wait import TIMEOUT_S
 
 # Ten thousand each way are in tests/tests/order.rs, whose client costs less time than slixmpp.
 MESSAGES = 1_000
 WINDOW = 200
 
 
-async def befriend(alice, bob):
-    """The handshake both ways; ends when each has seen the other's presence."""
-    for one, other in ((alice, bob), (bob, alice)):
-        one.send_presence(pto=other.boundjid.bare, ptype="subscribe")
-        await other.presence_from(one.boundjid.bare, ("subscribe",))
-        other.send_presence(pto=one.boundjid.bare, ptype="subscribed")
-        await one.presence_from(other.boundjid.bare, ("subscribed",))
-        await one.presence_from(other.boundjid.full)
-    await alice.contact(bob.boundjid.bare, "both")
-    await bob.contact(alice.boundjid.bare, "both")
-
-
 @contextlib.asynccontextmanager
 async def two(node, direct_tls=False, accounts=None):
-    """Two persons with accounts of their own, online."""
+    """Two clients with accounts of their own, online."""
     register = accounts is None
-    accounts = accounts or (fresh("alice"), fresh("bob"))
-    persons = [Person(node, account, direct_tls, register) for account in accounts]
-    for person in persons:
-        await person.arrive()
-    yield persons
-    for person in persons:
-        await person.leave()
+    accounts = accounts or (Account.unique("alice"), Account.unique("bob"))
+    clients = [SlixClient(node, account, direct_tls, register) for account in accounts]
+    for client in clients:
+        await client.log_in()
+    yield clients
+    for client in clients:
+        await client.log_out()
 
 
 @pytest.mark.parametrize("direct_tls", [False, True], ids=["starttls", "direct-tls"])
-def test_login_roster_subscription_and_presence(node, play, direct_tls):
+def test_login_roster_subscription_and_presence(node, run_async, direct_tls):
     async def conversation():
         async with two(node, direct_tls) as (alice, bob):
-            for person in (alice, bob):
-                chosen = person.plugin["feature_mechanisms"].mech.name
+            for client in (alice, bob):
+                chosen = client.plugin["feature_mechanisms"].mech.name
                 assert chosen.startswith("SCRAM-"), f"slixmpp chose {chosen}"
-                assert person.transport.get_extra_info("ssl_object") is not None
+                assert client.transport.get_extra_info("ssl_object") is not None
             await befriend(alice, bob)
             alice.send_presence(pshow="away", pstatus="lunch")
             seen = await bob.presence_from(alice.boundjid.full, ("away",))
@@ -58,21 +48,21 @@ def test_login_roster_subscription_and_presence(node, play, direct_tls):
             bob.send_presence(ptype="unavailable")
             await alice.presence_from(bob.boundjid.full, ("unavailable",))
 
-    play(conversation())
+    run_async(conversation())
 
 
-def test_wrong_password_is_refused(node, play):
+def test_wrong_password_is_refused(node, run_async):
     async def attempt():
-        account = fresh("alice")
-        await (await Person(node, account, register=True).arrive()).leave()
-        stranger = Person(node, (account[0], "wrong"))
+        account = Account.unique("alice")
+        await (await SlixClient(node, account, register=True).log_in()).log_out()
+        stranger = SlixClient(node, Account(account.jid, "wrong"))
         with pytest.raises(ConnectionError, match="no mechanism"):
-            await stranger.arrive()
+            await stranger.log_in()
 
-    play(attempt())
+    run_async(attempt())
 
 
-def test_a_thousand_messages_each_way_in_order(node, play):
+def test_a_thousand_messages_each_way_in_order(node, run_async):
     async def talk(one, other):
         """Sends numbered messages and takes the other's, at most WINDOW ahead."""
         sent = received = 0
@@ -84,28 +74,28 @@ def test_a_thousand_messages_each_way_in_order(node, play):
             assert got["type"] == "chat" and got["from"] == other.boundjid, got
             assert got["body"] == f"number {received}"
             received += 1
-        await one.plugin["xep_0199"].ping(timeout=20)
+        await one.plugin["xep_0199"].ping(timeout=TIMEOUT_S)
         assert one.messages.empty(), "something came twice"
 
     async def conversation():
         async with two(node) as (alice, bob):
             await asyncio.gather(talk(alice, bob), talk(bob, alice))
 
-    play(conversation(), seconds=240)
+    run_async(conversation())
 
 
-def test_accounts_and_rosters_survive_a_kill(own_node, play):
-    accounts = (fresh("alice"), fresh("bob"))
+def test_accounts_and_rosters_survive_a_kill(own_node, run_async):
+    accounts = (Account.unique("alice"), Account.unique("bob"))
 
     async def before():
-        persons = [await Person(own_node, account, register=True).arrive() for account in accounts]
-        alice, bob = persons
+        clients = [await SlixClient(own_node, account, register=True).log_in() for account in accounts]
+        alice, bob = clients
         await befriend(alice, bob)
         await alice.update_roster(bob.boundjid.bare, name="Bob", groups=["Friends"])
         await alice.get_roster()
         own_node.end()
-        for person in persons:
-            person.abort()
+        for client in clients:
+            client.abort()
 
     async def after():
         async with two(own_node, accounts=accounts) as (alice, bob):
@@ -117,6 +107,6 @@ def test_accounts_and_rosters_survive_a_kill(own_node, play):
             while (await alice.presence_from(bob.boundjid.full))["status"] != "back again":
                 pass
 
-    play(before())
+    run_async(before())
     own_node.start()
-    play(after())
+    run_async(after())

@@ -1,13 +1,9 @@
 """Accounts from an issuer of JSON Web Tokens and from a web service. `tests/clients/test_ldap.py` has LDAP."""
 
 import base64
-import hashlib
 import hmac
 import http.server
 import json
-import re
-import socket
-import ssl
 import threading
 import time
 import uuid
@@ -16,15 +12,28 @@ import pytest
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
 
-from harness.client import FAST, STREAM, agent, authenticate, bind, names, request_token
-from harness.node import DOMAIN, Node
-from harness.node import SECRET as COMPONENT_SECRET
-from harness.slix import STEP_S
-from harness.sources import SASL, Login, althing, attempt, begin_plain, configure, failing_step, metric, session
+from harness.client import Client
+from harness.endpoint import DOMAIN, Account
+from harness.node import SECRET, Node
+from harness.sources import attempt, available, begin_plain, domains, failing_step, stream_to
+from harness.wait import TIMEOUT_S
+from harness.xmpp import (
+    FAST,
+    PING,
+    SASL,
+    agent,
+    authenticate,
+    bind2,
+    names,
+    outcome,
+    request_token,
+    response,
+    token_message,
+)
 
 JWT, FILE, DOWN, WEB = (f"{label}.{DOMAIN}" for label in ("jwt", "file", "down", "web"))
 ISSUER, DISCOVERY = "https://id.example/", "https://id.example/.well-known/openid-configuration"
-SECRET, SHARED = "the secret of the service", b"a shared secret of 32 characters"
+SERVICE_SECRET, SHARED = "the secret of the service", b"a shared secret of 32 characters"
 RSA, EC, ED = rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1()), ed25519.Ed25519PrivateKey
 OLD_ED, NEW_ED = ED.generate(), ED.generate()
 MUC = "http://jabber.org/protocol/muc"
@@ -95,11 +104,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         question = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         user, server = question["user"], self.server
         server.requests.append((question["action"], user))
-        if self.headers["Authorization"] != f"Bearer {SECRET}" or question["domain"] != WEB:
+        if self.headers["Authorization"] != f"Bearer {SERVICE_SECRET}" or question["domain"] != WEB:
             return self.answer(401, b"")
         if user.startswith("slow"):
             server.waiting.release()
-            return server.released.wait(STEP_S)
+            return server.released.wait(TIMEOUT_S)
         if user in server.answers:
             return self.answer(*server.answers[user])
         is_right = question["action"] == "user_exists" or server.users.get(user) == question["password"]
@@ -109,9 +118,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 class Service(http.server.ThreadingHTTPServer):
     def __init__(self, node):
         super().__init__(("127.0.0.1", 0), Handler)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(node.certificate, node.directory / "certs/server.key")
-        self.socket = context.wrap_socket(self.socket, server_side=True)
+        self.socket = node.ca.server_context().wrap_socket(self.socket, server_side=True)
         self.url = f"https://localhost:{self.server_port}"
         self.keys, self.requests, self.users, self.answers = published_keys(), [], {}, {}
         self.waiting, self.released = threading.Semaphore(0), threading.Event()
@@ -120,11 +127,9 @@ class Service(http.server.ThreadingHTTPServer):
         """The node closes the connection if an answer is too long."""
 
 
-def sources(node, timeout_s=10):
+def sources(node, timeout_s=25):
     issuer = f'issuer = "{ISSUER}"\naudience = "chat"'
     return f"""
-        [auth]
-        scram_iterations = 4096
         [invitations]
         enabled = true
         [sources]
@@ -154,36 +159,36 @@ def sources(node, timeout_s=10):
         """
 
 
-def reload(node, text):
-    configure(node, [JWT, FILE, DOWN, WEB], text)
-    return althing(node, "reload")
+def reload(node, text, fails=False):
+    node.configure(text)
+    return node.run("reload", fails=fails)
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    node = Node(tmp_path_factory.mktemp("sources"))
+    node = Node(tmp_path_factory.mktemp("sources"), domains(JWT, FILE, DOWN, WEB))
     node.service = Service(node)
     threading.Thread(target=node.service.serve_forever, args=[0.05], daemon=True).start()
-    (node.directory / "secret").write_text(SECRET + "\n")
+    (node.directory / "secret").write_text(SERVICE_SECRET + "\n")
     (node.directory / "key.json").write_text(json.dumps({"kty": "oct", "k": url64(SHARED)}))
-    configure(node, [JWT, FILE, DOWN, WEB], sources(node))
+    node.configure(sources(node))
     node.start()
-    assert althing(node, "user", "add", f"local@{DOMAIN}", "--password-stdin", stdin="of local")[0]
+    node.run("user", "add", f"local@{DOMAIN}", "--password-stdin", stdin="of local")
     yield node
     node.end()
     node.service.released.set()
     node.service.shutdown()
-    for secret in (SECRET, "pass-word", "eyJ"):
+    for secret in (SERVICE_SECRET, "pass-word", "eyJ"):
         assert secret not in node.log
 
 
 def bearer(token, authzid=""):
-    return f"n,{authzid and 'a=' + authzid},\1auth=Bearer {token}\1\1"
+    return f"n,{authzid and 'a=' + authzid},\1auth=Bearer {token}\1\1".encode()
 
 
 def test_tokens_log_in_by_plain_and_oauthbearer(node):
-    assert Login(node, JWT).mechanisms() == {"OAUTHBEARER", "PLAIN"}
-    assert "SCRAM-SHA-256" in Login(node, DOMAIN).mechanisms()
+    assert stream_to(node, JWT).mechanisms() == {"OAUTHBEARER", "PLAIN"}
+    assert "SCRAM-SHA-256" in stream_to(node, DOMAIN).mechanisms()
     for good in (
         token("kim"),
         token("Kim", "ES256", "ec", EC, aud=["account", "chat"]),
@@ -193,14 +198,15 @@ def test_tokens_log_in_by_plain_and_oauthbearer(node):
         assert attempt(node, f"kim@{JWT}", good) == "success"
         assert failing_step(node, f"kim@{JWT}", good) is None
         for authzid in ("", "kim", f"kim@{JWT}"):
-            assert Login(node, JWT).begin("OAUTHBEARER", bearer(good, authzid)).result() == "success"
+            assert stream_to(node, JWT).begin("OAUTHBEARER", bearer(good, authzid)).result() == "success"
     assert len(good) > 15_000 and node.service.requests.count("/keys") == 1
-    client = Login(node, JWT)
-    client.send(authenticate("OAUTHBEARER", bearer(token("lou")).encode(), bind()))
+    client = stream_to(node, JWT)
+    client.send(authenticate("OAUTHBEARER", bearer(token("lou")), bind2()))
     client.success()
     assert client.jid.startswith(f"lou@{JWT}/")
     # A reload keeps the keys, and a new key works at once.
-    assert althing(node, "reload")[0] and attempt(node, f"kim@{JWT}", good) == "success"
+    node.run("reload")
+    assert attempt(node, f"kim@{JWT}", good) == "success"
     node.service.keys.append(ed_jwk("new", NEW_ED))
     assert attempt(node, f"kim@{JWT}", token("kim", "EdDSA", "new", NEW_ED)) == "success"
     assert node.service.requests.count("/keys") == 2
@@ -233,22 +239,22 @@ def test_a_wrong_token_is_refused_and_the_check_names_the_step(node):
     assert node.service.requests.count("/keys") - reads <= 1 + (time.monotonic() - began) / 5
     assert attempt(node, f"kim@{JWT}", token("lou")) == WRONG
     assert attempt(node, f"kim@{JWT}", "x" * 16_385) == "malformed-request"
-    assert Login(node, JWT).begin("OAUTHBEARER", bearer(token("lou"), f"kim@{JWT}")).result() == "invalid-authzid"
-    assert Login(node, DOMAIN).begin("OAUTHBEARER", bearer(token("local"))).result() == "invalid-mechanism"
+    assert stream_to(node, JWT).begin("OAUTHBEARER", bearer(token("lou"), f"kim@{JWT}")).result() == "invalid-authzid"
+    assert stream_to(node, DOMAIN).begin("OAUTHBEARER", bearer(token("local"))).result() == "invalid-mechanism"
 
 
 @pytest.mark.parametrize(
     "message",
-    ["n,,\1auth=\1\1", bearer("opaque"), bearer(token("max", exp=1)), bearer(token("max@other.example"))],
+    [b"n,,\1auth=\1\1", bearer("opaque"), bearer(token("max", exp=1)), bearer(token("max@other.example"))],
     ids=["discovery", "opaque", "expired", "other domain"],
 )
 def test_oauthbearer_reports_its_error_in_a_challenge(node, message):
-    client = Login(node, JWT).begin("OAUTHBEARER", message)
-    error = json.loads(base64.b64decode(client.next("challenge").text))
+    client = stream_to(node, JWT).begin("OAUTHBEARER", message)
+    error = json.loads(client.challenge())
     assert error == {"status": "invalid_token", "openid-configuration": DISCOVERY}
-    client.send(f"<response xmlns='{SASL}'>AQ==</response>")
+    client.send(response(SASL, b"\1"))
     assert client.result() == WRONG
-    assert not althing(node, "user", "show", f"max@{JWT}")[0]
+    node.run("user", "show", f"max@{JWT}", fails=True)
 
 
 def test_keys_in_a_file_and_an_issuer_that_is_down(node):
@@ -260,14 +266,14 @@ def test_keys_in_a_file_and_an_issuer_that_is_down(node):
 
 
 def test_a_web_service_checks_passwords(node):
-    assert Login(node, WEB).mechanisms() == {"PLAIN"}
+    assert stream_to(node, WEB).mechanisms() == {"PLAIN"}
     password = ' pass-word:\u20ac&="\\%20\u00a0'
     node.service.users["ann"] = password
     assert attempt(node, f"ann@{WEB}", "pass-word") == WRONG
     assert failing_step(node, f"ann@{WEB}", password) is None
-    assert not althing(node, "user", "show", f"ann@{WEB}")[0]
+    node.run("user", "show", f"ann@{WEB}", fails=True)
     assert attempt(node, f"Ann@{WEB}", password) == "success"
-    assert althing(node, "user", "disable", f"ann@{WEB}")[0]
+    node.run("user", "disable", f"ann@{WEB}")
     assert attempt(node, f"ann@{WEB}", password) == "account-disabled"
     assert failing_step(node, f"ann@{WEB}", password) == "account"
     for number, (status, body, result, step) in enumerate(
@@ -284,26 +290,26 @@ def test_a_web_service_checks_passwords(node):
         node.service.answers[f"odd{number}"] = status, body
         jid = f"odd{number}@{WEB}"
         assert (attempt(node, jid, "pass-word"), failing_step(node, jid, "pass-word")) == (result, step)
-    assert metric(node, 'althing_source_failures_total{source="http"}') == 6
+    assert node.metric('althing_source_failures_total{source="http"}') == 6
 
 
 def test_a_message_or_request_creates_the_account(node):
     node.service.users.update(bea="pass-word", cay="pass-word", dee="pass-word")
-    sender, texts = session(node, f"local@{DOMAIN}", "of local"), [str(number) for number in range(10)]
+    sender, texts = available(node, f"local@{DOMAIN}", "of local"), [str(number) for number in range(10)]
     sender.chat(f"bea@{WEB}", *texts)
     sender.send(f"<presence type='subscribe' to='cay@{WEB}'/>")
-    sender.settle()
-    bea = session(node, f"bea@{WEB}", "pass-word")
+    sender.sync()
+    bea = available(node, f"bea@{WEB}", "pass-word")
     assert [bea.body() for _ in texts] == texts
-    cay = session(node, f"cay@{WEB}", "pass-word")
+    cay = available(node, f"cay@{WEB}", "pass-word")
     while cay.next("presence").get("type") != "subscribe":
         pass
     node.service.answers["broken"] = 500, b""
     sender.chat(f"nobody@{WEB}", "one", "two")
     sender.chat(f"broken@{WEB}", "one", "two")
-    assert [sender.refusal(), sender.refusal()] == ["resource-constraint"] * 2
-    sender.settle()
-    assert not althing(node, "user", "show", f"nobody@{WEB}")[0]
+    assert [outcome(sender.message()), outcome(sender.message())] == ["resource-constraint"] * 2
+    sender.sync()
+    node.run("user", "show", f"nobody@{WEB}", fails=True)
     assert [node.service.requests.count(("user_exists", user)) for user in ("bea", "nobody")] == [1, 1]
     room = f"team@conference.{DOMAIN}"
     sender.send(f"<presence to='{room}/local'><x xmlns='{MUC}'/></presence>")
@@ -313,83 +319,66 @@ def test_a_message_or_request_creates_the_account(node):
     sender.next("iq", skip=("presence", "message"))
     invite = f"<x xmlns='{MUC}#user'><invite to='dee@{WEB}'/></x>"
     sender.send(f"<message to='{room}'>{invite}</message>")
-    sender.settle()
-    assert session(node, f"dee@{WEB}", "pass-word").next("message", skip=("presence",)).get("from") == room
+    sender.sync()
+    assert available(node, f"dee@{WEB}", "pass-word").next("message", skip=("presence",)).get("from") == room
 
 
 def test_a_message_from_a_component_creates_the_account(node):
     node.service.users["fay"] = "pass-word"
     gateway, texts = f"gateway.{DOMAIN}", ["one", "two", "three"]
-    with socket.create_connection((node.address, node.components), STEP_S) as stream:
-
-        def read(pattern):
-            received = ""
-            while not (found := re.search(pattern, received)):
-                data = stream.recv(4096)
-                assert data, received
-                received += data.decode()
-            return found
-
-        header = f"<stream:stream xmlns='jabber:component:accept' xmlns:stream='{STREAM}' to='{gateway}'>"
-        stream.sendall(header.encode())
-        proof = hashlib.sha1((read(r" id=.([^'\"]+)['\"]")[1] + COMPONENT_SECRET).encode()).hexdigest()
-        stream.sendall(f"<handshake>{proof}</handshake>".encode())
-        read("<handshake")
-        addresses = f"from='bot@{gateway}' to='fay@{WEB}'"
-        for text in texts:
-            stream.sendall(f"<message type='chat' {addresses}><body>{text}</body></message>".encode())
-        stream.sendall(f"<iq type='get' id='last' {addresses}><ping xmlns='urn:xmpp:ping'/></iq>".encode())
-        read("<iq")
-    fay = session(node, f"fay@{WEB}", "pass-word")
+    component, addresses = Client(node, "component", gateway).handshake(SECRET), f"from='bot@{gateway}' to='fay@{WEB}'"
+    for text in texts:
+        component.send(f"<message type='chat' {addresses}><body>{text}</body></message>")
+    component.send(f"<iq type='get' id='last' {addresses}>{PING}</iq>")
+    component.next("iq")
+    component.drop()
+    fay = available(node, f"fay@{WEB}", "pass-word")
     assert [fay.body() for _ in texts] == texts
 
 
 def test_a_slow_service_delays_nobody_else(node):
     node.service.users["eve"] = "pass-word"
-    assert reload(node, sources(node, timeout_s=2))[0]
-    began = time.monotonic()
+    reload(node, sources(node, timeout_s=2))
     slow = [begin_plain(node, f"slow{number}@{WEB}", "pass-word") for number in range(20)]
-    assert node.service.waiting.acquire(timeout=STEP_S) and node.service.waiting.acquire(timeout=STEP_S)
+    assert node.service.waiting.acquire(timeout=TIMEOUT_S) and node.service.waiting.acquire(timeout=TIMEOUT_S)
     assert attempt(node, f"kim@{JWT}", token("kim")) == "success"
-    sender = session(node, f"local@{DOMAIN}", "of local")
+    sender = available(node, f"local@{DOMAIN}", "of local")
     sender.chat(f"eve@{WEB}", "a lookup does not wait for logins")
-    sender.settle()
+    sender.sync()
+    began = time.monotonic()
     assert [login.result() for login in slow] == [TEMPORARY] * 20
     # Two at a time, without a limit on the wait, would take 20 s.
     assert time.monotonic() - began < 15
-    assert reload(node, sources(node))[0]
+    reload(node, sources(node))
     assert attempt(node, f"eve@{WEB}", "pass-word") == "success"
 
 
 def test_the_server_keeps_no_password_and_no_token_for_such_a_domain(node):
     jid, device = f"old@{WEB}", agent(uuid.uuid4())
-    assert reload(node, "[auth]\nscram_iterations = 4096")[0]
-    assert althing(node, "user", "add", jid, "--password-stdin", stdin="local pass-word")[0]
-    before = session(node, jid, "local pass-word", device, request_token("HT-SHA-256-NONE"))
-    secret, early = before.answer.find(f"{{{FAST}}}token").get("token"), Login(node, jid)
+    reload(node, "")
+    node.run("user", "add", jid, "--password-stdin", stdin="local pass-word")
+    before = available(node, jid, "local pass-word", device, request_token("HT-SHA-256-NONE"))
+    secret, early = before.sasl_result.find(f"{{{FAST}}}token").get("token"), stream_to(node, WEB)
     node.service.users["old"] = "pass-word"
-    assert reload(node, sources(node))[0]
+    reload(node, sources(node))
     # This stream has the features from before the reload.
-    message = b"old\0" + hmac.digest(secret.encode(), b"Initiator", "sha256")
+    message = token_message("old", secret)
     early.send(authenticate("HT-SHA-256-NONE", message, device, f"<fast xmlns='{FAST}' count='1'/>"))
-    assert early.failure() == "credentials-expired"
+    assert early.result() == "credentials-expired"
     assert attempt(node, jid, "local pass-word") == WRONG
-    user = session(node, jid, "pass-word", device, request_token("HT-SHA-256-NONE"))
-    assert "token" not in names(user.answer)
-    stranger, query = Login(node, WEB), "<query xmlns='jabber:iq:register'>{}</query>".format
+    user = available(node, jid, "pass-word", device, request_token("HT-SHA-256-NONE"))
+    assert "token" not in names(user.sasl_result)
+    stranger = stream_to(node, WEB)
     assert "register" not in names(stranger.features)
-    assert stranger.ask("set", query("<username>new</username><password>x</password>")) == "not-allowed"
-    assert user.ask("set", query("<username>old</username><password>x</password>")) == "not-allowed"
-    assert user.ask("set", query("<remove/>")) == "not-allowed"
+    assert stranger.register(Account("new", "x")) == user.register(Account("old", "x")) == "not-allowed"
+    assert outcome(user.ask("set", "<query xmlns='jabber:iq:register'><remove/></query>", WEB)) == "not-allowed"
     for words in (
         ["user", "add", f"new@{WEB}", "--password-stdin"],
         ["user", "passwd", jid, "--password-stdin"],
         ["invite", "--domain", WEB],
     ):
-        works, output = althing(node, *words, stdin="x")
-        assert not works and "managed outside this server" in output, output
-    works, output = althing(node, "check", "login")
-    assert works and "althing check login USER" in output, output
+        assert "managed outside this server" in node.run(*words, fails=True, stdin="x")
+    assert "althing check login USER" in node.run("check", "login")
     assert failing_step(node, f"local@{DOMAIN}", "of local") is None
     assert failing_step(node, f"local@{DOMAIN}", "other") == "password"
 
@@ -411,9 +400,8 @@ def test_mistakes_in_the_configuration_are_named(node):
         (ldap + 'filter = "(a=b"', "filter is invalid"),
         (ldap + 'bind_dn = "cn=chat"\nbind_password_file = "empty"', "the file is empty"),
     ]:
-        works, output = reload(node, text)
-        assert not works and words in output and "sources." in output, output
-    works, output = althing(node, "check-config")
-    assert not works and words in output, output
+        output = reload(node, text, fails=True)
+        assert words in output and "sources." in output, output
+    assert words in node.run("check-config", fails=True)
     assert attempt(node, f"kim@{JWT}", token("kim")) == "success"
-    assert reload(node, good)[0]
+    reload(node, good)

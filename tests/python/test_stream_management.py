@@ -5,51 +5,48 @@ import signal
 
 import pytest
 
-from harness.slix import STEP_S, Person, fresh
-from test_slixmpp import befriend
+from harness.endpoint import Account
+from harness.slix import SlixClient, befriend, once
+from harness.wait import TIMEOUT_S
 
 MESSAGES = 100
 ROUNDS = 5
 
 
-def once(person, event):
-    """A future that ends with the event."""
-    future = asyncio.get_running_loop().create_future()
-    person.add_event_handler(event, lambda data: future.done() or future.set_result(data), disposable=True)
-    return future
+async def cut(client):
+    """Closes the connection without ending the stream."""
+    gone = once(client, "disconnected")
+    client.transport.abort()
+    await asyncio.wait_for(gone, TIMEOUT_S)
 
 
-async def cut(person):
-    """The connection is gone, without a word."""
-    gone = once(person, "disconnected")
-    person.transport.abort()
-    await asyncio.wait_for(gone, STEP_S)
-
-
-async def resume(person, node):
+async def resume(client, node):
     """Comes back at `node`, by the stream of before."""
-    resumed, failed = once(person, "session_resumed"), once(person, "sm_failed")
-    person.ssl_context.load_verify_locations(cafile=node.authority)
-    person.connect(node.address, node.c2s)
-    await asyncio.wait([resumed, failed], timeout=STEP_S, return_when=asyncio.FIRST_COMPLETED)
+    resumed, failed = once(client, "session_resumed"), once(client, "sm_failed")
+    client.ssl_context.load_verify_locations(cafile=node.authority)
+    client.connect(node.address, node.c2s)
+    await asyncio.wait([resumed, failed], timeout=TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
     assert resumed.done(), "the stream was not resumed"
 
 
-async def numbers(person, sender, first, count):
+async def numbers(client, sender, first, count):
     """The next messages are these, in order."""
     for number in range(first, first + count):
-        got = await person.message()
+        got = await client.message()
         assert (got["from"], got["body"]) == (sender, f"number {number}"), got
 
 
 async def conversation(home, away, nodes):
     """Alice is cut off again and again, and comes back at one node after the other."""
-    alice, bob = Person(home, fresh("alice"), register=True), Person(away, fresh("bob"), register=True)
+    alice, bob = (
+        SlixClient(home, Account.unique("alice"), register=True),
+        SlixClient(away, Account.unique("bob"), register=True),
+    )
     alice.register_plugin("xep_0198")
     enabled = once(alice, "sm_enabled")
-    await alice.arrive()
-    await bob.arrive()
-    assert (await asyncio.wait_for(enabled, STEP_S))["resume"]
+    await alice.log_in()
+    await bob.log_in()
+    assert (await asyncio.wait_for(enabled, TIMEOUT_S))["resume"]
     await befriend(alice, bob)
     while not bob.presences.empty():
         bob.presences.get_nowait()
@@ -69,34 +66,37 @@ async def conversation(home, away, nodes):
         last = await alice.message()
         assert last["body"] == f"number {first + MESSAGES}"
         await numbers(bob, alice.boundjid, first, MESSAGES)
-    for person in (alice, bob):
-        await person.plugin["xep_0199"].ping(timeout=STEP_S)
-        assert person.messages.empty(), "something came twice"
+    for client in (alice, bob):
+        await client.plugin["xep_0199"].ping(timeout=TIMEOUT_S)
+        assert client.messages.empty(), "something came twice"
     assert bob.presences.empty(), "a contact noticed"
     # Its end is its end: a contact hears of it, once.
-    await alice.leave()
+    await alice.log_out()
     await bob.presence_from(address.full, ("unavailable",))
-    await bob.leave()
+    await bob.log_out()
 
 
-def test_r3_a_stream_is_resumed(node, play):
-    play(conversation(node, node, [node]))
+def test_r3_a_stream_is_resumed(node, run_async):
+    run_async(conversation(node, node, [node]))
 
 
-def test_r3_a_stream_is_resumed_on_another_node(cluster, play):
+def test_r3_a_stream_is_resumed_on_another_node(cluster, run_async):
     first, second, third = cluster.nodes
-    play(conversation(first, second, [second, third, first]), seconds=120)
+    run_async(conversation(first, second, [second, third, first]))
 
 
-def test_r3_a_stream_goes_on_when_its_node_stops(cluster, play):
+def test_r3_a_stream_goes_on_when_its_node_stops(cluster, run_async):
     """SIGTERM: the session waits on another node, and a contact notices nothing."""
 
     async def attempt():
         home, away, other = cluster.nodes
-        alice, bob = Person(home, fresh("alice"), register=True), Person(away, fresh("bob"), register=True)
+        alice, bob = (
+            SlixClient(home, Account.unique("alice"), register=True),
+            SlixClient(away, Account.unique("bob"), register=True),
+        )
         alice.register_plugin("xep_0198")
-        await alice.arrive()
-        await bob.arrive()
+        await alice.log_in()
+        await bob.log_in()
         await befriend(alice, bob)
         while not bob.presences.empty():
             bob.presences.get_nowait()
@@ -105,21 +105,20 @@ def test_r3_a_stream_goes_on_when_its_node_stops(cluster, play):
             bob.send_message(mto=address, mbody=f"number {number}", mtype="chat")
         await alice.message()
         await asyncio.to_thread(home.end, signal.SIGTERM)
-        await asyncio.wait_for(gone, STEP_S)
+        await asyncio.wait_for(gone, TIMEOUT_S)
         bob.send_message(mto=address, mbody=f"number {MESSAGES}", mtype="chat")
         await resume(alice, other)
         assert alice.boundjid == address
         await numbers(alice, bob.boundjid, 1, MESSAGES)
         alice.send_message(mto=bob.boundjid, mbody="number 0", mtype="chat")
         await numbers(bob, address, 0, 1)
-        await alice.plugin["xep_0199"].ping(timeout=STEP_S)
+        await alice.plugin["xep_0199"].ping(timeout=TIMEOUT_S)
         assert alice.messages.empty(), "something came twice"
         assert bob.presences.empty(), "a contact noticed"
-        for person in (alice, bob):
-            await person.leave()
-        await asyncio.to_thread(home.start)
+        for client in (alice, bob):
+            await client.log_out()
 
-    play(attempt(), seconds=120)
+    run_async(attempt())
 
 
 def stanza_id(message, account):
@@ -129,29 +128,32 @@ def stanza_id(message, account):
     return ids[0].get("id")
 
 
-async def first_copies(person, count, name, got):
+async def first_copies(client, count, name, got):
     """Messages `number 0` and on, each known by its name; repeated ones have the same name, and are passed over."""
     bodies = {}
     while len(bodies) < count:
-        message = got.pop(0) if got else await person.message()
+        message = got.pop(0) if got else await client.message()
         was = bodies.setdefault(name(message), message["body"])
         assert was == message["body"], "one name stands for two messages"
     assert list(bodies.values()) == [f"number {number}" for number in range(count)]
     return bodies
 
 
-def test_r4_a_crash_tells_how_far_it_came_and_brings_what_was_pending(cluster, play):
+def test_r4_a_crash_tells_how_far_it_came_and_brings_what_was_pending(cluster, run_async):
     """SIGKILL: the stream is lost, but not what it had taken or was to bring. The client learns the number (0198 §5),
     sends what is above it once more, and tells by their ids what it has got twice."""
 
     async def attempt():
         home, away, other = cluster.nodes
-        alice, bob = Person(home, fresh("alice"), register=True), Person(away, fresh("bob"), register=True)
+        alice, bob = (
+            SlixClient(home, Account.unique("alice"), register=True),
+            SlixClient(away, Account.unique("bob"), register=True),
+        )
         alice.register_plugin("xep_0198")
         enabled = once(alice, "sm_enabled")
-        await alice.arrive()
-        await bob.arrive()
-        await asyncio.wait_for(enabled, STEP_S)
+        await alice.log_in()
+        await bob.log_in()
+        await asyncio.wait_for(enabled, TIMEOUT_S)
         management = alice.plugin["xep_0198"]
         written, acknowledged = [], []
         alice.add_event_handler("stanza_acked", acknowledged.append)
@@ -163,18 +165,18 @@ def test_r4_a_crash_tells_how_far_it_came_and_brings_what_was_pending(cluster, p
             alice.send_message(mto=bob.boundjid, mbody=f"number {number}", mtype="chat")
         management.request_ack()
         while not any(stanza.name == "message" for stanza in acknowledged):
-            await alice.plugin["xep_0199"].ping(timeout=STEP_S)
+            await alice.plugin["xep_0199"].ping(timeout=TIMEOUT_S)
         before = [await alice.message()]
         # Messages and whatever else.
         safe = len(acknowledged)
         await asyncio.to_thread(home.end, signal.SIGKILL)
-        await asyncio.wait_for(gone, STEP_S)
+        await asyncio.wait_for(gone, TIMEOUT_S)
         bob.send_message(mto=alice.boundjid, mbody=f"number {MESSAGES}", mtype="chat")
 
-        alice.node = other
+        alice.endpoint = other
         alice.ssl_context.load_verify_locations(cafile=other.authority)
-        await alice.arrive()
-        handled = int((await asyncio.wait_for(failed, STEP_S)).xml.get("h"))
+        await alice.log_in()
+        handled = int((await asyncio.wait_for(failed, TIMEOUT_S)).xml.get("h"))
         assert handled >= safe, "less than what was acknowledged"
         for number, stanza in written:
             if number > handled and stanza.name == "message":
@@ -184,44 +186,43 @@ def test_r4_a_crash_tells_how_far_it_came_and_brings_what_was_pending(cluster, p
         pending = await first_copies(
             alice, MESSAGES + 1, lambda message: stanza_id(message, alice.boundjid.bare), before
         )
-        for person, known in ((alice, pending), (bob, ids)):
-            await person.plugin["xep_0199"].ping(timeout=STEP_S)
-            while not person.messages.empty():
-                again = person.messages.get_nowait()
+        for client, known in ((alice, pending), (bob, ids)):
+            await client.plugin["xep_0199"].ping(timeout=TIMEOUT_S)
+            while not client.messages.empty():
+                again = client.messages.get_nowait()
                 assert any(again["body"] == body for body in known.values()), again
-        for person in (alice, bob):
-            await person.leave()
-        await asyncio.to_thread(home.start)
+        for client in (alice, bob):
+            await client.log_out()
 
-    play(attempt(), seconds=120)
+    run_async(attempt())
 
 
-def test_r4_who_does_not_come_back_in_time_binds_anew(node, play):
+def test_r4_who_does_not_come_back_in_time_binds_anew(node, run_async):
     """What was not acknowledged goes to another resource, with the time of its delivery (XEP-0203)."""
 
     async def attempt():
-        account = fresh("alice")
-        alice, bob = Person(node, account, register=True), Person(node, fresh("bob"), register=True)
+        account = Account.unique("alice")
+        alice, bob = SlixClient(node, account, register=True), SlixClient(node, Account.unique("bob"), register=True)
         alice.register_plugin("xep_0198")
-        await alice.arrive()
-        await bob.arrive()
-        tablet = Person(node, account, resource="tablet")
-        await tablet.arrive()
+        await alice.log_in()
+        await bob.log_in()
+        tablet = SlixClient(node, account, resource="tablet")
+        await tablet.log_in()
         await cut(alice)
         # Delivered to a session without a connection.
         bob.send_message(mto=alice.boundjid, mbody="for you", mtype="chat")
-        await bob.plugin["xep_0199"].ping(timeout=STEP_S)
+        await bob.plugin["xep_0199"].ping(timeout=TIMEOUT_S)
         # Another client takes the address, and is not available: the one that waits to be resumed ends.
-        again = Person(node, account)
-        await again.arrive(online=False)
+        again = SlixClient(node, account)
+        await again.log_in(online=False)
         got = await tablet.message()
         assert (got["body"], got["from"]) == ("for you", bob.boundjid)
         assert got.xml.find("{urn:xmpp:delay}delay") is not None
         with pytest.raises(AssertionError, match="not resumed"):
             await resume(alice, node)
         assert again.messages.empty()
-        for person in (again, tablet, bob):
-            await person.leave()
+        for client in (again, tablet, bob):
+            await client.log_out()
         alice.abort()
 
-    play(attempt())
+    run_async(attempt())

@@ -1,23 +1,30 @@
-"""A node of Althing as a process, for the Python tests."""
+"""Nodes of Althing as processes."""
 
-import http.client
-import itertools
+import json
 import os
 import pathlib
+import random
 import signal
 import socket
 import subprocess
-import time
+import tomllib
+from typing import Any, Self
 
-DOMAIN = "localhost"
-START_S = 30
-# What all components of the tests know, and nobody else.
+from .certificates import Authority, server_names
+from .endpoint import DOMAIN, Account, Endpoint
+from .wait import TIMEOUT_S, until
+
+# The secret of all components of the tests.
 SECRET = "the tests know this secret"
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-_numbers = itertools.count()
+CLUSTER_PORT = 5275
+# The port for `listen.web`, in tests that set it.
+WEB_PORT = 5282
+Table = dict[str, Any]
+_reservations: list[socket.socket] = []
 
 
-def binary():
+def binary() -> str:
     """The `althing` binary: ALTHING_BIN, or the newest build below target/."""
     if path := os.environ.get("ALTHING_BIN"):
         return path
@@ -28,158 +35,198 @@ def binary():
     return str(max(built, key=lambda path: path.stat().st_mtime))
 
 
-def free_address():
-    """An address in 127.0.0.0/8 where the ordinary ports are free, so that tests can run side by side."""
-    for _ in range(1000):
-        number = os.getpid() * 7 + next(_numbers)
-        # The first block belongs to `althing dev`, those from 127.1 on to the Rust tests.
-        address = f"127.{202 + number // 62500 % 50}.{number // 250 % 250}.{1 + number % 250}"
+def free_address() -> str:
+    """An address on loopback that no other test gets while this process runs. All its ports are the caller's."""
+    reservation = socket.socket(socket.AF_UNIX)
+    _reservations.append(reservation)
+    for _ in range(100):
+        # 127.0 belongs to `althing dev`, and 127.1 to 127.200 to the Rust tests.
+        address = f"127.{random.randint(202, 251)}.{random.randint(0, 249)}.{random.randint(1, 250)}"
         try:
-            for port in (5222, 5223, 5275, 5280, 5281, 5347):
-                with socket.socket() as probe:
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                    probe.bind((address, port))
+            # A name in the abstract namespace of unix(7) has one owner, and ends with it.
+            reservation.bind(f"\0althing-test-{address}")
             return address
         except OSError:
             continue
     raise OSError("no free address in 127.0.0.0/8")
 
 
-class Node:
-    """One node in `directory`, where its data survives restarts. With `cluster` it is one of several: see `Cluster`."""
+def _merged(base: Table, overlay: Table) -> Table:
+    nested = {key: _merged(base.get(key, {}), value) for key, value in overlay.items() if isinstance(value, dict)}
+    return base | overlay | nested
 
-    def __init__(self, directory, name="node-0", address=None, cluster="", domain=DOMAIN):
+
+def _inline(value: object) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{key} = {_inline(item)}" for key, item in value.items()) + "}"
+    return f"[{', '.join(map(_inline, value))}]" if isinstance(value, list) else json.dumps(value, ensure_ascii=False)
+
+
+def to_toml(sections: Table) -> str:
+    return "".join(
+        f"[{name}]\n" + "".join(f"{key} = {_inline(value)}\n" for key, value in section.items())
+        for name, section in sections.items()
+    )
+
+
+class Node(Endpoint):
+    """A node in `directory`, where its data survives restarts. It runs inside of a `with` block.
+
+    `config` is TOML whose keys replace those of the usual configuration. `{address}` in it stands for the address.
+    """
+
+    def __init__(
+        self, directory: str | pathlib.Path, config: str = "", domain: str = DOMAIN, address: str | None = None
+    ) -> None:
         self.directory = pathlib.Path(directory)
-        self.directory.mkdir(exist_ok=True)
-        self.address, self.c2s, self.c2s_tls, self.http = address or free_address(), 5222, 5223, 5280
-        self.web_tls, self.components = 5281, 5347
-        self.process = None
-        certificates = self.directory / "certs"
-        command = [binary(), "cert", "dev", "--dir", str(certificates), "--domain", domain]
-        subprocess.run(command, check=True, capture_output=True, timeout=START_S)
-        self.authority = str(certificates / "ca.pem")
-        self.certificate = str(certificates / "server.pem")
-        (self.directory / "althing.toml").write_text(
-            f"""
-            [xmpp]
-            domains = ["{domain}"]
-            [node]
-            name = "{name}"
-            data_dir = "{self.directory / "data"}"
+        self.ca = Authority(self.directory / "certs")
+        self.ca.issue(server_names(domain))
+        super().__init__(address or free_address(), str(self.ca.path), domain)
+        self.certificate, self.key = (str(self.ca.directory / name) for name in ("server.pem", "server.key"))
+        self.config_file = self.directory / "althing.toml"
+        self.process: subprocess.Popen[bytes] | None = None
+        usual = f"""
+            xmpp.domains = ["{domain}"]
+            node = {{ name = "node-0", data_dir = "{self.directory / "data"}" }}
+            tls = {{ certificate = "{self.certificate}", key = "{self.key}" }}
+            # The minimum. Debug builds, slixmpp and xmpp.js are slow at PBKDF2.
+            auth.scram_iterations = 4096
+            registration = {{ enabled = true, unlimited_on_loopback = true }}
             [listen]
             c2s = ["{self.address}:{self.c2s}"]
             c2s_tls = ["{self.address}:{self.c2s_tls}"]
             http = "{self.address}:{self.http}"
             web_tls = ["{self.address}:{self.web_tls}"]
-            [tls]
-            certificate = "{certificates / "server.pem"}"
-            key = "{certificates / "server.key"}"
-            [registration]
-            enabled = true
-            unlimited_on_loopback = true
             [components]
             listen = ["{self.address}:{self.components}"]
-            [[components.external]]
-            domain = "gateway.{DOMAIN}"
-            name = "The gateway"
-            secret = "{SECRET}"
-            [[components.external]]
-            domain = "irc.{DOMAIN}"
-            name = "IRC"
-            secret = "{SECRET}"
-            {cluster}
+            external = [
+                {{ domain = "gateway.{DOMAIN}", name = "The gateway", secret = "{SECRET}" }},
+                {{ domain = "irc.{DOMAIN}", name = "IRC", secret = "{SECRET}" }},
+            ]
             """
-        )
+        self.settings = _merged(self._parse(usual), self._parse(config))
+        self.configure()
+
+    def _parse(self, config: str) -> Table:
+        return tomllib.loads(config.replace("{address}", self.address))
+
+    def configure(self, config: str = "") -> None:
+        """Writes the configuration with these further keys, which replace those of an earlier call."""
+        self.config_file.write_text(to_toml(_merged(self.settings, self._parse(config))))
 
     @property
-    def log(self):
+    def log(self) -> str:
         """The whole log so far."""
         path = self.directory / "log"
         return path.read_text(errors="replace") if path.exists() else ""
 
-    def start(self):
+    def command(self, *words: object) -> list[str]:
+        """The command line of `althing` with the configuration of this node."""
+        return [binary(), *map(str, words), "--config", str(self.config_file)]
+
+    def execute(self, *words: object, code: int | None = 0, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs a command, which must end with `code` unless that is None."""
+        done = subprocess.run(self.command(*words), input=stdin, capture_output=True, text=True, timeout=2 * TIMEOUT_S)
+        assert code in (None, done.returncode), f"{words}: exit code {done.returncode}\n{done.stdout}{done.stderr}"
+        return done
+
+    def run(self, *words: object, fails: bool = False, stdin: str = "") -> str:
+        """Runs a command. Returns its standard output, or its standard error if it `fails`."""
+        done = self.execute(*words, code=None, stdin=stdin)
+        assert (done.returncode != 0) == fails, done
+        return done.stderr if fails else done.stdout
+
+    def rows(self, *words: object) -> list[Any]:
+        """The lines that a command prints with `--json`."""
+        return [json.loads(line) for line in self.run(*words, "--json").splitlines()]
+
+    def add_user(self, account: Account | str = "user") -> Account:
+        """Adds this account, or a unique one with this prefix."""
+        account = Account.unique(account) if isinstance(account, str) else account
+        self.run("user", "add", account.jid, "--password-stdin", stdin=account.password)
+        return account
+
+    def start(self) -> None:
         """Starts the process and waits until it serves."""
         self.spawn()
         self.until_ready()
 
-    def spawn(self):
+    def spawn(self) -> None:
         """Starts the process."""
         assert self.process is None, "the node still runs"
-        command = [binary(), "run", "--exit-with-parent", "--config", str(self.directory / "althing.toml")]
         with open(self.directory / "log", "ab") as log:
+            command = self.command("run", "--exit-with-parent")
             self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
 
-    def until_ready(self):
-        """Waits until it serves."""
-        deadline = time.monotonic() + START_S
-        while not self._ready():
-            if self.process.poll() is not None:
-                raise RuntimeError(f"the node ended with {self.process.returncode}:\n{self.log[-4000:]}")
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"the node does not serve after {START_S} s:\n{self.log[-4000:]}")
-            time.sleep(0.02)
-
-    def _ready(self):
-        connection = http.client.HTTPConnection(self.address, self.http, timeout=2)
+    def until_ready(self) -> None:
+        """Waits until the node serves."""
+        process = self.process
+        assert process, "the node does not run"
         try:
-            connection.request("GET", "/readyz")
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
-        finally:
-            connection.close()
+            until(lambda: process.poll() is not None or self.is_ready(), "the node serves")
+            assert process.returncode is None, f"the node has ended with {process.returncode}"
+        except AssertionError as error:
+            error.add_note(self.log[-4000:])
+            raise
 
-    def end(self, sign=signal.SIGKILL):
+    def end(self, sign: signal.Signals = signal.SIGKILL) -> None:
         """Ends the process by this signal and waits until it is gone."""
-        if self.process is None:
-            return
-        self.process.send_signal(sign)
-        self.process.stdin.close()
-        self.process.wait(START_S)
-        self.process = None
+        if self.process:
+            self.process.send_signal(sign)
+            # This also closes its standard input.
+            self.process.communicate(timeout=TIMEOUT_S)
+            self.process = None
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
 
 
 class Cluster:
-    """Three nodes that are one server, below `directory`."""
+    """Three nodes that are one server, below `directory`. They run inside of a `with` block."""
 
-    def __init__(self, directory):
+    def __init__(self, directory: str | pathlib.Path, config: str = "") -> None:
         directory = pathlib.Path(directory)
-        names, peers = [f"node-{number}" for number in range(3)], directory / "peers"
-        command = [binary(), "cert", "cluster", "--dir", str(peers), "--name", *names]
-        subprocess.run(command, check=True, capture_output=True, timeout=START_S)
-        addresses = [free_address() for _ in names]
-        initial = ", ".join(f'"{name}={address}:5275"' for name, address in zip(names, addresses))
-        self.nodes = [
-            Node(
-                directory / name,
-                name,
-                address,
-                f"""
-                [cluster]
-                enabled = true
-                listen = "{address}:5275"
-                initial = [{initial}]
-                ca = "{peers / "ca.pem"}"
-                certificate = "{peers / name}.pem"
-                key = "{peers / name}.key"
-                """,
-            )
-            for name, address in zip(names, addresses)
-        ]
+        addresses, peers = {f"node-{number}": free_address() for number in range(3)}, directory / "peers"
+        command = [binary(), "cert", "cluster", "--dir", str(peers), "--name", *addresses]
+        subprocess.run(command, check=True, capture_output=True, timeout=TIMEOUT_S)
+        self.nodes = [Node(directory / name, config, address=address) for name, address in addresses.items()]
+        for name, node in zip(addresses, self.nodes):
+            node.settings["node"]["name"] = name
+            node.settings["cluster"] = {
+                "enabled": True,
+                "listen": f"{node.address}:{CLUSTER_PORT}",
+                "initial": [f"{founder}={address}:{CLUSTER_PORT}" for founder, address in addresses.items()],
+                "ca": f"{peers}/ca.pem",
+                "certificate": f"{peers / name}.pem",
+                "key": f"{peers / name}.key",
+            }
+            node.configure()
 
-    def start(self):
-        """Starts all nodes and waits until each serves."""
+    def start(self) -> None:
+        """Starts the nodes that do not run, and waits until all serve."""
         for node in self.nodes:
-            node.spawn()
+            if not node.process:
+                node.spawn()
         for node in self.nodes:
             node.until_ready()
 
-    def end(self):
-        """Ends all that run."""
+    def end(self) -> None:
+        """Ends the nodes that run."""
         for node in self.nodes:
             node.end()
 
     @property
-    def log(self):
+    def log(self) -> str:
         """The ends of the logs."""
         return "\n".join(node.log[-1300:] for node in self.nodes)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end()

@@ -1,0 +1,20 @@
+"""Waiting for conditions."""
+
+import os
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+# The maximum time for one step of a test, such as an answer. It is long enough for a busy machine.
+TIMEOUT_S = int(os.environ.get("ALTHING_TEST_DEADLINE_S", "60"))
+Value = TypeVar("Value")
+
+
+def until(condition: Callable[[], Value | None], what: str = "the condition", timeout_s: float = TIMEOUT_S) -> Value:
+    """Waits until `condition` returns something true, and returns that. A long wait has fewer attempts a second."""
+    began = time.monotonic()
+    while not (found := condition()):
+        waited_s = time.monotonic() - began
+        assert waited_s < timeout_s, f"not within {timeout_s} s: {what}"
+        time.sleep(min(0.02 + waited_s / 20, 0.2))
+    return found

@@ -1,6 +1,6 @@
 //! The configuration of a test node: address, certificates and files. A single node and a node of a cluster use the same code.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -15,6 +15,8 @@ use crate::postgres::Database;
 pub const DOMAIN: &str = "localhost";
 /// Prefix of the second domain that some test nodes have, below [`DOMAIN`]. The certificates include it.
 pub const HOST_LABEL: &str = "quick";
+/// The process that listens on this port owns the address.
+const RESERVATION: u16 = 5200;
 /// Port for connections between nodes.
 const LINKS: u16 = 5275;
 /// Port for external components.
@@ -191,20 +193,23 @@ fn certificates(arguments: &[&str], directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// An unused address in 127.0.0.0/8. Nodes of tests that run at the same time can therefore use the default ports, and
-/// no other process takes the ports while a node restarts.
+/// Reserves an address in 127.0.0.0/8 until this process ends. Nodes of tests that run at the same time, also in other
+/// processes, can therefore use the default ports, and nobody takes the ports while a node restarts.
 ///
 /// # Errors
 /// No address is free.
 pub fn free_address() -> Result<IpAddr> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     for _ in 0..1000 {
-        // The addresses begin at 127.1.0.0, because `althing dev` uses those before it.
-        let number = std::process::id().wrapping_mul(7).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+        // `althing dev` uses the addresses before 127.1.0.0, and the Python tests those from 127.200.0.0 on.
+        let number = std::process::id().wrapping_mul(64).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
         let [_, high, middle, low] = number.to_be_bytes();
-        let address = IpAddr::V4(Ipv4Addr::new(127, 1 + high % 200, middle, 1 + low % 250));
-        let free = |port| TcpListener::bind(SocketAddr::new(address, port)).is_ok();
-        if [5222, 5223, LINKS, 5280, 5281, 5282, COMPONENTS, COMPONENTS_TLS].into_iter().all(free) {
+        let address = IpAddr::V4(Ipv4Addr::new(127, 1 + high % 199, middle, 1 + low % 250));
+        let Ok(reservation) = TcpListener::bind((address, RESERVATION)) else { continue };
+        // The node of a killed test may still be stopping.
+        let is_free = |port| TcpListener::bind((address, port)).is_ok();
+        if [5222, 5223, LINKS, 5280, 5281, 5282, COMPONENTS, COMPONENTS_TLS].into_iter().all(is_free) {
+            std::mem::forget(reservation);
             return Ok(address);
         }
     }

@@ -1,6 +1,6 @@
 //! Tests with complete clusters that need minutes, root, or an otherwise idle machine: `make test-cluster`.
 //!
-//! All tests are in one program, so that only one cluster runs at a time.
+//! Some of them measure time, so `cargo test` needs `--test-threads 1`. For nextest, `.config/nextest.toml` names them.
 
 mod balance;
 mod conflict;

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
-use tokio::sync::{Mutex, MutexGuard};
 
 use crate::admin::{self, ClusterStatus, RouteReport};
 use crate::deadline::{step, within_time};
@@ -26,9 +25,6 @@ pub const DOWN: Duration = Duration::from_millis(5_500);
 pub const SHORT_TIMES: &str = "[cluster]\nheartbeat_ms = 120\nelection_ms = 400\n\
                                suspend_ms = 1500\nclose_ms = 3500\ndown_ms = 5500\n";
 
-/// Only one cluster runs at a time in a test process. Otherwise tests that measure time would disturb each other.
-static TURN: Mutex<()> = Mutex::const_new(());
-
 /// The status that each node has reported, in the order of the nodes; `None` if it did not answer.
 pub type View = [Option<ClusterStatus>];
 
@@ -45,7 +41,6 @@ pub fn loopback_hosts(size: usize) -> Result<Vec<(IpAddr, Option<String>)>> {
 pub struct TestCluster {
     nodes: Vec<TestNode>,
     _directory: TempDir,
-    _turn: MutexGuard<'static, ()>,
 }
 
 impl TestCluster {
@@ -60,7 +55,7 @@ impl TestCluster {
         Ok(cluster)
     }
 
-    /// Writes the configuration of a new cluster with `size` nodes. Waits until no other cluster runs in this process.
+    /// Writes the configuration of a new cluster with `size` nodes.
     ///
     /// # Errors
     /// There is no binary or no free address, or the overlay is invalid.
@@ -85,7 +80,6 @@ impl TestCluster {
         hosts: &[(IpAddr, Option<String>)],
         overlay: &str,
     ) -> Result<TestCluster> {
-        let turn = TURN.lock().await;
         let directory = tempfile::Builder::new().prefix("althing-test-").tempdir()?;
         let place = |name: &str| directory.path().join(name);
         let names: Vec<String> = (0..hosts.len()).map(|index| format!("node-{index}")).collect();
@@ -107,7 +101,7 @@ impl TestCluster {
             })
         };
         let nodes = names.iter().zip(hosts).map(prepare).collect::<Result<_>>()?;
-        Ok(TestCluster { nodes, _directory: directory, _turn: turn })
+        Ok(TestCluster { nodes, _directory: directory })
     }
 
     /// Starts all nodes that are not running and waits until they have formed a cluster.

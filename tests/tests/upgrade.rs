@@ -298,34 +298,14 @@ async fn run(released: PathBuf) -> Result<()> {
     result
 }
 
-/// Prints in the format of Rust's harness, which `tests/steps` reads.
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let mut filters = arguments.iter().filter(|word| !word.starts_with('-')).peekable();
-    if filters.peek().is_some() && !filters.any(|word| NAME.contains(word)) {
-        return ExitCode::SUCCESS;
-    }
-    if arguments.iter().any(|word| word == "--list") {
-        println!("{NAME}: test");
-        return ExitCode::SUCCESS;
-    }
-    println!("\nrunning 1 test");
-    let Some(released) = std::env::var_os("ALTHING_RELEASED") else {
-        println!("test {NAME} ... ignored, ALTHING_RELEASED is not set");
-        println!("\ntest result: ok. 0 passed; 0 failed; 1 ignored\n");
-        return ExitCode::SUCCESS;
-    };
-    let runtime = tokio::runtime::Runtime::new().context("no runtime");
-    match runtime.and_then(|runtime| runtime.block_on(Box::pin(run(released.into())))) {
-        Ok(()) => {
-            println!("test {NAME} ... ok\n\ntest result: ok. 1 passed; 0 failed; 0 ignored\n");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            println!(
-                "test {NAME} ... FAILED\n\n{error:#}\n\ntest result: FAILED. 0 passed; 1 failed; 0 ignored\n"
-            );
-            ExitCode::FAILURE
-        }
-    }
+    let released = std::env::var_os("ALTHING_RELEASED");
+    let is_ignored = released.is_none();
+    let test = libtest_mimic::Trial::test(NAME, || {
+        let released = released.ok_or("ALTHING_RELEASED is not set")?;
+        let result = tokio::runtime::Runtime::new()?.block_on(Box::pin(run(released.into())));
+        result.map_err(|error| format!("{error:#}").into())
+    });
+    let tests = vec![test.with_ignored_flag(is_ignored)];
+    libtest_mimic::run(&libtest_mimic::Arguments::from_args(), tests).exit_code()
 }

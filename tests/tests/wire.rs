@@ -1,97 +1,49 @@
-//! Runs all scripts in `tests/wire` on a single node and on a cluster of three, where each client of a script uses
-//! another node: `cargo test -p althing-tests --test wire -- NAME`. The tests are called `one::NAME` and `three::NAME`.
+//! Plays the scripts in `tests/wire`. Each test starts one server, which its scripts share:
 //!
-//! With `ALTHING_TEST_STORE=postgres`, the nodes use PostgreSQL, or the scripts are skipped if it is not installed.
+//! | test             | server                                                             |
+//! |------------------|--------------------------------------------------------------------|
+//! | `wire::one`      | a single node                                                      |
+//! | `wire::three`    | a cluster of three, where each client of a script uses another node |
+//! | `wire::postgres` | the same on PostgreSQL, for some scripts; ignored if it is not installed |
+//! | `wire::given`    | in place of the others, with `ALTHING_WIRE_ENDPOINT=C2S,C2S_TLS,CA.pem`: a running server |
 //!
-//! With `ALTHING_WIRE_ENDPOINT=C2S,C2S_TLS,CA.pem`, the scripts run against a server that is already running, for comparison.
+//! A script is named after its test and its file, as in `wire::one::ping`. `cargo test -p althing-tests --test wire -- ping`
+//! plays the scripts whose names contain one of the arguments.
+//!
+//! With `ALTHING_TEST_STORE=postgres`, `wire::one` and `wire::three` use PostgreSQL.
 
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Instant;
 
 use althing_tests::admin::add_user;
 use althing_tests::cluster::TestCluster;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::node::TestNode;
-use althing_tests::postgres;
-use althing_tests::script::{parser, runner};
+use althing_tests::postgres::{self, Database};
+use althing_tests::script::parser::{self, Script};
+use althing_tests::script::runner;
 use althing_tests::setup::DOMAIN;
-use futures_util::future::join_all;
+use anyhow::{Context, Result, ensure};
+use futures_util::{StreamExt as _, stream};
+use libtest_mimic::{Arguments, Trial};
 
 /// Environment variable with the address of a running server.
 const GIVEN: &str = "ALTHING_WIRE_ENDPOINT";
-
-fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let cases = match cases(&arguments) {
-        Ok(cases) => cases,
-        Err(error) => {
-            println!("tests/wire cannot be read: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    println!("\nrunning {} tests", cases.len());
-    if arguments.iter().any(|word| word == "--list") {
-        cases.iter().for_each(|case| println!("{}: test", case.name));
-        return ExitCode::SUCCESS;
-    }
-    if let (Ok(true), Err(reason)) = (postgres::is_chosen(), postgres::programs()) {
-        println!("test wire ... ignored, {reason}");
-        println!("\ntest result: ok. 0 passed; 0 failed; {} ignored\n", cases.len());
-        return ExitCode::SUCCESS;
-    }
-    let runtime = match tokio::runtime::Runtime::new() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            println!("no runtime: {error}");
-            return ExitCode::FAILURE;
-        }
-    };
-    runtime.block_on(play_all(&cases))
-}
-
-/// The servers on which a script can run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
-    /// A single node.
-    One,
-    /// A cluster of three nodes.
-    Three,
-    /// A server that is already running.
-    Given,
-}
-
-struct Case {
-    name: String,
-    script: PathBuf,
-    place: Place,
-}
-
-/// The tests whose names contain one of the arguments, or all if there are none. They are grouped by server.
-fn cases(arguments: &[String]) -> std::io::Result<Vec<Case>> {
-    let words: Vec<&String> = arguments.iter().filter(|word| !word.starts_with('-')).collect();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("wire");
-    let mut scripts = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|ending| ending == "wire") {
-            scripts.push(path);
-        }
-    }
-    scripts.sort();
-    let places: &[(Place, &str)] = match std::env::var_os(GIVEN) {
-        Some(_) => &[(Place::Given, "given")],
-        None => &[(Place::One, "one"), (Place::Three, "three")],
-    };
-    let all = places.iter().flat_map(|(place, word)| {
-        scripts.iter().map(move |script| {
-            let stem = script.file_stem().unwrap_or_default().to_string_lossy();
-            Case { name: format!("wire::{word}::{stem}"), script: script.clone(), place: *place }
-        })
-    });
-    Ok(all.filter(|case| words.is_empty() || words.iter().any(|word| case.name.contains(*word))).collect())
-}
+/// Number of scripts that a server plays at the same time.
+const CONCURRENT_SCRIPTS: usize = 6;
+/// `wire::postgres` plays the scripts whose names begin with one of these.
+const ON_POSTGRES: &[&str] = &[
+    "archive",
+    "offline",
+    "roster",
+    "blocking",
+    "stream_management_resume",
+    "rooms_archive",
+    "pubsub_service",
+];
 
 /// Configuration that the scripts need in addition to that of a test node.
 const OVERLAY: &str = "
@@ -117,104 +69,140 @@ external = [
 ]
 ";
 
-/// The server for the scripts of one group.
-enum Stage {
-    Node(TestNode),
-    Cluster(TestCluster),
-    Given(Endpoint),
+/// The server of a test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Server {
+    One,
+    Three,
+    Postgres,
+    Given,
 }
 
-impl Stage {
-    async fn open(place: Place) -> anyhow::Result<Stage> {
-        let stage = match place {
-            Place::One => Stage::Node(TestNode::start(OVERLAY).await?),
-            Place::Three => Stage::Cluster(TestCluster::start(3, OVERLAY).await?),
-            Place::Given => Stage::Given(Endpoint::parse(&std::env::var(GIVEN)?)?),
-        };
-        // The administrator's account cannot be registered in-band.
-        if let Some(node) = stage.first() {
-            let admin = runner::administrator();
-            add_user(&node.setup().data(), &admin.bare(DOMAIN), &admin.password).await?;
-            let has_database = node.metrics().await?.contains_key("althing_database_up");
-            anyhow::ensure!(has_database == postgres::is_chosen()?, "the node uses the wrong store");
-        }
-        Ok(stage)
-    }
-
-    fn endpoints(&self) -> Vec<Endpoint> {
-        match self {
-            Stage::Node(node) => vec![node.endpoint()],
-            Stage::Cluster(cluster) => cluster.endpoints(),
-            Stage::Given(endpoint) => vec![endpoint.clone()],
-        }
-    }
-
-    fn first(&self) -> Option<&TestNode> {
-        match self {
-            Stage::Node(node) => Some(node),
-            Stage::Cluster(cluster) => Some(cluster.node(0)),
-            Stage::Given(_) => None,
-        }
-    }
-
-    fn show_logs(&self) {
-        let show = |node: &TestNode| {
-            println!("\nthe end of the log of {}:\n{}", node.setup().name, node.log_end());
-        };
-        match self {
-            Stage::Node(node) => show(node),
-            Stage::Cluster(cluster) => (0..3).for_each(|index| show(cluster.node(index))),
-            Stage::Given(_) => {}
-        }
+impl Server {
+    fn test_name(self) -> String {
+        format!("wire::{self:?}").to_lowercase()
     }
 }
 
-/// Runs the groups at the same time, because scripts spend most of their time waiting.
-async fn play_all(cases: &[Case]) -> ExitCode {
-    let places = [Place::One, Place::Three, Place::Given];
-    let failures = join_all(places.map(|place| play_at(place, cases))).await.concat();
-    let passed = cases.len() - failures.len();
-    if failures.is_empty() {
-        println!("\ntest result: ok. {passed} passed; 0 failed\n");
-        return ExitCode::SUCCESS;
-    }
-    println!("\n{}", failures.join("\n\n"));
-    println!("\ntest result: FAILED. {passed} passed; {} failed\n", failures.len());
-    ExitCode::FAILURE
+/// A script, with its name in one test.
+struct Case {
+    name: String,
+    file: PathBuf,
 }
 
-/// Runs the tests of one group one after another. Returns the failures.
-async fn play_at(place: Place, cases: &[Case]) -> Vec<String> {
-    let here: Vec<&Case> = cases.iter().filter(|case| case.place == place).collect();
-    if here.is_empty() {
-        return Vec::new();
-    }
-    let stage = match Stage::open(place).await {
-        Ok(stage) => stage,
-        Err(error) => {
-            return here.iter().map(|case| format!("---- {} ----\nno node: {error:#}", case.name)).collect();
-        }
+fn main() -> Result<ExitCode> {
+    let (arguments, filters) = command_line();
+    let is_postgres_chosen = postgres::is_chosen()?;
+    let servers: &[Server] = match std::env::var_os(GIVEN) {
+        Some(_) => &[Server::Given],
+        None if is_postgres_chosen => &[Server::One, Server::Three],
+        None => &[Server::One, Server::Three, Server::Postgres],
     };
-    let endpoints = stage.endpoints();
-    let mut failures = Vec::new();
-    for case in here {
-        match play(case, &endpoints).await {
-            Ok(()) => println!("test {} ... ok", case.name),
-            Err(error) => {
-                println!("test {} ... FAILED", case.name);
-                let causes: Vec<String> = error.chain().map(ToString::to_string).collect();
-                failures.push(format!("---- {} ----\n{}", case.name, causes.join("\n")));
-            }
+    let mut tests = Vec::new();
+    for &server in servers {
+        let cases = cases(server, &filters).context("tests/wire cannot be read")?;
+        if cases.is_empty() {
+            continue;
         }
+        let uses_postgres = is_postgres_chosen || server == Server::Postgres;
+        let test = Trial::test(server.test_name(), move || {
+            let result =
+                tokio::runtime::Runtime::new()?.block_on(Box::pin(test(server, uses_postgres, &cases)));
+            result.map_err(|error| format!("{error:#}").into())
+        });
+        tests.push(test.with_ignored_flag(uses_postgres && postgres::programs().is_err()));
     }
-    if !failures.is_empty() {
-        stage.show_logs();
-    }
-    failures
+    Ok(libtest_mimic::run(&arguments, tests).exit_code())
 }
 
-async fn play(case: &Case, endpoints: &[Endpoint]) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(&case.script)?;
-    let script = parser::parse(&case.name, &text)?;
-    runner::run(&script, endpoints).await
+/// The options for the harness, and the filters. These select scripts, whereas the harness knows only tests.
+fn command_line() -> (Arguments, Vec<String>) {
+    const TAKES_VALUE: &[&str] = &["--color", "--format", "--logfile", "--skip", "--test-threads", "-Z"];
+    let (mut options, mut filters) = (Vec::<String>::new(), Vec::new());
+    for word in std::env::args() {
+        if word.starts_with('-') || options.last().is_none_or(|last| TAKES_VALUE.contains(&last.as_str())) {
+            options.push(word);
+        } else {
+            filters.push(word);
+        }
+    }
+    (Arguments::from_iter(options), filters)
+}
+
+/// The scripts for `server` whose names contain one of the filters, or all if there is no filter.
+fn cases(server: Server, filters: &[String]) -> Result<Vec<Case>> {
+    let mut cases = Vec::new();
+    for entry in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("wire"))? {
+        let file = entry?.path();
+        let Some(stem) = file.file_name().and_then(|name| name.to_str()?.strip_suffix(".wire")) else {
+            continue;
+        };
+        let name = format!("{}::{stem}", server.test_name());
+        let is_for_server =
+            server != Server::Postgres || ON_POSTGRES.iter().any(|start| stem.starts_with(start));
+        if is_for_server && (filters.is_empty() || filters.iter().any(|filter| name.contains(filter))) {
+            cases.push(Case { name, file });
+        }
+    }
+    cases.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(cases)
+}
+
+async fn test(server: Server, uses_postgres: bool, cases: &[Case]) -> Result<()> {
+    let parse = |case: &Case| parser::parse(&case.name, &std::fs::read_to_string(&case.file)?);
+    let scripts = cases.iter().map(|case| parse(case).with_context(|| case.name.clone()));
+    let scripts: Vec<Script> = scripts.collect::<Result<_>>()?;
+    let database = (server == Server::Postgres).then(Database::start).transpose()?;
+    let overlay = format!("{OVERLAY}{}", database.as_ref().map(Database::overlay).unwrap_or_default());
+    match server {
+        Server::One => play_on_nodes(&scripts, &[TestNode::start(&overlay).await?], uses_postgres).await,
+        Server::Three | Server::Postgres => {
+            play_on_nodes(&scripts, TestCluster::start(3, &overlay).await?.nodes_mut(), uses_postgres).await
+        }
+        Server::Given => play_all(&scripts, &[Endpoint::parse(&std::env::var(GIVEN)?)?]).await,
+    }
+}
+
+async fn play_on_nodes(scripts: &[Script], nodes: &[TestNode], uses_postgres: bool) -> Result<()> {
+    // The administrator's account cannot be registered in-band.
+    let admin = runner::administrator();
+    add_user(&nodes[0].setup().data(), &admin.bare(DOMAIN), &admin.password).await?;
+    let has_database = nodes[0].metrics().await?.contains_key("althing_database_up");
+    ensure!(has_database == uses_postgres, "the node uses the wrong store");
+    let endpoints: Vec<Endpoint> = nodes.iter().map(TestNode::endpoint).collect();
+    play_all(scripts, &endpoints).await.inspect_err(|_| {
+        for node in nodes {
+            println!("\nthe end of the log of {}:\n{}", node.setup().name, node.log_end());
+        }
+    })
+}
+
+/// Plays first the scripts that need the server for themselves, and then the others side by side.
+async fn play_all(scripts: &[Script], endpoints: &[Endpoint]) -> Result<()> {
+    let (exclusive, others): (Vec<_>, Vec<_>) =
+        scripts.iter().partition(|script| runner::is_exclusive(script));
+    let mut failures = Vec::new();
+    for (scripts, concurrency) in [(exclusive, 1), (others, CONCURRENT_SCRIPTS)] {
+        let results =
+            stream::iter(scripts).map(|script| play(script, endpoints)).buffer_unordered(concurrency);
+        failures.extend(results.collect::<Vec<_>>().await.into_iter().flatten());
+    }
+    ensure!(
+        failures.is_empty(),
+        "{} of {} scripts\n\n{}",
+        failures.len(),
+        scripts.len(),
+        failures.join("\n\n")
+    );
+    Ok(())
+}
+
+/// Plays a script and prints its result. Returns the description of a failure.
+async fn play(script: &Script, endpoints: &[Endpoint]) -> Option<String> {
+    let (name, began) = (&script.name, Instant::now());
+    let result = Box::pin(runner::run(script, endpoints)).await;
+    let word = if result.is_ok() { "ok" } else { "FAILED" };
+    println!("script {name} ({:.2} s) ... {word}", began.elapsed().as_secs_f64());
+    let causes: Vec<String> = result.err()?.chain().map(ToString::to_string).collect();
+    Some(format!("---- {name} ----\n{}", causes.join("\n")))
 }

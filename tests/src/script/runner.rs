@@ -61,6 +61,16 @@ pub async fn run(script: &Script, endpoints: &[Endpoint]) -> Result<()> {
     run.nothing_left().await.context("at the end of the script")
 }
 
+/// Whether no other script may run on the server meanwhile. All scripts share the administrator's account and the domains of
+/// components, and an administrator's commands reach all sessions.
+#[must_use]
+pub fn is_exclusive(script: &Script) -> bool {
+    script.clients.iter().any(|declared| match &declared.role {
+        Role::Client { account, .. } => account == ADMIN,
+        Role::Component { .. } => true,
+    })
+}
+
 async fn registered(endpoint: &Endpoint, name: &str) -> Result<Account> {
     let account = Account::fresh(name);
     register_at(endpoint, &account).await.with_context(|| format!("registering {name}"))?;

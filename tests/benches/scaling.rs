@@ -200,7 +200,7 @@ async fn main() -> Result<()> {
         "{USERS} users with {contacts} contacts; each second {} messages and {presences} changes of presence",
         load.rate
     );
-    let mut cluster = TestCluster::founded(NODES, "[auth]\nscram_iterations = 4096\n").await?;
+    let mut cluster = TestCluster::founded(NODES, "").await?;
     let accounts: Vec<Account> = (0..USERS).map(|_| Account::fresh("user")).collect();
     for account in &accounts {
         register_at(&cluster.endpoint(0), account).await?;

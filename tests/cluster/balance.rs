@@ -30,7 +30,7 @@ async fn log_in(endpoint: &Endpoint, resumable: bool, idle: bool) -> (Client, Op
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_clients_of_a_crowded_node_resume_elsewhere_and_others_keep_their_connections() {
-    let cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let cluster = TestCluster::start(3, "").await.unwrap();
     let (crowded, other) = (cluster.endpoint(0), cluster.endpoint(1));
     // The oldest connections are closed first, so these two would be.
     let (mut active, _) = log_in(&crowded, true, false).await;

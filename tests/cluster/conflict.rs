@@ -186,7 +186,7 @@ async fn race(
 /// `ALTHING_TEST_RACES` is the number of races.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_that_bind_one_address_at_once_exactly_one_stays() {
-    let cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let cluster = TestCluster::start(3, "").await.unwrap();
     let account = Account::fresh("alice");
     register_at(&cluster.endpoint(0), &account).await.unwrap();
     let mut carol = newcomer(&cluster.endpoint(2), "carol").await.unwrap();

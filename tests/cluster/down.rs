@@ -100,7 +100,7 @@ async fn applied(cluster: &TestCluster, node: usize) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_each_session_of_a_lost_node_each_contact_hears_once_and_soon() {
     let count = number("ALTHING_TEST_SESSIONS", 200) / WATCHERS;
-    let mut cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     let victim = cluster.leader().await.unwrap();
     let survivors = cluster.others(victim);
     let begin = (0..WATCHERS).map(|index| {

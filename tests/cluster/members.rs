@@ -14,7 +14,7 @@ const MESSAGES: usize = 5;
 
 /// A cluster that three nodes found. `size` nodes are prepared.
 async fn founded(size: usize, keys: &str) -> TestCluster {
-    let overlay = format!("{SHORT_TIMES}{keys}\n[auth]\nscram_iterations = 4096\n");
+    let overlay = format!("{SHORT_TIMES}{keys}\n");
     TestCluster::founded(size, &overlay).await.unwrap()
 }
 

@@ -72,7 +72,7 @@ async fn races(rounds: Range<usize>, cluster: &TestCluster) -> Result<()> {
 /// test has a thousand rounds, several of them at the same time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn s14_r19_r21_what_is_sent_while_somebody_comes_gets_there_once() {
-    let cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let cluster = TestCluster::start(3, "").await.unwrap();
     let rounds = number("ALTHING_TEST_RACES", 1_000);
     let part = |pair: usize| pair * rounds / PAIRS..(pair + 1) * rounds / PAIRS;
     let all = (0..PAIRS).map(|pair| Box::pin(races(part(pair), &cluster)));

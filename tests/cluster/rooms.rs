@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const NODES: usize = 3;
-const MANY_LOGINS: &str = "[auth]\nscram_iterations = 4096\n[limits]\nconnections_per_ip = 5000\n";
+const MANY_LOGINS: &str = "[limits]\nconnections_per_ip = 5000\n";
 /// Number of clients that register or log in for the first time together.
 const TOGETHER: usize = 32;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

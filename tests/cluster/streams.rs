@@ -18,7 +18,7 @@ use minidom::Element;
 
 const SM: &str = "urn:xmpp:sm:3";
 /// All messages of the crowd are pending for one account.
-const OVERLAY: &str = "[auth]\nscram_iterations = 4096\n[limits]\nconnections_per_ip = 5000\nack_timeout_s = 600\nclient_ping_s = 0\n\
+const OVERLAY: &str = "[limits]\nconnections_per_ip = 5000\nack_timeout_s = 600\nclient_ping_s = 0\n\
     [offline]\nmessages = 100000\n";
 
 /// Number of clients that log in at the same time.

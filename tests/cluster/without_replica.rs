@@ -45,7 +45,7 @@ async fn fail_leader(cluster: &mut TestCluster, leader: usize, kills: bool) -> R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_are_stored_in_batches_once_and_in_order_while_leaders_of_the_store_fail() {
-    let mut cluster = TestCluster::founded(SPARE + 1, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let mut cluster = TestCluster::founded(SPARE + 1, "").await.unwrap();
     cluster.start_all().await.unwrap();
     assert_eq!(cluster.metric(SPARE, "althing_raft_is_voter{group=\"store\"}").await.unwrap(), 0.0);
     let endpoint = cluster.endpoint(SPARE);

@@ -96,6 +96,7 @@ impl Setup {
              [listen]\nc2s = [\"{address}:5222\"]\nc2s_tls = [\"{address}:5223\"]\nhttp = \"{address}:5280\"\n\
              web_tls = [\"{address}:5281\"]\nweb = [{web}]\n\
              [tls]\ncertificate = {chain}\nkey = {key}\n\
+             [auth]\nscram_iterations = 4096\n\
              [registration]\nenabled = true\nunlimited_on_loopback = true\n\
              [search]\nenabled = true\n\
              [offline]\nbatches = true\n\

@@ -29,7 +29,7 @@ async fn messages(client: &mut Client, count: usize) -> Vec<(String, String)> {
 /// R1, R3: the node is killed after the acknowledgement. The messages are delivered once, with the same ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn r1_r3_what_was_acknowledged_survives_the_receivers_node() {
-    let mut cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let mut cluster = TestCluster::start(3, "").await.unwrap();
     let account = Account::fresh("bob");
     register_at(&cluster.endpoint(2), &account).await.unwrap();
     let mut alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();

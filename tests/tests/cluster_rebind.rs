@@ -42,7 +42,7 @@ impl Contact {
 /// The number of reconnects is `ALTHING_TEST_ROUNDS`. They alternate between the same node and the next one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_comes_back_at_once_is_available_in_the_end() {
-    let cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let cluster = TestCluster::start(3, "").await.unwrap();
     let account = Account::fresh("alice");
     register_at(&cluster.endpoint(0), &account).await.unwrap();
     let mut alice = connect(&cluster.endpoint(0), &account, "phone").await.unwrap();

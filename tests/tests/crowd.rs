@@ -15,8 +15,7 @@ use futures_util::future::try_join_all;
 use minidom::Element;
 
 /// Permits few binds at a time, so that most clients also have to wait for the bind.
-const OVERLAY: &str =
-    "[auth]\nscram_iterations = 4096\n[limits]\nbinds_at_once = 2\nconnections_per_ip = 5000\n";
+const OVERLAY: &str = "[limits]\nbinds_at_once = 2\nconnections_per_ip = 5000\n";
 
 /// Number of resources of each account. All of them receive each other's presence.
 const RESOURCES: usize = 4;

@@ -35,7 +35,7 @@ async fn ids_after(client: &mut Client, after: Option<String>) -> (Vec<String>, 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_comes_back_among_busy_senders_misses_nothing_and_sees_one_order() {
     let reconnects = std::env::var("ALTHING_RECONNECTS").map_or(12, |count| count.parse().unwrap());
-    let cluster = TestCluster::start(3, "[auth]\nscram_iterations = 4096\n").await.unwrap();
+    let cluster = TestCluster::start(3, "").await.unwrap();
     let account = Account::fresh("bob");
     register_at(&cluster.endpoint(0), &account).await.unwrap();
     let mut desk = connect(&cluster.endpoint(1), &account, "desk").await.unwrap();

@@ -46,14 +46,16 @@ impl Slot {
     }
 }
 
-/// The content of all test files. Each position has a value that depends on it.
-fn byte(position: u64) -> u8 {
-    (position % 251) as u8
-}
-
-/// A part of a test file.
+/// The content of all test files from the position `from` on. A byte is its position modulo a prime, so a piece in the wrong
+/// place is noticed.
+#[must_use]
 pub fn piece(from: u64, length: usize) -> Vec<u8> {
-    (from..).take(length).map(byte).collect()
+    const PERIOD: u8 = 251;
+    let mut period: Vec<u8> = (0..PERIOD).collect();
+    period.rotate_left((from % u64::from(PERIOD)) as usize);
+    let mut piece = period.repeat(length.div_ceil(period.len()));
+    piece.truncate(length);
+    piece
 }
 
 /// Asks for a slot, until the service has started.
@@ -78,11 +80,9 @@ pub async fn put(endpoint: &Endpoint, slot: &Slot, size: u64, mut during: impl F
         "PUT {path} HTTP/1.1\r\nHost: a\r\nAuthorization: {authorization}\r\nContent-Length: {size}\r\n\r\n"
     );
     socket.write_all(head.as_bytes()).await.unwrap();
-    // Each piece repeats after 251 of them, so a large file is made of copies.
-    let pieces: Vec<Vec<u8>> = (0..251).map(|number| piece(number * PIECE as u64, PIECE)).collect();
     for (number, from) in (0..size).step_by(PIECE).enumerate() {
         let length = usize::try_from(size - from).unwrap().min(PIECE);
-        socket.write_all(&pieces[number % pieces.len()][..length]).await.unwrap();
+        socket.write_all(&piece(from, length)).await.unwrap();
         if number % 64 == 0 {
             during();
         }

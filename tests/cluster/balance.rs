@@ -7,6 +7,7 @@ use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, connect, register_at};
+use althing_tests::node::POLL;
 use althing_tests::resumption::Resumable;
 use althing_tests::stream::Event;
 use futures_util::future::try_join_all;
@@ -55,7 +56,7 @@ async fn idle_clients_of_a_crowded_node_resume_elsewhere_and_others_keep_their_c
     }
     let counted = within("the metric of moved clients", async {
         while cluster.metric(0, "althing_cluster_balance_moved_total").await? < SURPLUS as f64 {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL).await;
         }
         Ok(())
     });

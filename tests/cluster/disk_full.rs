@@ -7,7 +7,7 @@ use althing_tests::client::stanza_error;
 use althing_tests::deadline::within;
 use althing_tests::disk::SmallDisk;
 use althing_tests::login::{Account, connect, newcomer, register_at};
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 use althing_tests::skip::skip;
 
 /// Size of the disk in mebibytes. It is in memory, and its last mebibytes are the reserve.
@@ -17,7 +17,9 @@ const RESERVE_MIB: u64 = 64;
 async fn until_full(node: &TestNode, full: u8) {
     let line = format!("\nalthing_storage_full {full}\n");
     let wait = async {
-        while !node.http("/metrics").await?.1.contains(&line) {}
+        while !node.http("/metrics").await?.1.contains(&line) {
+            tokio::time::sleep(POLL).await;
+        }
         Ok(())
     };
     within("the node to look at its disk", Box::pin(wait)).await.unwrap();

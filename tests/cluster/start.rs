@@ -9,6 +9,7 @@ use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::{number, within};
 use althing_tests::friends::{add_contact, roster};
 use althing_tests::login::{Account, connect, register_at};
+use althing_tests::node::POLL;
 
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
@@ -22,7 +23,7 @@ async fn gap_without_login(cluster: &TestCluster, node: usize, account: &Account
             if connect(&endpoint, account, "early").await.is_ok() {
                 return;
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL).await;
         }
     };
     tokio::select! {
@@ -47,7 +48,7 @@ async fn waits_for(cluster: &TestCluster, node: usize, what: &str) {
                 Ok((_, body)) => last = body,
                 Err(_) => {}
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL).await;
         }
     });
     if let Err(error) = said.await {

@@ -21,7 +21,7 @@ use crate::setup::{
 /// Maximum time for a node to start, and to stop.
 pub(crate) const START: Duration = Duration::from_secs(120);
 /// Time between two checks of a condition that sends no notification.
-pub(crate) const POLL: Duration = Duration::from_millis(20);
+pub const POLL: Duration = Duration::from_millis(20);
 
 /// A node and its process. On drop, the process is killed. If the test panics, the end of the node's log is printed too.
 pub struct TestNode {

@@ -6,10 +6,10 @@ use althing_proto::ns;
 use althing_tests::admin::ask;
 use althing_tests::client::{Client, stanza_error};
 use althing_tests::cluster::TestCluster;
-use althing_tests::deadline::{step, within};
+use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{bind, newcomer, offered};
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 use althing_tests::script::parser::Security;
 use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
@@ -59,7 +59,7 @@ async fn talk(node: &TestNode, endpoints: &[Endpoint]) {
     other.close().await.unwrap();
     let gone = async {
         while visitors(node).await? > 0 {
-            tokio::time::sleep(step() / 100).await;
+            tokio::time::sleep(POLL).await;
         }
         Ok(())
     };

@@ -8,7 +8,7 @@ use althing_tests::away::Writer;
 use althing_tests::cluster::{CLOSE, SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::login::newcomer;
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 
 /// Waits until the log of `node` contains `text` after byte `from`. Returns this part of the log.
 async fn until_logged(node: &TestNode, from: usize, text: &str) -> String {
@@ -18,7 +18,7 @@ async fn until_logged(node: &TestNode, from: usize, text: &str) -> String {
             if part.lines().any(|line| line.contains(text)) {
                 return Ok(part);
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL).await;
         }
     })
     .await

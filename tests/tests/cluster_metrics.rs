@@ -10,6 +10,7 @@ use althing_tests::converse::{Speaker, round};
 use althing_tests::deadline::within;
 use althing_tests::login::newcomer;
 use althing_tests::metrics_used::{missing, used};
+use althing_tests::node::POLL;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -19,7 +20,7 @@ fn root() -> PathBuf {
 async fn until(cluster: &TestCluster, node: usize, prefix: &str, least: f64) {
     let reached = within(prefix, async {
         while cluster.metric(node, prefix).await? < least {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL).await;
         }
         Ok(())
     });

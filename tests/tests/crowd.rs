@@ -10,7 +10,7 @@ use althing_tests::client::Client;
 use althing_tests::deadline::{number, within};
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, connect, newcomer, register_at};
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 use futures_util::future::try_join_all;
 use minidom::Element;
 
@@ -30,7 +30,7 @@ async fn value(node: &TestNode, series: &str) -> u64 {
 async fn until_sessions(node: &TestNode, count: u64) {
     let wait = async {
         while value(node, "althing_sessions ").await != count {
-            // No sleep is needed, since each check is an HTTP request.
+            tokio::time::sleep(POLL).await;
         }
         Ok(())
     };

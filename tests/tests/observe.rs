@@ -14,7 +14,7 @@ use althing_tests::friends::subscribe;
 use althing_tests::login::{
     Account, Binding, Verdict, authenticate, bind, connect, logged_in, newcomer, register_at,
 };
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 use althing_tests::script::parser::Security;
 use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
@@ -39,7 +39,7 @@ async fn until(node: &TestNode, series: &str, value: f64) {
             if scrape(node).await.get(series).is_some_and(|seen| *seen >= value) {
                 return Ok(());
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL).await;
         }
     });
     let reached = reached.await.is_ok();

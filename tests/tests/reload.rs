@@ -11,7 +11,7 @@ use althing_tests::component::Component;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, Binding, Verdict, authenticate, bind, connect, newcomer, register_at};
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 use althing_tests::script::parser::Security;
 use althing_tests::setup::client_certificates;
 use althing_tests::socket::Socket;
@@ -36,7 +36,9 @@ async fn metric(node: &TestNode, line: &str) -> bool {
 
 async fn until_metric(node: &TestNode, line: &str) {
     let wait = async {
-        while !metric(node, line).await {}
+        while !metric(node, line).await {
+            tokio::time::sleep(POLL).await;
+        }
         Ok(())
     };
     within(line, Box::pin(wait)).await.unwrap();

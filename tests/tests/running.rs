@@ -11,7 +11,7 @@ use althing_proto::sasl::Mechanism;
 use althing_tests::away::{Writer, take};
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, Binding, authenticate, connect, newcomer, register_at};
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 use althing_tests::script::parser::Security;
 use althing_tests::setup::binary;
 use althing_tests::skip::skip;
@@ -38,7 +38,7 @@ async fn until_logged(node: &TestNode, text: &str, number: usize) -> String {
             if lines(&log, text).len() >= number {
                 return Ok(log);
             }
-            tokio::task::yield_now().await;
+            tokio::time::sleep(POLL).await;
         }
     });
     found.await.unwrap()
@@ -69,6 +69,7 @@ async fn idle_strangers_cost_nobody_the_store() {
             if node.metrics().await?.get(refused).is_some_and(|refused| *refused >= 100.0) {
                 return Ok(());
             }
+            tokio::time::sleep(POLL).await;
         }
     })
     .await
@@ -79,7 +80,9 @@ async fn idle_strangers_cost_nobody_the_store() {
 
     drop(strangers);
     let logs_in = Box::pin(async {
-        while connect(&endpoint, &absent, "first").await.is_err() {}
+        while connect(&endpoint, &absent, "first").await.is_err() {
+            tokio::time::sleep(POLL).await;
+        }
         Ok(())
     });
     within_time(SOON, "logging in", logs_in).await.unwrap();
@@ -114,7 +117,9 @@ async fn a_second_interrupt_ends_the_process_at_once() {
     let _stranger = TcpStream::connect(node.endpoint().c2s_tls).await.unwrap();
     let accepted = "althing_connections{listener=\"c2s_tls\"}";
     within_time(SOON, accepted, async {
-        while node.metrics().await?.get(accepted) != Some(&1.0) {}
+        while node.metrics().await?.get(accepted) != Some(&1.0) {
+            tokio::time::sleep(POLL).await;
+        }
         Ok(())
     })
     .await

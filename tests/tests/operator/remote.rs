@@ -7,7 +7,7 @@ use std::process::Stdio;
 use althing_tests::admin;
 use althing_tests::cluster::TestCluster;
 use althing_tests::login::{Account, connect, register_at};
-use althing_tests::node::TestNode;
+use althing_tests::node::{POLL, TestNode};
 use althing_tests::setup::{DOMAIN, binary, client_certificates, cluster_certificates};
 use althing_tests::tls::{self, Versions};
 use serde_json::json;
@@ -127,7 +127,9 @@ async fn backup_and_restore_work_through_the_port_also_after_an_interrupted_rest
     let mut new = prepare(3).await;
     new.start_all().await.unwrap();
     let begin = json!({"request": "restore_begin.1", "id": 1, "head": begun["head"]});
-    while admin::ask(&new.node(0).setup().data(), &begin).await.unwrap()["changed"] != true {}
+    while admin::ask(&new.node(0).setup().data(), &begin).await.unwrap()["changed"] != true {
+        tokio::time::sleep(POLL).await;
+    }
     let second = Machine::new(new.node(0));
     let text = second.expect(1, "user show nobody@localhost").await;
     assert!(text.contains("restor"), "{text}");

@@ -26,7 +26,7 @@ async fn a_connection_serves_several_requests_and_then_a_websocket() {
     let endpoint = node.endpoint();
     let alice = Account::fresh("alice");
     register_at(&endpoint, &alice).await.unwrap();
-    for secure in [true, false] {
+    let check = async |secure| {
         let mut socket = connect(&endpoint, secure).await.unwrap();
         for _ in 0..2 {
             let (status, _, body) = ask_on(&mut socket, HOST_META, "Host: localhost\r\n").await.unwrap();
@@ -41,7 +41,8 @@ async fn a_connection_serves_several_requests_and_then_a_websocket() {
         } else {
             assert!(web.begin().await.unwrap().is("features", ns::STREAM));
         }
-    }
+    };
+    tokio::join!(Box::pin(check(true)), Box::pin(check(false)));
 }
 
 /// Invalid requests are answered and counted. The client can read the answer even if it still sends.

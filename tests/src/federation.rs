@@ -11,10 +11,6 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use minidom::Element;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
 use tempfile::TempDir;
 use toml::Table;
 
@@ -29,6 +25,7 @@ use crate::login::{Account, connect, register_at};
 use crate::node::{POLL, START, TestNode};
 use crate::postgres::Database;
 use crate::setup::{COMPONENT_SECRET, Membership, Setup, cluster_certificates, free_address, lay_over};
+use crate::tls::{Authority, write_certificate};
 
 /// The domain of the first server.
 pub const NORTH: &str = "north.test";
@@ -90,7 +87,7 @@ pub fn body_of(stanza: &Element) -> Option<String> {
 pub struct Network {
     directory: Arc<TempDir>,
     domains: Vec<(String, Vec<IpAddr>)>,
-    issuer: Issuer<'static, KeyPair>,
+    authority: Authority,
 }
 
 impl Network {
@@ -100,12 +97,9 @@ impl Network {
     /// No address is free, or a file cannot be written.
     pub fn new(domains: &[(&str, usize)]) -> Result<Network> {
         let directory = Arc::new(tempfile::Builder::new().prefix("althing-test-").tempdir()?);
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
-        params.distinguished_name.push(DnType::CommonName, "Test authority");
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        std::fs::write(directory.path().join("ca.pem"), params.self_signed(&key)?.pem())?;
-        let mut network = Network { directory, domains: Vec::new(), issuer: Issuer::new(params, key) };
+        let authority = Authority::new()?;
+        std::fs::write(directory.path().join("ca.pem"), authority.pem())?;
+        let mut network = Network { directory, domains: Vec::new(), authority };
         for (domain, nodes) in domains {
             let addresses = (0..*nodes).map(|_| free_address()).collect::<Result<_>>()?;
             network.domains.push(((*domain).to_owned(), addresses));
@@ -114,27 +108,13 @@ impl Network {
         Ok(network)
     }
 
-    /// Replaces the certificate of `domain`, before its server or peer starts. The new one is for `name` and its
-    /// subdomains `conference.`, `pubsub.`, `upload.`, `gateway.` and `push.`. It is self-signed unless `trusted`. Like
-    /// those of public authorities, it is for server authentication only.
+    /// Replaces the certificate of `domain`, before its server or peer starts. The new one is for `name`, and is
+    /// self-signed unless `trusted`. Clients trust it in either case.
     ///
     /// # Errors
     /// A file cannot be written.
     pub fn certify(&self, domain: &str, name: &str, trusted: bool) -> Result<()> {
-        let labels = ["", "conference.", "pubsub.", "upload.", "gateway.", "push."];
-        let mut params = CertificateParams::new(labels.map(|label| format!("{label}{name}")))?;
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
-        let certificate =
-            if trusted { params.signed_by(&key, &self.issuer)? } else { params.self_signed(&key)? };
-        let directory = self.certificates(domain);
-        std::fs::create_dir_all(&directory)?;
-        std::fs::write(directory.join("server.pem"), certificate.pem())?;
-        std::fs::write(directory.join("server.key"), key.serialize_pem())?;
-        // Clients trust the certificate in either case.
-        let authority = if trusted { std::fs::read_to_string(self.authority())? } else { certificate.pem() };
-        Ok(std::fs::write(directory.join("ca.pem"), authority)?)
+        write_certificate(&self.certificates(domain), &[name], trusted.then_some(&self.authority))
     }
 
     /// The PEM file of the authority.

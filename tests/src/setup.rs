@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use toml::{Table, Value};
 
 use crate::postgres::Database;
+use crate::tls::{Authority, write_certificate};
 
 /// The domain of all test nodes.
 pub const DOMAIN: &str = "localhost";
@@ -38,7 +39,7 @@ pub struct Setup {
     pub address: IpAddr,
     /// The directory of the node, with its configuration, data and log.
     pub directory: PathBuf,
-    /// The directory with the certificates for clients, which `althing cert dev` has created.
+    /// The directory with the certificates for clients.
     pub certificates: PathBuf,
     /// TOML that is merged into the configuration.
     pub overlay: String,
@@ -171,9 +172,9 @@ pub fn binary_of(node: &str) -> Result<PathBuf> {
 /// Creates the certificates for clients, with their authority.
 ///
 /// # Errors
-/// The error of `althing cert dev`.
+/// A file cannot be written.
 pub fn client_certificates(directory: &Path) -> Result<()> {
-    certificates(&["dev", "--domain", DOMAIN, "--domain", &format!("{HOST_LABEL}.{DOMAIN}")], directory)
+    write_certificate(directory, &[DOMAIN, &format!("{HOST_LABEL}.{DOMAIN}")], Some(&Authority::new()?))
 }
 
 /// Creates the certificates for the nodes of a cluster, with their authority.
@@ -183,10 +184,14 @@ pub fn client_certificates(directory: &Path) -> Result<()> {
 pub fn cluster_certificates(directory: &Path, names: &[String]) -> Result<()> {
     let mut arguments = vec!["cluster", "--name"];
     arguments.extend(names.iter().map(String::as_str));
-    certificates(&arguments, directory)
+    run_cert(&arguments, directory)
 }
 
-fn certificates(arguments: &[&str], directory: &Path) -> Result<()> {
+/// Runs `althing cert` with these arguments, for `directory`.
+///
+/// # Errors
+/// The command fails.
+pub fn run_cert(arguments: &[&str], directory: &Path) -> Result<()> {
     let mut command = Command::new(binary()?);
     let output = command.arg("cert").args(arguments).arg("--dir").arg(directory).output();
     let output = output.context("`althing cert` cannot be started")?;

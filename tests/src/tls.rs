@@ -1,9 +1,14 @@
-//! TLS connections of the test client. They check the node's certificate and export the data for channel binding.
+//! The certificate authority of the tests, and the TLS connections of the test client. These check the node's certificate and
+//! export the data for channel binding.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
+};
 use ring::digest;
 use rustls::client::ClientConfig;
 use rustls::{ClientConnection, ProtocolVersion, RootCertStore};
@@ -12,6 +17,54 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+/// A certificate authority.
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    pem: String,
+}
+
+impl Authority {
+    /// Creates an authority with a new key.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub fn new() -> Result<Authority> {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+        params.distinguished_name.push(DnType::CommonName, "Test authority");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        Ok(Authority { pem: params.self_signed(&key)?.pem(), issuer: Issuer::new(params, key) })
+    }
+
+    /// The certificate of the authority.
+    #[must_use]
+    pub fn pem(&self) -> &str {
+        &self.pem
+    }
+}
+
+/// Writes `server.pem`, `server.key`, and `ca.pem` for clients. The certificate is for `domains` and their subdomains
+/// `conference.`, `pubsub.`, `upload.`, `gateway.` and `push.`. Without an authority it is self-signed. Like those of public
+/// authorities, it is for server authentication only.
+///
+/// # Errors
+/// A file cannot be written.
+pub fn write_certificate(directory: &Path, domains: &[&str], authority: Option<&Authority>) -> Result<()> {
+    let labels = ["", "conference.", "pubsub.", "upload.", "gateway.", "push."];
+    let names = domains.iter().flat_map(|domain| labels.map(|label| format!("{label}{domain}")));
+    let (mut params, key) = (CertificateParams::new(Vec::from_iter(names))?, KeyPair::generate()?);
+    params.distinguished_name.push(DnType::CommonName, *domains.first().context("no domain")?);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let certificate = match authority {
+        Some(authority) => params.signed_by(&key, &authority.issuer)?.pem(),
+        None => params.self_signed(&key)?.pem(),
+    };
+    std::fs::create_dir_all(directory)?;
+    std::fs::write(directory.join("server.pem"), &certificate)?;
+    std::fs::write(directory.join("server.key"), key.serialize_pem())?;
+    Ok(std::fs::write(directory.join("ca.pem"), authority.map_or(&*certificate, Authority::pem))?)
+}
 
 /// The TLS versions that the client offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -13,13 +13,18 @@ use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, authenticated, newcomer, register_at};
 use althing_tests::node::TestNode;
 use althing_tests::script::parser::Security;
-use althing_tests::setup::{binary, client_certificates, cluster_certificates};
+use althing_tests::setup::{binary, cluster_certificates, run_cert};
 use althing_tests::websocket;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 const CLIENT_EXPIRY: &str = "althing_tls_certificate_expiry_timestamp_seconds";
 const NODE_EXPIRY: &str = "althing_cluster_certificate_expiry_timestamp_seconds";
+
+/// Unlike those of the test authority, these certificates expire at a time that depends on their creation.
+fn dev_certificates(directory: &Path) {
+    run_cert(&["dev", "--domain", "localhost"], directory).unwrap();
+}
 
 fn expiry(certificate: &Path) -> f64 {
     let der = CertificateDer::from_pem_file(certificate).unwrap();
@@ -60,7 +65,7 @@ async fn t15_a_certificate_for_clients_is_replaced_without_a_command() {
     const REPLACED: &str = "certificate for clients replaced";
     let [secret, first, second, third] = [(); 4].map(|()| tempfile::tempdir().unwrap());
     let (secret, first, second, third) = (secret.path(), first.path(), second.path(), third.path());
-    client_certificates(first).unwrap();
+    dev_certificates(first);
     swap(secret, first);
     symlink("..data/server.pem", secret.join("tls.crt")).unwrap();
     symlink("..data/server.key", secret.join("tls.key")).unwrap();
@@ -73,7 +78,7 @@ async fn t15_a_certificate_for_clients_is_replaced_without_a_command() {
 
     // More than once: a watch on the first directory would miss the second change.
     for (count, directory) in [(1, second), (2, third)] {
-        client_certificates(directory).unwrap();
+        dev_certificates(directory);
         swap(secret, directory);
         until_count(&node, REPLACED, count).await;
         assert_served(&node, &alice, directory).await;

@@ -2,14 +2,13 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "the whole file is a test")]
 
-use althing_tests::client::Client;
+use althing_tests::client::{Client, Event};
 use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, connect, register_at};
 use althing_tests::node::POLL;
 use althing_tests::resumption::Resumable;
-use althing_tests::stream::Event;
 use futures_util::future::try_join_all;
 
 /// A node keeps this number of sessions in any case.

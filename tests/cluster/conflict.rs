@@ -7,12 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use althing_proto::ns;
-use althing_tests::client::{Client, condition_of, stanza_error};
+use althing_tests::client::{Client, Event, Security, condition_of, stanza_error};
 use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::{number, within};
 use althing_tests::login::{Account, authenticated, bind_request, newcomer, register_at};
-use althing_tests::script::parser::Security;
-use althing_tests::stream::{Event, Stream};
 use anyhow::{Result, bail, ensure};
 use minidom::Element;
 use tokio::sync::Barrier;
@@ -53,7 +51,7 @@ impl Course {
 }
 
 /// Binds the resource and records all stanzas until the end of the stream, a refusal, or the last message.
-async fn contend(mut stream: Stream, course: &Course, index: usize, head: Duration) -> Result<Seen> {
+async fn contend(mut stream: Client, course: &Course, index: usize, head: Duration) -> Result<Seen> {
     let mut seen = Seen::default();
     course.start.wait().await;
     // The delay decides which bind comes first. It is a part of the test case, and does not wait for a condition.
@@ -144,7 +142,7 @@ async fn race(
     for index in 0..2 {
         streams.push(authenticated(&cluster.endpoint(index), account, Security::DirectTls).await?);
     }
-    let one = async |index: usize, stream: Stream| {
+    let one = async |index: usize, stream: Client| {
         let seen = contend(stream, &course, index, heads[index]).await;
         course.ended[index].store(true, Ordering::SeqCst);
         seen

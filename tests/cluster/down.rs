@@ -33,7 +33,7 @@ impl Watch {
     async fn begin(here: Endpoint, there: Endpoint, count: usize) -> Result<Watch> {
         let mut watcher = newcomer(&here, "watcher").await?;
         watcher.come_online().await?;
-        watcher.set_patience(2 * DOWN);
+        watcher.set_timeout(2 * DOWN);
         let mut watch = Watch { watcher, accounts: Vec::new(), sessions: Vec::new() };
         for _ in 0..count {
             let account = Account::fresh("lost");

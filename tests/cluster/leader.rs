@@ -4,10 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use althing_tests::client::Client;
+use althing_tests::client::{Client, Security};
 use althing_tests::cluster::TestCluster;
 use althing_tests::login::{Account, authenticated, bind, connect, newcomer, register_at};
-use althing_tests::script::parser::Security;
 
 /// Maximum time from the failure of the leader to the answer to a bind on another node.
 const BIND: Duration = Duration::from_secs(3);

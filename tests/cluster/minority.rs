@@ -5,11 +5,9 @@
 use std::time::{Duration, Instant};
 
 use althing_proto::ns;
-use althing_tests::client::{Client, condition_of};
+use althing_tests::client::{Client, Event, Security, condition_of};
 use althing_tests::cluster::{CLOSE, SHORT_TIMES, SUSPEND, TestCluster};
 use althing_tests::login::{Account, authenticated, bind_request, connect, register_at};
-use althing_tests::script::parser::Security;
-use althing_tests::stream::Event;
 use minidom::Element;
 
 /// Additional time for a busy machine.
@@ -43,7 +41,7 @@ async fn one_node_of_three_suspends_then_closes_its_streams_and_serves_again_wit
         let mut receiver = connect(&endpoint, &bob, "desk").await.unwrap();
         receiver.come_online().await.unwrap();
         let unbound = authenticated(&endpoint, &alice, Security::StartTls).await.unwrap();
-        let mut unbound = Client::new(unbound, String::new());
+        let mut unbound = unbound.bound(String::new());
 
         let began = Instant::now();
         for other in &others {

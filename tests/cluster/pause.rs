@@ -5,11 +5,10 @@
 use std::time::{Duration, Instant};
 
 use althing_proto::ns;
-use althing_tests::client::Client;
+use althing_tests::client::{Client, Event};
 use althing_tests::cluster::{DOWN, SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, connect, newcomer, register_at};
-use althing_tests::stream::Event;
 use minidom::Element;
 
 /// Maximum time until the end of a stream.

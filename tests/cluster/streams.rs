@@ -5,13 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use althing_tests::client::Client;
+use althing_tests::client::{Client, Security};
 use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::number;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::friends::subscribe;
 use althing_tests::login::{Account, authenticated, bind_request, connect, register_at};
-use althing_tests::script::parser::Security;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use minidom::Element;
@@ -66,7 +65,7 @@ impl Resumable {
     }
 
     /// Connects again and requests to resume the stream. Returns the new stream and the answer.
-    async fn come_back(&self, endpoint: &Endpoint) -> Result<(althing_tests::stream::Stream, Element)> {
+    async fn come_back(&self, endpoint: &Endpoint) -> Result<(Client, Element)> {
         let mut stream = authenticated(endpoint, &self.account, Security::StartTls).await?;
         stream.send(&format!("<resume xmlns='{SM}' previd='{}' h='{}'/>", self.id, self.handled)).await?;
         let answer = stream.element().await?;
@@ -135,7 +134,7 @@ async fn streams_of_a_node_that_stops_go_on_elsewhere() {
         let jid = client.client.jid().to_owned();
         let (stream, answer) = client.come_back(&endpoints[number % 2]).await?;
         ensure!(answer.is("resumed", SM), "{answer:?}");
-        Ok(Resumable { client: Client::new(stream, jid), ..client })
+        Ok(Resumable { client: stream.bound(jid), ..client })
     };
     let mut resumed = Vec::new();
     let mut waiting = clients.into_iter().enumerate();

@@ -2,7 +2,7 @@
 
 use althing_proto::ns;
 use althing_tests::client::Client;
-use althing_tests::component::Component;
+use althing_tests::component;
 use althing_tests::federation::{
     NORTH, SOUTH, Server, account_of, befriend, body_of, chat, server_and_peer, two_servers,
 };
@@ -95,7 +95,7 @@ async fn p4_presence_reaches_a_user_a_component_and_another_server() {
     let mut local = north.online(0, "local").await.unwrap();
     let mut bob = south.online(0, "bob").await.unwrap();
     let mut stranger = south.online(0, "stranger").await.unwrap();
-    let mut gateway = Component::attach(&north.endpoint(0), &format!("gateway.{NORTH}")).await.unwrap();
+    let mut gateway = component::attach(&north.endpoint(0), &format!("gateway.{NORTH}")).await.unwrap();
     befriend(&mut alice, &mut bob).await.unwrap();
 
     // A login is broadcast, and probes the contact.

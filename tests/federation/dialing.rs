@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use althing_proto::sasl::{ChannelBinding, Mechanism};
+use althing_tests::client::{Client, Security};
 use althing_tests::deadline::within_time;
 use althing_tests::federation::{NORTH, Network, PEER, PORT, PORT_TLS, REFUSED, SOUTH, Server};
 use althing_tests::login::{Account, Binding, Verdict, authenticate, register_at};
-use althing_tests::script::parser::Security;
-use althing_tests::stream::Stream;
 use althing_tests::tls::{self, Versions};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -78,7 +77,7 @@ async fn each_domain_gets_its_own_certificate_also_after_a_renewal() {
     endpoint.domain = SOUTH.to_owned();
     let account = Account::fresh("bob");
     register_at(&endpoint, &account).await.unwrap();
-    let (mut stream, _) = Stream::open(&endpoint, Security::StartTls, Versions::Any).await.unwrap();
+    let (mut stream, _) = Client::open(&endpoint, Security::StartTls, Versions::Any).await.unwrap();
     let binding = Binding::Use(ChannelBinding::TlsServerEndPoint);
     let verdict = authenticate(&mut stream, &account, Mechanism::ScramSha256Plus, binding).await;
     assert_eq!(verdict.unwrap(), Verdict::Accepted);

@@ -3,13 +3,12 @@
 use std::net::SocketAddr;
 
 use althing_proto::ns;
-use althing_tests::client::{Client, stanza_error};
-use althing_tests::component::Component;
+use althing_tests::client::{Client, Event, stanza_error};
+use althing_tests::component;
 use althing_tests::federation::{
     NORTH, Network, PEER, PORT_TLS, Peer, PeerStream, REFUSED, Server, body_of, server_and_peer,
 };
 use althing_tests::friends::add_contact;
-use althing_tests::stream::Event;
 use minidom::Element;
 
 const ALICE: &str = "alice@north.test";
@@ -152,7 +151,7 @@ async fn messages_are_committed_once_in_order_and_without_forgeries() {
     let (mut north, peer) = server_and_peer(1, "").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     let mut stream = peer.call(&north).await.unwrap();
-    let mut gateway = Component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
+    let mut gateway = component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
 
     let forged = "<stanza-id xmlns='urn:xmpp:sid:0' by='room@conference.north.test' id='forged'/>\
         <stanza-id xmlns='urn:xmpp:sid:0' by='alice@north.test' id='forged'/>\

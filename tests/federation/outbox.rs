@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use althing_proto::ns;
-use althing_tests::client::{Client, stanza_error};
-use althing_tests::component::Component;
+use althing_tests::client::{Client, Security, stanza_error};
+use althing_tests::component;
 use althing_tests::federation::{
     NORTH, Network, PEER, Peer, REFUSED, SOUTH, Server, body_of, chat, server_and_peer, two_servers,
 };
 use althing_tests::login::bind;
-use althing_tests::script::parser::Security;
-use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
 use minidom::Element;
 use serde_json::Value;
@@ -47,12 +45,12 @@ pub(crate) async fn next_body(client: &mut Client) -> String {
 }
 
 async fn anonymous_client(server: &Server) -> Client {
-    let (mut stream, _) = Stream::open(&server.endpoint(0), Security::StartTls, Versions::Any).await.unwrap();
+    let (mut stream, _) = Client::open(&server.endpoint(0), Security::StartTls, Versions::Any).await.unwrap();
     stream.send(&format!("<auth xmlns='{}' mechanism='ANONYMOUS'/>", ns::SASL)).await.unwrap();
     assert!(stream.element().await.unwrap().is("success", ns::SASL));
-    stream.header().await.unwrap();
+    stream.restart().await.unwrap();
     let jid = bind(&mut stream, None).await.unwrap();
-    Client::new(stream, jid)
+    stream.bound(jid)
 }
 
 /// The link of [`NORTH`] itself in a report, not those of its services.
@@ -172,7 +170,7 @@ async fn senders_learn_why_their_stanzas_have_not_arrived() {
     let mut visitor = anonymous_client(&north).await;
     visitor.send(&chat(&to, "anonymous")).await.unwrap();
     assert!(error_for(&mut visitor, "anonymous").await.starts_with("not-allowed: users without an account"));
-    let mut gateway = Component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
+    let mut gateway = component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
     let message =
         format!("<message from='bot@gateway.north.test' to='{to}' id='bot'><body>hi</body></message>");
     gateway.send(&message).await.unwrap();
@@ -284,13 +282,13 @@ async fn send_during(client: &mut Client, first: usize, event: impl Future<Outpu
 async fn slow_a_planned_move_of_the_sender_repeats_nothing_and_a_crash_loses_nothing() {
     let (mut north, south) = two_servers(3, 1, "").await.unwrap();
     let mut bob = south.online(0, "bob").await.unwrap();
-    bob.set_patience(PATIENCE);
+    bob.set_timeout(PATIENCE);
     north.online(0, "first").await.unwrap().send(&chat(BOB, "hello")).await.unwrap();
     assert_eq!(next_body(&mut bob).await, "hello");
     let host = sending_node(&north, 0).await;
     let other = (host + 1) % 3;
     let mut alice = north.online(other, "alice").await.unwrap();
-    alice.set_patience(PATIENCE);
+    alice.set_timeout(PATIENCE);
 
     // The pair leaves its node and returns, once by a stop and once by a drain.
     let mut sent = 0;

@@ -1,9 +1,8 @@
 //! The streams that a server opens: authentication, confirmations, and peers that are silent, slow or wrong.
 
 use althing_proto::ns;
-use althing_tests::client::{Client, stanza_error};
+use althing_tests::client::{Client, Event, stanza_error};
 use althing_tests::federation::{NORTH, Network, PEER, PeerStream, SOUTH, body_of, chat, server_and_peer};
-use althing_tests::stream::Event;
 use minidom::Element;
 
 const BOB: &str = "bob@peer.test";

@@ -2,7 +2,7 @@
 
 use althing_proto::ns;
 use althing_tests::client::{Client, stanza_error};
-use althing_tests::component::Component;
+use althing_tests::component;
 use althing_tests::federation::{
     NORTH, Network, PEER, PeerStream, SOUTH, Server, body_of, server_and_peer, two_servers,
 };
@@ -270,7 +270,7 @@ async fn a_full_outbox_removes_only_the_users_of_its_domain() {
 async fn absent_members_get_a_push_notification_for_a_mention() {
     let network = Network::new(&[(NORTH, 1)]).unwrap();
     let north = network.start(NORTH, "[push]\nbody = true").await.unwrap();
-    let mut service = Component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
+    let mut service = component::attach(&north.endpoint(0), "gateway.north.test").await.unwrap();
     let mut ann = open_room(&north).await;
     let mut clients = Vec::new();
     for user in ["named", "linked", "last", "blocker", "present", "outsider"] {
@@ -316,7 +316,7 @@ async fn slow_remote_occupants_miss_nothing_when_the_node_of_the_room_is_killed(
     let (mut bob, mut eve) = (south.online(0, "bob").await.unwrap(), south.online(0, "eve").await.unwrap());
     enter(&mut bob, "bob").await;
     enter(&mut eve, "eve").await;
-    eve.set_patience(std::time::Duration::from_secs(90));
+    eve.set_timeout(std::time::Duration::from_secs(90));
     let mut expected = 0;
     for round in 0..3 {
         let mut host = None;

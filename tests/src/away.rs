@@ -25,7 +25,7 @@ impl Writer {
     /// The client cannot register, log in or enable stream management.
     pub async fn come(endpoint: &Endpoint, patience: Duration) -> Result<Writer> {
         let mut client = newcomer(endpoint, "writer").await?;
-        client.set_patience(patience);
+        client.set_timeout(patience);
         Writer::with(client).await
     }
 
@@ -74,7 +74,7 @@ impl Writer {
 /// Another message arrives, or a message is missing.
 pub async fn take(endpoint: &Endpoint, account: &Account, expected: usize, patience: Duration) -> Result<()> {
     let mut owner = connect(endpoint, account, "phone").await?;
-    owner.set_patience(patience);
+    owner.set_timeout(patience);
     owner.send("<presence/>").await?;
     for number in 0..expected {
         let message = owner.recv_until(|stanza| stanza.name() == "message").await?;

@@ -12,11 +12,11 @@
 //! | `postgres` | PostgreSQL as the store of the nodes, also with a standby                 |
 //! | `admin`    | requests to the admin socket of a node                                    |
 //! | `endpoint` | addresses of a node                                                       |
-//! | `stream`   | a client's XML stream: header, STARTTLS, bytes                            |
+//! | `client`   | the test client: one end of an XML stream, for users, components and servers |
+//! | `tls`      | the certificate authority, and the TLS of the client                      |
 //! | `websocket` | a WebSocket client, and requests to the HTTP port                        |
 //! | `login`    | registration, SASL with channel binding, resource binding                 |
-//! | `client`   | a client that is logged in                                                |
-//! | `component`| an external component                                                     |
+//! | `component`| connects the client as an external component                              |
 //! | `archive`  | reads the archive like a device that was offline                          |
 //! | `any_xml`  | unusual but valid XML, generated from a seed                              |
 //! | `resumption` | enables and resumes a stream (XEP-0198)                                 |
@@ -65,8 +65,6 @@ pub mod rows;
 pub mod script;
 pub mod setup;
 pub mod skip;
-pub mod socket;
-pub mod stream;
 pub mod talker;
 pub mod tidy;
 pub mod tls;

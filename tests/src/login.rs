@@ -2,18 +2,16 @@
 
 use althing_proto::ns;
 use althing_proto::sasl::client::{ClientBinding, ScramClient};
-use althing_proto::sasl::{ChannelBinding, Mechanism, TlsInfo};
+use althing_proto::sasl::{ChannelBinding, Mechanism};
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use minidom::Element;
 
-use crate::client::{Client, stanza_error};
+use crate::client::{Client, Security, stanza_error};
 use crate::endpoint::Endpoint;
 use crate::random;
 use crate::script::captures::escape_xml;
-use crate::script::parser::Security;
-use crate::stream::Stream;
 use crate::tls::Versions;
 
 /// An account and its password.
@@ -85,7 +83,7 @@ pub fn choose(features: &Element) -> Result<Mechanism> {
 /// # Errors
 /// Results other than success and SASL failures, for example a wrong signature of the server.
 pub async fn authenticate(
-    stream: &mut Stream,
+    stream: &mut Client,
     account: &Account,
     mechanism: Mechanism,
     binding: Binding,
@@ -99,8 +97,7 @@ pub async fn authenticate(
             Answer::Challenge(_) => bail!("PLAIN was answered with a challenge"),
         };
     }
-    let (exporter, server_end_point) = stream.bindings();
-    let info = TlsInfo { exporter, server_end_point };
+    let info = stream.bindings().clone();
     let binding = match binding {
         Binding::Unsupported => ClientBinding::Unsupported,
         Binding::NotOffered => ClientBinding::NotOffered,
@@ -126,7 +123,7 @@ pub async fn authenticate(
     }
 }
 
-async fn start(stream: &mut Stream, mechanism: Mechanism, message: &[u8]) -> Result<()> {
+async fn start(stream: &mut Client, mechanism: Mechanism, message: &[u8]) -> Result<()> {
     let (name, data) = (mechanism.name(), BASE64.encode(message));
     stream.send(&format!("<auth xmlns='{}' mechanism='{name}'>{data}</auth>", ns::SASL)).await
 }
@@ -137,7 +134,7 @@ enum Answer {
     Failure(String),
 }
 
-async fn sasl_answer(stream: &mut Stream) -> Result<Answer> {
+async fn sasl_answer(stream: &mut Client) -> Result<Answer> {
     let element = stream.element().await?;
     ensure!(element.ns() == ns::SASL, "expected an answer of SASL, got {element:?}");
     let data = || match element.text().trim() {
@@ -159,7 +156,7 @@ async fn sasl_answer(stream: &mut Stream) -> Result<Answer> {
 ///
 /// # Errors
 /// The server refuses the request, or the answer contains no JID.
-pub async fn bind(stream: &mut Stream, resource: Option<&str>) -> Result<String> {
+pub async fn bind(stream: &mut Client, resource: Option<&str>) -> Result<String> {
     stream.send(&bind_request(resource)).await?;
     let answer = stream.element().await?;
     ensure!(answer.attr("id") == Some("bind"), "expected the answer to bind, got {answer:?}");
@@ -181,7 +178,7 @@ pub fn bind_request(resource: Option<&str>) -> String {
 ///
 /// # Errors
 /// The server refuses the registration. The error has the condition.
-pub async fn register(stream: &mut Stream, account: &Account) -> Result<()> {
+pub async fn register(stream: &mut Client, account: &Account) -> Result<()> {
     let (user, password) = (escape_xml(&account.user), escape_xml(&account.password));
     let query = format!(
         "<query xmlns='{}'><username>{user}</username><password>{password}</password></query>",
@@ -201,7 +198,7 @@ pub async fn register(stream: &mut Stream, account: &Account) -> Result<()> {
 /// # Errors
 /// See [`register`].
 pub async fn register_at(endpoint: &Endpoint, account: &Account) -> Result<()> {
-    let (mut stream, _) = Stream::open(endpoint, Security::StartTls, Versions::Any).await?;
+    let (mut stream, _) = Client::open(endpoint, Security::StartTls, Versions::Any).await?;
     register(&mut stream, account).await
 }
 
@@ -209,16 +206,16 @@ pub async fn register_at(endpoint: &Endpoint, account: &Account) -> Result<()> {
 ///
 /// # Errors
 /// A step fails.
-pub async fn authenticated(endpoint: &Endpoint, account: &Account, security: Security) -> Result<Stream> {
-    let (mut stream, features) = Stream::open(endpoint, security, Versions::Any).await?;
+pub async fn authenticated(endpoint: &Endpoint, account: &Account, security: Security) -> Result<Client> {
+    let (mut stream, features) = Client::open(endpoint, security, Versions::Any).await?;
     let mechanism = choose(&features)?;
     let verdict = authenticate(&mut stream, account, mechanism, Binding::Unsupported).await?;
     ensure!(verdict == Verdict::Accepted, "{} cannot log in: {verdict:?}", account.user);
-    stream.header().await?;
+    stream.restart().await?;
     Ok(stream)
 }
 
-/// Opens a stream, logs in and binds a resource. No background task reads from the stream.
+/// Opens a stream, logs in and binds a resource. The client does not read ahead. Returns it with its full JID.
 ///
 /// # Errors
 /// A step fails.
@@ -227,7 +224,7 @@ pub async fn logged_in(
     account: &Account,
     resource: Option<&str>,
     security: Security,
-) -> Result<(Stream, String)> {
+) -> Result<(Client, String)> {
     let mut stream = authenticated(endpoint, account, security).await?;
     let jid = bind(&mut stream, resource).await?;
     Ok((stream, jid))
@@ -239,7 +236,7 @@ pub async fn logged_in(
 /// A step fails.
 pub async fn connect(endpoint: &Endpoint, account: &Account, resource: &str) -> Result<Client> {
     let (stream, jid) = logged_in(endpoint, account, Some(resource), Security::StartTls).await?;
-    Ok(Client::new(stream, jid))
+    Ok(stream.bound(jid))
 }
 
 /// Registers a new account whose name begins with `prefix`, and connects.

@@ -3,10 +3,9 @@
 use althing_proto::ns;
 use anyhow::{Context, Result, ensure};
 
-use crate::client::Client;
+use crate::client::{Client, Security};
 use crate::endpoint::Endpoint;
 use crate::login::{Account, authenticated};
-use crate::script::parser::Security;
 
 /// The state that a client needs to resume its stream.
 #[derive(Debug, Clone)]
@@ -38,6 +37,6 @@ impl Resumable {
         stream.send(&format!("<resume xmlns='{namespace}' previd='{id}' h='{handled}'/>")).await?;
         let answer = stream.element().await?;
         ensure!(answer.name() == "resumed", "not resumed: {answer:?}");
-        Ok(Client::new(stream, self.jid.clone()))
+        Ok(stream.bound(self.jid.clone()))
     }
 }

@@ -9,12 +9,11 @@ use minidom::Element;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::client::Client;
+use crate::client::{Client, Event};
 use crate::endpoint::Endpoint;
 use crate::history::{Bound, History};
 use crate::login::{Account, connect};
 use crate::setup::DOMAIN;
-use crate::stream::Event;
 
 /// The resource of all talkers.
 pub const RESOURCE: &str = "talker";
@@ -133,7 +132,7 @@ async fn talk(crowd: Crowd, mut client: Client, bound: Bound) {
     let mut targets = (1..crowd.jids.len()).map(|step| (own + step) % crowd.jids.len()).cycle();
     let mut pace = tokio::time::interval(PACE);
     // A stream without incoming stanzas can still be alive.
-    client.set_patience(Duration::from_secs(600));
+    client.set_timeout(Duration::from_secs(600));
     loop {
         tokio::select! {
             event = client.event() => match event {

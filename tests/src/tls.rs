@@ -18,6 +18,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::client::Transport;
+use crate::deadline::within;
+
 /// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
@@ -80,18 +83,18 @@ pub enum Versions {
 ///
 /// # Errors
 /// The authority cannot be read, or the handshake fails, for example because the certificate has another name.
-pub async fn handshake(
-    tcp: TcpStream,
+pub async fn handshake<T: Transport>(
+    tcp: T,
     domain: &str,
     authority: &Path,
     versions: Versions,
     direct: bool,
-) -> Result<Box<TlsStream<TcpStream>>> {
+) -> Result<Box<TlsStream<T>>> {
     let mut config = client_config(authority, versions)?;
     if direct {
         config.alpn_protocols = vec![b"xmpp-client".to_vec()];
     }
-    let stream = Box::pin(connect(tcp, domain, config)).await?;
+    let stream = connect(tcp, domain, config).await?;
     if direct {
         ensure!(
             stream.get_ref().1.alpn_protocol().is_none_or(|chosen| chosen == b"xmpp-client"),
@@ -115,10 +118,14 @@ pub async fn handshake_http2(
     connect(tcp, domain, config).await
 }
 
-async fn connect(tcp: TcpStream, domain: &str, config: ClientConfig) -> Result<Box<TlsStream<TcpStream>>> {
+pub(crate) async fn connect<T: Transport>(
+    tcp: T,
+    domain: &str,
+    config: ClientConfig,
+) -> Result<Box<TlsStream<T>>> {
     let name = ServerName::try_from(domain.to_owned()).context("the domain is no DNS name")?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await.context("TLS handshake")?;
-    Ok(Box::new(stream))
+    let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, tcp));
+    within("the TLS handshake", async { Ok(Box::new(handshake.await.context("TLS handshake")?)) }).await
 }
 
 fn client_config(authority: &Path, versions: Versions) -> Result<ClientConfig> {

@@ -8,14 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use minidom::Element;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
+use crate::client::{Socket, connect_socket};
 use crate::deadline::within;
 use crate::endpoint::Endpoint;
 use crate::login::Account;
 use crate::random;
-use crate::socket::Socket;
-use crate::tls::{self, Versions};
 
 /// The port of `listen.web_tls` on test nodes.
 pub const WEB_TLS: u16 = 5281;
@@ -49,17 +47,8 @@ pub struct WebSocket {
 /// # Errors
 /// The connection or the handshake fails.
 pub async fn connect(endpoint: &Endpoint, secure: bool) -> Result<Socket> {
-    within("connecting", async {
-        let address = SocketAddr::new(endpoint.c2s.ip(), if secure { WEB_TLS } else { WEB });
-        let tcp = TcpStream::connect(address).await.with_context(|| format!("no connection to {address}"))?;
-        tcp.set_nodelay(true)?;
-        if !secure {
-            return Ok(Socket::Tcp(tcp));
-        }
-        let stream = tls::handshake(tcp, &endpoint.domain, &endpoint.authority, Versions::Any, false).await?;
-        Ok(Socket::Tls(stream))
-    })
-    .await
+    connect_socket(endpoint, SocketAddr::new(endpoint.c2s.ip(), if secure { WEB_TLS } else { WEB }), secure)
+        .await
 }
 
 /// Connects and sends one HTTP request with these header fields. Returns the status, the header in lower case, and the body.
@@ -186,7 +175,7 @@ impl WebSocket {
     ///
     /// # Errors
     /// No message arrives in time, or the server sends an invalid frame.
-    pub async fn recv(&mut self) -> Result<Message> {
+    pub async fn message(&mut self) -> Result<Message> {
         within("a message", async {
             loop {
                 if let Some(message) = self.take()? {
@@ -227,7 +216,7 @@ impl WebSocket {
     /// # Errors
     /// The message contains no element.
     pub async fn element(&mut self) -> Result<Element> {
-        match self.recv().await? {
+        match self.message().await? {
             Message::Text(text) => text.parse().with_context(|| format!("no document: {text}")),
             other => bail!("expected an element, got {other:?}"),
         }
@@ -237,7 +226,7 @@ impl WebSocket {
     ///
     /// # Errors
     /// See [`WebSocket::element`].
-    pub async fn element_until(&mut self, wanted: impl Fn(&Element) -> bool) -> Result<Element> {
+    pub async fn recv_until(&mut self, wanted: impl Fn(&Element) -> bool) -> Result<Element> {
         loop {
             let element = self.element().await?;
             if wanted(&element) {

@@ -4,14 +4,12 @@
 
 use althing_proto::ns;
 use althing_tests::admin::ask;
-use althing_tests::client::{Client, stanza_error};
+use althing_tests::client::{Client, Security, stanza_error};
 use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{bind, newcomer, offered};
 use althing_tests::node::{POLL, TestNode};
-use althing_tests::script::parser::Security;
-use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -19,13 +17,13 @@ use serde_json::json;
 const OVERLAY: &str = "[auth]\nanonymous_hosts = [\"localhost\"]\n";
 
 async fn visitor(endpoint: &Endpoint) -> Result<Client> {
-    let (mut stream, features) = Stream::open(endpoint, Security::StartTls, Versions::Any).await?;
+    let (mut stream, features) = Client::open(endpoint, Security::StartTls, Versions::Any).await?;
     ensure!(offered(&features).contains(&"ANONYMOUS".to_owned()));
     stream.send("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'/>").await?;
     ensure!(stream.element().await?.is("success", ns::SASL));
-    stream.header().await?;
+    stream.restart().await?;
     let jid = bind(&mut stream, Some("web")).await?;
-    Ok(Client::new(stream, jid))
+    Ok(stream.bound(jid))
 }
 
 /// Number of the node's accounts that belong to anonymous users.
@@ -82,7 +80,7 @@ async fn visitors_talk_across_nodes_and_leave_nothing() {
 async fn nobody_comes_without_an_account_unless_the_host_allows_it() {
     let node = TestNode::start("").await.unwrap();
     let (mut stream, features) =
-        Stream::open(&node.endpoint(), Security::StartTls, Versions::Any).await.unwrap();
+        Client::open(&node.endpoint(), Security::StartTls, Versions::Any).await.unwrap();
     assert!(!offered(&features).contains(&"ANONYMOUS".to_owned()));
     stream.send("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'/>").await.unwrap();
     assert!(stream.element().await.unwrap().has_child("invalid-mechanism", ns::SASL));

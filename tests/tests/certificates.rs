@@ -7,12 +7,12 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use althing_tests::client::Security;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::step;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, authenticated, newcomer, register_at};
 use althing_tests::node::TestNode;
-use althing_tests::script::parser::Security;
 use althing_tests::setup::{binary, cluster_certificates, run_cert};
 use althing_tests::websocket;
 use rustls_pki_types::CertificateDer;

@@ -52,7 +52,7 @@ async fn r1_r3_what_was_acknowledged_survives_the_receivers_node() {
     cluster.node_mut(2).kill().unwrap();
 
     let mut tablet = connect(&cluster.endpoint(1), &account, "tablet").await.unwrap();
-    tablet.set_patience(Duration::from_secs(60));
+    tablet.set_timeout(Duration::from_secs(60));
     tablet.send("<presence/>").await.unwrap();
     let second = messages(&mut tablet, MESSAGES).await;
     assert_eq!(second, first);

@@ -5,12 +5,11 @@
 use std::time::Duration;
 
 use althing_proto::ns;
-use althing_tests::client::{Client, condition_of, stanza_error};
-use althing_tests::component::{Component, answer_to};
+use althing_tests::client::{Client, Event, condition_of, stanza_error};
+use althing_tests::component::{self, answer_to};
 use althing_tests::login::newcomer;
 use althing_tests::node::TestNode;
 use althing_tests::setup::COMPONENT_SECRET;
-use althing_tests::stream::Event;
 
 const GATEWAY: &str = "gateway.localhost";
 const BOTS: &str = "bots.localhost";
@@ -20,7 +19,7 @@ fn message(to: &str, id: usize, bytes: usize) -> String {
 }
 
 /// Waits for the end of the stream. Returns the condition of the stream error, if there is one.
-async fn end(component: &mut Component) -> Option<String> {
+async fn end(component: &mut Client) -> Option<String> {
     loop {
         match component.event().await.unwrap() {
             Event::Element(element) if element.is("error", ns::STREAM) => {
@@ -32,7 +31,7 @@ async fn end(component: &mut Component) -> Option<String> {
     }
 }
 
-async fn is_told(client: &mut Client, component: &mut Component) {
+async fn is_told(client: &mut Client, component: &mut Client) {
     client.send(&message(component.domain(), 7, 10)).await.unwrap();
     let got = component.element().await.unwrap();
     assert_eq!((got.name(), got.attr("from")), ("message", Some(client.jid())));
@@ -45,7 +44,7 @@ async fn t11_a_component_attaches_over_tls_as_in_clear_text() {
     let endpoint = node.endpoint();
     let mut alice = newcomer(&endpoint, "alice").await.unwrap();
     for (domain, secure) in [(GATEWAY, true), (BOTS, false)] {
-        let mut component = Component::attach_over(&endpoint, domain, secure).await.unwrap();
+        let mut component = component::attach_over(&endpoint, domain, secure).await.unwrap();
         is_told(&mut alice, &mut component).await;
     }
 }
@@ -55,17 +54,17 @@ async fn t11_a_component_attaches_over_tls_as_in_clear_text() {
 async fn wrong_handshakes_are_refused_by_name() {
     let node = TestNode::start("[components]\nhandshake_timeout_s = 2\n").await.unwrap();
     let endpoint = node.endpoint();
-    let (mut wrong, id) = Component::open(&endpoint, GATEWAY).await.unwrap();
+    let (mut wrong, id) = component::open(&endpoint, GATEWAY).await.unwrap();
     wrong.send(&format!("<handshake>{}</handshake>", answer_to(&format!("{id}x")))).await.unwrap();
     assert_eq!(end(&mut wrong).await.as_deref(), Some("not-authorized"));
-    let (mut early, _) = Component::open(&endpoint, GATEWAY).await.unwrap();
+    let (mut early, _) = component::open(&endpoint, GATEWAY).await.unwrap();
     early.send(&format!("<message from='{GATEWAY}' to='a@localhost'/>")).await.unwrap();
     assert_eq!(end(&mut early).await.as_deref(), Some("not-authorized"));
-    let (mut stranger, _) = Component::open(&endpoint, "stranger.localhost").await.unwrap();
+    let (mut stranger, _) = component::open(&endpoint, "stranger.localhost").await.unwrap();
     assert_eq!(end(&mut stranger).await.as_deref(), Some("host-unknown"));
-    let (mut silent, _) = Component::open(&endpoint, GATEWAY).await.unwrap();
+    let (mut silent, _) = component::open(&endpoint, GATEWAY).await.unwrap();
     assert_eq!(end(&mut silent).await.as_deref(), Some("connection-timeout"));
-    Component::attach(&endpoint, GATEWAY).await.unwrap();
+    component::attach(&endpoint, GATEWAY).await.unwrap();
     let (_, metrics) = node.http("/metrics").await.unwrap();
     for line in ["result=\"attached\"} 1", "result=\"not_authorized\"} 2", "result=\"refused\"} 2"] {
         assert!(
@@ -84,8 +83,8 @@ async fn t2_t13_a_component_that_never_reads_is_told_of_and_closed() {
     let overlay = "[components]\ninbox_stanzas = 16\n[limits]\noutbox_stall_s = 8\n";
     let node = TestNode::start(overlay).await.unwrap();
     let endpoint = node.endpoint();
-    let mut deaf = Component::attach(&endpoint, GATEWAY).await.unwrap();
-    let mut bots = Component::attach(&endpoint, BOTS).await.unwrap();
+    let mut deaf = component::attach(&endpoint, GATEWAY).await.unwrap();
+    let mut bots = component::attach(&endpoint, BOTS).await.unwrap();
     let mut alice = newcomer(&endpoint, "alice").await.unwrap();
     let mut bob = newcomer(&endpoint, "bob").await.unwrap();
     // Send more than the sockets and the inbox can buffer. The sender is slowed down, so it takes a while until a
@@ -136,7 +135,7 @@ async fn who_ends_right_behind_the_handshake_is_not_attached() {
     let node = TestNode::start("").await.unwrap();
     let endpoint = node.endpoint();
     let mut alice = newcomer(&endpoint, "alice").await.unwrap();
-    let (mut gateway, id) = Component::open(&endpoint, GATEWAY).await.unwrap();
+    let (mut gateway, id) = component::open(&endpoint, GATEWAY).await.unwrap();
     let last = format!("<message from='x@{GATEWAY}' to='{}'/>", alice.jid());
     gateway.send(&format!("<handshake>{}</handshake>{last}</stream:stream>", answer_to(&id))).await.unwrap();
     let Event::Element(answer) = gateway.event().await.unwrap() else { panic!("no answer") };
@@ -159,8 +158,8 @@ async fn t15_another_secret_ends_whoever_has_shown_the_old_one() {
     };
     let mut node = TestNode::start(&external(GATEWAY)).await.unwrap();
     let endpoint = node.endpoint();
-    let mut attached = Component::attach(&endpoint, GATEWAY).await.unwrap();
-    let (mut waits, id) = Component::open(&endpoint, GATEWAY).await.unwrap();
+    let mut attached = component::attach(&endpoint, GATEWAY).await.unwrap();
+    let (mut waits, id) = component::open(&endpoint, GATEWAY).await.unwrap();
     let (_, said) = node.reload().await.unwrap();
     assert!(!said.contains("components.external"), "{said}");
     is_told(&mut newcomer(&endpoint, "alice").await.unwrap(), &mut attached).await;
@@ -175,7 +174,7 @@ async fn t15_another_secret_ends_whoever_has_shown_the_old_one() {
 
     std::fs::write(&file, COMPONENT_SECRET).unwrap();
     node.reload().await.unwrap();
-    let (mut waits, id) = Component::open(&endpoint, GATEWAY).await.unwrap();
+    let (mut waits, id) = component::open(&endpoint, GATEWAY).await.unwrap();
     node.rewrite(&external(BOTS)).unwrap();
     assert_eq!(node.reload().await.unwrap().0, 0);
     waits.send(&format!("<handshake>{}</handshake>", answer_to(&id))).await.unwrap();
@@ -187,8 +186,8 @@ async fn t15_another_secret_ends_whoever_has_shown_the_old_one() {
 async fn components_are_told_of_the_nodes_end_and_their_number_is_bounded() {
     let mut node = TestNode::start("[components]\nconnections = 1\n").await.unwrap();
     let endpoint = node.endpoint();
-    let mut gateway = Component::attach(&endpoint, GATEWAY).await.unwrap();
-    assert!(Component::open(&endpoint, BOTS).await.is_err());
+    let mut gateway = component::attach(&endpoint, GATEWAY).await.unwrap();
+    assert!(component::open(&endpoint, BOTS).await.is_err());
     let stopping = tokio::spawn(async move {
         assert!(node.terminate().await.unwrap(), "it did not end in order");
     });

@@ -8,12 +8,10 @@ mod corpus;
 use std::time::Duration;
 
 use althing_proto::ns;
-use althing_tests::client::{Client, condition_of};
+use althing_tests::client::{Client, Event, Security, client_header, condition_of};
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, connect, logged_in, newcomer, register_at};
 use althing_tests::node::TestNode;
-use althing_tests::script::parser::Security;
-use althing_tests::stream::{Event, Stream, header_text};
 use althing_tests::tls::Versions;
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -134,7 +132,7 @@ async fn after_login(endpoint: &Endpoint, text: &str) -> String {
     let account = Account::fresh("hostile");
     register_at(endpoint, &account).await.unwrap();
     let (stream, jid) = logged_in(endpoint, &account, None, Security::StartTls).await.unwrap();
-    let mut client = Client::new(stream, jid);
+    let mut client = stream.bound(jid);
     // The server can close the connection before it has read everything.
     let _ = client.send(text).await;
     client.expect_stream_error().await.unwrap()
@@ -180,9 +178,9 @@ async fn hostile_clients_are_cut_off_after_login_too() {
 async fn bytes_pipelined_after_starttls_are_not_obeyed() {
     let node = TestNode::start(OVERLAY).await.unwrap();
     let endpoint = node.endpoint();
-    let mut stream = Stream::connect(&endpoint, Security::Plain, Versions::Any).await.unwrap();
-    stream.header().await.unwrap();
-    let injected = format!("<starttls xmlns='{}'/>{}<evil/>", ns::TLS, header_text(&endpoint.domain));
+    let mut stream = Client::connect(&endpoint, Security::Plain, Versions::Any).await.unwrap();
+    stream.restart().await.unwrap();
+    let injected = format!("<starttls xmlns='{}'/>{}<evil/>", ns::TLS, client_header(&endpoint.domain));
     stream.send(&injected).await.unwrap();
     loop {
         match stream.event().await.unwrap() {
@@ -275,7 +273,7 @@ async fn a_client_that_reads_late_is_waited_for_beside_one_that_reads() {
 }
 
 /// Sends messages to `jid` as fast as possible. The client `reading` begins to read after the sender was blocked.
-async fn reads_late(endpoint: &Endpoint, jid: String, mut reading: Stream) {
+async fn reads_late(endpoint: &Endpoint, jid: String, mut reading: Client) {
     let mut sender = newcomer(endpoint, "fast").await.unwrap();
 
     let (sent, mut progress) = watch::channel(0);

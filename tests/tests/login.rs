@@ -5,11 +5,10 @@
 use althing_proto::ns;
 use althing_proto::sasl::{ChannelBinding, Mechanism};
 use althing_tests::admin;
+use althing_tests::client::{Client, Security};
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, Binding, Verdict, authenticate, bind, connect, offered, register_at};
 use althing_tests::node::TestNode;
-use althing_tests::script::parser::Security;
-use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
 
 const BOTH: [Security; 2] = [Security::StartTls, Security::DirectTls];
@@ -23,10 +22,10 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     async fn login(&self, account: &Account, mechanism: Mechanism, binding: Binding) -> Verdict {
-        let (mut stream, _) = Stream::open(self.endpoint, self.security, self.versions).await.unwrap();
+        let (mut stream, _) = Client::open(self.endpoint, self.security, self.versions).await.unwrap();
         let verdict = authenticate(&mut stream, account, mechanism, binding).await.unwrap();
         if verdict == Verdict::Accepted {
-            stream.header().await.unwrap();
+            stream.restart().await.unwrap();
             let jid = bind(&mut stream, Some("r")).await.unwrap();
             assert_eq!(jid, format!("{}/r", account.bare(&self.endpoint.domain)));
         }
@@ -81,7 +80,7 @@ async fn under_tls_12_clients_log_in_without_channel_binding() {
 async fn all_mechanisms_and_bindings_are_offered_under_tls() {
     let (_node, endpoint, _) = node_with_account().await;
     for security in BOTH {
-        let (_, features) = Stream::open(&endpoint, security, Versions::Any).await.unwrap();
+        let (_, features) = Client::open(&endpoint, security, Versions::Any).await.unwrap();
         let names = offered(&features);
         for mechanism in Mechanism::ALL {
             assert!(
@@ -148,7 +147,7 @@ async fn a_disabled_account_is_refused_to_who_knows_its_password() {
 async fn a_refused_client_may_try_again_on_the_same_stream() {
     let (_node, endpoint, account) = node_with_account().await;
     let wrong = Account { password: "wrong".to_owned(), ..account.clone() };
-    let (mut stream, _) = Stream::open(&endpoint, Security::StartTls, Versions::Any).await.unwrap();
+    let (mut stream, _) = Client::open(&endpoint, Security::StartTls, Versions::Any).await.unwrap();
     let first = authenticate(&mut stream, &wrong, Mechanism::ScramSha1, Binding::Unsupported).await.unwrap();
     assert_eq!(first, refused(REFUSED));
     let second = authenticate(&mut stream, &account, Mechanism::Plain, Binding::Unsupported).await.unwrap();
@@ -158,7 +157,7 @@ async fn a_refused_client_may_try_again_on_the_same_stream() {
 #[tokio::test]
 async fn nothing_is_offered_or_accepted_without_tls() {
     let (_node, endpoint, account) = node_with_account().await;
-    let (mut stream, features) = Stream::open(&endpoint, Security::Plain, Versions::Any).await.unwrap();
+    let (mut stream, features) = Client::open(&endpoint, Security::Plain, Versions::Any).await.unwrap();
     assert_eq!(offered(&features), Vec::<String>::new());
     let starttls = features.get_child("starttls", ns::TLS).expect("STARTTLS is offered");
     assert!(starttls.has_child("required", ns::TLS), "STARTTLS must be required");
@@ -183,5 +182,5 @@ async fn a_downgrade_is_noticed() {
 async fn the_certificate_is_not_valid_for_another_domain() {
     let (_node, mut endpoint, _) = node_with_account().await;
     endpoint.domain = "example.net".to_owned();
-    assert!(Stream::connect(&endpoint, Security::DirectTls, Versions::Any).await.is_err());
+    assert!(Client::connect(&endpoint, Security::DirectTls, Versions::Any).await.is_err());
 }

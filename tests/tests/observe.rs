@@ -7,7 +7,7 @@ use std::path::Path;
 
 use althing_proto::ns;
 use althing_proto::sasl::{ChannelBinding, Mechanism};
-use althing_tests::client::{Client, stanza_error};
+use althing_tests::client::{Client, Security, stanza_error};
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::friends::subscribe;
@@ -15,8 +15,6 @@ use althing_tests::login::{
     Account, Binding, Verdict, authenticate, bind, connect, logged_in, newcomer, register_at,
 };
 use althing_tests::node::{POLL, TestNode};
-use althing_tests::script::parser::Security;
-use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
 use anyhow::Result;
 use base64::Engine as _;
@@ -47,14 +45,14 @@ async fn until(node: &TestNode, series: &str, value: f64) {
 }
 
 async fn login(endpoint: &Endpoint, account: &Account, mechanism: Mechanism) -> Verdict {
-    let (mut stream, _) = Stream::open(endpoint, Security::DirectTls, Versions::Any).await.unwrap();
+    let (mut stream, _) = Client::open(endpoint, Security::DirectTls, Versions::Any).await.unwrap();
     let binding = match mechanism.is_plus() {
         true => Binding::Use(ChannelBinding::TlsExporter),
         false => Binding::Unsupported,
     };
     let verdict = authenticate(&mut stream, account, mechanism, binding).await.unwrap();
     if verdict == Verdict::Accepted {
-        stream.header().await.unwrap();
+        stream.restart().await.unwrap();
         bind(&mut stream, None).await.unwrap();
     }
     verdict
@@ -176,7 +174,7 @@ async fn each_metric_moves_with_what_it_counts() {
 }
 
 async fn unknown_mechanism(endpoint: &Endpoint) {
-    let (mut stream, _) = Stream::open(endpoint, Security::DirectTls, Versions::Any).await.unwrap();
+    let (mut stream, _) = Client::open(endpoint, Security::DirectTls, Versions::Any).await.unwrap();
     stream.send(&format!("<auth xmlns='{}' mechanism='X-MINE'/>", ns::SASL)).await.unwrap();
     assert_eq!(stream.element().await.unwrap().name(), "failure");
 }

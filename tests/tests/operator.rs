@@ -10,12 +10,11 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use althing_tests::client::{Client, condition_of};
+use althing_tests::client::{Client, Event, condition_of};
 use althing_tests::cluster::TestCluster;
 use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
 use althing_tests::setup::binary;
-use althing_tests::stream::Event;
 use serde_json::{Value, json};
 
 /// The command `althing` with these arguments, for the node with the configuration `config`.

@@ -4,6 +4,7 @@
 
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::StreamReader;
+use althing_tests::client::client_header;
 
 /// The size of this process's data in bytes, including unused memory.
 fn data() -> usize {
@@ -17,13 +18,12 @@ fn data() -> usize {
 #[test]
 fn a_reader_that_waits_keeps_no_room_for_a_token() {
     const READERS: usize = 4_000;
-    const ALL: &str = "<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' version='1.0'>\
-                       <presence/>";
+    let all = client_header("localhost") + "<presence/>";
     let before = data();
     let readers: Vec<StreamReader> = (0..READERS)
         .map(|_| {
             let mut reader = StreamReader::new(Limits::AFTER_LOGIN);
-            let (mut input, mut events) = (ALL.as_bytes(), 0);
+            let (mut input, mut events) = (all.as_bytes(), 0);
             while reader.next(&mut input).unwrap().is_some() {
                 events += 1;
             }

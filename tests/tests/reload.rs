@@ -6,17 +6,14 @@ use std::sync::Arc;
 
 use althing_proto::ns;
 use althing_proto::sasl::Mechanism;
-use althing_tests::client::{Client, condition_of, stanza_error};
-use althing_tests::component::Component;
+use althing_tests::client::{Client, Security, condition_of, connect_tcp, stanza_error};
+use althing_tests::component;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, Binding, Verdict, authenticate, bind, connect, newcomer, register_at};
 use althing_tests::node::{POLL, TestNode};
-use althing_tests::script::parser::Security;
 use althing_tests::setup::client_certificates;
-use althing_tests::socket::Socket;
-use althing_tests::stream::Stream;
-use althing_tests::tls::Versions;
+use althing_tests::tls::{Versions, handshake};
 use althing_tests::websocket;
 use anyhow::{Context, Result};
 use minidom::Element;
@@ -46,7 +43,8 @@ async fn until_metric(node: &TestNode, line: &str) {
 
 /// The serial number of the certificate that the node uses for a new connection.
 async fn serial(endpoint: &Endpoint) -> Result<Vec<u8>> {
-    let Socket::Tls(stream) = websocket::connect(endpoint, true).await? else { anyhow::bail!("no TLS") };
+    let tcp = connect_tcp((endpoint.c2s.ip(), websocket::WEB_TLS).into()).await?;
+    let stream = handshake(tcp, &endpoint.domain, &endpoint.authority, Versions::Any, false).await?;
     let chain = stream.get_ref().1.peer_certificates().context("no certificate")?;
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first().context("no certificate")?)?;
     Ok(leaf.raw_serial().to_vec())
@@ -83,10 +81,10 @@ async fn t15_limits_change_for_clients_that_stay() {
 }
 
 /// The limits that the server announces after the login (XEP-0478 §2).
-async fn announced(stream: &mut Stream, account: &Account) -> (String, Option<String>) {
+async fn announced(stream: &mut Client, account: &Account) -> (String, Option<String>) {
     let verdict = authenticate(stream, account, Mechanism::ScramSha256, Binding::Unsupported).await.unwrap();
     assert_eq!(verdict, Verdict::Accepted);
-    let features = stream.header().await.unwrap();
+    let features = stream.restart().await.unwrap();
     let limits = features.get_child("limits", ns::STREAM_LIMITS).unwrap();
     let text = |name: &str| limits.get_child(name, ns::STREAM_LIMITS).map(Element::text);
     (text("max-bytes").unwrap(), text("idle-seconds"))
@@ -96,7 +94,7 @@ async fn announced(stream: &mut Stream, account: &Account) -> (String, Option<St
 #[tokio::test]
 async fn t15_limits_are_announced_as_they_are_now() {
     let open = async |node: &TestNode| {
-        Stream::open(&node.endpoint(), Security::StartTls, Versions::Any).await.unwrap().0
+        Client::open(&node.endpoint(), Security::StartTls, Versions::Any).await.unwrap().0
     };
     let mut node = TestNode::start("[limits]\nstanza_bytes = 20000\nclient_ping_s = 100\n").await.unwrap();
     let account = Account::fresh("alice");
@@ -111,7 +109,7 @@ async fn t15_limits_are_announced_as_they_are_now() {
     assert_eq!(announced(&mut open(&node).await, &account).await, now);
     // The new limit is in force.
     let jid = bind(&mut early, Some("early")).await.unwrap();
-    let mut early = Client::new(early, jid);
+    let mut early = early.bound(jid);
     fits(&mut early, 100_000).await.unwrap();
 }
 
@@ -152,7 +150,7 @@ async fn t15_external_services_follow_the_configuration() {
 #[tokio::test]
 async fn t15_limits_change_for_components_that_stay() {
     let mut node = TestNode::start(LARGE).await.unwrap();
-    let mut gateway = Component::attach(&node.endpoint(), "gateway.localhost").await.unwrap();
+    let mut gateway = component::attach(&node.endpoint(), "gateway.localhost").await.unwrap();
     let padding = " ".repeat(100_000);
     let padded = format!(
         "<iq type='get' id='p' from='gateway.localhost' to='localhost'><ping xmlns='urn:xmpp:ping'/>{padding}</iq>"

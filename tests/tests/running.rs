@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 use althing_proto::ns;
 use althing_proto::sasl::Mechanism;
 use althing_tests::away::{Writer, take};
+use althing_tests::client::{Client, Security};
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, Binding, authenticate, connect, newcomer, register_at};
 use althing_tests::node::{POLL, TestNode};
-use althing_tests::script::parser::Security;
 use althing_tests::setup::binary;
 use althing_tests::skip::skip;
-use althing_tests::stream::Stream;
 use althing_tests::tls::Versions;
 use anyhow::Result;
 use base64::Engine as _;
@@ -136,7 +135,7 @@ async fn a_second_interrupt_ends_the_process_at_once() {
 
 /// The answer to a login attempt with PLAIN.
 async fn plain(node: &TestNode, user: &str, password: &str) -> Result<String> {
-    let (mut stream, _) = Stream::open(&node.endpoint(), Security::StartTls, Versions::Any).await?;
+    let (mut stream, _) = Client::open(&node.endpoint(), Security::StartTls, Versions::Any).await?;
     let message = BASE64.encode(format!("\0{user}\0{password}"));
     stream.send(&format!("<auth xmlns='{}' mechanism='PLAIN'>{message}</auth>", ns::SASL)).await?;
     Ok(stream.element().await?.name().to_owned())
@@ -151,7 +150,7 @@ async fn the_log_says_who_logs_in_and_who_fails_to() {
     let wrong = Account { password: "mistyped-secret".to_owned(), ..alice.clone() };
     for mechanism in [Mechanism::ScramSha256, Mechanism::Plain] {
         for account in [&alice, &wrong] {
-            let (mut stream, _) = Stream::open(&endpoint, Security::StartTls, Versions::Any).await.unwrap();
+            let (mut stream, _) = Client::open(&endpoint, Security::StartTls, Versions::Any).await.unwrap();
             authenticate(&mut stream, account, mechanism, Binding::Unsupported).await.unwrap();
         }
     }

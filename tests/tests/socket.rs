@@ -6,12 +6,10 @@
 
 use std::time::Duration;
 
-use althing_tests::client::Client;
+use althing_tests::client::{Client, Event, Security};
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, logged_in, newcomer, register_at};
 use althing_tests::node::TestNode;
-use althing_tests::script::parser::Security;
-use althing_tests::stream::{Event, Stream};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -20,7 +18,7 @@ use tokio::task::JoinHandle;
 const OVERLAY: &str = "[limits]\noutbox_stall_s = 3600\nclient_ping_s = 3600\n";
 
 /// A client that does not read by itself.
-async fn deaf(endpoint: &Endpoint) -> (Stream, String) {
+async fn deaf(endpoint: &Endpoint) -> (Client, String) {
     let account = Account::fresh("deaf");
     register_at(endpoint, &account).await.unwrap();
     logged_in(endpoint, &account, Some("r"), Security::DirectTls).await.unwrap()
@@ -77,7 +75,7 @@ async fn t10_the_close_of_a_peer_that_reads_nothing_is_seen_at_once() {
     carol.recv_until(|stanza| stanza.name() == "presence").await.unwrap();
     let sending = fill(&endpoint, &jid).await;
     // The client closes the connection without having read anything.
-    let (mut socket, ..) = deaf.into_parts();
+    let mut socket = deaf.take_socket();
     socket.shutdown().await.unwrap();
     let gone = carol.recv_until(|stanza| stanza.attr("type") == Some("unavailable")).await.unwrap();
     assert_eq!(gone.attr("from"), Some(jid.as_str()));

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Output, Stdio};
 
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
-use althing_tests::component::Component;
+use althing_tests::component;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::newcomer;
@@ -118,7 +118,7 @@ async fn a_gateway_uploads_attachments_if_the_operator_allows_it() {
     let endpoint = node.endpoint();
     // The service has started when a user gets a slot.
     slot(&mut newcomer(&endpoint, "alice").await.unwrap(), 1).await;
-    let mut gateway = Component::attach(&endpoint, "gateway.localhost").await.unwrap();
+    let mut gateway = component::attach(&endpoint, "gateway.localhost").await.unwrap();
     let request = format!(
         "<iq type='get' id='1' from='gateway.localhost' to='upload.localhost'>\
          <request xmlns='{UPLOAD}' filename='a.jpg' size='5'/></iq>"

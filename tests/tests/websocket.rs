@@ -36,7 +36,7 @@ async fn t11_a_websocket_and_a_tcp_stream_talk_to_each_other() {
     let mut tcp = newcomer(&endpoint, "bob").await.unwrap();
 
     tcp.send(&format!("<message to='{jid}' id='1'><body>&lt;\u{e9}</body></message>")).await.unwrap();
-    let message = web.element_until(is_message).await.unwrap();
+    let message = web.recv_until(is_message).await.unwrap();
     assert_eq!(message.attr("from"), Some(tcp.jid()));
     assert_eq!(message.get_child("body", ns::CLIENT).unwrap().text(), "<\u{e9}");
 
@@ -50,11 +50,11 @@ async fn t11_a_websocket_and_a_tcp_stream_talk_to_each_other() {
     assert_eq!(message.get_child("body", ns::CLIENT).unwrap().text(), body);
 
     web.send_frame(0x89, b"there?").await.unwrap();
-    assert_eq!(web.recv().await.unwrap(), Message::Pong(b"there?".to_vec()));
+    assert_eq!(web.message().await.unwrap(), Message::Pong(b"there?".to_vec()));
     web.send(&format!("<close xmlns='{}'/>", ns::FRAMING)).await.unwrap();
     assert!(web.element().await.unwrap().is("close", ns::FRAMING));
-    assert_eq!(web.recv().await.unwrap(), Message::Close(1000));
-    assert_eq!(web.recv().await.unwrap(), Message::Eof);
+    assert_eq!(web.message().await.unwrap(), Message::Close(1000));
+    assert_eq!(web.message().await.unwrap(), Message::Eof);
 }
 
 #[tokio::test]
@@ -70,8 +70,8 @@ async fn the_end_of_the_server_is_an_end_in_order() {
         let error = web.element().await.unwrap();
         assert!(error.is("error", ns::STREAM) && error.has_child("system-shutdown", ns::STREAM_ERRORS));
         assert!(web.element().await.unwrap().is("close", ns::FRAMING));
-        assert_eq!(web.recv().await.unwrap(), Message::Close(1000));
-        assert_eq!(web.recv().await.unwrap(), Message::Eof);
+        assert_eq!(web.message().await.unwrap(), Message::Close(1000));
+        assert_eq!(web.message().await.unwrap(), Message::Eof);
     }
     assert!(ending.await.unwrap().unwrap());
 }
@@ -185,5 +185,5 @@ async fn slow_and_broken_requests_are_closed_in_time() {
     huge.send_bytes(&[0x81, 0xFF, 0, 0, 1, 0, 0, 0, 0, 0, 1, 2, 3, 4]).await.unwrap();
     assert!(huge.element().await.unwrap().has_child("policy-violation", ns::STREAM_ERRORS));
     assert!(huge.element().await.unwrap().is("close", ns::FRAMING));
-    assert_eq!(huge.recv().await.unwrap(), Message::Close(1009));
+    assert_eq!(huge.message().await.unwrap(), Message::Close(1009));
 }

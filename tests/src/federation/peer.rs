@@ -1,34 +1,29 @@
 //! Another server whose XML a test writes and reads itself.
 
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::sync::Arc;
 
 use althing_proto::ns;
-use althing_proto::xml::limits::Limits;
-use althing_proto::xml::reader::{StreamHeader, StreamReader};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use minidom::Element;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsAcceptor;
 
 use super::{PORT_TLS, Server};
-use crate::client::condition_of;
+use crate::client::{Client, connect_tcp, stream_header};
 use crate::deadline::within;
-use crate::random;
-use crate::stream::Event;
-
-const LIMITS: Limits = Limits { stanza_bytes: 8 << 20, depth: 2048, attributes: 1024, children: 1 << 20 };
+use crate::{random, tls};
 
 /// A scripted server. It does nothing by itself: connections wait until the test accepts them.
 pub struct Peer {
     domain: String,
     listener: TcpListener,
-    connector: TlsConnector,
+    client_config: ClientConfig,
     acceptor: TlsAcceptor,
 }
 
@@ -55,7 +50,7 @@ impl Peer {
         Ok(Peer {
             domain: domain.to_owned(),
             listener: TcpListener::bind(address).await?,
-            connector: TlsConnector::from(Arc::new(client)),
+            client_config: client,
             acceptor: TlsAcceptor::from(Arc::new(server)),
         })
     }
@@ -95,12 +90,10 @@ impl Peer {
         let mut stream = PeerStream::connect(from, to, address).await?;
         if address.port() != PORT_TLS {
             stream.open().await?;
-            stream.send(&format!("<starttls xmlns='{}'/>", ns::TLS)).await?;
-            let answer = stream.element().await?;
-            ensure!(answer.is("proceed", ns::TLS), "STARTTLS was answered with {answer:?}");
+            stream.request_tls().await?;
         }
-        let handshake = Box::pin(self.connector.connect(ServerName::try_from(to.to_owned())?, stream.socket));
-        stream.socket = Box::new(within("the TLS handshake", async { Ok(handshake.await?) }).await?);
+        let tls = tls::connect(stream.take_socket(), to, self.client_config.clone()).await?;
+        stream.set_socket(tls);
         stream.open().await?;
         Ok(stream)
     }
@@ -138,8 +131,8 @@ impl Peer {
         let request = stream.element().await?;
         ensure!(request.is("starttls", ns::TLS), "expected <starttls/>, got {request:?}");
         stream.send(&format!("<proceed xmlns='{}'/>", ns::TLS)).await?;
-        let handshake = Box::pin(self.acceptor.accept(stream.socket));
-        stream.socket = Box::new(within("the TLS handshake", async { Ok(handshake.await?) }).await?);
+        let handshake = Box::pin(self.acceptor.accept(stream.take_socket()));
+        stream.set_socket(within("the TLS handshake", async { Ok(Box::new(handshake.await?)) }).await?);
         stream.answer(features).await?;
         Ok(stream)
     }
@@ -150,19 +143,14 @@ impl Peer {
     /// Nobody calls in time.
     pub async fn accept_tcp(&self) -> Result<PeerStream> {
         let (tcp, _) = within("a call to the peer", async { Ok(self.listener.accept().await?) }).await?;
-        PeerStream::new(tcp, &self.domain, "")
+        tcp.set_nodelay(true)?;
+        Ok(PeerStream::new(tcp, &self.domain, ""))
     }
 }
 
-trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
-
-/// A stream between the peer and a server. Received stanzas are in the namespace `jabber:client`. Drop closes it.
+/// A stream between the peer and a server. It is a [`Client`] that also knows the domains and the id.
 pub struct PeerStream {
-    socket: Box<dyn Io>,
-    reader: StreamReader,
-    inbox: Vec<u8>,
+    client: Client,
     /// The peer's domain on this stream.
     pub local: String,
     /// The server's domain on this stream.
@@ -173,18 +161,30 @@ pub struct PeerStream {
     pub features: Option<Element>,
 }
 
+impl Deref for PeerStream {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl DerefMut for PeerStream {
+    fn deref_mut(&mut self) -> &mut Client {
+        &mut self.client
+    }
+}
+
 impl PeerStream {
-    fn new(tcp: TcpStream, local: &str, remote: &str) -> Result<PeerStream> {
-        tcp.set_nodelay(true)?;
-        Ok(PeerStream {
-            socket: Box::new(tcp),
-            reader: StreamReader::new(LIMITS).with_content(ns::SERVER),
-            inbox: Vec::new(),
+    fn new(tcp: TcpStream, local: &str, remote: &str) -> PeerStream {
+        let client = Client::new(Box::new(tcp), ns::SERVER, local);
+        PeerStream {
+            client,
             local: local.to_owned(),
             remote: remote.to_owned(),
             id: String::new(),
             features: None,
-        })
+        }
     }
 
     /// Connects without TLS and sends nothing.
@@ -192,11 +192,7 @@ impl PeerStream {
     /// # Errors
     /// The connection fails.
     pub async fn connect(from: &str, to: &str, address: SocketAddr) -> Result<PeerStream> {
-        PeerStream::new(
-            within("connecting", async { Ok(TcpStream::connect(address).await?) }).await?,
-            from,
-            to,
-        )
+        Ok(PeerStream::new(connect_tcp(address).await?, from, to))
     }
 
     /// Opens or restarts the stream as the caller, and reads the server's header and features.
@@ -204,11 +200,8 @@ impl PeerStream {
     /// # Errors
     /// The server sends something else, for example a stream error.
     pub async fn open(&mut self) -> Result<()> {
-        self.send(&self.header_text("")).await?;
-        self.id = self.header().await?.id.context("the header has no id")?;
-        let features = self.recv().await?;
-        ensure!(features.is("features", ns::STREAM), "expected features, got {features:?}");
-        self.features = Some(features);
+        let (id, features) = self.client.restart_with(&self.header(&[])).await?;
+        (self.id, self.features) = (id, Some(features));
         Ok(())
     }
 
@@ -217,110 +210,28 @@ impl PeerStream {
     /// # Errors
     /// The server sends something else.
     pub async fn answer(&mut self, features: &str) -> Result<()> {
-        let header = self.header().await?;
+        let header = self.recv_header().await?;
         self.local = header.to.context("the header has no `to`")?;
         (self.remote, self.id) = (header.from.unwrap_or_default(), random::hex(8));
-        let header = self.header_text(&format!(" id='{}'", self.id));
+        let header = self.header(&[("id", &self.id)]);
         self.send(&format!("{header}<stream:features>{features}</stream:features>")).await
     }
 
-    fn header_text(&self, more: &str) -> String {
-        format!(
-            "<?xml version='1.0'?><stream:stream xmlns='{}' xmlns:stream='{}' xmlns:db='jabber:server:dialback' \
-             from='{}' to='{}' version='1.0'{more}>",
-            ns::SERVER,
-            ns::STREAM,
-            self.local,
-            self.remote
-        )
+    fn header(&self, more: &[(&str, &str)]) -> String {
+        let usual = [
+            ("xmlns:db", "jabber:server:dialback"),
+            ("from", &*self.local),
+            ("to", &*self.remote),
+            ("version", "1.0"),
+        ];
+        stream_header(ns::SERVER, &[&usual, more].concat())
     }
 
-    /// Reads the header of a new stream.
-    ///
-    /// # Errors
-    /// The server sends something else.
-    pub async fn header(&mut self) -> Result<StreamHeader> {
-        self.reader = StreamReader::new(LIMITS).with_content(ns::SERVER);
-        match self.event().await? {
-            Event::Header(header) => Ok(header),
-            other => bail!("expected the server's header, got {other:?}"),
-        }
-    }
-
-    /// Sends text unchanged.
-    ///
-    /// # Errors
-    /// The connection is closed, or does not accept the text in time.
-    pub async fn send(&mut self, text: &str) -> Result<()> {
-        within("sending", async {
-            self.socket.write_all(text.as_bytes()).await?;
-            Ok(self.socket.flush().await?)
-        })
-        .await
-    }
-
-    /// Waits for the next event, for one step at most.
-    ///
-    /// # Errors
-    /// No event arrives in time, or the server sends invalid XML.
-    pub async fn event(&mut self) -> Result<Event> {
-        within("the next element for the peer", async {
-            loop {
-                let mut input = self.inbox.as_slice();
-                let event = self.reader.next(&mut input).context("the server sent bad XML")?;
-                let consumed = self.inbox.len() - input.len();
-                self.inbox.drain(..consumed);
-                if let Some(event) = event {
-                    return Ok(event.into());
-                }
-                self.inbox.reserve(16 * 1024);
-                if !matches!(self.socket.read_buf(&mut self.inbox).await, Ok(1..)) {
-                    return Ok(Event::Eof);
-                }
-            }
-        })
-        .await
-    }
-
-    /// Waits for the next element, which can be a stream error.
-    ///
-    /// # Errors
-    /// Another event arrives, or none in time.
-    pub async fn element(&mut self) -> Result<Element> {
-        match self.event().await? {
-            Event::Element(element) => Ok(element),
-            other => bail!("expected an element for the peer, got {other:?}"),
-        }
-    }
-
-    /// Waits for the next element.
-    ///
-    /// # Errors
-    /// See [`PeerStream::element`]. The element is a stream error.
-    pub async fn recv(&mut self) -> Result<Element> {
-        let element = self.element().await?;
-        ensure!(!element.is("error", ns::STREAM), "stream error for the peer: {}", condition_of(&element));
-        Ok(element)
-    }
-
-    /// Waits for the next element that matches `wanted`, and drops all others before it.
-    ///
-    /// # Errors
-    /// See [`PeerStream::recv`].
-    pub async fn recv_until(&mut self, wanted: impl Fn(&Element) -> bool) -> Result<Element> {
-        loop {
-            let element = self.recv().await?;
-            if wanted(&element) {
-                return Ok(element);
-            }
-        }
-    }
-
-    /// Like [`PeerStream::recv_until`], but answers pings to the peer's domain on `back`, a stream that the peer has
+    /// Like [`Client::recv_until`], but answers pings to the peer's domain on `back`, a stream that the peer has
     /// opened. Without XEP-0198, these answers confirm the stanzas before them.
     ///
     /// # Errors
-    /// See [`PeerStream::recv`].
+    /// See [`Client::recv`].
     pub async fn recv_confirming(
         &mut self,
         back: &mut PeerStream,
@@ -334,19 +245,6 @@ impl PeerStream {
             }
             if wanted(&element) {
                 return Ok(element);
-            }
-        }
-    }
-
-    /// Waits for a stream error and returns the name of its condition.
-    ///
-    /// # Errors
-    /// The stream ends without an error, or does not end in time.
-    pub async fn expect_stream_error(&mut self) -> Result<String> {
-        loop {
-            let element = self.element().await?;
-            if element.is("error", ns::STREAM) {
-                return Ok(condition_of(&element));
             }
         }
     }

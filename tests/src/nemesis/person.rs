@@ -17,12 +17,10 @@ use super::dice::Dice;
 use super::log::{Entry, Log, Number, Word};
 use super::room_log::Observation;
 use crate::archive::catch_up;
-use crate::client::Client;
+use crate::client::{Client, Event, Security};
 use crate::deadline::{step, within_time};
 use crate::login::{authenticated, bind, connect};
 use crate::rooms;
-use crate::script::parser::Security;
-use crate::stream::{Event, Stream};
 
 /// The resource of all clients.
 const RESOURCE: &str = "person";
@@ -210,9 +208,9 @@ impl Person {
         let mut stream = within_time(self.timeout(LOGIN), "login", login).await?;
         self.note(Entry::Connected(node));
         let jid = within_time(self.timeout(BIND), "bind", self.enter(&mut stream)).await?;
-        let mut client = Client::new(stream, jid);
+        let mut client = stream.bound(jid);
         // `ask` detects a missing answer instead.
-        client.set_patience(Duration::from_secs(600));
+        client.set_timeout(Duration::from_secs(600));
         Ok(client)
     }
 
@@ -227,7 +225,7 @@ impl Person {
     }
 
     /// Resumes the stream or binds a resource. Returns the full JID.
-    async fn enter(&mut self, stream: &mut Stream) -> Result<String> {
+    async fn enter(&mut self, stream: &mut Client) -> Result<String> {
         let jid = format!("{}/{RESOURCE}", self.crowd.jid_of(self.own));
         if let Some(managed) = &self.stream {
             let resume = format!(
@@ -237,7 +235,7 @@ impl Person {
                 managed.came
             );
             stream.send(&resume).await?;
-            let answer = long_element(stream).await?;
+            let answer = stream.element().await?;
             let handled = answer.attr("h").map(str::parse).transpose()?;
             if answer.is("resumed", ns::STREAM_MANAGEMENT) {
                 self.handled(Word::Resumed, handled.context("resumed without a number")?);
@@ -479,13 +477,5 @@ impl Person {
         let id = element.children().find(is_own).and_then(|child| child.attr("id")).map(str::to_owned);
         self.crowd.arrived(number);
         self.note(Entry::Received(number, id));
-    }
-}
-
-/// The next element, without a time limit. The caller must have one.
-async fn long_element(stream: &mut Stream) -> Result<Element> {
-    match stream.next().await? {
-        Event::Element(element) => Ok(element),
-        other => bail!("expected an element, got {other:?}"),
     }
 }

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use minidom::Element;
 
 use super::definitions::{Definitions, MAX_DEPTH};
+use crate::client::Security;
 
 /// A parsed script.
 #[derive(Debug, Clone)]
@@ -56,17 +57,6 @@ pub struct Step {
     pub who: String,
     /// The action.
     pub action: Action,
-}
-
-/// The encryption of a stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Security {
-    /// Plain TCP.
-    Plain,
-    /// STARTTLS (RFC 6120 §5).
-    StartTls,
-    /// TLS from the first byte (XEP-0368).
-    DirectTls,
 }
 
 /// An action of a client, or an event that it must receive.

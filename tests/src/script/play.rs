@@ -8,21 +8,20 @@ use minidom::Element;
 
 use super::captures::{Captures, escape_xml};
 use super::matcher::matches;
-use super::parser::{Action, Security};
-use crate::client::{Client, condition_of};
-use crate::component::{Component, answer_to};
+use super::parser::Action;
+use crate::client::{Client, Event, Security, condition_of, stream_header};
+use crate::component::{self, answer_to};
 use crate::endpoint::Endpoint;
 use crate::login::{self, Account, Binding, Verdict};
-use crate::stream::{Event, Stream};
 use crate::tls::Versions;
 
 /// The connection state of a client.
 enum State {
     Away,
     /// A stream without a bound resource, and the features that the script has not received yet.
-    Opened(Box<Stream>, Vec<Element>),
+    Opened(Box<Client>, Vec<Element>),
     Bound(Box<Client>),
-    Attached(Box<Component>),
+    Attached(Box<Client>),
 }
 
 /// The identity of a player.
@@ -133,7 +132,7 @@ impl Player {
                 State::Bound(Box::new(client))
             }
             Part::Component { domain } => {
-                State::Attached(Box::new(Component::attach(&self.endpoint, domain).await?))
+                State::Attached(Box::new(component::attach(&self.endpoint, domain).await?))
             }
         };
         Ok(())
@@ -141,14 +140,14 @@ impl Player {
 
     async fn refused(&mut self, condition: &str, captures: &Captures) -> Result<()> {
         let Part::Component { domain } = &self.part else { bail!("only a component is refused so") };
-        let (mut component, id) = Component::open(&self.endpoint, domain).await?;
+        let (mut component, id) = component::open(&self.endpoint, domain).await?;
         component.send(&format!("<handshake>{}</handshake>", answer_to(&id))).await?;
         self.state = State::Attached(Box::new(component));
         self.stream_error(condition, captures).await
     }
 
     async fn open(&mut self, security: Security) -> Result<()> {
-        let (stream, features) = Stream::open(&self.endpoint, security, Versions::Any).await?;
+        let (stream, features) = Client::open(&self.endpoint, security, Versions::Any).await?;
         self.state = State::Opened(Box::new(stream), vec![features]);
         Ok(())
     }
@@ -161,7 +160,9 @@ impl Player {
         let mechanism = althing_proto::sasl::Mechanism::ScramSha1;
         let verdict = login::authenticate(stream, account, mechanism, Binding::Unsupported).await?;
         ensure!(verdict == Verdict::Accepted, "the login failed: {verdict:?}");
-        let features = stream.header_in(lang).await?;
+        let mut attributes = vec![("to", &*self.endpoint.domain), ("version", "1.0")];
+        attributes.extend(lang.map(|lang| ("xml:lang", lang)));
+        let (_, features) = stream.restart_with(&stream_header(ns::CLIENT, &attributes)).await?;
         if let State::Opened(_, waiting) = &mut self.state {
             *waiting = vec![features];
         }
@@ -186,9 +187,9 @@ impl Player {
 
     pub(super) async fn send(&mut self, text: &str) -> Result<()> {
         match &mut self.state {
-            State::Opened(stream, _) => stream.send(text).await,
-            State::Bound(client) => client.send(text).await,
-            State::Attached(component) => component.send(text).await,
+            State::Opened(client, _) | State::Bound(client) | State::Attached(client) => {
+                client.send(text).await
+            }
             State::Away => bail!("not connected"),
         }
     }
@@ -217,9 +218,7 @@ impl Player {
     async fn next_event(&mut self) -> Result<Event> {
         match &mut self.state {
             State::Opened(_, waiting) if !waiting.is_empty() => Ok(Event::Element(waiting.remove(0))),
-            State::Opened(stream, _) => stream.event().await,
-            State::Bound(client) => client.event().await,
-            State::Attached(component) => component.event().await,
+            State::Opened(client, _) | State::Bound(client) | State::Attached(client) => client.event().await,
             State::Away => bail!("not connected"),
         }
     }

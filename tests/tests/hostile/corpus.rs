@@ -1,6 +1,7 @@
 //! Hostile input before the login, with the expected answers of the server.
 
-use althing_tests::stream::header_text;
+use althing_proto::ns;
+use althing_tests::client::{XML_DECLARATION, client_header};
 
 /// The port to which the client connects.
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +45,7 @@ const fn plain(name: &'static str, chunks: fn(&str) -> Vec<Vec<u8>>, expected: E
 
 /// Sends a stream header, then `text`.
 fn then(domain: &str, text: &str) -> Vec<Vec<u8>> {
-    vec![header_text(domain).into_bytes(), text.as_bytes().to_vec()]
+    vec![client_header(domain).into_bytes(), text.as_bytes().to_vec()]
 }
 
 /// Sends a single piece.
@@ -52,11 +53,9 @@ fn only(text: &str) -> Vec<Vec<u8>> {
     vec![text.as_bytes().to_vec()]
 }
 
-/// Sends a stream header with these values.
-fn header(domain: &str, namespace: &str, content: &str, version: &str) -> Vec<Vec<u8>> {
-    only(&format!(
-        "<stream:stream xmlns='{content}' xmlns:stream='{namespace}' to='{domain}' version='{version}'>"
-    ))
+/// Sends a stream header without the XML declaration, with `wrong` in place of `right`.
+fn header_with(domain: &str, right: &str, wrong: &str) -> Vec<Vec<u8>> {
+    only(&client_header(domain).replace(XML_DECLARATION, "").replace(right, wrong))
 }
 
 fn billion_laughs(_: &str) -> Vec<Vec<u8>> {
@@ -74,7 +73,7 @@ fn pieces(text: &str) -> Vec<Vec<u8>> {
 }
 
 fn ten_mebibyte_tag(domain: &str) -> Vec<Vec<u8>> {
-    pieces(&format!("{}<{}", header_text(domain), "a".repeat(10 << 20)))
+    pieces(&format!("{}<{}", client_header(domain), "a".repeat(10 << 20)))
 }
 
 fn ten_mebibyte_header(_: &str) -> Vec<Vec<u8>> {
@@ -82,31 +81,31 @@ fn ten_mebibyte_header(_: &str) -> Vec<Vec<u8>> {
 }
 
 fn deep(domain: &str) -> Vec<Vec<u8>> {
-    pieces(&format!("{}{}", header_text(domain), "<a>".repeat(100_000)))
+    pieces(&format!("{}{}", client_header(domain), "<a>".repeat(100_000)))
 }
 
 fn attributes(domain: &str) -> Vec<Vec<u8>> {
     let list: String = (0..100_000).map(|index| format!(" a{index}='x'")).collect();
-    pieces(&format!("{}<iq{list}/>", header_text(domain)))
+    pieces(&format!("{}<iq{list}/>", client_header(domain)))
 }
 
 fn children(domain: &str) -> Vec<Vec<u8>> {
-    pieces(&format!("{}<iq>{}</iq>", header_text(domain), "<a/>".repeat(100_000)))
+    pieces(&format!("{}<iq>{}</iq>", client_header(domain), "<a/>".repeat(100_000)))
 }
 
 fn split_utf8(domain: &str) -> Vec<Vec<u8>> {
     // A character can be divided between two pieces. The second character is incomplete, because a tag follows.
-    let mut chunks = vec![header_text(domain).into_bytes(), b"<auth>\xe2\x82".to_vec()];
+    let mut chunks = vec![client_header(domain).into_bytes(), b"<auth>\xe2\x82".to_vec()];
     chunks.extend([b"\xac\xe2\x82".to_vec(), b"</auth>".to_vec()]);
     chunks
 }
 
 fn bad_utf8(domain: &str) -> Vec<Vec<u8>> {
-    vec![header_text(domain).into_bytes(), b"<auth>\xff\xfe</auth>".to_vec()]
+    vec![client_header(domain).into_bytes(), b"<auth>\xff\xfe</auth>".to_vec()]
 }
 
 fn overlong_utf8(domain: &str) -> Vec<Vec<u8>> {
-    vec![header_text(domain).into_bytes(), b"<auth>\xc0\xbc</auth>".to_vec()]
+    vec![client_header(domain).into_bytes(), b"<auth>\xc0\xbc</auth>".to_vec()]
 }
 
 fn utf16(_: &str) -> Vec<Vec<u8>> {
@@ -163,7 +162,7 @@ pub(crate) const ALL: &[Opening] = &[
     plain("a second root", |domain| then(domain, "</stream:stream><stream:stream>"), Expected::Closed),
     plain(
         "a header inside a stream",
-        |domain| then(domain, &header_text(domain)),
+        |domain| then(domain, &client_header(domain)),
         Expected::Error(&[
             "not-well-formed",
             "restricted-xml",
@@ -189,22 +188,22 @@ pub(crate) const ALL: &[Opening] = &[
     ),
     plain(
         "another domain",
-        |_| header("example.net", "http://etherx.jabber.org/streams", "jabber:client", "1.0"),
+        |domain| header_with(domain, domain, "example.net"),
         Expected::Error(&["host-unknown"]),
     ),
     plain(
         "another stream namespace",
-        |domain| header(domain, "urn:example:stream", "jabber:client", "1.0"),
+        |domain| header_with(domain, ns::STREAM, "urn:example:stream"),
         Expected::Error(&["invalid-namespace"]),
     ),
     plain(
         "another content namespace",
-        |domain| header(domain, "http://etherx.jabber.org/streams", "urn:example:content", "1.0"),
+        |domain| header_with(domain, ns::CLIENT, "urn:example:content"),
         Expected::Error(&["invalid-namespace"]),
     ),
     plain(
         "no version",
-        |domain| header(domain, "http://etherx.jabber.org/streams", "jabber:client", "0.9"),
+        |domain| header_with(domain, "1.0", "0.9"),
         Expected::Error(&["unsupported-version"]),
     ),
     plain(

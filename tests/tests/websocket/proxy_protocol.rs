@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use althing_tests::client::client_header;
 use althing_tests::deadline::within;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, connect, register_at};
 use althing_tests::node::TestNode;
-use althing_tests::socket::Socket;
 use althing_tests::tls::{self, Versions};
 use althing_tests::websocket::{WEB_TLS, WebSocket};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,8 +16,6 @@ const OVERLAY: &str = "[listen]\nproxy_protocol = [\"127.0.0.0/8\"]\n";
 const VERSION_1: &[u8] = b"PROXY TCP4 203.0.113.9 192.0.2.1 4711 5222\r\n";
 const VERSION_2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xcb\0\x71\x09\xc0\0\x02\x01\x12\x67\x14\x66";
 const LOCAL: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
-const STREAM: &[u8] =
-    b"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='localhost' version='1.0'>";
 const ADDRESS: &str = "<address xmlns='urn:xmpp:sic:1'/>";
 
 /// Starts a balancer for the port `to`. It sends the header in one segment with the first bytes of the client.
@@ -41,7 +39,7 @@ async fn balancer(to: SocketAddr, header: &'static [u8]) -> SocketAddr {
 /// Opens a stream after `header`. Returns the connection if the node answers, and `None` if it closes it.
 async fn open(node: &TestNode, header: &[u8]) -> Option<TcpStream> {
     let mut tcp = TcpStream::connect(node.endpoint().c2s).await.unwrap();
-    tcp.write_all(&[header, STREAM].concat()).await.unwrap();
+    tcp.write_all(&[header, client_header("localhost").as_bytes()].concat()).await.unwrap();
     let is_answered = within("an answer or the end", async { Ok(tcp.read_u8().await.is_ok()) }).await;
     is_answered.unwrap().then_some(tcp)
 }
@@ -66,11 +64,10 @@ async fn a_client_behind_a_balancer_has_its_own_address_on_each_port() {
         };
         secure(c2s_tls, true).await;
         let web_tls = balancer(SocketAddr::new(direct.c2s.ip(), WEB_TLS), header).await;
-        let mut web =
-            WebSocket::open_on(Socket::Tls(secure(web_tls, false).await), &direct, "").await.unwrap();
+        let mut web = WebSocket::open_on(secure(web_tls, false).await, &direct, "").await.unwrap();
         web.log_in(&alice).await.unwrap();
         web.send(&format!("<iq xmlns='jabber:client' type='get' id='a'>{ADDRESS}</iq>")).await.unwrap();
-        let answer = String::from(&web.element_until(|stanza| stanza.attr("id") == Some("a")).await.unwrap());
+        let answer = String::from(&web.recv_until(|stanza| stanza.attr("id") == Some("a")).await.unwrap());
         assert!(answer.contains("<ip>203.0.113.9</ip>"), "{answer}");
     }
 }

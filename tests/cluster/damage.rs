@@ -10,9 +10,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use althing_tests::away::{Writer, take};
 use althing_tests::cluster::{DOWN, SHORT_TIMES, TestCluster};
 use althing_tests::login::{Account, register_at};
+use althing_tests::offline::{Writer, take};
 use anyhow::{Context, Result, bail, ensure};
 
 const DAMAGED: usize = 2;

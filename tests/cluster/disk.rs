@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
-use althing_tests::away::{Writer, take};
 use althing_tests::client::stanza_error;
 use althing_tests::cluster::{CLOSE, DOWN, SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::disk::SmallDisk;
 use althing_tests::login::{Account, newcomer, register_at};
+use althing_tests::offline::{Writer, take};
 use althing_tests::skip::skip;
 use anyhow::Result;
 

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use althing_tests::admin;
-use althing_tests::away::{Writer, take};
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::step;
 use althing_tests::friends::{add_contact, roster};
 use althing_tests::login::{Account, connect, newcomer, register_at};
+use althing_tests::offline::{Writer, take};
 use althing_tests::resumption::Resumable;
 use althing_tests::rooms;
 use serde_json::json;

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use althing_tests::away::{Writer, take};
 use althing_tests::cluster::{CLOSE, SHORT_TIMES, TestCluster};
 use althing_tests::login::{Account, newcomer, register_at};
+use althing_tests::offline::{Writer, take};
 use althing_tests::{rooms, skip};
 
 const LATE: Duration = Duration::from_secs(60);

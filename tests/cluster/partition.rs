@@ -14,10 +14,10 @@ use althing_tests::deadline::{number, within_time};
 use althing_tests::history::History;
 use althing_tests::lab::Lab;
 use althing_tests::login::Account;
+use althing_tests::route_checker::Witness;
 use althing_tests::setup::DOMAIN;
 use althing_tests::skip::skip;
 use althing_tests::talker::{Crowd, RESOURCE, Talker};
-use althing_tests::witness::Witness;
 use anyhow::{Result, bail, ensure};
 
 const TEST: &str = "partition::no_partition_breaks_a_promise_and_all_heal_by_themselves";

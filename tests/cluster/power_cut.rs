@@ -9,7 +9,6 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use althing_tests::away::Writer;
 use althing_tests::client::Client;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::{number, within_time};
@@ -17,6 +16,7 @@ use althing_tests::disk::PowerDisk;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
+use althing_tests::offline::Writer;
 use althing_tests::random;
 use althing_tests::setup::binary;
 use althing_tests::skip::skip;

@@ -4,7 +4,7 @@ use althing_proto::ns;
 use minidom::Element;
 use minidom::rxml::{Namespace, NcName};
 
-use crate::nemesis::dice::Dice;
+use crate::nemesis::rng::Dice;
 
 /// The property in which a payload is extreme.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,12 +24,12 @@
 //! | `friends`  | rosters and presence between clients                                      |
 //! | `rooms`    | creates and enters chat rooms                                             |
 //! | `upload`   | uploads and downloads files                                               |
-//! | `away`     | sends offline messages, and receives them later                           |
+//! | `offline`  | sends offline messages, and receives them later                           |
 //! | `converse` | numbered messages in both directions                                      |
 //! | `history`  | records messages while nodes fail, and checks the guarantees              |
 //! | `talker`   | a client that writes all the time and reconnects                          |
 //! | `nemesis`  | clients that resume on any node during faults, and a checker of their logs |
-//! | `witness`  | checks that all nodes have the same routes                                |
+//! | `route_checker` | checks that all nodes have the same routes                                |
 //! | `disk`     | file systems that can be filled or lose power                             |
 //! | `script`   | wire scripts: conversations as text (format: `tests/wire/README.md`)      |
 //! | `metrics_used` | checks the metrics that alerts and dashboards use                     |
@@ -39,7 +39,6 @@
 pub mod admin;
 pub mod any_xml;
 pub mod archive;
-pub mod away;
 pub mod client;
 pub mod cluster;
 pub mod component;
@@ -57,10 +56,12 @@ pub mod members;
 pub mod metrics_used;
 pub mod nemesis;
 pub mod node;
+pub mod offline;
 pub mod postgres;
 pub mod random;
 pub mod resumption;
 pub mod rooms;
+pub mod route_checker;
 pub mod rows;
 pub mod script;
 pub mod setup;
@@ -70,4 +71,3 @@ pub mod tidy;
 pub mod tls;
 pub mod upload;
 pub mod websocket;
-pub mod witness;

@@ -10,11 +10,11 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use althing_tests::away::{Writer, take};
 use althing_tests::cluster::TestCluster;
 use althing_tests::friends::{add_contact, roster};
 use althing_tests::login::{Account, connect, newcomer, register_at};
 use althing_tests::node::TestNode;
+use althing_tests::offline::{Writer, take};
 use althing_tests::setup::binary;
 use althing_tests::upload::{MIB, get, put, slot};
 use anyhow::{Context, Result, ensure};

@@ -4,11 +4,11 @@
 
 use std::time::{Duration, Instant};
 
-use althing_tests::away::Writer;
 use althing_tests::cluster::{CLOSE, SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::login::newcomer;
 use althing_tests::node::{POLL, TestNode};
+use althing_tests::offline::Writer;
 
 /// Waits until the log of `node` contains `text` after byte `from`. Returns this part of the log.
 async fn until_logged(node: &TestNode, from: usize, text: &str) -> String {

@@ -7,7 +7,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use althing_tests::away::{Writer, take};
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, register_at};

@@ -16,7 +16,7 @@ use althing_tests::deadline::number;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::friends::{is_presence, subscribe};
 use althing_tests::login::{Account, connect, newcomer, register_at};
-use althing_tests::nemesis::dice::Dice;
+use althing_tests::nemesis::rng::Dice;
 use althing_tests::resumption::Resumable;
 use althing_tests::rooms;
 use anyhow::{Context, Result, ensure};

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use althing_proto::ns;
 use althing_proto::sasl::Mechanism;
-use althing_tests::away::{Writer, take};
 use althing_tests::client::{Client, Security};
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, Binding, authenticate, connect, newcomer, register_at};
 use althing_tests::node::{POLL, TestNode};
+use althing_tests::offline::{Writer, take};
 use althing_tests::setup::binary;
 use althing_tests::skip::skip;
 use althing_tests::tls::Versions;

@@ -2,10 +2,10 @@
 //!
 //! | module    | content                                                                  |
 //! |-----------|--------------------------------------------------------------------------|
-//! | `dice`    | pseudo-random numbers that are the same for the same seed                |
+//! | `rng`     | pseudo-random numbers that are the same for the same seed                |
 //! | `plan`    | kind, place and time of the faults                                       |
 //! | `log`     | the log of one client                                                    |
-//! | `person`  | a client with XEP-0198 that reconnects to any node and writes such a log |
+//! | `user`    | a client with XEP-0198 that reconnects to any node and writes such a log |
 //! | `crowd`   | the state that the clients of a run share                                |
 //! | `checker` | checks all logs against the delivery guarantees                          |
 //! | `room_log` | the observations of the clients in chat rooms                           |
@@ -13,9 +13,9 @@
 
 pub mod checker;
 pub mod crowd;
-pub mod dice;
 pub mod log;
-pub mod person;
 pub mod plan;
+pub mod rng;
 pub mod room_checker;
 pub mod room_log;
+pub mod user;

@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::crowd::{Behaviour, Crowd, Stage};
-use super::dice::Dice;
 use super::log::{Entry, Log, Number, Word};
+use super::rng::Dice;
 use super::room_log::Observation;
 use crate::archive::catch_up;
 use crate::client::{Client, Event, Security};

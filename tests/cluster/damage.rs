@@ -20,7 +20,7 @@ const DAMAGED: usize = 2;
 const MESSAGES: usize = 40;
 /// Size of a page of the file system in bytes.
 const PAGE: usize = 4_096;
-const LATE: Duration = Duration::from_secs(8);
+const MARGIN: Duration = Duration::from_secs(8);
 
 /// The files below a data directory that are written all the time: sled's databases and fjall's journal.
 fn databases(data: &Path) -> Result<Vec<PathBuf>> {
@@ -63,11 +63,11 @@ async fn serve_again(cluster: &mut TestCluster, what: &str) -> Result<()> {
     let served = node.restart().await;
     if let Err(error) = served {
         ensure!(!node.is_alive(), "{what}: it neither serves nor refuses: {error:#}");
-        let said = node.log().get(before..).unwrap_or_default().to_owned();
-        let named = said.lines().any(|line| line.contains(data.to_str().unwrap_or_default()));
-        ensure!(named, "{what}: it refuses and does not say which file: {said}");
-        ensure!(!said.contains("panicked"), "{what}: it panicked: {said}");
-        eprintln!("  refused: {}", said.lines().last().unwrap_or_default());
+        let logged = node.log().get(before..).unwrap_or_default().to_owned();
+        let named = logged.lines().any(|line| line.contains(data.to_str().unwrap_or_default()));
+        ensure!(named, "{what}: it refuses and does not say which file: {logged}");
+        ensure!(!logged.contains("panicked"), "{what}: it panicked: {logged}");
+        eprintln!("  refused: {}", logged.lines().last().unwrap_or_default());
         // The process has already ended.
         let _ended = node.kill();
         std::fs::remove_dir_all(&data)?;
@@ -94,7 +94,7 @@ async fn a_node_that_lost_its_data_or_a_part_of_it_serves_again_and_nothing_is_l
     let mut written = 0;
     for (what, file, bytes) in damages {
         eprintln!("{what}");
-        let mut writer = Writer::come(&cluster.endpoint(DAMAGED), LATE).await.unwrap();
+        let mut writer = Writer::connect(&cluster.endpoint(DAMAGED), MARGIN).await.unwrap();
         let to = account.bare(writer.client.domain());
         writer.write(&to, written..written + MESSAGES).await.unwrap();
         written += MESSAGES;
@@ -106,7 +106,7 @@ async fn a_node_that_lost_its_data_or_a_part_of_it_serves_again_and_nothing_is_l
         }
         // A node that has lost its data is only replaced after it was silent for long enough.
         let name = format!("node-{DAMAGED}");
-        let down = cluster.wait_until(DOWN + LATE, "the others giving its addresses away", |view| {
+        let down = cluster.wait_until(DOWN + MARGIN, "the others giving its addresses away", |view| {
             view[0].as_ref().is_some_and(|status| status.state_of(&name) == "down")
         });
         down.await.unwrap();
@@ -118,13 +118,13 @@ async fn a_node_that_lost_its_data_or_a_part_of_it_serves_again_and_nothing_is_l
     until_voter(&mut cluster).await.unwrap();
     cluster.node_mut(0).kill().unwrap();
     cluster
-        .wait_until(DOWN + LATE, "service without node-0", |view| {
+        .wait_until(DOWN + MARGIN, "service without node-0", |view| {
             let serves = |index: usize| view[index].as_ref().is_some_and(|s| s.settled() && s.up() == 2);
             serves(1) && serves(DAMAGED)
         })
         .await
         .unwrap();
-    take(&cluster.endpoint(DAMAGED), &account, written, LATE).await.unwrap();
+    take(&cluster.endpoint(DAMAGED), &account, written, MARGIN).await.unwrap();
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -139,7 +139,7 @@ async fn a_node_with_an_older_copy_of_its_logs_is_refused_and_comes_back_as_a_ne
     let damaged = (leader + 1) % 3;
     let account = Account::fresh("owner");
     register_at(&cluster.endpoint(leader), &account).await.unwrap();
-    let mut writer = Writer::come(&cluster.endpoint(leader), LATE).await.unwrap();
+    let mut writer = Writer::connect(&cluster.endpoint(leader), MARGIN).await.unwrap();
     let to = account.bare(writer.client.domain());
 
     let logs = cluster.node(damaged).setup().data().join("cluster/routes");
@@ -150,7 +150,7 @@ async fn a_node_with_an_older_copy_of_its_logs_is_refused_and_comes_back_as_a_ne
     cluster.until_settled().await.unwrap();
     // Each session is an entry in the log.
     for _ in 0..5 {
-        Writer::come(&cluster.endpoint(damaged), LATE).await.unwrap();
+        Writer::connect(&cluster.endpoint(damaged), MARGIN).await.unwrap();
     }
     cluster.node_mut(damaged).kill().unwrap();
     std::fs::remove_dir_all(&logs).unwrap();

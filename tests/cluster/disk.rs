@@ -26,7 +26,7 @@ const STORE_STOPS_MIB: u64 = RESERVE_MIB / 4;
 /// Free space that is not enough for the Raft logs.
 const LOGS_STOP_MIB: u64 = RESERVE_MIB / 16;
 const MESSAGES: usize = 40;
-const LATE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -70,12 +70,12 @@ impl Scene {
     }
 
     async fn newcomer(&self, node: usize) -> Result<Writer> {
-        Writer::come(&self.cluster.endpoint(node), LATE).await
+        Writer::connect(&self.cluster.endpoint(node), TIMEOUT).await
     }
 
     /// The account logs in at this node and receives all messages.
     async fn take(&self, node: usize) -> Result<()> {
-        take(&self.cluster.endpoint(node), &self.owner, self.written, LATE).await
+        take(&self.cluster.endpoint(node), &self.owner, self.written, TIMEOUT).await
     }
 
     async fn until(&self, node: usize, what: &str, is_so: impl Fn(f64) -> bool) -> Result<()> {
@@ -85,7 +85,7 @@ impl Scene {
             }
             Ok(())
         };
-        within_time(LATE, what, wait).await
+        within_time(TIMEOUT, what, wait).await
     }
 
     async fn until_full(&self, node: usize, full: bool) -> Result<()> {
@@ -105,7 +105,7 @@ impl Scene {
     /// Waits until the other nodes report that the full node leads no group.
     async fn until_not_leading(&mut self, full: usize) -> Result<()> {
         let (name, others) = (format!("node-{full}"), self.cluster.others(full));
-        let wait = self.cluster.wait_until(LATE, "other leaders", |view| {
+        let wait = self.cluster.wait_until(TIMEOUT, "other leaders", |view| {
             let led = |index: &usize| {
                 let status = view[*index].as_ref();
                 status
@@ -129,7 +129,7 @@ impl Scene {
                 tokio::time::sleep(POLL).await;
             }
         };
-        within_time(LATE, &name, wait).await
+        within_time(TIMEOUT, &name, wait).await
     }
 }
 
@@ -189,7 +189,7 @@ async fn one_full_disk_of_three_stops_nobody_and_costs_nothing() {
     let name = format!("node-{full}");
     scene
         .cluster
-        .wait_until(CLOSE + DOWN + LATE, "the others doing without it", |view| {
+        .wait_until(CLOSE + DOWN + TIMEOUT, "the others doing without it", |view| {
             view[other].as_ref().is_some_and(|status| status.state_of(&name) == "down")
         })
         .await
@@ -206,7 +206,7 @@ async fn one_full_disk_of_three_stops_nobody_and_costs_nothing() {
     scene.cluster.node_mut(gone).kill().unwrap();
     scene
         .cluster
-        .wait_until(DOWN + LATE, "service by two", |view| {
+        .wait_until(DOWN + TIMEOUT, "service by two", |view| {
             let serves = |index: usize| view[index].as_ref().is_some_and(|s| s.settled() && s.up() == 2);
             serves(other) && serves(full)
         })
@@ -245,7 +245,7 @@ async fn two_nearly_full_disks_of_three_refuse_what_is_new_everywhere() {
             tokio::time::sleep(POLL).await;
         }
     };
-    let refused = within_time(LATE, "a refusal", refused).await.unwrap();
+    let refused = within_time(TIMEOUT, "a refusal", refused).await.unwrap();
     assert_eq!(stanza_error(&refused).unwrap(), "resource-constraint");
     writer.send(&message("refused")).await.unwrap();
     let error = writer.recv_until(|stanza| stanza.attr("id") == Some("refused")).await.unwrap();
@@ -262,7 +262,7 @@ async fn two_nearly_full_disks_of_three_refuse_what_is_new_everywhere() {
         }
         Ok(())
     };
-    within_time(LATE, "something new", taken).await.unwrap();
+    within_time(TIMEOUT, "something new", taken).await.unwrap();
     // Another node may only learn of it with its next lease.
     let at_another = async {
         loop {
@@ -272,7 +272,8 @@ async fn two_nearly_full_disks_of_three_refuse_what_is_new_everywhere() {
             }
         }
     };
-    let mut writer = within_time(LATE, "somebody new at another node", Box::pin(at_another)).await.unwrap();
+    let mut writer =
+        within_time(TIMEOUT, "somebody new at another node", Box::pin(at_another)).await.unwrap();
     scene.write_at(&mut writer).await.unwrap();
     scene.take(2).await.unwrap();
 }

@@ -15,7 +15,7 @@ use althing_tests::upload::{MIB, Slot, get, get_during, piece, put, slot};
 const SIZE: u64 = MIB + 5;
 
 /// Time limit for work in the background.
-const LATE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 async fn until(what: &str, condition: impl AsyncFn() -> bool) {
     let met = async {
@@ -24,7 +24,7 @@ async fn until(what: &str, condition: impl AsyncFn() -> bool) {
         }
         Ok(())
     };
-    within_time(LATE, what, met).await.unwrap();
+    within_time(TIMEOUT, what, met).await.unwrap();
 }
 
 async fn upload(client: &mut Client, node: &TestNode) -> Slot {
@@ -40,9 +40,9 @@ fn has(node: &TestNode, file: &Slot) -> bool {
 }
 
 async fn althing(node: &TestNode, arguments: &[&str]) -> String {
-    let (code, said) = node.run(arguments).await.unwrap();
-    assert_eq!(code, 0, "{said}");
-    said
+    let (code, output) = node.run(arguments).await.unwrap();
+    assert_eq!(code, 0, "{output}");
+    output
 }
 
 /// Starts four nodes. Returns them with the indexes of the replicas and of the node without one.

@@ -24,7 +24,7 @@ async fn fill(cluster: &TestCluster) -> (Account, Vec<String>) {
     add_contact(&mut client, "romeo@example.net", "name='Romeo'></item>").await.unwrap();
     let (contacts, to) = (roster(&mut client).await.unwrap(), client.bare().to_owned());
     client.close().await.unwrap();
-    Writer::come(&endpoint, step()).await.unwrap().write(&to, 0..MESSAGES).await.unwrap();
+    Writer::connect(&endpoint, step()).await.unwrap().write(&to, 0..MESSAGES).await.unwrap();
     (alice, contacts)
 }
 

@@ -9,7 +9,7 @@ use althing_tests::cluster::TestCluster;
 use althing_tests::login::{Account, authenticated, bind, connect, newcomer, register_at};
 
 /// Maximum time from the failure of the leader to the answer to a bind on another node.
-const BIND: Duration = Duration::from_secs(3);
+const BIND_TIMEOUT: Duration = Duration::from_secs(3);
 
 async fn leader_of(cluster: &mut TestCluster, group: &str) -> usize {
     let lead = cluster.leader().await.unwrap();
@@ -47,7 +47,7 @@ async fn when_a_leader_dies_nobody_else_loses_a_stream_and_new_clients_wait_for_
         for took in futures_util::future::join_all(binds).await {
             let took = took.unwrap();
             eprintln!("the leader of the {group} group died; a bind on another node took {took:?}");
-            assert!(took < BIND, "a bind took {took:?} after the leader's death");
+            assert!(took < BIND_TIMEOUT, "a bind took {took:?} after the leader's death");
         }
         connect(&cluster.endpoint(survivors[0]), &late, "x").await.unwrap();
         eprintln!("a whole login was done {:?} after it", killed.elapsed());

@@ -9,7 +9,7 @@ use althing_tests::login::{Account, newcomer, register_at};
 use althing_tests::offline::{Writer, take};
 use althing_tests::{rooms, skip};
 
-const LATE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MESSAGES: usize = 5;
 
 /// A cluster that three nodes found. `size` nodes are prepared.
@@ -32,14 +32,14 @@ impl Mailbox {
     }
 
     async fn write_at(&mut self, cluster: &TestCluster, node: usize) {
-        let mut writer = Writer::come(&cluster.endpoint(node), LATE).await.unwrap();
+        let mut writer = Writer::connect(&cluster.endpoint(node), TIMEOUT).await.unwrap();
         let to = self.owner.bare(writer.client.domain());
         writer.write(&to, self.written..self.written + MESSAGES).await.unwrap();
         self.written += MESSAGES;
     }
 
     async fn check_at(self, cluster: &TestCluster, node: usize) {
-        take(&cluster.endpoint(node), &self.owner, self.written, LATE).await.unwrap();
+        take(&cluster.endpoint(node), &self.owner, self.written, TIMEOUT).await.unwrap();
     }
 }
 
@@ -56,7 +56,7 @@ async fn until_waiting(cluster: &mut TestCluster, node: usize, what: &str) {
             .and_then(|status| status.waiting_for.as_ref())
             .is_some_and(|text| text.contains(what))
     };
-    cluster.wait_until(LATE, what, says).await.unwrap();
+    cluster.wait_until(TIMEOUT, what, says).await.unwrap();
     assert_eq!(cluster.node(node).http("/readyz").await.unwrap().0, 503);
 }
 
@@ -135,15 +135,15 @@ async fn a_node_with_a_new_disk_does_everything_when_it_is_ready() {
 async fn a_drain_waits_for_the_majority_and_the_status_tells_the_truth() {
     let mut cluster = founded(3, "").await;
     let status = async |cluster: &TestCluster| cluster.node(0).run(&["cluster", "status"]).await.unwrap();
-    let (_, said) = status(&cluster).await;
-    assert!(said.contains("3 of 3 members up, 3 of 3 replicas; 1 replica may fail"), "{said}");
+    let (_, output) = status(&cluster).await;
+    assert!(output.contains("3 of 3 members up, 3 of 3 replicas; 1 replica may fail"), "{output}");
 
     cluster.drain_and_stop(2).await.unwrap();
-    let (code, said) = cluster.node(1).run(&["drain", "--timeout", "1"]).await.unwrap();
-    assert!(code == 1 && said.contains("waiting for node-2 (down)"), "{said}");
+    let (code, output) = cluster.node(1).run(&["drain", "--timeout", "1"]).await.unwrap();
+    assert!(code == 1 && output.contains("waiting for node-2 (down)"), "{output}");
     assert_eq!(cluster.node(1).http("/readyz").await.unwrap().0, 200, "it serves while it waits");
-    let (_, said) = status(&cluster).await;
-    assert!(said.contains("2 of 3 members up, 2 of 3 replicas; no further replica may fail"), "{said}");
+    let (_, output) = status(&cluster).await;
+    assert!(output.contains("2 of 3 members up, 2 of 3 replicas; no further replica may fail"), "{output}");
 
     cluster.node_mut(2).spawn().unwrap();
     cluster.operate(1, &["drain"]).await.unwrap();
@@ -153,12 +153,12 @@ async fn a_drain_waits_for_the_majority_and_the_status_tells_the_truth() {
 
     cluster.node_mut(2).kill().unwrap();
     cluster
-        .wait_until(LATE, "no lease", |view| view[0].as_ref().is_some_and(|own| !own.serves()))
+        .wait_until(TIMEOUT, "no lease", |view| view[0].as_ref().is_some_and(|own| !own.serves()))
         .await
         .unwrap();
-    let (code, said) = status(&cluster).await;
-    assert!(code == 1 && said.contains("1 of 3 members up, 1 of 3 replicas; no majority"), "{said}");
-    assert_eq!(cluster.status(0).await.unwrap().up(), 1, "{said}");
+    let (code, output) = status(&cluster).await;
+    assert!(code == 1 && output.contains("1 of 3 members up, 1 of 3 replicas; no majority"), "{output}");
+    assert_eq!(cluster.status(0).await.unwrap().up(), 1, "{output}");
 
     // Everything stops: nobody waits for the others.
     cluster.start_all().await.unwrap();
@@ -170,11 +170,11 @@ async fn a_drain_waits_for_the_majority_and_the_status_tells_the_truth() {
 async fn a_cluster_shrinks_to_any_one_member_and_grows_again() {
     let mut cluster = founded(3, "").await;
     let mut mailbox = Mailbox::new(&cluster).await;
-    let (code, said) = cluster.node(0).run(&["cluster", "remove", "node-9"]).await.unwrap();
-    assert!(code == 1 && said.contains("the members are node-0, node-1, node-2"), "{said}");
+    let (code, output) = cluster.node(0).run(&["cluster", "remove", "node-9"]).await.unwrap();
+    assert!(code == 1 && output.contains("the members are node-0, node-1, node-2"), "{output}");
 
-    let said = cluster.remove(0, 1).await.unwrap();
-    assert!(said.contains("no replica may fail"), "{said}");
+    let output = cluster.remove(0, 1).await.unwrap();
+    assert!(output.contains("no replica may fail"), "{output}");
     cluster.until_members(&[1, 2], &[1]).await.unwrap();
     mailbox.write_at(&cluster, 2).await;
     // The sole voter passes its seat on before it stops, and gets it back.
@@ -185,8 +185,8 @@ async fn a_cluster_shrinks_to_any_one_member_and_grows_again() {
 
     cluster.remove(1, 1).await.unwrap();
     cluster.until_members(&[2], &[2]).await.unwrap();
-    let (code, said) = cluster.node(2).run(&["cluster", "remove", "node-2"]).await.unwrap();
-    assert!(code == 1 && said.contains("no member besides node-2"), "{said}");
+    let (code, output) = cluster.node(2).run(&["cluster", "remove", "node-2"]).await.unwrap();
+    assert!(code == 1 && output.contains("no member besides node-2"), "{output}");
     // The leases from before the change are over after this time.
     tokio::time::sleep(CLOSE).await;
     mailbox.write_at(&cluster, 2).await;
@@ -219,10 +219,11 @@ async fn dead_members_of_the_last_release_can_be_removed_after_the_upgrade() {
     cluster.start_nodes(&[0, 1, 2]).await.unwrap();
     cluster.until_settled().await.unwrap();
 
-    let (code, said) = cluster.node(0).run(&["cluster", "replicas", "3"]).await.unwrap();
-    assert!(code == 1 && said.contains("node-3, node-4"), "{said}");
-    let (code, said) = cluster.node(0).run(&["cluster", "remove", "node-4", "--timeout", "1"]).await.unwrap();
-    assert!(code == 1 && said.contains("the upgrade or the removal of node-3"), "{said}");
+    let (code, output) = cluster.node(0).run(&["cluster", "replicas", "3"]).await.unwrap();
+    assert!(code == 1 && output.contains("node-3, node-4"), "{output}");
+    let (code, output) =
+        cluster.node(0).run(&["cluster", "remove", "node-4", "--timeout", "1"]).await.unwrap();
+    assert!(code == 1 && output.contains("the upgrade or the removal of node-3"), "{output}");
     cluster.remove(3, 0).await.unwrap();
     cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
     cluster.node_mut(0).kill().unwrap();

@@ -11,7 +11,7 @@ use althing_tests::login::{Account, authenticated, bind_request, connect, regist
 use minidom::Element;
 
 /// Additional time for a busy machine.
-const LATE: Duration = Duration::from_secs(1);
+const MARGIN: Duration = Duration::from_secs(1);
 
 /// Returns all stanzas before the stream error, and its condition.
 async fn until_stream_error(client: &mut Client) -> (Vec<Element>, String) {
@@ -47,7 +47,7 @@ async fn one_node_of_three_suspends_then_closes_its_streams_and_serves_again_wit
         for other in &others {
             cluster.node_mut(*other).kill().unwrap();
         }
-        let suspended = cluster.wait_until(SUSPEND + LATE, "suspension", |view| {
+        let suspended = cluster.wait_until(SUSPEND + MARGIN, "suspension", |view| {
             view[alone].as_ref().is_some_and(|status| !status.serves())
         });
         suspended.await.unwrap();
@@ -59,7 +59,7 @@ async fn one_node_of_three_suspends_then_closes_its_streams_and_serves_again_wit
             let (stanzas, condition) = until_stream_error(client).await;
             let took = began.elapsed();
             eprintln!("{} closed with {condition} after {took:?}", client.jid());
-            assert!(took < CLOSE + LATE, "a stream was closed only after {took:?}");
+            assert!(took < CLOSE + MARGIN, "a stream was closed only after {took:?}");
             let stale = stanzas.iter().find(|stanza| stanza.attr("from") == Some(&from));
             assert!(stale.is_none(), "delivered while suspended: {stale:?}");
         }

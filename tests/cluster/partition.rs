@@ -14,7 +14,7 @@ use althing_tests::deadline::{number, within_time};
 use althing_tests::history::History;
 use althing_tests::lab::Lab;
 use althing_tests::login::Account;
-use althing_tests::route_checker::Witness;
+use althing_tests::route_checker::RouteChecker;
 use althing_tests::setup::DOMAIN;
 use althing_tests::skip::skip;
 use althing_tests::talker::{Crowd, RESOURCE, Talker};
@@ -25,11 +25,11 @@ const NODES: usize = 3;
 /// Number of talkers with the same home node.
 const EACH: usize = 2;
 /// Maximum time until every client reaches all others again.
-const HEAL: Duration = Duration::from_secs(20);
+const HEAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Additional time for an election and for a busy machine.
-const LATE: Duration = Duration::from_secs(5);
+const MARGIN: Duration = Duration::from_secs(5);
 /// Time between two checks of a condition.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 struct Scene {
     lab: Lab,
@@ -39,7 +39,7 @@ struct Scene {
 }
 
 impl Scene {
-    async fn open(lab: Lab) -> Result<(Scene, Witness)> {
+    async fn open(lab: Lab) -> Result<(Scene, RouteChecker)> {
         let mut cluster = TestCluster::on_hosts(&lab.hosts(), SHORT_TIMES).await?;
         cluster.start_all().await?;
         let accounts: Vec<Account> = (0..NODES * EACH).map(|_| Account::fresh("talker")).collect();
@@ -50,29 +50,29 @@ impl Scene {
         let jids: Vec<String> =
             accounts.iter().map(|account| format!("{}/{RESOURCE}", account.bare(DOMAIN))).collect();
         let data = (0..NODES).map(|node| cluster.node(node).setup().data()).collect();
-        let witness = Witness::begin(data, jids.clone());
+        let route_checker = RouteChecker::begin(data, jids.clone());
         let history = Arc::new(History::default());
         let crowd = Crowd { endpoints: cluster.endpoints(), jids, history: Arc::clone(&history) };
         let talkers =
             accounts.into_iter().enumerate().map(|(index, one)| crowd.talker(one, index % NODES)).collect();
         let scene = Scene { lab, cluster, history, talkers };
-        within_time(HEAL, "all talkers online", async {
+        within_time(HEAL_TIMEOUT, "all talkers online", async {
             while scene.history.generations().len() < NODES * EACH {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         })
         .await?;
         scene.until_all_heard().await?;
-        Ok((scene, witness))
+        Ok((scene, route_checker))
     }
 
     /// Waits until each talker has received a message from each other one that was sent after this call.
     async fn until_all_heard(&self) -> Result<()> {
         let since = self.history.now();
-        let heard = within_time(HEAL, "all hearing all", async {
+        let heard = within_time(HEAL_TIMEOUT, "all hearing all", async {
             while !self.history.silent_pairs(since).is_empty() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         });
@@ -118,20 +118,20 @@ impl Scene {
         for talker in self.talkers.iter().filter(|talker| talker.home() == node) {
             talker.move_to(others[0]);
         }
-        let closed = self.cluster.wait_until(CLOSE + LATE, "the node closing its streams", |view| {
+        let closed = self.cluster.wait_until(CLOSE + MARGIN, "the node closing its streams", |view| {
             view[node].as_ref().is_some_and(|status| status.node.standing == "lost")
         });
         let closed = closed.await?;
         let name = format!("node-{node}");
-        let given_away = self.cluster.wait_until(DOWN + LATE, "its addresses given away", |view| {
+        let given_away = self.cluster.wait_until(DOWN + MARGIN, "its addresses given away", |view| {
             others.iter().all(|other| view[*other].as_ref().is_some_and(|s| s.state_of(&name) == "down"))
         });
         let given_away = closed + given_away.await?;
         let moved = before.iter().filter(|(jid, _)| self.is_of(jid, node));
-        within_time(HEAL, "its clients online elsewhere", async {
+        within_time(HEAL_TIMEOUT, "its clients online elsewhere", async {
             for (jid, generation) in moved {
                 while self.history.generations().get(jid) <= Some(generation) {
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
             Ok(())
@@ -151,7 +151,7 @@ impl Scene {
         let until = self.history.now() + messages;
         within_time(Duration::from_secs(60), "talking", async {
             while self.history.now() < until {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         })
@@ -160,7 +160,7 @@ impl Scene {
 }
 
 async fn play(lab: Lab) -> Result<()> {
-    let (mut scene, witness) = Box::pin(Scene::open(lab)).await?;
+    let (mut scene, route_checker) = Box::pin(Scene::open(lab)).await?;
     let rounds = number("ALTHING_TEST_ROUNDS", 1);
     for _ in 0..rounds {
         for node in 0..NODES {
@@ -185,7 +185,7 @@ async fn play(lab: Lab) -> Result<()> {
         talker.leave().await?;
     }
     scene.history.check()?;
-    eprintln!("{} statements about routes agree; {:?}", witness.end().await?, scene.history.summary());
+    eprintln!("{} statements about routes agree; {:?}", route_checker.end().await?, scene.history.summary());
     Ok(())
 }
 

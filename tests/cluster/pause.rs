@@ -12,7 +12,7 @@ use althing_tests::login::{Account, connect, newcomer, register_at};
 use minidom::Element;
 
 /// Maximum time until the end of a stream.
-const END: Duration = Duration::from_secs(10);
+const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn until_end(client: &mut Client) -> Vec<Element> {
     let mut stanzas = Vec::new();
@@ -56,7 +56,7 @@ async fn a_node_that_was_paused_for_too_long_delivers_and_answers_nothing_stale(
             .await
             .unwrap();
         eprintln!("given away after {:?}", began.elapsed());
-        let taken = within_time(END, "taking the address over", async {
+        let taken = within_time(END_TIMEOUT, "taking the address over", async {
             connect(&cluster.endpoint(others[1]), &owner, "phone").await
         });
         let mut new = Box::pin(taken).await.unwrap();

@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 /// This variable is set in the process that has its own mount namespace.
 const INSIDE: &str = "ALTHING_TEST_POWER_CUT_INSIDE";
 const DISK_MIB: u64 = 4_096;
-const LATE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two checks.
 const POLL: Duration = Duration::from_millis(5);
 /// Number of clients that set photos, and of clients that send long messages, at the same time.
@@ -151,7 +151,7 @@ async fn check_photo(client: &mut Client, account: &Account, photo: &str) -> Res
 async fn write_letters(endpoint: Endpoint, answered: Shared) -> Result<()> {
     let reader = Account::fresh("reader");
     register_at(&endpoint, &reader).await?;
-    let mut writer = Writer::come(&endpoint, LATE).await?;
+    let mut writer = Writer::connect(&endpoint, TIMEOUT).await?;
     let to = reader.bare(writer.client.domain());
     let place = {
         let letters = &mut answered.lock().unwrap().letters;
@@ -191,7 +191,7 @@ async fn until(answered: &Shared, count: usize) -> Result<()> {
         }
         Ok(())
     };
-    within_time(LATE, "answers", wait).await
+    within_time(TIMEOUT, "answers", wait).await
 }
 
 /// Creates a backup of another server and returns the data that it contains.

@@ -13,7 +13,7 @@ use althing_tests::deadline::{number, step, within};
 use althing_tests::login::{Account, newcomer, register_at};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::room_log::{Observation, RoomLog, check_at_rest};
-use althing_tests::nemesis::user::Person;
+use althing_tests::nemesis::user::User;
 use althing_tests::rooms::{self, UNLIMITED, nick_of, room_of};
 use futures_util::future::try_join_all;
 use tokio::sync::watch;
@@ -71,7 +71,7 @@ async fn occupants_notice_nothing_of_a_rolling_restart() {
     for accounts in crowd.accounts.chunks(TOGETHER) {
         try_join_all(accounts.iter().map(|account| register_at(&endpoint, account))).await.unwrap();
         for _ in accounts {
-            people.spawn(Person::new(people.len(), Arc::clone(&crowd), stages.clone()).live());
+            people.spawn(User::new(people.len(), Arc::clone(&crowd), stages.clone()).run());
         }
     }
     wait_until_all_talk(&crowd).await;
@@ -88,7 +88,7 @@ async fn occupants_notice_nothing_of_a_rolling_restart() {
     let mut reader = newcomer(&endpoint, "reader").await.unwrap();
     let report = check_at_rest(&crowd, &mut reader).await.unwrap();
     println!("{room_count} rooms, {occupants} occupants, {} s: {report}", crowd.now() / 1_000);
-    assert_eq!(report.breaches, []);
+    assert_eq!(report.violations, []);
     assert_eq!(report.leaves, 0);
     assert_eq!(report.joins, occupants, "a stream was not resumed");
 }

@@ -40,7 +40,7 @@ async fn gap() {
 /// Waits until the node reports that it is waiting for `what`.
 async fn waits_for(cluster: &TestCluster, node: usize, what: &str) {
     let mut last = String::new();
-    let said = within("saying what it waits for", async {
+    let reported = within("saying what it waits for", async {
         loop {
             match cluster.node(node).http("/readyz?verbose").await {
                 Ok((503, body)) if body.contains("\"cluster\"") && body.contains(what) => return Ok(()),
@@ -51,7 +51,7 @@ async fn waits_for(cluster: &TestCluster, node: usize, what: &str) {
             tokio::time::sleep(POLL).await;
         }
     });
-    if let Err(error) = said.await {
+    if let Err(error) = reported.await {
         panic!("node-{node}: {error:#}, but {last}");
     }
 }

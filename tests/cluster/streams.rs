@@ -33,7 +33,7 @@ struct Resumable {
 }
 
 impl Resumable {
-    async fn come(endpoint: &Endpoint) -> Result<Resumable> {
+    async fn connect(endpoint: &Endpoint) -> Result<Resumable> {
         let account = Account::fresh("alice");
         register_at(endpoint, &account).await?;
         let mut client = connect(endpoint, &account, "phone").await?;
@@ -65,7 +65,7 @@ impl Resumable {
     }
 
     /// Connects again and requests to resume the stream. Returns the new stream and the answer.
-    async fn come_back(&self, endpoint: &Endpoint) -> Result<(Client, Element)> {
+    async fn reconnect(&self, endpoint: &Endpoint) -> Result<(Client, Element)> {
         let mut stream = authenticated(endpoint, &self.account, Security::StartTls).await?;
         stream.send(&format!("<resume xmlns='{SM}' previd='{}' h='{}'/>", self.id, self.handled)).await?;
         let answer = stream.element().await?;
@@ -77,7 +77,7 @@ async fn crowd(endpoint: &Endpoint, count: usize) -> Result<Vec<Resumable>> {
     let mut crowd = Vec::new();
     while crowd.len() < count {
         let next = (count - crowd.len()).min(TOGETHER);
-        crowd.extend(try_join_all((0..next).map(|_| Resumable::come(endpoint))).await?);
+        crowd.extend(try_join_all((0..next).map(|_| Resumable::connect(endpoint))).await?);
     }
     Ok(crowd)
 }
@@ -132,7 +132,7 @@ async fn streams_of_a_node_that_stops_go_on_elsewhere() {
     let endpoints = [cluster.endpoint(1), cluster.endpoint(2)];
     let back = async |(number, client): (usize, Resumable)| -> Result<Resumable> {
         let jid = client.client.jid().to_owned();
-        let (stream, answer) = client.come_back(&endpoints[number % 2]).await?;
+        let (stream, answer) = client.reconnect(&endpoints[number % 2]).await?;
         ensure!(answer.is("resumed", SM), "{answer:?}");
         Ok(Resumable { client: stream.bound(jid), ..client })
     };
@@ -166,7 +166,7 @@ async fn streams_of_a_node_that_stops_go_on_elsewhere() {
 /// R1, R2: a node is killed. On another node, its clients learn how many stanzas were handled, and send the others
 /// again after a bind on the same connection. The receiver gets all messages once and in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn r1_r2_who_comes_from_a_killed_node_learns_what_was_handled() {
+async fn r1_r2_a_client_of_a_killed_node_learns_the_handled_count() {
     const MESSAGES: usize = 8;
     let mut cluster = TestCluster::start(3, OVERLAY).await.unwrap();
     let mut clients = crowd(&cluster.endpoint(0), number("ALTHING_TEST_STREAMS", 12)).await.unwrap();
@@ -187,7 +187,7 @@ async fn r1_r2_who_comes_from_a_killed_node_learns_what_was_handled() {
     }
     cluster.node_mut(0).kill().unwrap();
     for (number, (client, acknowledged)) in clients.iter().zip(acknowledged).enumerate() {
-        let (mut stream, failed) = client.come_back(&cluster.endpoint(1 + number % 2)).await.unwrap();
+        let (mut stream, failed) = client.reconnect(&cluster.endpoint(1 + number % 2)).await.unwrap();
         assert!(failed.is("failed", SM), "{failed:?}");
         let handled: usize = failed.attr("h").expect("its number is known").parse().unwrap();
         assert!((acknowledged..=MESSAGES + 1).contains(&handled), "{handled} and not {acknowledged}");

@@ -136,8 +136,8 @@ async fn p4_presence_reaches_a_user_a_component_and_another_server() {
         format!("<query xmlns='{}'><item jid='{}' subscription='remove'/></query>", ns::ROSTER, bob.bare());
     alice.iq("set", None, &remove).await.unwrap();
     presence_of(&mut alice, bob.jid(), GONE).await;
-    let told = until_fence(&mut alice, &mut bob).await;
-    assert_eq!(types_from(&told, alice.jid()), ["unavailable"]);
+    let received = until_fence(&mut alice, &mut bob).await;
+    assert_eq!(types_from(&received, alice.jid()), ["unavailable"]);
     assert_eq!(roster(&mut bob).await.unwrap(), [format!("{} none - ", alice.bare())]);
 
     befriend(&mut local, &mut stranger).await.unwrap();
@@ -145,8 +145,8 @@ async fn p4_presence_reaches_a_user_a_component_and_another_server() {
         .send("<iq type='set' id='end'><query xmlns='jabber:iq:register'><remove/></query></iq>")
         .await
         .unwrap();
-    let told = all_leave(&mut stranger, &[local.jid()]).await;
-    if !types_from(&told, local.bare()).contains(&"unsubscribed".to_owned()) {
+    let received = all_leave(&mut stranger, &[local.jid()]).await;
+    if !types_from(&received, local.bare()).contains(&"unsubscribed".to_owned()) {
         presence_of(&mut stranger, local.bare(), Some("unsubscribed")).await;
     }
     until_fence(&mut alice, &mut stranger).await;
@@ -157,7 +157,7 @@ async fn p4_presence_reaches_a_user_a_component_and_another_server() {
 async fn a_blocked_contact_of_another_server_sees_and_shows_nothing() {
     let (north, south) = two_servers(1, 1, "").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
-    let mut witness = north.online(0, "witness").await.unwrap();
+    let mut bystander = north.online(0, "bystander").await.unwrap();
     let mut bob = south.online(0, "bob").await.unwrap();
     let mut other = south.online(0, "other").await.unwrap();
     befriend(&mut alice, &mut bob).await.unwrap();
@@ -173,10 +173,10 @@ async fn a_blocked_contact_of_another_server_sees_and_shows_nothing() {
     bob.send("<presence><status>unwanted</status></presence>").await.unwrap();
     bob.send(&format!("<presence type='probe' to='{}'/>", alice.bare())).await.unwrap();
     bob.send(&chat(alice.bare(), "unwanted")).await.unwrap();
-    until_fence(&mut bob, &mut witness).await;
+    until_fence(&mut bob, &mut bystander).await;
     let got = until_fence(&mut other, &mut alice).await;
     assert!(got.iter().all(|stanza| stanza.attr("from") != Some(bob.jid())), "{got:?}");
-    assert_eq!(types_from(&until_fence(&mut witness, &mut bob).await, alice.jid()), [""; 0]);
+    assert_eq!(types_from(&until_fence(&mut bystander, &mut bob).await, alice.jid()), [""; 0]);
 
     set_blocked(&mut alice, "unblock", bob.bare()).await;
     presence_of(&mut alice, bob.jid(), None).await;

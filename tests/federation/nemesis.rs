@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use althing_tests::cluster::DOWN;
 use althing_tests::deadline::{number, within_time};
 use althing_tests::federation::{Network, SOUTH, Server};
-use althing_tests::nemesis::checker::{Breach, Rules, check};
+use althing_tests::nemesis::checker::{Rules, Violation, check};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
-use althing_tests::nemesis::rng::Dice;
+use althing_tests::nemesis::rng::Rng;
 use althing_tests::nemesis::room_log::check_at_rest;
-use althing_tests::nemesis::user::Person;
+use althing_tests::nemesis::user::User;
 use althing_tests::rooms;
 use althing_tests::setup::DOMAIN;
 use anyhow::{Result, ensure};
@@ -29,7 +29,7 @@ const OCCUPANTS: usize = 4;
 const ROOMS: usize = 3;
 const ROOM_INTERVAL: Duration = Duration::from_millis(400);
 /// Maximum time until all clients are served again, on a busy machine.
-const HEAL: Duration = Duration::from_secs(90);
+const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
 const LEAST_FAULTS: usize = 4;
 const LEAST_ACKNOWLEDGED: usize = 1_000;
 /// See [`Rules::settle_ms`].
@@ -44,13 +44,13 @@ async fn until(what: &str, condition: impl Fn() -> bool) -> Result<()> {
         }
         Ok(())
     };
-    within_time(HEAL, what, reached).await
+    within_time(HEAL_TIMEOUT, what, reached).await
 }
 
 /// Waits until all acknowledged messages have arrived, or no further one does. The checker reports the rest.
 async fn until_arrived(crowd: &Crowd) {
     let (mut last, mut since) = (crowd.progress(), Instant::now());
-    while last.owed > 0 && since.elapsed() < HEAL / 4 {
+    while last.outstanding > 0 && since.elapsed() < HEAL_TIMEOUT / 4 {
         sleep(Duration::from_millis(100)).await;
         if crowd.progress() != last {
             (last, since) = (crowd.progress(), Instant::now());
@@ -60,9 +60,9 @@ async fn until_arrived(crowd: &Crowd) {
 }
 
 /// Causes one fault, and ends it. Some faults end before the other nodes declare the node down.
-async fn strike(server: &mut Server, dice: &mut Dice, crowd: &Crowd) -> Result<()> {
-    let (index, kind) = (dice.index(NODES), ["kill", "pause", "stop"][dice.index(3)]);
-    let time = DOWN / 2 + Duration::from_millis(dice.below(8_000));
+async fn inject(server: &mut Server, rng: &mut Rng, crowd: &Crowd) -> Result<()> {
+    let (index, kind) = (rng.index(NODES), ["kill", "pause", "stop"][rng.index(3)]);
+    let time = DOWN / 2 + Duration::from_millis(rng.below(8_000));
     println!("{:>4} s  {kind} node-{index} of {} for {time:?}", crowd.now() / 1_000, server.domain());
     let node = server.node_mut(index);
     match kind {
@@ -76,7 +76,7 @@ async fn strike(server: &mut Server, dice: &mut Dice, crowd: &Crowd) -> Result<(
     }
     server.start_all().await?;
     let healed = crowd.now();
-    until("all clients are served", || crowd.unheard_since(healed).is_empty()).await
+    until("all clients are served", || crowd.unserved_since(healed).is_empty()).await
 }
 
 /// Writes a log to the folder `ALTHING_NEMESIS_LOGS`, if that is set.
@@ -102,16 +102,16 @@ async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()>
         servers.iter().flat_map(|server| (0..NODES).map(|index| server.endpoint(index))).collect();
     let crowd = Arc::new(Crowd::new(endpoints, accounts, seed, behaviour));
     let (stage, stages) = watch::channel(Stage::Talk);
-    let person = |own| tokio::spawn(Person::new(own, Arc::clone(&crowd), stages.clone()).live());
-    let people: Vec<_> = (0..CLIENTS).map(person).collect();
-    until("all clients are served", || crowd.unheard_since(0).is_empty()).await?;
+    let user = |own| tokio::spawn(User::new(own, Arc::clone(&crowd), stages.clone()).run());
+    let users: Vec<_> = (0..CLIENTS).map(user).collect();
+    until("all clients are served", || crowd.unserved_since(0).is_empty()).await?;
 
-    let (mut dice, mut faults, began) = (Dice::new(seed, u64::MAX), Vec::new(), Instant::now());
+    let (mut rng, mut faults, began) = (Rng::new(seed, u64::MAX), Vec::new(), Instant::now());
     while began.elapsed() < time || faults.len() < LEAST_FAULTS {
-        sleep(Duration::from_millis(1_000 + dice.below(2_000))).await;
-        let struck = crowd.now();
-        strike(&mut servers[faults.len() % 2], &mut dice, &crowd).await?;
-        faults.push((struck, crowd.now()));
+        sleep(Duration::from_millis(1_000 + rng.below(2_000))).await;
+        let injected_at = crowd.now();
+        inject(&mut servers[faults.len() % 2], &mut rng, &crowd).await?;
+        faults.push((injected_at, crowd.now()));
         println!("{:>4} s  {}", crowd.now() / 1_000, crowd.progress());
     }
 
@@ -129,24 +129,24 @@ async fn run(servers: &mut [Server; 2], seed: u64, time: Duration) -> Result<()>
     until_arrived(&crowd).await;
     stage.send_replace(Stage::Leave);
     let mut logs = Vec::new();
-    for person in people {
-        logs.push(within_time(HEAL, "leaving", async { Ok(person.await?) }).await?);
+    for user in users {
+        logs.push(within_time(HEAL_TIMEOUT, "leaving", async { Ok(user.await?) }).await?);
     }
 
     for (client, log) in logs.iter().enumerate() {
         let lines: String = log.0.iter().map(|(at, entry)| format!("{at} {entry:?}\n")).collect();
         keep(&format!("client-{client}"), &lines)?;
     }
-    let (figures, breaches) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
+    let (figures, violations) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-    for kind in breaches.iter().map(Breach::word) {
+    for kind in violations.iter().map(Violation::label) {
         *kinds.entry(kind).or_default() += 1;
     }
-    let broken = &in_rooms.breaches;
-    breaches.iter().take(SHOWN).for_each(|breach| println!("BREACH {breach:?}"));
-    broken.iter().take(SHOWN).for_each(|breach| println!("BREACH {breach:?}"));
+    let broken = &in_rooms.violations;
+    violations.iter().take(SHOWN).for_each(|violation| println!("BREACH {violation:?}"));
+    broken.iter().take(SHOWN).for_each(|violation| println!("BREACH {violation:?}"));
     println!("seed {seed} faults {} {figures}; in rooms: {in_rooms}", faults.len());
-    ensure!(breaches.is_empty() && broken.is_empty(), "breaches: {kinds:?}, and {} in rooms", broken.len());
+    ensure!(violations.is_empty() && broken.is_empty(), "breaches: {kinds:?}, and {} in rooms", broken.len());
     ensure!(figures.acknowledged >= LEAST_ACKNOWLEDGED && in_rooms.acknowledged > 0, "too little happened");
     ensure!(figures.refused == 0, "messages were refused, although both servers had a majority");
     Ok(())

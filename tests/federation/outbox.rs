@@ -14,7 +14,7 @@ use minidom::Element;
 use serde_json::Value;
 
 const BOB: &str = "bob@south.test/test";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// On a loaded machine, no node may count as down by mistake: that would lose the stanzas that are not stored.
 pub(crate) const LONG_LEASES: &str = "[cluster]\nsuspend_ms = 10000\nclose_ms = 30000\ndown_ms = 40000";
 const SM: &str = "urn:xmpp:sm:3";
@@ -66,7 +66,7 @@ pub(crate) async fn until_link(
     domain: &str,
     is_wanted: impl Fn(&Value) -> bool,
 ) -> Value {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let (status, output) = server.node(index).run(&["servers", domain, "--json"]).await.unwrap();
         if let (0, Ok(report)) = (status, serde_json::from_str::<Value>(&output))
@@ -282,13 +282,13 @@ async fn send_during(client: &mut Client, first: usize, event: impl Future<Outpu
 async fn slow_a_planned_move_of_the_sender_repeats_nothing_and_a_crash_loses_nothing() {
     let (mut north, south) = two_servers(3, 1, "").await.unwrap();
     let mut bob = south.online(0, "bob").await.unwrap();
-    bob.set_timeout(PATIENCE);
+    bob.set_timeout(TIMEOUT);
     north.online(0, "first").await.unwrap().send(&chat(BOB, "hello")).await.unwrap();
     assert_eq!(next_body(&mut bob).await, "hello");
     let host = sending_node(&north, 0).await;
     let other = (host + 1) % 3;
     let mut alice = north.online(other, "alice").await.unwrap();
-    alice.set_timeout(PATIENCE);
+    alice.set_timeout(TIMEOUT);
 
     // The pair leaves its node and returns, once by a stop and once by a drain.
     let mut sent = 0;

@@ -4,7 +4,7 @@ use althing_proto::ns;
 use minidom::Element;
 use minidom::rxml::{Namespace, NcName};
 
-use crate::nemesis::rng::Dice;
+use crate::nemesis::rng::Rng;
 
 /// The property in which a payload is extreme.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,21 +74,21 @@ const PIECES: [(&str, &str); 10] = [
 ];
 
 /// Generates a payload with at most `depth` levels, which must be 4 or more.
-pub fn generate(dice: &mut Dice, shape: Shape, depth: usize) -> Payload {
-    let mut generator = Generator { dice, text: String::new() };
+pub fn generate(rng: &mut Rng, shape: Shape, depth: usize) -> Payload {
+    let mut generator = Generator { rng, text: String::new() };
     let element = generator.root(shape, depth);
     Payload { text: generator.text, element }
 }
 
 /// Appends to the text of a payload. Each method returns or changes the part of the tree that it has written.
 struct Generator<'a> {
-    dice: &'a mut Dice,
+    rng: &'a mut Rng,
     text: String,
 }
 
 impl Generator<'_> {
     fn root(&mut self, shape: Shape, depth: usize) -> Element {
-        let default = NAMESPACES[self.dice.index(NAMESPACES.len() - 1)];
+        let default = NAMESPACES[self.rng.index(NAMESPACES.len() - 1)];
         let mut root = Element::bare("payload", default);
         self.text += &format!("<payload xmlns=\"{default}\"");
         for (index, namespace) in NAMESPACES.iter().enumerate().filter(|(_, it)| !["", ns::XML].contains(it))
@@ -97,16 +97,16 @@ impl Generator<'_> {
         }
         match shape {
             Shape::LongAttribute => {
-                let value = "A".repeat(8_193 + self.dice.index(4_000));
+                let value = "A".repeat(8_193 + self.rng.index(4_000));
                 self.attribute(&mut root, 0, "long", (&value, &value));
             }
             Shape::GrowingAttribute => {
-                let value = "'".repeat(12_000 + self.dice.index(8_000));
+                let value = "'".repeat(12_000 + self.rng.index(8_000));
                 self.attribute(&mut root, 0, "long", (&value, &value));
             }
             Shape::Prefixed => {
                 for number in 0..50 {
-                    let namespace = 1 + self.dice.index(NAMESPACES.len() - 1);
+                    let namespace = 1 + self.rng.index(NAMESPACES.len() - 1);
                     self.attribute(&mut root, namespace, &format!("a{number}"), ("1", "1"));
                 }
             }
@@ -115,7 +115,7 @@ impl Generator<'_> {
         self.text.push('>');
         match shape {
             Shape::LongName => {
-                let name = "n".repeat(8_193 + self.dice.index(1_000));
+                let name = "n".repeat(8_193 + self.rng.index(1_000));
                 self.text += &format!("<{name}/>");
                 root.append_child(Element::bare(name, default));
             }
@@ -125,7 +125,7 @@ impl Generator<'_> {
                 root.append_child((2..depth).fold(Element::bare("d", default), wrap));
             }
             Shape::Wide => {
-                for _ in 0..2_000 + self.dice.index(2_000) {
+                for _ in 0..2_000 + self.rng.index(2_000) {
                     self.text += "<w/>";
                     root.append_child(Element::bare("w", default));
                 }
@@ -139,10 +139,10 @@ impl Generator<'_> {
 
     /// Texts and up to `levels` levels of children, where the default namespace is `default`.
     fn content(&mut self, parent: &mut Element, default: &'static str, levels: usize) {
-        for _ in 0..1 + self.dice.index(2) {
-            let (sent, read) = match self.dice.index(4) {
+        for _ in 0..1 + self.rng.index(2) {
+            let (sent, read) = match self.rng.index(4) {
                 0 => ("<![CDATA[<&]]>", "<&"),
-                _ => PIECES[self.dice.index(PIECES.len())],
+                _ => PIECES[self.rng.index(PIECES.len())],
             };
             self.text += sent;
             parent.append_text(read);
@@ -154,10 +154,10 @@ impl Generator<'_> {
     }
 
     fn child(&mut self, mut default: &'static str, levels: usize) -> Element {
-        let index = self.dice.index(NAMESPACES.len());
+        let index = self.rng.index(NAMESPACES.len());
         let namespace = NAMESPACES[index];
-        let local = ["a", "é", "message", "body", "features"][self.dice.index(5)];
-        let has_prefix = namespace == ns::XML || !namespace.is_empty() && self.dice.index(2) == 0;
+        let local = ["a", "é", "message", "body", "features"][self.rng.index(5)];
+        let has_prefix = namespace == ns::XML || !namespace.is_empty() && self.rng.index(2) == 0;
         let name = if has_prefix { format!("{}{local}", prefix(index)) } else { local.to_owned() };
         self.text += &format!("<{name}");
         if !has_prefix {
@@ -165,7 +165,7 @@ impl Generator<'_> {
             default = namespace;
         }
         let mut element = Element::bare(local, namespace);
-        let (namespace, value) = (self.dice.index(NAMESPACES.len()), PIECES[self.dice.index(PIECES.len())]);
+        let (namespace, value) = (self.rng.index(NAMESPACES.len()), PIECES[self.rng.index(PIECES.len())]);
         self.attribute(&mut element, namespace, "b", value);
         self.text.push('>');
         self.content(&mut element, default, levels);

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::admin::{self, ClusterStatus, RouteReport};
 use crate::deadline::{step, within_time};
 use crate::endpoint::Endpoint;
-use crate::node::{POLL, START, TestNode};
+use crate::node::{POLL, START_TIMEOUT, TestNode};
 use crate::postgres::Database;
 use crate::setup::{Membership, Setup, client_certificates, cluster_certificates, free_address};
 
@@ -126,7 +126,7 @@ impl TestCluster {
     /// It takes too long. The error has the last status of the nodes.
     pub async fn until_settled(&mut self) -> Result<()> {
         let running = self.running();
-        self.wait_until(START, "a settled cluster", |view| {
+        self.wait_until(START_TIMEOUT, "a settled cluster", |view| {
             let whole = |status: &ClusterStatus| status.settled() && status.up() == running.len();
             running.iter().all(|index| view[*index].as_ref().is_some_and(whole))
         })

@@ -69,8 +69,8 @@ impl SmallDisk {
     }
 
     fn free(&self) -> Result<u64> {
-        let said = run("df", &["--output=avail", "-B1", self.text()?])?;
-        Ok(said.lines().last().context("df says nothing")?.trim().parse()?)
+        let output = run("df", &["--output=avail", "-B1", self.text()?])?;
+        Ok(output.lines().last().context("df says nothing")?.trim().parse()?)
     }
 }
 

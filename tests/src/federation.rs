@@ -22,7 +22,7 @@ use crate::deadline::within_time;
 use crate::endpoint::Endpoint;
 use crate::friends::subscribe;
 use crate::login::{Account, connect, register_at};
-use crate::node::{POLL, START, TestNode};
+use crate::node::{POLL, START_TIMEOUT, TestNode};
 use crate::postgres::Database;
 use crate::setup::{COMPONENT_SECRET, Membership, Setup, cluster_certificates, free_address, lay_over};
 use crate::tls::{Authority, write_certificate};
@@ -282,7 +282,7 @@ impl Server {
                 }
                 Ok(())
             };
-            within_time(START, "a settled cluster", settled).await?;
+            within_time(START_TIMEOUT, "a settled cluster", settled).await?;
         }
         Ok(())
     }

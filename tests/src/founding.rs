@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use crate::cluster::TestCluster;
-use crate::node::{POLL, START, TestNode};
+use crate::node::{POLL, START_TIMEOUT, TestNode};
 use crate::setup::Membership;
 
 impl TestCluster {
@@ -65,11 +65,11 @@ impl TestNode {
     pub async fn until_cluster_init(&self) -> Result<()> {
         let began = std::time::Instant::now();
         loop {
-            let (code, said) = self.cluster_init().await?;
+            let (code, output) = self.cluster_init().await?;
             if code == 0 {
                 return Ok(());
             }
-            ensure!(began.elapsed() < START, "althing cluster init: {said}");
+            ensure!(began.elapsed() < START_TIMEOUT, "althing cluster init: {output}");
             tokio::time::sleep(POLL).await;
         }
     }

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use crate::admin::ClusterStatus;
 use crate::cluster::{TestCluster, loopback_hosts};
-use crate::node::START;
+use crate::node::START_TIMEOUT;
 
 /// The number of nodes in `cluster.initial` of [`TestCluster::founded`].
 pub const FOUNDERS: usize = 3;
@@ -30,9 +30,9 @@ impl TestCluster {
     /// # Errors
     /// The command fails.
     pub async fn operate(&self, node: usize, arguments: &[&str]) -> Result<String> {
-        let (code, said) = self.node(node).run(arguments).await?;
-        ensure!(code == 0, "`althing {}` on node-{node} ended with {code}: {said}", arguments.join(" "));
-        Ok(said)
+        let (code, output) = self.node(node).run(arguments).await?;
+        ensure!(code == 0, "`althing {}` on node-{node} ended with {code}: {output}", arguments.join(" "));
+        Ok(output)
     }
 
     /// Removes `node` by a command on `via`.
@@ -85,6 +85,6 @@ impl TestCluster {
         let all_agree = |view: &[Option<ClusterStatus>]| {
             members.iter().all(|node| view[*node].as_ref().is_some_and(is_so))
         };
-        self.wait_until(START, &what, all_agree).await.map(drop)
+        self.wait_until(START_TIMEOUT, &what, all_agree).await.map(drop)
     }
 }

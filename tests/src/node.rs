@@ -19,7 +19,7 @@ use crate::setup::{
 };
 
 /// Maximum time for a node to start, and to stop.
-pub(crate) const START: Duration = Duration::from_secs(120);
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between two checks of a condition that sends no notification.
 pub const POLL: Duration = Duration::from_millis(20);
 
@@ -150,7 +150,7 @@ impl TestNode {
     /// # Errors
     /// The process ends, or does not serve in time. The error has the end of its log.
     pub async fn until_ready(&mut self) -> Result<()> {
-        let ready = within_time(START, "serving", async {
+        let ready = within_time(START_TIMEOUT, "serving", async {
             loop {
                 ensure!(self.is_alive(), "the node ended");
                 match self.http("/readyz").await {
@@ -239,7 +239,7 @@ impl TestNode {
     /// The process is not running, or does not end in time.
     pub async fn ended(&mut self) -> Result<Option<i32>> {
         let mut child = self.process.take().context("the node does not run")?;
-        let ended = within_time(START, "the end of the process", async {
+        let ended = within_time(START_TIMEOUT, "the end of the process", async {
             loop {
                 match child.try_wait()? {
                     Some(status) => return Ok(status.code()),
@@ -265,7 +265,7 @@ impl TestNode {
         let threads = format!("/proc/{}/task", self.process.as_ref().context("the node does not run")?.id());
         let begun = Instant::now();
         while !all_stopped(&threads)? {
-            ensure!(begun.elapsed() < START, "the process does not stop");
+            ensure!(begun.elapsed() < START_TIMEOUT, "the process does not stop");
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(())
@@ -320,10 +320,10 @@ impl TestNode {
     pub async fn run(&self, arguments: &[&str]) -> Result<(i32, String)> {
         let mut command = tokio::process::Command::new(binary()?);
         command.args(arguments).arg("--config").arg(self.setup.file()).kill_on_drop(true);
-        within_time(START, &arguments.join(" "), async {
+        within_time(START_TIMEOUT, &arguments.join(" "), async {
             let output = command.output().await?;
-            let said = [output.stdout, output.stderr].concat();
-            Ok((output.status.code().context("killed")?, String::from_utf8(said)?))
+            let bytes = [output.stdout, output.stderr].concat();
+            Ok((output.status.code().context("killed")?, String::from_utf8(bytes)?))
         })
         .await
     }
@@ -397,7 +397,7 @@ impl TestNode {
     /// # Errors
     /// It takes too long. The error has the end of the log.
     pub async fn until_logged(&self, words: &[&str]) -> Result<()> {
-        let logged = within_time(START, "a line of the log", async {
+        let logged = within_time(START_TIMEOUT, "a line of the log", async {
             while !self.log().lines().any(|line| words.iter().all(|word| line.contains(word))) {
                 tokio::time::sleep(POLL).await;
             }

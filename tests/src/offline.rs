@@ -19,13 +19,13 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Registers a new account and logs in. `patience` is the maximum time for each answer.
+    /// Registers a new account and logs in. `timeout` is the maximum time for each answer.
     ///
     /// # Errors
     /// The client cannot register, log in or enable stream management.
-    pub async fn come(endpoint: &Endpoint, patience: Duration) -> Result<Writer> {
+    pub async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Writer> {
         let mut client = newcomer(endpoint, "writer").await?;
-        client.set_timeout(patience);
+        client.set_timeout(timeout);
         Writer::with(client).await
     }
 
@@ -59,9 +59,9 @@ impl Writer {
         self.client.send(&text).await?;
         let all = self.written.to_string();
         loop {
-            let word = self.client.recv_until(|stanza| ["a", "message"].contains(&stanza.name())).await?;
-            ensure!(word.name() == "a", "refused: {}", String::from(&word));
-            if word.attr("h") == Some(&all) {
+            let answer = self.client.recv_until(|stanza| ["a", "message"].contains(&stanza.name())).await?;
+            ensure!(answer.name() == "a", "refused: {}", String::from(&answer));
+            if answer.attr("h") == Some(&all) {
                 return Ok(());
             }
         }
@@ -72,9 +72,9 @@ impl Writer {
 ///
 /// # Errors
 /// Another message arrives, or a message is missing.
-pub async fn take(endpoint: &Endpoint, account: &Account, expected: usize, patience: Duration) -> Result<()> {
+pub async fn take(endpoint: &Endpoint, account: &Account, expected: usize, timeout: Duration) -> Result<()> {
     let mut owner = connect(endpoint, account, "phone").await?;
-    owner.set_timeout(patience);
+    owner.set_timeout(timeout);
     owner.send("<presence/>").await?;
     for number in 0..expected {
         let message = owner.recv_until(|stanza| stanza.name() == "message").await?;

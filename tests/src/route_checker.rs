@@ -13,47 +13,47 @@ use tokio::task::JoinHandle;
 use crate::admin::{self, RouteReport, SessionReport};
 
 /// Time between two rounds of requests.
-const PACE: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(250);
 
-/// A running witness.
-pub struct Witness {
+/// A running check.
+pub struct RouteChecker {
     stop: Arc<AtomicBool>,
     task: JoinHandle<Result<usize>>,
 }
 
 /// The reports so far.
 #[derive(Debug, Default)]
-struct Statements {
+struct Reports {
     /// The sessions by JID and log index.
     sessions: BTreeMap<(String, u64), Vec<SessionReport>>,
     /// The node and its incarnation, by JID and bind index.
     owners: BTreeMap<(String, u64), (String, u64)>,
 }
 
-impl Witness {
+impl RouteChecker {
     /// Starts to request the routes of these full JIDs from the nodes with these data directories.
     #[must_use]
-    pub fn begin(nodes: Vec<PathBuf>, jids: Vec<String>) -> Witness {
+    pub fn begin(nodes: Vec<PathBuf>, jids: Vec<String>) -> RouteChecker {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let task = tokio::spawn(async move {
-            let (mut statements, mut pace) = (Statements::default(), tokio::time::interval(PACE));
+            let (mut reports, mut pace) = (Reports::default(), tokio::time::interval(INTERVAL));
             while !stopped.load(Ordering::Relaxed) {
                 pace.tick().await;
                 for node in &nodes {
                     for jid in &jids {
                         if let Some(report) = at_one_index(node, jid).await {
-                            statements.add(jid, report)?;
+                            reports.add(jid, report)?;
                         }
                     }
                 }
             }
-            Ok(statements.sessions.len())
+            Ok(reports.sessions.len())
         });
-        Witness { stop, task }
+        RouteChecker { stop, task }
     }
 
-    /// Stops the witness and returns the number of different reports that were compared.
+    /// Stops the check and returns the number of different reports that were compared.
     ///
     /// # Errors
     /// Two reports contradict each other.
@@ -71,7 +71,7 @@ async fn at_one_index(node: &Path, jid: &str) -> Option<RouteReport> {
     (before.applied == report.applied).then_some(report)
 }
 
-impl Statements {
+impl Reports {
     fn add(&mut self, jid: &str, report: RouteReport) -> Result<()> {
         ensure!(report.sessions.len() <= 1, "{jid} has several owners: {report:?}");
         for session in &report.sessions {
@@ -101,14 +101,14 @@ mod tests {
 
     #[test]
     fn contradictions_are_found() {
-        let mut statements = Statements::default();
-        statements.add("a", report(1, 1, "x")).unwrap();
-        statements.add("a", report(2, 2, "y")).unwrap();
-        statements.add("b", report(2, 3, "x")).unwrap();
-        assert!(statements.add("a", report(3, 2, "x")).is_err());
-        assert!(statements.add("a", report(2, 4, "y")).is_err());
+        let mut reports = Reports::default();
+        reports.add("a", report(1, 1, "x")).unwrap();
+        reports.add("a", report(2, 2, "y")).unwrap();
+        reports.add("b", report(2, 3, "x")).unwrap();
+        assert!(reports.add("a", report(3, 2, "x")).is_err());
+        assert!(reports.add("a", report(2, 4, "y")).is_err());
         let mut two = report(5, 5, "x");
         two.sessions.push(two.sessions[0].clone());
-        assert!(statements.add("a", two).is_err());
+        assert!(reports.add("a", two).is_err());
     }
 }

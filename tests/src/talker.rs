@@ -18,13 +18,13 @@ use crate::setup::DOMAIN;
 /// The resource of all talkers.
 pub const RESOURCE: &str = "talker";
 /// Time between two messages of a client.
-const PACE: Duration = Duration::from_millis(15);
+const INTERVAL: Duration = Duration::from_millis(15);
 /// Time between two attempts to reconnect.
-const AGAIN: Duration = Duration::from_millis(200);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 /// A command for a talker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Order {
+enum Command {
     /// Connect to this node.
     At(usize),
     /// Stop sending and disconnect.
@@ -35,7 +35,7 @@ enum Order {
 pub struct Talker {
     jid: String,
     home: usize,
-    orders: watch::Sender<Order>,
+    commands: watch::Sender<Command>,
     task: JoinHandle<()>,
 }
 
@@ -54,11 +54,11 @@ impl Crowd {
     /// Starts a talker that first connects to the node `home`.
     #[must_use]
     pub fn talker(&self, account: Account, home: usize) -> Talker {
-        let (orders, receiver) = watch::channel(Order::At(home));
+        let (commands, receiver) = watch::channel(Command::At(home));
         let domain = self.endpoints.first().map_or(DOMAIN, |endpoint| endpoint.domain.as_str());
         let jid = format!("{}/{RESOURCE}", account.bare(domain));
-        let task = tokio::spawn(live(self.clone(), account, receiver));
-        Talker { jid, home, orders, task }
+        let task = tokio::spawn(run(self.clone(), account, receiver));
+        Talker { jid, home, commands, task }
     }
 }
 
@@ -77,7 +77,7 @@ impl Talker {
 
     /// Connects to this node now. A stream on another node stays open.
     pub fn move_to(&self, node: usize) {
-        self.orders.send_replace(Order::At(node));
+        self.commands.send_replace(Command::At(node));
     }
 
     /// Stops the talker and waits until it has disconnected.
@@ -85,7 +85,7 @@ impl Talker {
     /// # Errors
     /// The talker has panicked.
     pub async fn leave(mut self) -> Result<()> {
-        self.orders.send_replace(Order::Leave);
+        self.commands.send_replace(Command::Leave);
         Ok((&mut self.task).await?)
     }
 }
@@ -97,20 +97,20 @@ impl Drop for Talker {
 }
 
 /// Connects again and again. If a connection fails, the next node is tried.
-async fn live(crowd: Crowd, account: Account, mut orders: watch::Receiver<Order>) {
+async fn run(crowd: Crowd, account: Account, mut commands: watch::Receiver<Command>) {
     // Old streams continue in addition to the new one, until the server closes them.
     let mut streams = tokio::task::JoinSet::new();
     loop {
-        let Order::At(mut node) = *orders.borrow_and_update() else { break };
+        let Command::At(mut node) = *commands.borrow_and_update() else { break };
         let client = loop {
             match connect(&crowd.endpoints[node], &account, RESOURCE).await {
                 Ok(client) => break client,
                 Err(_) => node = (node + 1) % crowd.endpoints.len(),
             }
-            if *orders.borrow() == Order::Leave {
+            if *commands.borrow() == Command::Leave {
                 return;
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         };
         let bound = crowd.history.bound(client.jid(), node);
         let (ended, mut end) = watch::channel(());
@@ -120,7 +120,7 @@ async fn live(crowd: Crowd, account: Account, mut orders: watch::Receiver<Order>
             drop(ended);
         });
         tokio::select! {
-            _ = orders.changed() => {}
+            _ = commands.changed() => {}
             _ = end.changed() => {}
         }
     }
@@ -130,7 +130,7 @@ async fn live(crowd: Crowd, account: Account, mut orders: watch::Receiver<Order>
 async fn talk(crowd: Crowd, mut client: Client, bound: Bound) {
     let own = crowd.jids.iter().position(|jid| *jid == bound.jid).unwrap_or_default();
     let mut targets = (1..crowd.jids.len()).map(|step| (own + step) % crowd.jids.len()).cycle();
-    let mut pace = tokio::time::interval(PACE);
+    let mut pace = tokio::time::interval(INTERVAL);
     // A stream without incoming stanzas can still be alive.
     client.set_timeout(Duration::from_secs(600));
     loop {

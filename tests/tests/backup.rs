@@ -20,7 +20,7 @@ use althing_tests::upload::{MIB, get, put, slot};
 use anyhow::{Context, Result, ensure};
 
 /// Maximum time for an answer.
-const LATE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Number of messages that are acknowledged before the backup begins.
 const BEFORE: usize = 60;
@@ -31,7 +31,7 @@ async fn althing(node: &TestNode, command: &str, more: &[&str]) -> Result<Output
     Ok(run.output().await?)
 }
 
-fn said(output: &Output) -> String {
+fn text_of(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
@@ -47,7 +47,7 @@ async fn archived(node: &TestNode, account: &Account) -> Result<usize> {
 
 async fn refused(node: &TestNode, file: &Path, why: &str) -> Result<()> {
     let output = althing(node, "restore", &[file.to_str().context("no text")?]).await?;
-    let text = said(&output);
+    let text = text_of(&output);
     ensure!(output.status.code() == Some(1) && text.contains(why), "{text}");
     Ok(())
 }
@@ -74,7 +74,7 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
         full.args(["backup", "-", "--config"]).arg(cluster.node(2).setup().file());
         full.stdout(std::fs::File::create("/dev/full").unwrap()).stderr(std::process::Stdio::piped());
         let full = full.spawn().unwrap().wait_with_output().await.unwrap();
-        assert!(!full.status.success() && said(&full).contains("cannot be written"), "{}", said(&full));
+        assert!(!full.status.success() && text_of(&full).contains("cannot be written"), "{}", text_of(&full));
         // Messages are sent while the backup is created.
         let arguments = [name];
         let mut backup = std::pin::pin!(althing(cluster.node(2), "backup", &arguments));
@@ -88,12 +88,12 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
                 wrote = wrote => wrote.unwrap(),
             }
         };
-        let text = said(&made);
+        let text = text_of(&made);
         assert!(made.status.success(), "{text}");
         assert_eq!(text.contains("of the store group"), cluster.node(2).setup().database.is_none(), "{text}");
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let again = althing(cluster.node(2), "backup", &[name]).await.unwrap();
-        assert!(!again.status.success() && said(&again).contains("Use --replace"), "{}", said(&again));
+        assert!(!again.status.success() && text_of(&again).contains("Use --replace"), "{}", text_of(&again));
         refused(cluster.node(0), &file, "the server has accounts").await.unwrap();
         (archived(cluster.node(0), &alice).await.unwrap(), contacts)
     };
@@ -119,7 +119,7 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
     let mut restore = tokio::process::Command::new(binary().unwrap());
     restore.args(["restore", "-", "--config"]).arg(cluster.node(1).setup().file());
     let restored = restore.stdin(std::fs::File::open(&file).unwrap()).output().await.unwrap();
-    assert!(restored.status.success(), "{}", said(&restored));
+    assert!(restored.status.success(), "{}", text_of(&restored));
     // The nodes report that they are ready after their next check.
     for index in 0..3 {
         cluster.node_mut(index).until_ready().await.unwrap();
@@ -132,7 +132,7 @@ async fn a_backup_of_a_cluster_that_writes_is_restored_into_a_new_one() {
     assert!((BEFORE..=before).contains(&kept), "{kept} of {before}");
     // The backup contains the state of one moment: both archives have the same number of messages.
     assert_eq!(archived(cluster.node(0), &bob).await.unwrap(), kept);
-    take(&cluster.node(0).endpoint(), &bob, kept, LATE).await.unwrap();
+    take(&cluster.node(0).endpoint(), &bob, kept, TIMEOUT).await.unwrap();
     newcomer(&cluster.endpoint(1), "carol").await.unwrap();
 }
 
@@ -142,8 +142,8 @@ async fn uploaded_files_come_back_with_a_backup() {
     let path = |name: &str| keep.path().join(name).to_str().unwrap().to_owned();
     let succeeds = async |node: &TestNode, command: &str, more: &[&str]| {
         let output = althing(node, command, more).await.unwrap();
-        assert!(output.status.success(), "{}", said(&output));
-        said(&output)
+        assert!(output.status.success(), "{}", text_of(&output));
+        text_of(&output)
     };
     let old = TestNode::start("").await.unwrap();
     let mut alice = newcomer(&old.endpoint(), "alice").await.unwrap();
@@ -173,9 +173,9 @@ async fn uploaded_files_come_back_with_a_backup() {
     for more in [&[&path("folder"), "--keep", "1"][..], &[&path("one"), "--replace"]] {
         let output = althing(&old, "backup", more).await.unwrap();
         assert!(
-            !output.status.success() && said(&output).contains("1 uploaded file cannot be read"),
+            !output.status.success() && text_of(&output).contains("1 uploaded file cannot be read"),
             "{}",
-            said(&output)
+            text_of(&output)
         );
     }
     assert!(second[0].exists());

@@ -8,9 +8,9 @@ use althing_tests::node::TestNode;
 use althing_tests::postgres::skip_unless_embedded;
 
 async fn refusal(node: &TestNode) -> String {
-    let (code, said) = node.cluster_init().await.unwrap();
-    assert_eq!(code, 1, "{said}");
-    said
+    let (code, output) = node.cluster_init().await.unwrap();
+    assert_eq!(code, 1, "{output}");
+    output
 }
 
 /// Waits until the admin socket of a node says that it waits for `what`.
@@ -19,7 +19,7 @@ async fn until_waits(cluster: &mut TestCluster, node: usize, what: &str) {
         view[node]
             .as_ref()
             .and_then(|status| status.waiting_for.as_ref())
-            .is_some_and(|said| said.contains(what))
+            .is_some_and(|output| output.contains(what))
     });
     waited.await.unwrap();
 }
@@ -40,8 +40,8 @@ async fn c3_a_single_server_waits_for_the_command_and_can_go_back() {
     cluster.node_mut(0).spawn().unwrap();
     cluster.node_mut(1).spawn().unwrap();
     until_waits(&mut cluster, 0, "`althing cluster init` on this node").await;
-    let said = refusal(cluster.node(0)).await;
-    assert!(said.contains("must run and be empty") && said.contains("node-2: "), "{said}");
+    let output = refusal(cluster.node(0)).await;
+    assert!(output.contains("must run and be empty") && output.contains("node-2: "), "{output}");
     cluster.node_mut(2).spawn().unwrap();
     until_waits(&mut cluster, 1, "node-0: it has the data of a single server").await;
     assert!(refusal(cluster.node(1)).await.contains("run the command on the node that has it"));

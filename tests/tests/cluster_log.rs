@@ -54,7 +54,7 @@ async fn each_event_is_one_line() {
     cluster.until_settled().await.unwrap();
 
     // There is no majority, and a client sends messages that cannot be stored.
-    let mut writer = Writer::come(&cluster.endpoint(looks), CLOSE).await.unwrap();
+    let mut writer = Writer::connect(&cluster.endpoint(looks), CLOSE).await.unwrap();
     let mark = cluster.node(looks).log().len();
     for other in &others {
         cluster.node_mut(*other).kill().unwrap();

@@ -41,7 +41,7 @@ impl Contact {
 
 /// The number of reconnects is `ALTHING_TEST_ROUNDS`. They alternate between the same node and the next one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_back_at_once_is_available_in_the_end() {
+async fn a_client_that_reconnects_at_once_is_available_in_the_end() {
     let cluster = TestCluster::start(3, "").await.unwrap();
     let account = Account::fresh("alice");
     register_at(&cluster.endpoint(0), &account).await.unwrap();

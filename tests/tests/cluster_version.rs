@@ -10,6 +10,7 @@ use std::time::Duration;
 use althing_tests::cluster::{SHORT_TIMES, TestCluster};
 use althing_tests::deadline::within_time;
 use althing_tests::login::{Account, register_at};
+use althing_tests::offline::{Writer, take};
 use althing_tests::skip::skip;
 use anyhow::{Context, Result};
 
@@ -70,7 +71,7 @@ async fn a_node_with_data_of_another_release_refuses_and_the_others_go_on() {
         let named = ["format 7", "start the release that made it", data.to_str().unwrap()];
         assert!(logged.lines().any(|line| named.iter().all(|word| line.contains(word))), "{place}: {logged}");
         assert!(!logged.contains("panicked"), "{place}: {logged}");
-        let mut writer = Writer::come(&cluster.endpoint(0), LATE).await.unwrap();
+        let mut writer = Writer::connect(&cluster.endpoint(0), LATE).await.unwrap();
         let to = account.bare(writer.client.domain());
         writer.write(&to, written..written + MESSAGES).await.unwrap();
         written += MESSAGES;
@@ -95,7 +96,7 @@ async fn nodes_of_the_first_release_are_refused_and_their_data_opens_after_a_sto
     cluster.start_all().await.unwrap();
     let account = Account::fresh("owner");
     register_at(&cluster.endpoint(0), &account).await.unwrap();
-    let mut writer = Writer::come(&cluster.endpoint(0), LATE).await.unwrap();
+    let mut writer = Writer::connect(&cluster.endpoint(0), LATE).await.unwrap();
     let to = account.bare(writer.client.domain());
     writer.write(&to, 0..MESSAGES).await.unwrap();
 

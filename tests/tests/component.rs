@@ -31,7 +31,7 @@ async fn end(component: &mut Client) -> Option<String> {
     }
 }
 
-async fn is_told(client: &mut Client, component: &mut Client) {
+async fn assert_delivered(client: &mut Client, component: &mut Client) {
     client.send(&message(component.domain(), 7, 10)).await.unwrap();
     let got = component.element().await.unwrap();
     assert_eq!((got.name(), got.attr("from")), ("message", Some(client.jid())));
@@ -45,7 +45,7 @@ async fn t11_a_component_attaches_over_tls_as_in_clear_text() {
     let mut alice = newcomer(&endpoint, "alice").await.unwrap();
     for (domain, secure) in [(GATEWAY, true), (BOTS, false)] {
         let mut component = component::attach_over(&endpoint, domain, secure).await.unwrap();
-        is_told(&mut alice, &mut component).await;
+        assert_delivered(&mut alice, &mut component).await;
     }
 }
 
@@ -78,7 +78,7 @@ async fn wrong_handshakes_are_refused_by_name() {
 /// T2, T13: a component does not read. The data that waits for it is limited, senders get an error, others are not
 /// delayed, and the component is disconnected after some time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t2_t13_a_component_that_never_reads_is_told_of_and_closed() {
+async fn t2_t13_a_component_that_never_reads_causes_errors_and_is_closed() {
     const LARGE: usize = 100_000;
     let overlay = "[components]\ninbox_stanzas = 16\n[limits]\noutbox_stall_s = 8\n";
     let node = TestNode::start(overlay).await.unwrap();
@@ -94,7 +94,7 @@ async fn t2_t13_a_component_that_never_reads_is_told_of_and_closed() {
         assert!(number < 1_000, "nothing was refused");
         alice.send(&message(GATEWAY, number, LARGE)).await.unwrap();
         if number % 8 == 0 {
-            is_told(&mut bob, &mut bots).await;
+            assert_delivered(&mut bob, &mut bots).await;
         }
         while let Some(Event::Element(answer)) = alice.event_now().unwrap() {
             assert_eq!(stanza_error(&answer).unwrap(), "resource-constraint");
@@ -104,7 +104,7 @@ async fn t2_t13_a_component_that_never_reads_is_told_of_and_closed() {
             break;
         }
     }
-    is_told(&mut bob, &mut bots).await;
+    assert_delivered(&mut bob, &mut bots).await;
     let metrics = async {
         loop {
             let (_, metrics) = node.http("/metrics").await.unwrap();
@@ -131,7 +131,7 @@ async fn t2_t13_a_component_that_never_reads_is_told_of_and_closed() {
 /// The stream ends directly after the handshake, in the same bytes. The component is then not attached, although the
 /// socket stays open.
 #[tokio::test]
-async fn who_ends_right_behind_the_handshake_is_not_attached() {
+async fn a_component_that_ends_right_behind_the_handshake_is_not_attached() {
     let node = TestNode::start("").await.unwrap();
     let endpoint = node.endpoint();
     let mut alice = newcomer(&endpoint, "alice").await.unwrap();
@@ -149,7 +149,7 @@ async fn who_ends_right_behind_the_handshake_is_not_attached() {
 /// After the secret has changed, the server closes components that have used the old one, and handshakes that were in
 /// progress fail. The change is also reported if the secret is in a file and no configuration key has changed.
 #[tokio::test]
-async fn t15_another_secret_ends_whoever_has_shown_the_old_one() {
+async fn t15_a_new_secret_ends_the_components_with_the_old_one() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("secret");
     std::fs::write(&file, COMPONENT_SECRET).unwrap();
@@ -160,14 +160,14 @@ async fn t15_another_secret_ends_whoever_has_shown_the_old_one() {
     let endpoint = node.endpoint();
     let mut attached = component::attach(&endpoint, GATEWAY).await.unwrap();
     let (mut waits, id) = component::open(&endpoint, GATEWAY).await.unwrap();
-    let (_, said) = node.reload().await.unwrap();
-    assert!(!said.contains("components.external"), "{said}");
-    is_told(&mut newcomer(&endpoint, "alice").await.unwrap(), &mut attached).await;
+    let (_, output) = node.reload().await.unwrap();
+    assert!(!output.contains("components.external"), "{output}");
+    assert_delivered(&mut newcomer(&endpoint, "alice").await.unwrap(), &mut attached).await;
 
     std::fs::write(&file, "another secret, known to nobody yet").unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!(code, 0, "{said}");
-    assert!(said.starts_with("in force now: components.external\n"), "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!(code, 0, "{output}");
+    assert!(output.starts_with("in force now: components.external\n"), "{output}");
     assert_eq!(end(&mut attached).await.as_deref(), Some("reset"));
     waits.send(&format!("<handshake>{}</handshake>", answer_to(&id))).await.unwrap();
     assert_eq!(end(&mut waits).await.as_deref(), Some("not-authorized"));

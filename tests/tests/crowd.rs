@@ -38,7 +38,7 @@ async fn until_sessions(node: &TestNode, count: u64) {
 }
 
 /// All clients log in and send presence at the same time.
-async fn come(endpoint: &Endpoint, accounts: &[Account]) -> Vec<Client> {
+async fn log_in_all(endpoint: &Endpoint, accounts: &[Account]) -> Vec<Client> {
     let one = async |account: &Account, resource: usize| {
         let mut client = connect(endpoint, account, &format!("r{resource}")).await?;
         client.come_online().await?;
@@ -78,7 +78,7 @@ async fn p11_a_crowd_comes_goes_and_comes_back_and_nobody_else_notices() {
     let crowd = (accounts.len() * RESOURCES) as u64;
     let mut resident = Vec::new();
     for _ in 0..3 {
-        let clients = come(&endpoint, &accounts).await;
+        let clients = log_in_all(&endpoint, &accounts).await;
         assert_eq!(value(&node, "althing_sessions ").await, crowd + 2, "all are there");
         resident.push(node.resident().unwrap());
         // All connections end at the same time, without notice.

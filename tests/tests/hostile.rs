@@ -78,14 +78,17 @@ fn condition_in(text: &str) -> Option<String> {
 }
 
 async fn check(endpoint: &Endpoint, opening: &Opening) -> Result<()> {
-    let said = tokio::time::timeout(CLOSED_WITHIN, play(endpoint, opening))
+    let condition = tokio::time::timeout(CLOSED_WITHIN, play(endpoint, opening))
         .await
         .with_context(|| format!("still open after {CLOSED_WITHIN:?}"))??;
     match opening.expected {
         Expected::Closed => Ok(()),
         Expected::Error(names) => {
-            let said = said.unwrap_or_else(|| "nothing".to_owned());
-            ensure!(names.contains(&said.as_str()), "expected one of {names:?}, the server said {said}");
+            let condition = condition.unwrap_or_else(|| "nothing".to_owned());
+            ensure!(
+                names.contains(&condition.as_str()),
+                "expected one of {names:?}, the server said {condition}"
+            );
             Ok(())
         }
     }

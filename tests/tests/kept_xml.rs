@@ -16,7 +16,7 @@ use althing_tests::deadline::number;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::friends::{is_presence, subscribe};
 use althing_tests::login::{Account, connect, newcomer, register_at};
-use althing_tests::nemesis::rng::Dice;
+use althing_tests::nemesis::rng::Rng;
 use althing_tests::resumption::Resumable;
 use althing_tests::rooms;
 use anyhow::{Context, Result, ensure};
@@ -276,7 +276,7 @@ async fn accepted_xml_comes_back_unchanged_from_every_place() {
     let mut failed = Vec::new();
     let shapes = Shape::ALL.into_iter().cycle().take(number("ALTHING_TEST_PAYLOADS", Shape::ALL.len()));
     for (number, shape) in shapes.enumerate() {
-        let payload = generate(&mut Dice::new(seed, number as u64), shape, Limits::MAX_DEPTH - WRAPPERS);
+        let payload = generate(&mut Rng::new(seed, number as u64), shape, Limits::MAX_DEPTH - WRAPPERS);
         let bytes = to_string(&payload.element, ns::CLIENT).len();
         let failures = failures(&Case { number, nodes: cluster.endpoints(), payload, bytes }).await;
         failed

@@ -69,8 +69,8 @@ async fn spam_leaves_room_for_a_friend_and_is_removed_after_its_sender() {
     for (spammer, removed) in
         spammers.iter().zip(["20 waiting messages removed from 1", "20 waiting", "0 waiting"])
     {
-        let said = user_command(cluster.node(2), &["purge-sent", spammer]);
-        assert!(said.starts_with(&format!("{spammer}: {removed}")), "{said}");
+        let output = user_command(cluster.node(2), &["purge-sent", spammer]);
+        assert!(output.starts_with(&format!("{spammer}: {removed}")), "{output}");
     }
     let mut juliet = connect(&cluster.endpoint(2), &absent, "phone").await.unwrap();
     juliet.send("<presence/>").await.unwrap();
@@ -98,12 +98,12 @@ async fn an_account_writes_to_few_strangers_whether_they_are_there_or_not() {
         unreachable!("there are five")
     };
     subscribe(&mut sender, &mut contact).await.unwrap();
-    let away = contact.bare().to_owned();
+    let offline_contact = contact.bare().to_owned();
     contact.close().await.unwrap();
 
     assert_eq!(accepted(&mut sender, absent.bare(), 6).await, 6);
     assert_eq!(accepted(&mut sender, other.bare(), 1).await, 0);
     assert_eq!(accepted(&mut sender, present.bare(), 1).await, 0);
-    assert_eq!(accepted(&mut sender, &away, 20).await, 20);
+    assert_eq!(accepted(&mut sender, &offline_contact, 20).await, 20);
     assert_eq!(accepted(&mut sender, absent.bare(), 6).await, 6);
 }

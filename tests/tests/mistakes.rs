@@ -38,11 +38,11 @@ async fn the_directory_of_a_cluster_is_no_single_nodes_and_the_other_way_round()
     node.terminate().await.unwrap();
     node.rewrite(ALONE).unwrap();
     for command in [&["run"][..], ADD, &["user", "list"]] {
-        let (code, said) = althing(node, command).await;
-        assert_eq!(code, 1, "{said}");
+        let (code, output) = althing(node, command).await;
+        assert_eq!(code, 1, "{output}");
         let data = node.setup().data().display().to_string();
-        assert!(said.contains(&format!("{data} belongs to a node of cluster ")), "{said}");
-        assert!(said.contains("set cluster.enabled = true"), "{said}");
+        assert!(output.contains(&format!("{data} belongs to a node of cluster ")), "{output}");
+        assert!(output.contains("set cluster.enabled = true"), "{output}");
     }
     node.rewrite("").unwrap();
     node.restart().await.unwrap();
@@ -50,20 +50,20 @@ async fn the_directory_of_a_cluster_is_no_single_nodes_and_the_other_way_round()
 
     // After the node was removed from the cluster, its data can be used by a single node.
     node.terminate().await.unwrap();
-    let (logs, away) = (node.setup().data().join("cluster"), node.setup().directory.join("away"));
-    fs::rename(&logs, &away).unwrap();
+    let (logs, moved) = (node.setup().data().join("cluster"), node.setup().directory.join("away"));
+    fs::rename(&logs, &moved).unwrap();
     node.rewrite(ALONE).unwrap();
     assert_eq!(althing(node, &["user", "list"]).await.1, "eve@localhost\n");
     node.restart().await.unwrap();
     node.terminate().await.unwrap();
     node.rewrite("").unwrap();
-    fs::rename(&away, &logs).unwrap();
-    let (code, said) = althing(node, &["run"]).await;
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("the rows of a server that was by itself"), "{said}");
+    fs::rename(&moved, &logs).unwrap();
+    let (code, output) = althing(node, &["run"]).await;
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("the rows of a server that was by itself"), "{output}");
     assert!(
-        said.contains("an empty node.data_dir, or move ") && said.contains("cluster.enabled = false"),
-        "{said}"
+        output.contains("an empty node.data_dir, or move ") && output.contains("cluster.enabled = false"),
+        "{output}"
     );
 
     // Without the logs of its old cluster, it can found a new one.
@@ -79,14 +79,14 @@ async fn a_domain_that_the_certificate_is_not_for_is_named() {
     let mut node = TestNode::start("[xmpp]\ndomains = [\"localhost\", \"chat.example\"]\n").await.unwrap();
     let warning = "tls.certificate is not for chat.example: ";
     for command in ["check-config", "reload"] {
-        let (code, said) = althing(&node, &[command]).await;
-        assert_eq!((code, said.contains(warning)), (0, true), "{said}");
+        let (code, output) = althing(&node, &[command]).await;
+        assert_eq!((code, output.contains(warning)), (0, true), "{output}");
     }
     let logged = |node: &TestNode| node.log().matches("uncovered=[\"chat.example\"]").count();
     assert_eq!(logged(&node), 2, "at the start, and at the reload");
     node.rewrite("").unwrap();
-    let (_, said) = althing(&node, &["check-config"]).await;
-    assert!(!said.contains("warning"), "{said}");
+    let (_, output) = althing(&node, &["check-config"]).await;
+    assert!(!output.contains("warning"), "{output}");
 }
 
 /// The node starts all the same, since the rest of the service works.
@@ -103,9 +103,9 @@ async fn settings_that_do_not_have_their_effect_are_named() {
     ] {
         let node = TestNode::start(&overlay).await.unwrap();
         for command in ["check-config", "reload"] {
-            let (code, said) = althing(&node, &[command]).await;
-            let is_named = said.lines().any(|line| line.starts_with("warning: ") && line.contains(warning));
-            assert_eq!((code, is_named), (0, true), "{command}: {said}");
+            let (code, output) = althing(&node, &[command]).await;
+            let is_named = output.lines().any(|line| line.starts_with("warning: ") && line.contains(warning));
+            assert_eq!((code, is_named), (0, true), "{command}: {output}");
         }
         assert_eq!(node.log().matches(warning).count(), 2, "at the start, and at the reload");
     }
@@ -120,8 +120,8 @@ async fn a_missing_file_with_a_secret_is_found_before_the_start() {
         "[[components.external]]\ndomain = 'irc.localhost'\nsecret_file = 'absent'",
     ] {
         node.rewrite(overlay).unwrap();
-        let (code, said) = althing(&node, &["check-config"]).await;
-        assert_eq!((code, said.contains("absent cannot be read")), (1, true), "{said}");
+        let (code, output) = althing(&node, &["check-config"]).await;
+        assert_eq!((code, output.contains("absent cannot be read")), (1, true), "{output}");
     }
 }
 
@@ -130,11 +130,11 @@ async fn a_log_filter_that_would_log_nothing_is_refused() {
     let mut node = TestNode::start("").await.unwrap();
     node.rewrite("[log]\nfilter = \"verbose\"\n").unwrap();
     for command in ["check-config", "reload", "run"] {
-        let (code, said) = althing(&node, &[command]).await;
-        assert_eq!(code, 1, "{command}: {said}");
+        let (code, output) = althing(&node, &[command]).await;
+        assert_eq!(code, 1, "{command}: {output}");
         assert!(
-            said.contains("log.filter: is no filter: \"verbose\" is neither a level"),
-            "{command}: {said}"
+            output.contains("log.filter: is no filter: \"verbose\" is neither a level"),
+            "{command}: {output}"
         );
     }
 }
@@ -155,8 +155,8 @@ async fn a_configuration_in_another_encoding_is_named() {
     ] {
         fs::write(&file, bytes).unwrap();
         for command in ["check-config", "reload"] {
-            let (code, said) = althing(&node, &[command]).await;
-            assert_eq!((code, said.contains(why)), (1, true), "{command}: {said}");
+            let (code, output) = althing(&node, &[command]).await;
+            assert_eq!((code, output.contains(why)), (1, true), "{command}: {output}");
         }
     }
 }

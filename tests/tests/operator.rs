@@ -29,7 +29,7 @@ fn run(node: &TestNode, words: &[&str]) -> Output {
 }
 
 /// The output of a command, which must succeed without warnings.
-fn said(node: &TestNode, words: &[&str]) -> String {
+fn stdout_of(node: &TestNode, words: &[&str]) -> String {
     let output = run(node, words);
     let errors = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success() && errors.is_empty(), "{words:?}: {errors}");
@@ -38,7 +38,7 @@ fn said(node: &TestNode, words: &[&str]) -> String {
 
 /// The JSON objects in the output of a command, one per line.
 fn objects(node: &TestNode, words: &[&str]) -> Vec<Value> {
-    let text = said(node, &[words, &["--json"]].concat());
+    let text = stdout_of(node, &[words, &["--json"]].concat());
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
@@ -50,7 +50,7 @@ fn refused(node: &TestNode, words: &[&str]) -> String {
 }
 
 /// The condition and the text of the stream error that ends the client's stream.
-async fn farewell(client: &mut Client) -> (String, String) {
+async fn stream_error(client: &mut Client) -> (String, String) {
     loop {
         if let Event::Element(element) = client.event().await.unwrap()
             && element.name() == "error"
@@ -89,22 +89,24 @@ async fn sessions_of_all_nodes_are_listed_told_and_ended() {
         assert_eq!(field(name), [value.clone(), value], "{name}");
     }
     assert!(field("address").iter().all(|address| address.as_str().unwrap().parse::<IpAddr>().is_ok()));
-    let table = said(asked, &["session", "list"]);
+    let table = stdout_of(asked, &["session", "list"]);
     let columns: Vec<_> = table.lines().map(|line| line.find("node-").or(line.find("NODE"))).collect();
     assert!(columns.len() == 4 && columns.iter().all(|column| *column == columns[0]), "{table}");
 
     let report = &objects(asked, &["stats"])[0];
     assert_eq!(report["users"], 2);
-    let told: Vec<_> =
+    let counts: Vec<_> =
         report["nodes"].as_array().unwrap().iter().map(|node| &node["figures"]["sessions"]).collect();
-    assert_eq!(told, [1, 2]);
+    assert_eq!(counts, [1, 2]);
     assert!(
-        said(asked, &["stats"]).lines().any(|line| line.split_whitespace().eq(["sessions", "3", "1", "2"]))
+        stdout_of(asked, &["stats"])
+            .lines()
+            .any(|line| line.split_whitespace().eq(["sessions", "3", "1", "2"]))
     );
 
-    assert_eq!(said(asked, &["announce", "To all"]), "sent to 3 sessions\n");
-    assert_eq!(said(asked, &["announce", "--user", &alice, "To her"]), "sent to 2 sessions\n");
-    assert_eq!(said(asked, &["announce", "--domain", bob.domain(), "Last"]), "sent to 3 sessions\n");
+    assert_eq!(stdout_of(asked, &["announce", "To all"]), "sent to 3 sessions\n");
+    assert_eq!(stdout_of(asked, &["announce", "--user", &alice, "To her"]), "sent to 2 sessions\n");
+    assert_eq!(stdout_of(asked, &["announce", "--domain", bob.domain(), "Last"]), "sent to 3 sessions\n");
     for client in [&mut phone, &mut desk] {
         assert_eq!(
             [body(client).await, body(client).await, body(client).await],
@@ -113,12 +115,12 @@ async fn sessions_of_all_nodes_are_listed_told_and_ended() {
     }
     assert_eq!([body(&mut bob).await, body(&mut bob).await], ["To all", "Last"]);
 
-    let kicked = said(asked, &["session", "kick", phone.jid(), "--reason", "the phone was stolen"]);
+    let kicked = stdout_of(asked, &["session", "kick", phone.jid(), "--reason", "the phone was stolen"]);
     assert_eq!(kicked, format!("{}: 1 session ended\n", phone.jid()));
     let expected = ("policy-violation".to_owned(), "the phone was stolen".to_owned());
-    assert_eq!(farewell(&mut phone).await, expected);
-    assert_eq!(said(asked, &["session", "kick", &alice]), format!("{alice}: 1 session ended\n"));
-    assert_eq!(farewell(&mut desk).await.0, "policy-violation");
+    assert_eq!(stream_error(&mut phone).await, expected);
+    assert_eq!(stdout_of(asked, &["session", "kick", &alice]), format!("{alice}: 1 session ended\n"));
+    assert_eq!(stream_error(&mut desk).await.0, "policy-violation");
     assert!(refused(asked, &["session", "kick", &alice]).contains("no such session"));
     bob.ping().await.unwrap();
 }
@@ -130,9 +132,9 @@ async fn a_node_that_is_down_is_left_out() {
     let mut alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
     cluster.node_mut(2).kill().unwrap();
     cluster.until_settled().await.unwrap();
-    assert_eq!(said(cluster.node(0), &["announce", "To all"]), "sent to 1 session\n");
+    assert_eq!(stdout_of(cluster.node(0), &["announce", "To all"]), "sent to 1 session\n");
     assert_eq!(body(&mut alice).await, "To all");
-    let table = said(cluster.node(1), &["stats"]);
+    let table = stdout_of(cluster.node(1), &["stats"]);
     let rows: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(rows[0], ["ALL", "NODES", "NODE-0", "NODE-1"]);
     assert!(rows.contains(&vec!["sessions", "1", "1", "0"]), "{table}");
@@ -151,8 +153,8 @@ async fn one_node_answers_and_refuses_in_words() {
     let mut latin = command(&node.setup().file(), &["announce"]);
     let mut latin = latin.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     latin.stdin.take().unwrap().write_all(b"one\nM\xfcnchen\n").unwrap();
-    let said_of_latin = String::from_utf8(latin.wait_with_output().unwrap().stderr).unwrap();
-    assert!(said_of_latin.contains("line 2 is not UTF-8"), "{said_of_latin}");
+    let latin_errors = String::from_utf8(latin.wait_with_output().unwrap().stderr).unwrap();
+    assert!(latin_errors.contains("line 2 is not UTF-8"), "{latin_errors}");
     for (words, why) in [
         (&["session", "list", "alice@elsewhere"][..], "elsewhere is not a domain of this server"),
         (&["session", "list", "--domain", "elsewhere"], "elsewhere is not a domain of this server"),
@@ -160,16 +162,16 @@ async fn one_node_answers_and_refuses_in_words() {
         (&["announce", " "], "the announcement is empty"),
         (&["log-level", "verbose"], "\"verbose\" is neither a level"),
     ] {
-        let said = refused(&node, words);
-        assert!(said.contains(why), "{words:?}: {said}");
+        let errors = refused(&node, words);
+        assert!(errors.contains(why), "{words:?}: {errors}");
     }
-    let before = said(&node, &["log-level"]);
-    said(&node, &["log-level", "debug"]);
-    assert_eq!(said(&node, &["log-level"]), "debug\n");
+    let before = stdout_of(&node, &["log-level"]);
+    stdout_of(&node, &["log-level", "debug"]);
+    assert_eq!(stdout_of(&node, &["log-level"]), "debug\n");
     alice.ping().await.unwrap();
     assert!(node.log().contains("DEBUG"));
-    said(&node, &["reload"]);
-    assert_eq!(said(&node, &["log-level"]), before);
+    stdout_of(&node, &["reload"]);
+    assert_eq!(stdout_of(&node, &["log-level"]), before);
 }
 
 #[tokio::test]
@@ -212,17 +214,20 @@ fn an_older_server_is_named_as_such() {
         writeln!(stream, "{{\"answer\":\"failed.1\",\"reason\":\"{reason}\"}}").unwrap();
     });
     let output = command(directory.path(), &["session", "list", "--socket"]).arg(&socket).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("the running server is of an older release"), "{said}");
+    let errors = String::from_utf8(output.stderr).unwrap();
+    assert!(errors.contains("the running server is of an older release"), "{errors}");
 }
 
 #[test]
 fn a_missing_configuration_is_named_with_what_to_do() {
     for words in [&["run"][..], &["user", "list"], &["session", "list"], &["check-config"]] {
         let output = command(Path::new("/nowhere/althing.toml"), words).output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
         let named = ["/nowhere/althing.toml", "does not exist", "--config", "ALTHING_CONFIG"];
-        assert!(output.status.code() == Some(1) && named.iter().all(|word| said.contains(word)), "{said}");
+        assert!(
+            output.status.code() == Some(1) && named.iter().all(|word| errors.contains(word)),
+            "{errors}"
+        );
     }
 }
 
@@ -283,41 +288,44 @@ async fn occupants_see_the_changes_of_an_operator_on_any_node() {
     let mut alice = newcomer(&cluster.endpoint(0), "alice").await.unwrap();
     let mut bob = newcomer(&cluster.endpoint(1), "bob").await.unwrap();
     let (one, other) = (cluster.node(0), cluster.node(1));
-    let created = said(one, &["room", "create", ROOM, "--owner", alice.bare(), "publicroom=false"]);
+    let created = stdout_of(one, &["room", "create", ROOM, "--owner", alice.bare(), "publicroom=false"]);
     assert_eq!(created, format!("{ROOM}: created\n"));
     join(&mut alice, "Alice", "").await;
     expect_stanza(&mut alice, &["code='110'", "affiliation='owner'"]).await;
     join(&mut bob, "Bob", "").await;
     expect_stanza(&mut bob, &["code='110'", "affiliation='none'"]).await;
 
-    said(other, &["room", "set", ROOM, "roomname=Great hall", "whois=anyone"]);
+    stdout_of(other, &["room", "set", ROOM, "roomname=Great hall", "whois=anyone"]);
     expect_stanza(&mut bob, &["code='104'", "code='172'"]).await;
-    said(one, &["room", "affiliate", ROOM, bob.bare(), "member"]);
+    stdout_of(one, &["room", "affiliate", ROOM, bob.bare(), "member"]);
     expect_stanza(&mut alice, &["/Bob'", "affiliation='member'"]).await;
-    said(other, &["room", "hats", ROOM, bob.bare(), "urn:example:speaker=Speaker"]);
+    stdout_of(other, &["room", "hats", ROOM, bob.bare(), "urn:example:speaker=Speaker"]);
     expect_stanza(&mut alice, &["/Bob'", "uri='urn:example:speaker'", "title='Speaker'"]).await;
 
     let rooms = objects(one, &["room", "list"]);
     assert_eq!(rooms, objects(other, &["room", "list"]));
     let listed = ["room", "name", "occupants", "public"].map(|field| &rooms[0][field]);
     assert_eq!(json!(listed), json!([ROOM, "Great hall", 2, false]));
-    let shown = said(other, &["room", "show", ROOM]);
+    let shown = stdout_of(other, &["room", "show", ROOM]);
     let rows: Vec<Vec<_>> = shown.lines().map(|line| line.split_whitespace().collect()).collect();
     assert!(rows.contains(&vec!["publicroom", "false"]), "{shown}");
     assert!(rows.contains(&vec![bob.bare(), "member", "-", "Speaker", "-"]), "{shown}");
     assert!(rows.contains(&vec!["Bob", "participant", bob.jid()]), "{shown}");
 
-    said(one, &["room", "hats", ROOM, bob.bare(), "--none"]);
+    stdout_of(one, &["room", "hats", ROOM, bob.bare(), "--none"]);
     let presence = alice.recv_until(|stanza| stanza.name() == "presence").await.unwrap();
     assert!(!String::from(&presence).contains("Speaker"));
-    said(one, &["room", "kick", ROOM, "Bob", "--reason", "Too loud"]);
+    stdout_of(one, &["room", "kick", ROOM, "Bob", "--reason", "Too loud"]);
     expect_stanza(&mut bob, &["type='unavailable'", "code='307'", "Too loud"]).await;
-    said(other, &["room", "affiliate", ROOM, bob.bare(), "outcast"]);
+    stdout_of(other, &["room", "affiliate", ROOM, bob.bare(), "outcast"]);
     join(&mut bob, "Bob", "").await;
     expect_stanza(&mut bob, &["<forbidden"]).await;
-    said(one, &["room", "destroy", ROOM, "--alternative", "yard@conference.localhost", "--reason", "Moved"]);
+    stdout_of(
+        one,
+        &["room", "destroy", ROOM, "--alternative", "yard@conference.localhost", "--reason", "Moved"],
+    );
     expect_stanza(&mut alice, &["<destroy", "jid='yard@conference.localhost'", "Moved"]).await;
-    assert_eq!(said(other, &["room", "list", "--json"]), "");
+    assert_eq!(stdout_of(other, &["room", "list", "--json"]), "");
 }
 
 #[tokio::test]
@@ -335,7 +343,7 @@ async fn room_commands_explain_mistakes_and_print_no_password_or_control_charact
     expect_stanza(&mut alice, &["code='110'"]).await;
     send_to_room(&mut alice, "<subject>\u{9b}2J\u{202e}\nforged</subject>").await;
     for words in [&["list"][..], &["list", "--json"], &["show", ROOM], &["show", ROOM, "--json"]] {
-        let output = said(&node, &[&["room"], words].concat());
+        let output = stdout_of(&node, &[&["room"], words].concat());
         assert!(output.is_ascii() && output.contains("\\u009b2J"), "{output:?}");
         assert!(!output.contains("sesame") && !output.contains("\nforged"), "{output:?}");
     }
@@ -360,8 +368,8 @@ async fn room_commands_explain_mistakes_and_print_no_password_or_control_charact
         (&["hats", ROOM, alice.bare(), "urn:a=\u{ffff}"], "U+FFFF"),
         (&["kick", ROOM, "Alice", "--reason", "\u{7}"], "U+0007"),
     ] {
-        let said = refused(&node, &[&["room"], words].concat());
-        assert!(said.contains(why) && !said.contains("sesame"), "{words:?}: {said}");
+        let errors = refused(&node, &[&["room"], words].concat());
+        assert!(errors.contains(why) && !errors.contains("sesame"), "{words:?}: {errors}");
     }
     assert_eq!(objects(&node, &["room", "show", ROOM]), before);
     assert!(!node.log().contains("sesame"));
@@ -373,8 +381,8 @@ async fn a_persistent_room_survives_a_restart_and_a_restore() {
     let account = Account::fresh("alice");
     register_at(&node.endpoint(), &account).await.unwrap();
     let mut alice = connect(&node.endpoint(), &account, "phone").await.unwrap();
-    said(&node, &["room", "create", ROOM, "--owner", alice.bare(), "roomname=Great hall"]);
-    said(&node, &["room", "hats", ROOM, alice.bare(), "urn:example:speaker=Speaker"]);
+    stdout_of(&node, &["room", "create", ROOM, "--owner", alice.bare(), "roomname=Great hall"]);
+    stdout_of(&node, &["room", "hats", ROOM, alice.bare(), "urn:example:speaker=Speaker"]);
     join(&mut alice, "Before", "").await;
     expect_stanza(&mut alice, &["code='110'"]).await;
     send_to_room(&mut alice, "<subject>The law</subject>").await;

@@ -44,8 +44,8 @@ fn althing(arguments: &[&str], variables: &[(&str, PathBuf)]) -> Result<(), Stri
         command.env(name, value);
     }
     let output = command.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() { Ok(()) } else { Err(said) }
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    if output.status.success() { Ok(()) } else { Err(errors) }
 }
 
 #[test]

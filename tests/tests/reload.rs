@@ -71,9 +71,12 @@ async fn t15_limits_change_for_clients_that_stay() {
     assert!(connect(&endpoint, &account, "three").await.is_err());
 
     node.rewrite(SMALL).unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!(code, 0, "{said}");
-    assert!(said.starts_with("in force now: limits.stanza_bytes, limits.sessions_per_account\n"), "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!(code, 0, "{output}");
+    assert!(
+        output.starts_with("in force now: limits.stanza_bytes, limits.sessions_per_account\n"),
+        "{output}"
+    );
     fits(&mut bob, 10_000).await.unwrap();
     bob.send(&format!("<message><body>{}</body></message>", "x".repeat(100_000))).await.unwrap();
     assert_eq!(bob.expect_stream_error().await.unwrap(), "policy-violation");
@@ -131,16 +134,20 @@ async fn t15_external_services_follow_the_configuration() {
     assert_eq!(stanza_error(&none).unwrap(), "service-unavailable");
 
     node.rewrite(&service(&format!("secret = \"{SECRET}\""))).unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!((code, said.contains("services.external"), said.contains(SECRET)), (0, true, false), "{said}");
-    let told = alice.iq("get", Some(&domain), ASK).await.unwrap();
-    let services = told.get_child("services", ns::EXTERNAL_SERVICES).unwrap();
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!(
+        (code, output.contains("services.external"), output.contains(SECRET)),
+        (0, true, false),
+        "{output}"
+    );
+    let answer = alice.iq("get", Some(&domain), ASK).await.unwrap();
+    let services = answer.get_child("services", ns::EXTERNAL_SERVICES).unwrap();
     let password = services.children().next().and_then(|service| service.attr("password")).unwrap();
 
     // If the secret file does not exist, nothing changes.
     node.rewrite(&service("secret_file = \"nowhere\"")).unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!((code, said.contains("turn.localhost")), (1, true), "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!((code, output.contains("turn.localhost")), (1, true), "{output}");
     assert!(alice.iq("get", Some(&domain), ASK).await.unwrap().has_child("services", ns::EXTERNAL_SERVICES));
     let log = node.log();
     assert!(!log.contains(SECRET) && !log.contains(password), "a secret is in the log");
@@ -175,9 +182,9 @@ async fn t15_a_new_certificate_is_for_new_connections() {
     for file in ["ca.pem", "server.pem", "server.key"] {
         std::fs::copy(renewed.path().join(file), node.setup().certificates.join(file)).unwrap();
     }
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!(code, 0, "{said}");
-    assert!(said.starts_with("no key has changed\ncertificate read: valid until "), "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!(code, 0, "{output}");
+    assert!(output.starts_with("no key has changed\ncertificate read: valid until "), "{output}");
     assert_ne!(serial(&node.endpoint()).await.unwrap(), before);
     // New clients accept the certificate of the new authority, also with STARTTLS. The old stream continues.
     newcomer(&node.endpoint(), "bob").await.unwrap();
@@ -200,16 +207,16 @@ async fn a_configuration_that_cannot_be_used_changes_nothing() {
         ),
     ] {
         node.rewrite(overlay).unwrap();
-        let (code, said) = node.reload().await.unwrap();
-        assert_eq!(code, 1, "{said}");
-        assert!(said.contains(why), "{said}");
+        let (code, output) = node.reload().await.unwrap();
+        assert_eq!(code, 1, "{output}");
+        assert!(output.contains(why), "{output}");
     }
     // The configuration file is valid, but the key is not. Nothing changes until both are valid.
     node.rewrite("[limits]\nstanza_bytes = 200000\n").unwrap();
     std::fs::write(&key, "no key").unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("server.key: holds no private key"), "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("server.key: holds no private key"), "{output}");
     assert!(metric(&node, "althing_config_reloads_total{result=\"failure\"} 4").await);
     assert!(metric(&node, "althing_config_last_reload_successful 0").await);
     assert!(node.log().contains("configuration not reloaded"));
@@ -243,22 +250,22 @@ async fn t15_a_hosts_durability_changes_or_is_refused() {
         ),
     ] {
         node.rewrite(&overlay(domains, &hosts)).unwrap();
-        let (code, said) = node.reload().await.unwrap();
-        assert_eq!((code, said.contains(why)), (1, true), "{said}");
+        let (code, output) = node.reload().await.unwrap();
+        assert_eq!((code, output.contains(why)), (1, true), "{output}");
     }
     node.rewrite(&overlay(both, &host("localhost"))).unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!((code, said.starts_with("in force now: messages.hosts\n")), (0, true), "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!((code, output.starts_with("in force now: messages.hosts\n")), (0, true), "{output}");
 }
 
 #[tokio::test]
-async fn what_takes_a_restart_is_told() {
+async fn keys_that_need_a_restart_are_named() {
     let mut node = TestNode::start("").await.unwrap();
     node.rewrite("[listen]\nweb = []\n[log]\nfilter = \"debug\"\n[storage]\ncache_mib = 64\n").unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!(code, 0, "{said}");
-    assert!(said.starts_with("in force now: log.filter\n"), "{said}");
-    assert!(said.ends_with("only a restart brings it: listen.web, storage.cache_mib\n"), "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!(code, 0, "{output}");
+    assert!(output.starts_with("in force now: log.filter\n"), "{output}");
+    assert!(output.ends_with("only a restart brings it: listen.web, storage.cache_mib\n"), "{output}");
     // The new log filter is in force, and the port is still open.
     let mut alice = newcomer(&node.endpoint(), "alice").await.unwrap();
     alice.ping().await.unwrap();
@@ -319,8 +326,8 @@ async fn t15_nothing_is_lost_while_it_is_read_again_and_again() {
             1 => {
                 let in_force = value(&node, "althing_config_hash").await;
                 node.rewrite(BROKEN).unwrap();
-                let (code, said) = node.reload().await.unwrap();
-                assert_eq!((code, said.contains("limits.depth")), (1, true), "{said}");
+                let (code, output) = node.reload().await.unwrap();
+                assert_eq!((code, output.contains("limits.depth")), (1, true), "{output}");
                 assert!(in_force.is_some() && value(&node, "althing_config_hash").await == in_force);
                 refused += 1;
             }

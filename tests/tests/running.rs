@@ -22,7 +22,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use tokio::net::TcpStream;
 
 /// Maximum time for things that normally take a moment.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The lines of `log` that contain `text`.
 fn lines<'a>(log: &'a str, text: &str) -> Vec<&'a str> {
@@ -31,7 +31,7 @@ fn lines<'a>(log: &'a str, text: &str) -> Vec<&'a str> {
 
 /// Waits until the log has `number` lines with `text`. Some lines are written a moment after the client has got its answer.
 async fn until_logged(node: &TestNode, text: &str, number: usize) -> String {
-    let found = within_time(SOON, text, async {
+    let found = within_time(TIMEOUT, text, async {
         loop {
             let log = node.log();
             if lines(&log, text).len() >= number {
@@ -53,7 +53,7 @@ async fn idle_strangers_cost_nobody_the_store() {
     let endpoint = node.endpoint();
     let absent = Account::fresh("absent");
     register_at(&endpoint, &absent).await.unwrap();
-    let mut writer = Writer::come(&endpoint, SOON).await.unwrap();
+    let mut writer = Writer::connect(&endpoint, TIMEOUT).await.unwrap();
 
     let address = endpoint.c2s.ip();
     let ports = [5222, 5223, 5281, 5282, 5347];
@@ -62,7 +62,7 @@ async fn idle_strangers_cost_nobody_the_store() {
         let address = SocketAddr::new(address, ports[number % ports.len()]);
         strangers.push(TcpStream::connect(address).await.unwrap());
     }
-    within_time(SOON, "refusing strangers", async {
+    within_time(TIMEOUT, "refusing strangers", async {
         loop {
             let refused = "althing_connections_rejected_total{reason=\"limit\"}";
             if node.metrics().await?.get(refused).is_some_and(|refused| *refused >= 100.0) {
@@ -74,8 +74,8 @@ async fn idle_strangers_cost_nobody_the_store() {
     .await
     .unwrap();
     writer.write(&format!("{}@localhost", absent.user), 0..20).await.unwrap();
-    let (code, said) = node.reload().await.unwrap();
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = node.reload().await.unwrap();
+    assert_eq!(code, 0, "{output}");
 
     drop(strangers);
     let logs_in = Box::pin(async {
@@ -84,8 +84,8 @@ async fn idle_strangers_cost_nobody_the_store() {
         }
         Ok(())
     });
-    within_time(SOON, "logging in", logs_in).await.unwrap();
-    take(&endpoint, &absent, 20, SOON).await.unwrap();
+    within_time(TIMEOUT, "logging in", logs_in).await.unwrap();
+    take(&endpoint, &absent, 20, TIMEOUT).await.unwrap();
     newcomer(&endpoint, "late").await.unwrap();
     assert_eq!(lines(&node.log(), "limits.connections is more than the system allows").len(), 1);
 }
@@ -95,13 +95,13 @@ async fn a_node_stops_quickly_and_without_an_error() {
     let mut node = TestNode::start("").await.unwrap();
     let mut client = newcomer(&node.endpoint(), "alice").await.unwrap();
     let began = Instant::now();
-    let (ended, said) = tokio::join!(node.terminate(), async {
-        let said = client.expect_stream_error().await;
+    let (ended, condition) = tokio::join!(node.terminate(), async {
+        let condition = client.expect_stream_error().await;
         drop(client);
-        said
+        condition
     });
     assert!(ended.unwrap());
-    assert_eq!(said.unwrap(), "system-shutdown");
+    assert_eq!(condition.unwrap(), "system-shutdown");
     let took = began.elapsed();
     assert!(took < Duration::from_secs(3), "{took:?}");
     let log = node.log();
@@ -115,7 +115,7 @@ async fn a_second_interrupt_ends_the_process_at_once() {
     // A TLS handshake is in progress. The node gives it some time before it stops.
     let _stranger = TcpStream::connect(node.endpoint().c2s_tls).await.unwrap();
     let accepted = "althing_connections{listener=\"c2s_tls\"}";
-    within_time(SOON, accepted, async {
+    within_time(TIMEOUT, accepted, async {
         while node.metrics().await?.get(accepted) != Some(&1.0) {
             tokio::time::sleep(POLL).await;
         }

@@ -22,7 +22,7 @@ async fn asked(client: &mut Client) -> Result<String> {
 
 /// An answer keeps the client connected, also if it is an error (§4.3). Any other data, even a space, has the same effect.
 #[tokio::test]
-async fn who_answers_stays() -> Result<()> {
+async fn a_client_that_answers_pings_stays() -> Result<()> {
     let node = TestNode::start(OVERLAY).await?;
     let mut client = newcomer(&node.endpoint(), "lively").await?;
     let domain = client.domain().to_owned();
@@ -39,7 +39,7 @@ async fn who_answers_stays() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_given_up() -> Result<()> {
+async fn a_silent_client_is_disconnected() -> Result<()> {
     let node = TestNode::start(OVERLAY).await?;
     let mut client = newcomer(&node.endpoint(), "silent").await?;
     asked(&mut client).await?;

@@ -46,7 +46,7 @@ async fn fill(endpoint: &Endpoint, to: &str) -> JoinHandle<()> {
 
 /// T4: if the server cannot write to a client, it still reads from it and processes its requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn t4_who_reads_nothing_is_read_from() {
+async fn t4_a_client_that_reads_nothing_is_read_from() {
     let node = TestNode::start(OVERLAY).await.unwrap();
     let endpoint = node.endpoint();
     let (mut deaf, jid) = deaf(&endpoint).await;

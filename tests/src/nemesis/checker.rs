@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::log::{Entry, Log, Number, Word};
+use super::log::{CountSource, Entry, Log, Number};
 
 /// The settings of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Rules<'_> {
 
 /// A violation of a guarantee.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Breach {
+pub enum Violation {
     /// The message was acknowledged, but never delivered.
     Lost(Number),
     /// The message was delivered to a wrong client, or was never sent.
@@ -68,7 +68,7 @@ pub enum Breach {
         /// The client to which it was reported.
         of: usize,
         /// The reported number.
-        told: u32,
+        reported: u32,
         /// The lowest valid number.
         least: u32,
         /// The highest valid number.
@@ -79,25 +79,25 @@ pub enum Breach {
         /// The client to which the stream belonged.
         of: usize,
         /// The number of acknowledged stanzas.
-        told: u32,
+        reported: u32,
     },
 }
 
-impl Breach {
+impl Violation {
     /// A short name for the kind of violation.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
-            Breach::Lost(_) => "lost",
-            Breach::Stray(_) => "stray",
-            Breach::Again(_) => "again",
-            Breach::Doubled(_) => "doubled",
-            Breach::NotArchived(_) => "not archived",
-            Breach::Missed(_) => "missed",
-            Breach::OtherOrder(_) => "other order",
-            Breach::OutOfOrder { .. } => "out of order",
-            Breach::WrongCount { .. } => "wrong count",
-            Breach::Forgotten { .. } => "forgotten",
+            Violation::Lost(_) => "lost",
+            Violation::Stray(_) => "stray",
+            Violation::Again(_) => "again",
+            Violation::Doubled(_) => "doubled",
+            Violation::NotArchived(_) => "not archived",
+            Violation::Missed(_) => "missed",
+            Violation::OtherOrder(_) => "other order",
+            Violation::OutOfOrder { .. } => "out of order",
+            Violation::WrongCount { .. } => "wrong count",
+            Violation::Forgotten { .. } => "forgotten",
         }
     }
 }
@@ -153,7 +153,7 @@ struct Copy {
 #[derive(Default)]
 struct Findings {
     figures: Figures,
-    breaches: Vec<Breach>,
+    violations: Vec<Violation>,
     /// Number of streams on which each message was sent.
     written: BTreeMap<Number, usize>,
     /// Number of streams that the sender of each message has given up without knowing whether the message was handled.
@@ -165,7 +165,7 @@ struct Findings {
 
 /// Checks the logs. The index of a log is the number of its client.
 #[must_use]
-pub fn check(logs: &[Log], rules: Rules<'_>) -> (Figures, Vec<Breach>) {
+pub fn check(logs: &[Log], rules: Rules<'_>) -> (Figures, Vec<Violation>) {
     let mut findings = Findings::default();
     for (client, log) in logs.iter().enumerate() {
         findings.read_sent(client, log);
@@ -180,14 +180,14 @@ pub fn check(logs: &[Log], rules: Rules<'_>) -> (Figures, Vec<Breach>) {
 impl Findings {
     /// Reads the messages that the client has sent, and the acknowledgements from the server.
     fn read_sent(&mut self, client: usize, log: &Log) {
-        let (mut stream, mut told): (Vec<Option<Number>>, u32) = (Vec::new(), 0);
+        let (mut stream, mut reported): (Vec<Option<Number>>, u32) = (Vec::new(), 0);
         let mut has_answer = false;
         for (_, entry) in &log.0 {
             match entry {
                 Entry::Enabled => {
-                    let rest = stream.iter().skip(told as usize).flatten().filter(|_| !has_answer);
+                    let rest = stream.iter().skip(reported as usize).flatten().filter(|_| !has_answer);
                     rest.for_each(|message| *self.unknown.entry(*message).or_default() += 1);
-                    (stream, told, has_answer) = (Vec::new(), 0, false);
+                    (stream, reported, has_answer) = (Vec::new(), 0, false);
                 }
                 Entry::Sent(message) => {
                     stream.push(*message);
@@ -195,25 +195,26 @@ impl Findings {
                         *self.written.entry(*message).or_default() += 1;
                     }
                 }
-                Entry::Handled(word, handled) => {
+                Entry::Handled(source, handled) => {
                     let most = u32::try_from(stream.len()).unwrap_or(u32::MAX);
-                    if !(told..=most).contains(handled) {
-                        let wrong = Breach::WrongCount { of: client, told: *handled, least: told, most };
-                        self.breaches.push(wrong);
+                    if !(reported..=most).contains(handled) {
+                        let wrong =
+                            Violation::WrongCount { of: client, reported: *handled, least: reported, most };
+                        self.violations.push(wrong);
                     }
-                    told = told.max(*handled);
-                    self.acknowledged.extend(stream.iter().take(told as usize).flatten());
-                    has_answer = *word == Word::Failed;
-                    match word {
-                        Word::Answer => {}
-                        Word::Resumed => self.figures.resumed += 1,
-                        Word::Failed => self.figures.failed += 1,
+                    reported = reported.max(*handled);
+                    self.acknowledged.extend(stream.iter().take(reported as usize).flatten());
+                    has_answer = *source == CountSource::Failed;
+                    match source {
+                        CountSource::Answer => {}
+                        CountSource::Resumed => self.figures.resumed += 1,
+                        CountSource::Failed => self.figures.failed += 1,
                     }
                 }
                 Entry::Forgotten => {
                     self.figures.forgotten += 1;
-                    if told > 0 {
-                        self.breaches.push(Breach::Forgotten { of: client, told });
+                    if reported > 0 {
+                        self.violations.push(Violation::Forgotten { of: client, reported });
                     }
                 }
                 Entry::Refused(number) => {
@@ -246,14 +247,14 @@ impl Findings {
                 }
                 Entry::Received(number, id) => {
                     if number.to != client || !self.written.contains_key(number) {
-                        self.breaches.push(Breach::Stray(*number));
+                        self.violations.push(Violation::Stray(*number));
                         continue;
                     }
                     let copies = self.copies.entry(*number).or_default();
                     if copies.is_empty() {
                         let before = last.entry(number.from).or_insert(*number);
                         if before.count > number.count {
-                            self.breaches.push(Breach::OutOfOrder { late: *number, before: *before });
+                            self.violations.push(Violation::OutOfOrder { late: *number, before: *before });
                         } else {
                             *before = *number;
                         }
@@ -268,7 +269,7 @@ impl Findings {
                     acknowledged = 0;
                 }
                 // `<resume/>` contains the number of received stanzas, so the server now knows it.
-                Entry::Handled(Word::Resumed, _) => {
+                Entry::Handled(CountSource::Resumed, _) => {
                     self.confirm(open.drain(..), *at);
                     acknowledged = 0;
                 }
@@ -308,13 +309,13 @@ impl Findings {
                 continue;
             }
             match places.get(id) {
-                None => self.breaches.push(Breach::NotArchived(*number)),
-                Some((place, _)) if *place < last => self.breaches.push(Breach::OtherOrder(*number)),
+                None => self.violations.push(Violation::NotArchived(*number)),
+                Some((place, _)) if *place < last => self.violations.push(Violation::OtherOrder(*number)),
                 Some((place, _)) => last = *place,
             }
         }
         let missed = places.iter().filter(|(id, _)| !received.contains(*id));
-        self.breaches.extend(missed.map(|(_, (_, number))| Breach::Missed(*number)));
+        self.violations.extend(missed.map(|(_, (_, number))| Violation::Missed(*number)));
     }
 
     fn confirm(&mut self, copies: impl Iterator<Item = (Number, usize)>, at: u64) {
@@ -325,14 +326,14 @@ impl Findings {
         }
     }
 
-    fn judge(mut self, rules: Rules<'_>) -> (Figures, Vec<Breach>) {
+    fn judge(mut self, rules: Rules<'_>) -> (Figures, Vec<Violation>) {
         for (number, copies) in &self.copies {
             self.figures.repeated += copies.len() - 1;
             let written = self.written.get(number).copied().unwrap_or_default();
             let ids: BTreeSet<&str> = copies.iter().filter_map(|copy| copy.id.as_deref()).collect();
             self.figures.twice += usize::from(ids.len() > 1);
             if ids.len() > 1 + self.unknown.get(number).copied().unwrap_or_default() {
-                self.breaches.push(Breach::Doubled(*number));
+                self.violations.push(Violation::Doubled(*number));
             }
             let again = copies.iter().enumerate().skip(1).any(|(index, copy)| {
                 let earlier = &copies[..index];
@@ -342,20 +343,20 @@ impl Findings {
                 repeats && (copy.id.is_some() || index >= written)
             });
             if again {
-                self.breaches.push(Breach::Again(*number));
+                self.violations.push(Violation::Again(*number));
             }
         }
         for number in &self.acknowledged {
             if !self.copies.contains_key(number) && !self.refused.contains(number) {
                 self.figures.lost += 1;
-                self.breaches.push(Breach::Lost(*number));
+                self.violations.push(Violation::Lost(*number));
             }
         }
         self.figures.acknowledged = self.acknowledged.len();
         self.figures.delivered = self.copies.len();
         self.figures.refused = self.refused.len();
-        self.breaches.sort();
-        (self.figures, self.breaches)
+        self.violations.sort();
+        (self.figures, self.violations)
     }
 }
 

@@ -65,7 +65,7 @@ struct Tally {
     arrived: BTreeSet<Number>,
     refused: BTreeSet<Number>,
     /// The time at which each client received its last acknowledgement.
-    heard: Vec<u64>,
+    last_acknowledgement: Vec<u64>,
     /// The clients that have nothing more to send and no unacknowledged messages.
     settled: BTreeSet<usize>,
     /// The clients that have logged in again.
@@ -82,13 +82,13 @@ pub struct Progress {
     /// Number of messages that have arrived.
     pub arrived: usize,
     /// Number of acknowledged messages that have neither arrived nor been refused.
-    pub owed: usize,
+    pub outstanding: usize,
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Progress { acknowledged, arrived, owed } = self;
-        write!(f, "acknowledged {acknowledged} arrived {arrived} owed {owed}")
+        let Progress { acknowledged, arrived, outstanding } = self;
+        write!(f, "acknowledged {acknowledged} arrived {arrived} outstanding {outstanding}")
     }
 }
 
@@ -100,7 +100,7 @@ impl Crowd {
             rooms.iter().map(|&room| RoomLog { client, room, entries: Vec::new() }).collect()
         };
         let room_logs = behaviour.rooms.iter().enumerate().map(logs_of).collect();
-        let tally = Tally { heard: vec![0; accounts.len()], room_logs, ..Tally::default() };
+        let tally = Tally { last_acknowledgement: vec![0; accounts.len()], room_logs, ..Tally::default() };
         Crowd { endpoints, accounts, seed, behaviour, began: Instant::now(), tally: Mutex::new(tally) }
     }
 
@@ -128,8 +128,8 @@ impl Crowd {
         let now = self.now();
         let mut tally = self.tally();
         tally.acknowledged.extend(messages);
-        if let Some(heard) = tally.heard.get_mut(client) {
-            *heard = now;
+        if let Some(last_acknowledgement) = tally.last_acknowledgement.get_mut(client) {
+            *last_acknowledgement = now;
         }
     }
 
@@ -155,9 +155,11 @@ impl Crowd {
 
     /// The clients that have received no acknowledgement after `time`.
     #[must_use]
-    pub fn unheard_since(&self, time: u64) -> Vec<usize> {
+    pub fn unserved_since(&self, time: u64) -> Vec<usize> {
         let tally = self.tally();
-        (0..tally.heard.len()).filter(|client| tally.heard[*client] <= time).collect()
+        (0..tally.last_acknowledgement.len())
+            .filter(|client| tally.last_acknowledgement[*client] <= time)
+            .collect()
     }
 
     /// The clients that have not completed this stage.
@@ -196,11 +198,11 @@ impl Crowd {
     #[must_use]
     pub fn progress(&self) -> Progress {
         let tally = self.tally();
-        let owed = tally.acknowledged.difference(&tally.arrived);
+        let outstanding = tally.acknowledged.difference(&tally.arrived);
         Progress {
             acknowledged: tally.acknowledged.len(),
             arrived: tally.arrived.len(),
-            owed: owed.filter(|message| !tally.refused.contains(message)).count(),
+            outstanding: outstanding.filter(|message| !tally.refused.contains(message)).count(),
         }
     }
 

@@ -34,7 +34,7 @@ impl FromStr for Number {
 
 /// The element with which the server reports the number of handled stanzas (XEP-0198).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Word {
+pub enum CountSource {
     /// `<a h=''/>`
     Answer,
     /// `<resumed h=''/>`: the stream continues.
@@ -53,7 +53,7 @@ pub enum Entry {
     /// The client sends a stanza for the first time on this stream: a numbered message, or another stanza.
     Sent(Option<Number>),
     /// The server reports the number of handled stanzas of the stream.
-    Handled(Word, u32),
+    Handled(CountSource, u32),
     /// The server does not know the stream: `<failed/>` without a number.
     Forgotten,
     /// The client has received a message, with the id from the server (XEP-0359).
@@ -86,7 +86,7 @@ impl Log {
                     | Entry::Enabled
                     | Entry::Broke
                     | Entry::Forgotten
-                    | Entry::Handled(Word::Resumed | Word::Failed, _)
+                    | Entry::Handled(CountSource::Resumed | CountSource::Failed, _)
             )
         };
         let mut found = Vec::new();

@@ -1,8 +1,8 @@
-//! PURE: the kinds, places and times of the faults, derived from a seed.
+//! The kinds, places and times of the faults, derived from a seed.
 
 use std::time::Duration;
 
-use super::rng::Dice;
+use super::rng::Rng;
 
 /// A fault of a node, or of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,7 +24,7 @@ pub enum Kind {
     /// SIGKILL, then a start with an empty data directory.
     Wipe,
     /// SIGKILL and `althing cluster remove`, then a start with the old data.
-    Bury,
+    KillAndRemove,
     /// `althing cluster remove` while the node serves, then a restart with the old data.
     Remove,
     /// As `Remove`, and another node is killed in the middle of it.
@@ -50,7 +50,7 @@ const NETWORK: [Kind; 3] = [Kind::Cut, Kind::Mute, Kind::Deaf];
 
 /// Faults that change the members.
 const MEMBERS: [Kind; 6] =
-    [Kind::Drain, Kind::Wipe, Kind::Bury, Kind::Remove, Kind::RemoveAndKill, Kind::ReplicasAndKill];
+    [Kind::Drain, Kind::Wipe, Kind::KillAndRemove, Kind::Remove, Kind::RemoveAndKill, Kind::ReplicasAndKill];
 
 /// Faults of the database that can be repeated.
 const DATABASE: [Kind; 4] =
@@ -76,7 +76,7 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fault {
     /// Time without a fault before this one.
-    pub peace: Duration,
+    pub delay: Duration,
     /// The kind of the fault.
     pub kind: Kind,
     /// The node that has the fault.
@@ -88,7 +88,7 @@ pub struct Fault {
 /// An endless sequence of faults, derived from a seed. Each round contains each kind once.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    dice: Dice,
+    rng: Rng,
     nodes: usize,
     of_nodes: Rounds,
     of_database: Option<Rounds>,
@@ -104,10 +104,10 @@ struct Rounds {
 }
 
 impl Rounds {
-    fn draw(&mut self, dice: &mut Dice) -> Option<Kind> {
+    fn draw(&mut self, rng: &mut Rng) -> Option<Kind> {
         if self.left.is_empty() {
             self.left.clone_from(&self.kinds);
-            dice.shuffle(&mut self.left);
+            rng.shuffle(&mut self.left);
         }
         self.left.pop()
     }
@@ -122,7 +122,7 @@ impl Plan {
             kinds.extend(NETWORK);
         }
         let of_nodes = Rounds { kinds, left: Vec::new() };
-        Plan { dice: Dice::new(seed, u64::MAX), nodes, of_nodes, of_database: None, count: 0 }
+        Plan { rng: Rng::new(seed, u64::MAX), nodes, of_nodes, of_database: None, count: 0 }
     }
 
     /// Adds the faults that change the members. They need five nodes.
@@ -145,11 +145,11 @@ impl Iterator for Plan {
 
     fn next(&mut self) -> Option<Fault> {
         let of_database = self.of_database.as_mut().filter(|_| self.count.is_multiple_of(DATABASE_INTERVAL));
-        let kind = of_database.unwrap_or(&mut self.of_nodes).draw(&mut self.dice)?;
+        let kind = of_database.unwrap_or(&mut self.of_nodes).draw(&mut self.rng)?;
         self.count += 1;
-        let mut millis = |least, range| Duration::from_millis(least + self.dice.below(range));
-        let (peace, hold) = (millis(500, 2_000), millis(200, 1_500));
-        Some(Fault { peace, kind, node: self.dice.index(self.nodes), hold })
+        let mut millis = |least, range| Duration::from_millis(least + self.rng.below(range));
+        let (delay, hold) = (millis(500, 2_000), millis(200, 1_500));
+        Some(Fault { delay, kind, node: self.rng.index(self.nodes), hold })
     }
 }
 

@@ -14,7 +14,7 @@ use super::room_log::{Observation, Published, RoomLog, RoomState};
 
 /// The kind of a violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Violation {
+pub enum ViolationKind {
     /// The message was acknowledged, but is not in the archive.
     Lost(Number),
     /// The archive has the message twice.
@@ -41,13 +41,13 @@ pub enum Violation {
 
 /// A violation of a guarantee, and its place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Breach {
+pub struct Violation {
     /// The room.
     pub room: usize,
     /// The client whose log shows it; `None` if the room itself does.
     pub client: Option<usize>,
-    /// The violation.
-    pub violation: Violation,
+    /// The kind.
+    pub kind: ViolationKind,
 }
 
 /// The result of a check. It is displayed as its statistics.
@@ -62,16 +62,16 @@ pub struct Report {
     /// Number of unavailable presences that occupants have received.
     pub leaves: usize,
     /// The violations.
-    pub breaches: Vec<Breach>,
+    pub violations: Vec<Violation>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { acknowledged, delivered, joins, leaves, breaches } = self;
-        let breaches = breaches.len();
+        let Report { acknowledged, delivered, joins, leaves, violations } = self;
+        let violations = violations.len();
         write!(
             f,
-            "acknowledged {acknowledged} delivered {delivered} joins {joins} leaves {leaves} breaches {breaches}"
+            "acknowledged {acknowledged} delivered {delivered} joins {joins} leaves {leaves} breaches {violations}"
         )
     }
 }
@@ -83,11 +83,11 @@ pub fn check(logs: &[RoomLog], states: &[RoomState]) -> Report {
     for (room, state) in states.iter().enumerate() {
         let logs: Vec<_> = logs.iter().filter(|log| log.room == room).collect();
         let expected = Expected::new(state, &logs);
-        let breach = |client| move |violation| Breach { room, client, violation };
-        report.breaches.extend(expected.check_room().into_iter().map(breach(None)));
+        let violation = |client| move |kind| Violation { room, client, kind };
+        report.violations.extend(expected.check_room().into_iter().map(violation(None)));
         for log in logs {
-            let violations = [expected.check_messages(log), expected.check_presence(log)].concat();
-            report.breaches.extend(violations.into_iter().map(breach(Some(log.client))));
+            let kinds = [expected.check_messages(log), expected.check_presence(log)].concat();
+            report.violations.extend(kinds.into_iter().map(violation(Some(log.client))));
         }
     }
     for (_, observation) in logs.iter().flat_map(|log| &log.entries) {
@@ -124,45 +124,45 @@ impl<'a> Expected<'a> {
         }
     }
 
-    fn check_room(&self) -> Vec<Violation> {
+    fn check_room(&self) -> Vec<ViolationKind> {
         let (mut violations, mut seen, mut last) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
         for Published { number, .. } in &self.state.archive {
             if !seen.insert(number) {
-                violations.push(Violation::Doubled(*number));
+                violations.push(ViolationKind::Doubled(*number));
             } else if last.insert(number.from, number.count) > Some(number.count) {
-                violations.push(Violation::OutOfOrder(*number));
+                violations.push(ViolationKind::OutOfOrder(*number));
             }
         }
         let wrong = self.state.occupants.clone().filter(|listed| !listed.iter().eq(self.last_streams.keys()));
-        violations.extend(wrong.map(Violation::WrongOccupants));
+        violations.extend(wrong.map(ViolationKind::WrongOccupants));
         violations
     }
 
-    fn check_messages(&self, log: &RoomLog) -> Vec<Violation> {
+    fn check_messages(&self, log: &RoomLog) -> Vec<ViolationKind> {
         let mut violations = Vec::new();
         let (mut next, mut has_entered, mut received) = (0, false, BTreeSet::new());
         let missed =
-            |place: usize| self.state.archive.get(place).map(|message| Violation::Missed(message.number));
+            |place: usize| self.state.archive.get(place).map(|message| ViolationKind::Missed(message.number));
         for (_, observation) in &log.entries {
             match observation {
                 Observation::NewStream => (next, has_entered, received) = (0, false, BTreeSet::new()),
                 Observation::Subject => has_entered = true,
                 Observation::Acknowledged(number) if !self.archived.contains(number) => {
-                    violations.push(Violation::Lost(*number));
+                    violations.push(ViolationKind::Lost(*number));
                 }
-                Observation::Refused(error) => violations.push(Violation::Refused(error.clone())),
+                Observation::Refused(error) => violations.push(ViolationKind::Refused(error.clone())),
                 // A client that repeats its request to enter after a resumption gets the history again. It fills no gap.
                 Observation::History(_) if has_entered => {}
                 Observation::History(message) | Observation::Message(message) => {
                     let Some(&place) = self.places.get(message) else {
-                        violations.push(Violation::NotArchived(message.number));
+                        violations.push(ViolationKind::NotArchived(message.number));
                         continue;
                     };
                     let is_start = received.is_empty() && matches!(observation, Observation::History(_));
                     if !received.insert(place) {
-                        violations.push(Violation::Again(message.number));
+                        violations.push(ViolationKind::Again(message.number));
                     } else if place < next {
-                        violations.push(Violation::OtherOrder(message.number));
+                        violations.push(ViolationKind::OtherOrder(message.number));
                     } else if place > next && !is_start {
                         violations.extend(missed(next));
                     }
@@ -175,7 +175,7 @@ impl<'a> Expected<'a> {
         violations
     }
 
-    fn check_presence(&self, log: &RoomLog) -> Vec<Violation> {
+    fn check_presence(&self, log: &RoomLog) -> Vec<ViolationKind> {
         let (mut violations, mut present) = (Vec::new(), BTreeMap::new());
         for (_, observation) in &log.entries {
             match *observation {
@@ -184,11 +184,11 @@ impl<'a> Expected<'a> {
                     present.insert(occupant, stream);
                 }
                 Observation::Left(occupant) => match present.remove(&occupant) {
-                    None => violations.push(Violation::LeftTwice(occupant)),
+                    None => violations.push(ViolationKind::LeftTwice(occupant)),
                     Some(stream)
                         if occupant == log.client || self.last_streams.get(&occupant) == Some(&stream) =>
                     {
-                        violations.push(Violation::Removed(occupant));
+                        violations.push(ViolationKind::Removed(occupant));
                     }
                     Some(_) => {}
                 },
@@ -196,7 +196,7 @@ impl<'a> Expected<'a> {
             }
         }
         if present != self.last_streams {
-            violations.push(Violation::WrongOccupants(present.into_keys().collect()));
+            violations.push(ViolationKind::WrongOccupants(present.into_keys().collect()));
         }
         violations
     }

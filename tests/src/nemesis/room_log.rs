@@ -153,7 +153,7 @@ pub async fn check_at_rest(crowd: &Crowd, reader: &mut Client) -> Result<Report>
     }
     let deadline = Instant::now() + REST_TIMEOUT;
     let mut logs = crowd.room_logs();
-    while !check(&logs, &states).breaches.is_empty() && Instant::now() < deadline {
+    while !check(&logs, &states).violations.is_empty() && Instant::now() < deadline {
         tokio::time::sleep(CHECK_INTERVAL).await;
         logs = crowd.room_logs();
     }

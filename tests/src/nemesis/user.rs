@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until};
 
 use super::crowd::{Behaviour, Crowd, Stage};
-use super::log::{Entry, Log, Number, Word};
-use super::rng::Dice;
+use super::log::{CountSource, Entry, Log, Number};
+use super::rng::Rng;
 use super::room_log::Observation;
 use crate::archive::catch_up;
 use crate::client::{Client, Event, Security};
@@ -25,31 +25,31 @@ use crate::rooms;
 /// The resource of all clients.
 const RESOURCE: &str = "person";
 /// Time between two messages of a client.
-const PACE: Duration = Duration::from_millis(40);
+const INTERVAL: Duration = Duration::from_millis(40);
 /// Time between two requests for an acknowledgement.
-const ASK: Duration = Duration::from_millis(300);
+const ACK_REQUEST_INTERVAL: Duration = Duration::from_millis(300);
 /// Maximum time for an answer. After it, the client closes the connection.
-const SILENCE: Duration = Duration::from_secs(4);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time between two attempts to reconnect.
-const AGAIN: Duration = Duration::from_millis(150);
+const RECONNECT_DELAY: Duration = Duration::from_millis(150);
 /// Maximum time for a login. A node that is paused still accepts connections.
-const LOGIN: Duration = Duration::from_secs(3);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time for a resumption or a bind, which wait until a failed node is declared down.
-const BIND: Duration = Duration::from_secs(15);
+const BIND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of unacknowledged stanzas.
 const WINDOW: usize = 60;
 /// A connection is closed after one to two times this time.
-const TIRED: Duration = Duration::from_secs(12);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(12);
 
 /// The clients whose number is a multiple of this sometimes stop reading.
-const DOZER: usize = 3;
+const STALLING_MODULUS: usize = 3;
 
 /// A client between two connections.
-pub struct Person {
+pub struct User {
     own: usize,
     crowd: Arc<Crowd>,
     stage: watch::Receiver<Stage>,
-    dice: Dice,
+    rng: Rng,
     log: Log,
     /// Number of messages that were sent so far.
     count: u64,
@@ -64,7 +64,7 @@ pub struct Person {
 struct Managed {
     id: String,
     /// Number of stanzas that were received.
-    came: u32,
+    received: u32,
     /// Number of stanzas that the server has handled.
     handled: u32,
     /// Unacknowledged stanzas that the client has sent.
@@ -98,16 +98,16 @@ struct Talk {
     pings: u64,
 }
 
-impl Person {
+impl User {
     /// Creates client number `own` of the crowd.
     #[must_use]
-    pub fn new(own: usize, crowd: Arc<Crowd>, stage: watch::Receiver<Stage>) -> Person {
-        let dice = Dice::new(crowd.seed, own as u64);
-        Person {
+    pub fn new(own: usize, crowd: Arc<Crowd>, stage: watch::Receiver<Stage>) -> User {
+        let rng = Rng::new(crowd.seed, own as u64);
+        User {
             own,
             crowd,
             stage,
-            dice,
+            rng,
             log: Log::default(),
             count: 0,
             again: VecDeque::new(),
@@ -117,7 +117,7 @@ impl Person {
     }
 
     /// Connects again and again until the test ends. Returns the log.
-    pub async fn live(mut self) -> Log {
+    pub async fn run(mut self) -> Log {
         // A client does not stop reading in two successive connections, because others wait until each client has
         // received its messages.
         let (mut collects, mut awake) = (false, false);
@@ -128,12 +128,12 @@ impl Person {
             }
             match Box::pin(self.connect()).await {
                 Ok(mut client) => {
-                    let dozes = !collects && awake && self.may_doze() && self.dice.below(2) == 0;
-                    awake = !dozes;
-                    if client.send(&self.first_stanzas(dozes)).await.is_err() {
-                        sleep(AGAIN).await;
-                    } else if dozes {
-                        self.doze(client).await;
+                    let stalls = !collects && awake && self.may_stall() && self.rng.below(2) == 0;
+                    awake = !stalls;
+                    if client.send(&self.first_stanzas(stalls)).await.is_err() {
+                        sleep(RECONNECT_DELAY).await;
+                    } else if stalls {
+                        self.stall(client).await;
                     } else {
                         if collects {
                             self.crowd.collecting(self.own);
@@ -141,12 +141,12 @@ impl Person {
                         self.talk(client, collects).await;
                     }
                 }
-                Err(_) => sleep(AGAIN).await,
+                Err(_) => sleep(RECONNECT_DELAY).await,
             }
             self.note(Entry::Broke);
         }
         while self.read_archive().await.is_err() {
-            sleep(AGAIN).await;
+            sleep(RECONNECT_DELAY).await;
         }
         self.log
     }
@@ -170,16 +170,16 @@ impl Person {
     }
 
     /// Stays connected without reading for some time. Then the client gives up its stream and will begin a new one.
-    async fn doze(&mut self, client: Client) {
-        sleep(Duration::from_millis(1_000 + self.dice.below(4_000))).await;
+    async fn stall(&mut self, client: Client) {
+        sleep(Duration::from_millis(1_000 + self.rng.below(4_000))).await;
         drop(client);
         self.give_up();
     }
 
     /// At the end, a client with rooms keeps its stream, so that the rooms come to rest.
-    fn may_doze(&self) -> bool {
+    fn may_stall(&self) -> bool {
         let is_needed = self.stage() != Stage::Talk && !self.rooms().is_empty();
-        self.own.is_multiple_of(DOZER) && !self.crowd.behaviour.is_steady && !is_needed
+        self.own.is_multiple_of(STALLING_MODULUS) && !self.crowd.behaviour.is_steady && !is_needed
     }
 
     fn rooms(&self) -> &[usize] {
@@ -201,13 +201,13 @@ impl Person {
 
     /// Connects to a random node. Resumes the previous stream, if there is one and the server still has it.
     async fn connect(&mut self) -> Result<Client> {
-        let node = self.dice.index(self.crowd.endpoints_of(self.own).len());
+        let node = self.rng.index(self.crowd.endpoints_of(self.own).len());
         let crowd = Arc::clone(&self.crowd);
         let (endpoint, account) = (&crowd.endpoints_of(self.own)[node], &crowd.accounts[self.own]);
         let login = authenticated(endpoint, account, Security::StartTls);
-        let mut stream = within_time(self.timeout(LOGIN), "login", login).await?;
+        let mut stream = within_time(self.timeout(LOGIN_TIMEOUT), "login", login).await?;
         self.note(Entry::Connected(node));
-        let jid = within_time(self.timeout(BIND), "bind", self.enter(&mut stream)).await?;
+        let jid = within_time(self.timeout(BIND_TIMEOUT), "bind", self.enter(&mut stream)).await?;
         let mut client = stream.bound(jid);
         // `ask` detects a missing answer instead.
         client.set_timeout(Duration::from_secs(600));
@@ -216,12 +216,12 @@ impl Person {
 
     /// The unhandled stanzas, which are sent first on a connection. A client that will not read sends no messages: it could not
     /// know which of them were handled, and would cause duplicates itself.
-    fn first_stanzas(&mut self, dozes: bool) -> String {
-        while !dozes && let Some(out) = self.again.pop_front() {
+    fn first_stanzas(&mut self, stalls: bool) -> String {
+        while !stalls && let Some(out) = self.again.pop_front() {
             self.send(out);
         }
         let unhandled = self.stream.iter().flat_map(|managed| &managed.out);
-        unhandled.take_while(|out| !dozes || !out.is_message()).map(|out| self.text(out)).collect()
+        unhandled.take_while(|out| !stalls || !out.is_message()).map(|out| self.text(out)).collect()
     }
 
     /// Resumes the stream or binds a resource. Returns the full JID.
@@ -232,18 +232,18 @@ impl Person {
                 "<resume xmlns='{}' previd='{}' h='{}'/>",
                 ns::STREAM_MANAGEMENT,
                 managed.id,
-                managed.came
+                managed.received
             );
             stream.send(&resume).await?;
             let answer = stream.element().await?;
             let handled = answer.attr("h").map(str::parse).transpose()?;
             if answer.is("resumed", ns::STREAM_MANAGEMENT) {
-                self.handled(Word::Resumed, handled.context("resumed without a number")?);
+                self.handled(CountSource::Resumed, handled.context("resumed without a number")?);
                 return Ok(jid);
             }
             ensure!(answer.is("failed", ns::STREAM_MANAGEMENT), "a resumption was answered with {answer:?}");
             match handled {
-                Some(handled) => self.handled(Word::Failed, handled),
+                Some(handled) => self.handled(CountSource::Failed, handled),
                 None => self.note(Entry::Forgotten),
             }
             self.give_up();
@@ -266,7 +266,7 @@ impl Person {
             }
         };
         self.note(Entry::Enabled);
-        self.stream = Some(Managed { id, came: 0, handled: 0, out: VecDeque::new() });
+        self.stream = Some(Managed { id, received: 0, handled: 0, out: VecDeque::new() });
         let mut first = vec![Out::Other("<presence/>".to_owned())];
         if matches!(self.stage(), Stage::Talk | Stage::Settle) {
             self.streams += 1;
@@ -322,8 +322,8 @@ impl Person {
     }
 
     /// Processes the number of handled stanzas that the server has reported.
-    fn handled(&mut self, word: Word, handled: u32) {
-        self.note(Entry::Handled(word, handled));
+    fn handled(&mut self, source: CountSource, handled: u32) {
+        self.note(Entry::Handled(source, handled));
         let Some(managed) = &mut self.stream else { return };
         let more = handled.saturating_sub(managed.handled) as usize;
         managed.handled = managed.handled.max(handled);
@@ -345,9 +345,9 @@ impl Person {
         let Behaviour { room_interval, is_steady, .. } = self.crowd.behaviour;
         let mut talk = Talk {
             client,
-            pace: interval(PACE),
+            pace: interval(INTERVAL),
             room_pace: interval(room_interval),
-            ask: interval(ASK.max(room_interval)),
+            ask: interval(ACK_REQUEST_INTERVAL.max(room_interval)),
             asked: None,
             ping: None,
             pings: self.count,
@@ -355,8 +355,8 @@ impl Person {
         // A client that was delayed does not send faster afterwards.
         talk.pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         talk.room_pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let range = u64::try_from(TIRED.as_millis()).unwrap_or(u64::MAX);
-        let tired = Instant::now() + TIRED + Duration::from_millis(self.dice.below(range));
+        let range = u64::try_from(CONNECTION_LIFETIME.as_millis()).unwrap_or(u64::MAX);
+        let close_at = Instant::now() + CONNECTION_LIFETIME + Duration::from_millis(self.rng.below(range));
         let mut stages = self.stage.clone();
         let is_over = |stage| stage == Stage::Leave || stage == Stage::Collect && !collects;
         if is_over(*stages.borrow_and_update()) {
@@ -364,7 +364,7 @@ impl Person {
         }
         loop {
             let ended = tokio::select! {
-                () = sleep_until(tired), if !collects && !is_steady => true,
+                () = sleep_until(close_at), if !collects && !is_steady => true,
                 changed = stages.changed() => changed.is_err() || is_over(*stages.borrow_and_update()),
                 event = talk.client.event() => match event {
                     Ok(Event::Element(element)) => self.element(&mut talk, &element).await.is_err(),
@@ -396,21 +396,21 @@ impl Person {
     /// Creates the next message, to a random other client.
     fn next_message(&mut self) -> Number {
         let others = self.crowd.accounts.len() - 1;
-        let to = (self.own + 1 + self.dice.index(others)) % self.crowd.accounts.len();
+        let to = (self.own + 1 + self.rng.index(others)) % self.crowd.accounts.len();
         self.count += 1;
         Number { from: self.own, to, count: self.count }
     }
 
     /// Creates the next message to a random room of the client.
     fn next_room_message(&mut self) -> Number {
-        let index = self.dice.index(self.rooms().len());
+        let index = self.rng.index(self.rooms().len());
         self.count += 1;
         Number { from: self.own, to: self.rooms()[index], count: self.count }
     }
 
     /// Requests an acknowledgement, acknowledges the received stanzas, and fails if the server does not answer.
     async fn ask(&mut self, talk: &mut Talk) -> Result<()> {
-        if talk.asked.is_some_and(|asked| asked.elapsed() > self.timeout(SILENCE)) {
+        if talk.asked.is_some_and(|asked| asked.elapsed() > self.timeout(ANSWER_TIMEOUT)) {
             bail!("no answer");
         }
         let Some(managed) = &self.stream else { bail!("no stream") };
@@ -422,7 +422,7 @@ impl Person {
         if talk.ping.is_none() {
             talk.pings += 1;
             talk.ping = Some(talk.pings);
-            text = format!("<a xmlns='{}' h='{}'/>", ns::STREAM_MANAGEMENT, managed.came);
+            text = format!("<a xmlns='{}' h='{}'/>", ns::STREAM_MANAGEMENT, managed.received);
             self.note(Entry::Acknowledged);
             let id = format!("ping{}", talk.pings);
             text +=
@@ -435,17 +435,20 @@ impl Person {
 
     async fn element(&mut self, talk: &mut Talk, element: &Element) -> Result<()> {
         if element.is("r", ns::STREAM_MANAGEMENT) {
-            let came = self.stream.as_ref().map_or(0, |managed| managed.came);
-            return talk.client.send(&format!("<a xmlns='{}' h='{came}'/>", ns::STREAM_MANAGEMENT)).await;
+            let received = self.stream.as_ref().map_or(0, |managed| managed.received);
+            return talk.client.send(&format!("<a xmlns='{}' h='{received}'/>", ns::STREAM_MANAGEMENT)).await;
         }
         if element.is("a", ns::STREAM_MANAGEMENT) {
             talk.asked = None;
-            self.handled(Word::Answer, element.attr("h").context("an answer without a number")?.parse()?);
+            self.handled(
+                CountSource::Answer,
+                element.attr("h").context("an answer without a number")?.parse()?,
+            );
             return Ok(());
         }
         ensure!(element.ns() == ns::CLIENT, "the stream ends: {element:?}");
         if let Some(managed) = &mut self.stream {
-            managed.came = managed.came.wrapping_add(1);
+            managed.received = managed.received.wrapping_add(1);
         }
         let ping = talk.ping.map(|ping| format!("ping{ping}"));
         if element.name() == "iq" && element.attr("id") == ping.as_deref() {

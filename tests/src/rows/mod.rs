@@ -57,8 +57,8 @@ pub fn report(named: &Named) -> String {
 fn of_rust(path: &str, text: &str) -> Vec<(String, String)> {
     let (mut found, mut doc, mut is_test) = (Vec::new(), None, false);
     for line in text.lines().map(str::trim) {
-        if let Some(said) = line.strip_prefix("///") {
-            doc.get_or_insert(said.trim());
+        if let Some(comment) = line.strip_prefix("///") {
+            doc.get_or_insert(comment.trim());
         } else if line.starts_with("#[") {
             is_test |= line.contains("test]") || line.contains("test(");
         } else if let Some(name) = function(line) {

@@ -41,7 +41,7 @@ impl Run<'_> {
         loop {
             let id = format!("fence-{}", random::hex(4));
             sender.send(&format!("<message{from} to='{jid}' id='{id}' type='normal'/>")).await?;
-            if self.unheard.contains(&(name.to_owned(), who.to_owned())) {
+            if self.refused_pairs.contains(&(name.to_owned(), who.to_owned())) {
                 let got = sender.next(&self.captures).await?;
                 let is_back = got.attr("id") == Some(&id) && got.attr("type") == Some("error");
                 ensure!(is_back, "{name} should receive nothing, but received: {}", show(&got));

@@ -84,7 +84,7 @@ pub enum Action {
     /// From here on, the client can receive each of these stanzas once. They are ignored.
     Tolerate(Vec<Element>),
     /// Sets whether messages to another client are returned as errors from here on.
-    Unheard {
+    SetRefused {
         /// The name of the other client.
         by: String,
         /// Whether the messages are returned.
@@ -234,10 +234,10 @@ fn long_verb(verb: &str) -> Result<Action> {
         return Ok(Action::Refused(condition.to_owned()));
     }
     if let Some(other) = verb.strip_prefix("cannot write to ") {
-        return Ok(Action::Unheard { by: other.to_owned(), now: true });
+        return Ok(Action::SetRefused { by: other.to_owned(), now: true });
     }
     if let Some(other) = verb.strip_prefix("can write again to ") {
-        return Ok(Action::Unheard { by: other.to_owned(), now: false });
+        return Ok(Action::SetRefused { by: other.to_owned(), now: false });
     }
     if let Some(condition) = verb.strip_prefix("receives the stream error ") {
         return Ok(Action::StreamError(condition.to_owned()));

@@ -17,7 +17,7 @@ use crate::tls::Versions;
 
 /// The connection state of a client.
 enum State {
-    Away,
+    Disconnected,
     /// A stream without a bound resource, and the features that the script has not received yet.
     Opened(Box<Client>, Vec<Element>),
     Bound(Box<Client>),
@@ -55,7 +55,7 @@ impl Player {
 
     fn new(name: &str, endpoint: Endpoint, part: Part) -> Player {
         let name = name.to_owned();
-        let (state, unread, tolerated) = (State::Away, VecDeque::new(), Vec::new());
+        let (state, unread, tolerated) = (State::Disconnected, VecDeque::new(), Vec::new());
         Player { name, endpoint, part, state, unread, tolerated, ignoring: false }
     }
 
@@ -88,12 +88,12 @@ impl Player {
             State::Attached(component) => {
                 Some((component.domain().to_owned(), format!(" from='{}'", component.domain())))
             }
-            State::Away | State::Opened(..) => None,
+            State::Disconnected | State::Opened(..) => None,
         }
     }
 
     pub(super) async fn play(&mut self, action: &Action, captures: &mut Captures) -> Result<()> {
-        if matches!(self.state, State::Away) {
+        if matches!(self.state, State::Disconnected) {
             // These events belong to an earlier connection.
             self.unread.clear();
         }
@@ -114,10 +114,10 @@ impl Player {
             Action::StreamError(condition) => self.stream_error(condition, captures).await?,
             Action::Refused(condition) => self.refused(condition, captures).await?,
             Action::Closed => self.closed().await?,
-            Action::Disconnect => self.state = State::Away,
+            Action::Disconnect => self.state = State::Disconnected,
             Action::Close => self.close().await?,
             Action::Ignore => self.ignoring = true,
-            Action::ReceiveNothing | Action::Befriend(_) | Action::Unheard { .. } => {
+            Action::ReceiveNothing | Action::Befriend(_) | Action::SetRefused { .. } => {
                 bail!("a step of the whole script")
             }
         }
@@ -190,7 +190,7 @@ impl Player {
             State::Opened(client, _) | State::Bound(client) | State::Attached(client) => {
                 client.send(text).await
             }
-            State::Away => bail!("not connected"),
+            State::Disconnected => bail!("not connected"),
         }
     }
 
@@ -219,7 +219,7 @@ impl Player {
         match &mut self.state {
             State::Opened(_, waiting) if !waiting.is_empty() => Ok(Event::Element(waiting.remove(0))),
             State::Opened(client, _) | State::Bound(client) | State::Attached(client) => client.event().await,
-            State::Away => bail!("not connected"),
+            State::Disconnected => bail!("not connected"),
         }
     }
 
@@ -271,7 +271,7 @@ impl Player {
     async fn closed(&mut self) -> Result<()> {
         match self.event().await? {
             Event::End | Event::Eof => {
-                self.state = State::Away;
+                self.state = State::Disconnected;
                 Ok(())
             }
             other => bail!("expected the end of the stream, got {other:?}"),
@@ -282,7 +282,7 @@ impl Player {
         self.send("</stream:stream>").await?;
         match self.event().await? {
             Event::End => {
-                self.state = State::Away;
+                self.state = State::Disconnected;
                 Ok(())
             }
             other => bail!("expected </stream:stream> in answer, got {other:?}"),

@@ -21,7 +21,7 @@ pub(super) struct Run<'a> {
     pub(super) players: BTreeMap<String, Player>,
     pub(super) captures: Captures,
     /// Pairs of sender and receiver whose messages are returned as errors.
-    pub(super) unheard: BTreeSet<(String, String)>,
+    pub(super) refused_pairs: BTreeSet<(String, String)>,
     /// The client that detects the end of sessions. It connects when the first client closes its stream.
     observer: Option<Observer>,
 }
@@ -38,7 +38,7 @@ pub async fn run(script: &Script, endpoints: &[Endpoint]) -> Result<()> {
         accounts: BTreeMap::new(),
         players: BTreeMap::new(),
         captures: Captures::default(),
-        unheard: BTreeSet::new(),
+        refused_pairs: BTreeSet::new(),
         observer: None,
     };
     run.captures.set("domain", first.domain.as_str());
@@ -122,9 +122,10 @@ impl Run<'_> {
         match &step.action {
             Action::ReceiveNothing => self.nothing_for(&step.who).await,
             Action::Befriend(other) => self.befriend(&step.who, other).await,
-            Action::Unheard { by, now } => {
+            Action::SetRefused { by, now } => {
                 let pair = (step.who.clone(), by.clone());
-                let fresh = if *now { self.unheard.insert(pair) } else { self.unheard.remove(&pair) };
+                let fresh =
+                    if *now { self.refused_pairs.insert(pair) } else { self.refused_pairs.remove(&pair) };
                 ensure!(fresh, "that was so before");
                 Ok(())
             }

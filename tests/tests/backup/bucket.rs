@@ -10,7 +10,7 @@ use althing_tests::node::TestNode;
 use althing_tests::setup::binary;
 use althing_tests::upload::{MIB, get, put, slot};
 
-use super::said;
+use super::text_of;
 
 const PREFIX: &str = "s3://backups/chat";
 
@@ -129,8 +129,8 @@ impl Bucket {
             .env("AWS_ACCESS_KEY_ID", "id")
             .env("AWS_SECRET_ACCESS_KEY", "secret");
         let output = command.output().await.unwrap();
-        assert_eq!(output.status.code(), Some(code), "{}", said(&output));
-        said(&output)
+        assert_eq!(output.status.code(), Some(code), "{}", text_of(&output));
+        text_of(&output)
     }
 }
 

@@ -37,7 +37,7 @@ impl fmt::Display for DatabaseFaults {
 }
 
 impl Scene {
-    pub(crate) async fn strike_database(&mut self, Fault { kind, node, hold, .. }: Fault) -> Result<()> {
+    pub(crate) async fn inject_into_database(&mut self, Fault { kind, node, hold, .. }: Fault) -> Result<()> {
         let (Some(database), Some(counts)) = (&mut self.database, &mut self.database_faults) else {
             bail!("the nodes use no database");
         };

@@ -2,9 +2,9 @@
 //! After each step a file is uploaded, one node is killed if there are three or more, and all files are fetched from all others.
 
 use althing_tests::login::connect;
-use althing_tests::nemesis::checker::Breach;
+use althing_tests::nemesis::checker::Violation;
 use althing_tests::nemesis::log::{Entry, Log};
-use althing_tests::nemesis::room_checker::Violation;
+use althing_tests::nemesis::room_checker::ViolationKind;
 use althing_tests::nemesis::room_log::Observation;
 use althing_tests::upload::{Slot, get, put, slot};
 use anyhow::{Context, Result, ensure};
@@ -48,8 +48,8 @@ const STEPS: [(Step, Option<usize>); 9] = [
 
 /// Whether `althing cluster init` explains the breach. It clears the records of streams, so each client once cannot learn how many of
 /// its stanzas were handled. `founded` is the time at which the first step was over.
-pub(crate) fn is_of_founding(breach: &Breach, logs: &[Log], founded: u64) -> bool {
-    let Breach::Forgotten { of, .. } = breach else { return false };
+pub(crate) fn is_of_founding(violation: &Violation, logs: &[Log], founded: u64) -> bool {
+    let Violation::Forgotten { of, .. } = violation else { return false };
     let forgotten = logs[*of].0.iter().filter(|(_, entry)| matches!(entry, Entry::Forgotten));
     matches!(forgotten.collect::<Vec<_>>()[..], [(at, _)] if *at <= founded)
 }
@@ -58,8 +58,8 @@ impl Scene {
     /// For the same reason, a room can get a message of that moment twice: its sender has had no acknowledgement, and repeats it.
     pub(crate) fn excuse_founding_in_rooms(&mut self) {
         let (logs, founded) = (self.crowd.room_logs(), self.faults.first().map_or(0, |(_, end)| *end));
-        self.in_rooms.breaches.retain(|breach| {
-            let Violation::Doubled(number) = &breach.violation else { return true };
+        self.in_rooms.violations.retain(|violation| {
+            let ViolationKind::Doubled(number) = &violation.kind else { return true };
             !logs.iter().flat_map(|log| &log.entries).any(|(at, seen)| {
                 *at <= founded && matches!(seen, Observation::Message(message) if message.number == *number)
             })

@@ -24,13 +24,13 @@ use althing_tests::deadline::{number, within_time};
 use althing_tests::lab::Lab;
 use althing_tests::login::{Account, connect};
 use althing_tests::members::FOUNDERS;
-use althing_tests::nemesis::checker::{Breach, Figures, Rules, check};
+use althing_tests::nemesis::checker::{Figures, Rules, Violation, check};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::log::Log;
 use althing_tests::nemesis::plan::{Fault, Kind, Plan};
 use althing_tests::nemesis::room_checker::Report;
 use althing_tests::nemesis::room_log::check_at_rest;
-use althing_tests::nemesis::user::Person;
+use althing_tests::nemesis::user::User;
 use althing_tests::postgres::{self, ReplicatedDatabase};
 use althing_tests::rooms;
 use althing_tests::setup::DOMAIN;
@@ -48,22 +48,22 @@ const ROOMS_PER_OCCUPANT: usize = 4;
 /// Time between two messages of a client to rooms.
 const ROOM_INTERVAL: Duration = Duration::from_millis(400);
 /// Maximum time until all clients are served again, on a busy machine.
-const HEAL: Duration = Duration::from_secs(90);
+const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
 /// Minimum number of faults and of acknowledged messages. A run continues until it has reached them, for at most twice its time.
 const LEAST_FAULTS: usize = 5;
 const LEAST_ACKNOWLEDGED: usize = 5_000;
 const LEAST_ACKNOWLEDGED_IN_ROOMS: usize = 100;
 /// Additional time for an election and for a busy machine.
-const LATE: Duration = Duration::from_secs(8);
+const MARGIN: Duration = Duration::from_secs(8);
 /// Time between two checks of a condition.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time between two lines with the progress.
-const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The server collects acknowledgements for one second before it stores them. On a busy machine it takes longer.
 const SETTLE_MS: u64 = 4_000;
 /// Maximum number of violations of each kind that are printed.
 const SHOWN: usize = 6;
-const FAILOVER: Fault = Fault { peace: Duration::ZERO, kind: Kind::Failover, node: 0, hold: Duration::ZERO };
+const FAILOVER: Fault = Fault { delay: Duration::ZERO, kind: Kind::Failover, node: 0, hold: Duration::ZERO };
 
 /// What happens to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -144,11 +144,11 @@ async fn report(network: Option<Lab>) -> ExitCode {
     };
     let (figures, held) = match outcome {
         Ok(logs) => {
-            let (figures, mut breaches) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
+            let (figures, mut violations) = check(&logs, Rules { settle_ms: SETTLE_MS, faults: &faults });
             if let (Script::Journey, Some((_, founded))) = (Script::chosen(), faults.first()) {
-                breaches.retain(|breach| !journey::is_of_founding(breach, &logs, *founded));
+                violations.retain(|violation| !journey::is_of_founding(violation, &logs, *founded));
             }
-            show(&breaches, &logs);
+            show(&violations, &logs);
             if let Err(error) = write(&logs) {
                 println!("the logs cannot be written: {error}");
             }
@@ -164,7 +164,7 @@ async fn report(network: Option<Lab>) -> ExitCode {
                     in_rooms.acknowledged
                 );
             }
-            (figures, enough && breaches.is_empty() && in_rooms.breaches.is_empty())
+            (figures, enough && violations.is_empty() && in_rooms.violations.is_empty())
         }
         Err(error) => {
             println!("the run was broken off: {error:#}");
@@ -180,22 +180,22 @@ async fn report(network: Option<Lab>) -> ExitCode {
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn show(breaches: &[Breach], logs: &[Log]) {
+fn show(violations: &[Violation], logs: &[Log]) {
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-    for breach in breaches {
-        let count = kinds.entry(breach.word()).or_default();
+    for violation in violations {
+        let count = kinds.entry(violation.label()).or_default();
         *count += 1;
         if *count > SHOWN {
             continue;
         }
-        println!("BREACH {breach:?}");
-        let (Breach::Lost(number)
-        | Breach::Again(number)
-        | Breach::Doubled(number)
-        | Breach::NotArchived(number)
-        | Breach::Missed(number)
-        | Breach::OtherOrder(number)
-        | Breach::OutOfOrder { late: number, .. }) = breach
+        println!("BREACH {violation:?}");
+        let (Violation::Lost(number)
+        | Violation::Again(number)
+        | Violation::Doubled(number)
+        | Violation::NotArchived(number)
+        | Violation::Missed(number)
+        | Violation::OtherOrder(number)
+        | Violation::OutOfOrder { late: number, .. }) = violation
         else {
             continue;
         };
@@ -233,7 +233,7 @@ struct Scene {
     database_faults: Option<DatabaseFaults>,
     crowd: Arc<Crowd>,
     stage: watch::Sender<Stage>,
-    people: Vec<JoinHandle<Log>>,
+    users: Vec<JoinHandle<Log>>,
     progress: JoinHandle<()>,
     plan: Plan,
     /// The number of members: the first nodes.
@@ -250,7 +250,7 @@ struct Scene {
 impl Drop for Scene {
     fn drop(&mut self) {
         self.progress.abort();
-        self.people.iter().for_each(JoinHandle::abort);
+        self.users.iter().for_each(JoinHandle::abort);
     }
 }
 
@@ -290,13 +290,13 @@ impl Scene {
         let behaviour = Behaviour { rooms, room_interval: ROOM_INTERVAL, is_steady: false };
         let crowd = Arc::new(Crowd::new(cluster.endpoints(), accounts, seed, behaviour));
         let (stage, stages) = watch::channel(Stage::Talk);
-        let person = |own| tokio::spawn(Person::new(own, Arc::clone(&crowd), stages.clone()).live());
-        let people = (0..CLIENTS).map(person).collect();
-        let told = Arc::clone(&crowd);
+        let user = |own| tokio::spawn(User::new(own, Arc::clone(&crowd), stages.clone()).run());
+        let users = (0..CLIENTS).map(user).collect();
+        let observed = Arc::clone(&crowd);
         let progress = tokio::spawn(async move {
             loop {
-                tokio::time::sleep(PROGRESS).await;
-                println!("{:>4} s  {}", told.now() / 1_000, told.progress());
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
+                println!("{:>4} s  {}", observed.now() / 1_000, observed.progress());
             }
         });
         let plan = Plan::new(seed, script.nodes(), network.is_some());
@@ -309,7 +309,7 @@ impl Scene {
             database,
             crowd,
             stage,
-            people,
+            users,
             progress,
             plan,
             nodes: if script == Script::Journey { 1 } else { script.nodes() },
@@ -336,10 +336,10 @@ impl Scene {
                 Some(faults) if !faults.has_failed_over() && began.elapsed() >= time / 2 => FAILOVER,
                 _ => self.plan.next().context("no more faults")?,
             };
-            tokio::time::sleep(fault.peace).await;
-            let struck = self.crowd.now();
-            self.strike(fault).await.with_context(|| format!("{fault:?}"))?;
-            self.faults.push((struck, self.crowd.now()));
+            tokio::time::sleep(fault.delay).await;
+            let injected_at = self.crowd.now();
+            self.inject(fault).await.with_context(|| format!("{fault:?}"))?;
+            self.faults.push((injected_at, self.crowd.now()));
         }
         Ok(())
     }
@@ -351,7 +351,7 @@ impl Scene {
             Script::Fixed | Script::Members => Box::pin(self.disturb(time)).await?,
         }
         self.stage.send_replace(Stage::Settle);
-        self.until(HEAL, "all that was written acknowledged", |crowd| {
+        self.until(HEAL_TIMEOUT, "all that was written acknowledged", |crowd| {
             let behind = crowd.behind(Stage::Settle);
             (!behind.is_empty()).then(|| format!("clients {behind:?} are not there"))
         })
@@ -361,43 +361,43 @@ impl Scene {
         if Script::chosen() == Script::Journey {
             self.excuse_founding_in_rooms();
         }
-        for breach in self.in_rooms.breaches.iter().take(SHOWN * ROOMS) {
-            println!("BREACH {breach:?}");
+        for violation in self.in_rooms.violations.iter().take(SHOWN * ROOMS) {
+            println!("BREACH {violation:?}");
         }
         self.stage.send_replace(Stage::Collect);
-        self.until(HEAL, "all back once more", |crowd| {
+        self.until(HEAL_TIMEOUT, "all back once more", |crowd| {
             let behind = crowd.behind(Stage::Collect);
             (!behind.is_empty()).then(|| format!("clients {behind:?} are not there"))
         })
         .await?;
         // Messages that do not arrive in this time are lost. The checker reports them.
-        let collected = self.until(HEAL / 2, "all that is owed", |crowd| {
+        let collected = self.until(HEAL_TIMEOUT / 2, "all that is owed", |crowd| {
             let progress = crowd.progress();
-            (progress.owed > 0).then(|| progress.to_string())
+            (progress.outstanding > 0).then(|| progress.to_string())
         });
         if let Err(error) = collected.await {
             println!("{error:#}");
         }
         self.stage.send_replace(Stage::Leave);
         let mut logs = Vec::new();
-        for person in self.people.drain(..) {
-            logs.push(within_time(HEAL, "leaving", async { Ok(person.await?) }).await?);
+        for user in self.users.drain(..) {
+            logs.push(within_time(HEAL_TIMEOUT, "leaving", async { Ok(user.await?) }).await?);
         }
         Ok(logs)
     }
 
-    async fn strike(&mut self, fault: Fault) -> Result<()> {
+    async fn inject(&mut self, fault: Fault) -> Result<()> {
         let Fault { kind, node, hold, .. } = fault;
         let has_node = !kind.is_of_database() || kind == Kind::KillDatabaseAndNode;
         let place = if has_node { format!(" node-{node}") } else { String::new() };
         println!("{:>4} s  {kind:?}{place}", self.crowd.now() / 1_000);
         if kind.is_of_database() {
-            return self.strike_database(fault).await;
+            return self.inject_into_database(fault).await;
         }
         if kind.changes_members() {
             return self.change_members(fault).await;
         }
-        let (others, struck) = (self.cluster.others(node), tokio::time::Instant::now());
+        let (others, injected_at) = (self.cluster.others(node), tokio::time::Instant::now());
         match kind {
             Kind::Kill => self.cluster.node_mut(node).kill()?,
             Kind::Stop => self.cluster.node(node).pause()?,
@@ -419,12 +419,12 @@ impl Scene {
         }
         let name = format!("node-{node}");
         self.cluster
-            .wait_until(CLOSE + DOWN + LATE, "its addresses given away", |view| {
+            .wait_until(CLOSE + DOWN + MARGIN, "its addresses given away", |view| {
                 others.iter().all(|other| view[*other].as_ref().is_some_and(|s| s.state_of(&name) == "down"))
             })
             .await?;
         // A node that is known to be dead is declared down earlier. The fault must last at least until `DOWN` nevertheless.
-        tokio::time::sleep_until(struck + DOWN + hold).await;
+        tokio::time::sleep_until(injected_at + DOWN + hold).await;
         match kind {
             Kind::Kill | Kind::Terminate => self.cluster.node_mut(node).restart().await?,
             Kind::Stop => self.cluster.node(node).resume()?,
@@ -442,9 +442,9 @@ impl Scene {
 
     /// Waits until each client has received an acknowledgement after `time`.
     async fn until_served(&mut self, time: u64) -> Result<()> {
-        self.until(HEAL, "all served", |crowd| {
-            let unheard = crowd.unheard_since(time);
-            (!unheard.is_empty()).then(|| format!("clients {unheard:?} are not served"))
+        self.until(HEAL_TIMEOUT, "all served", |crowd| {
+            let unserved = crowd.unserved_since(time);
+            (!unserved.is_empty()).then(|| format!("clients {unserved:?} are not served"))
         })
         .await
     }
@@ -461,10 +461,10 @@ impl Scene {
             if began.elapsed() > limit {
                 bail!("{what}: not within {limit:?}; {missing}");
             }
-            for person in &self.people {
-                ensure!(!person.is_finished(), "a client has ended by itself");
+            for user in &self.users {
+                ensure!(!user.is_finished(), "a client has ended by itself");
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ impl Scene {
                 self.cluster.node_mut(node).kill()?;
                 std::fs::remove_dir_all(self.cluster.node(node).setup().data())?;
             }
-            Kind::Bury => {
+            Kind::KillAndRemove => {
                 self.cluster.node_mut(node).kill()?;
                 self.cluster.remove(node, via).await?;
             }
@@ -53,7 +53,7 @@ impl Scene {
     ) -> Result<()> {
         let mut command = tokio::process::Command::new(althing_tests::setup::binary()?);
         command.args(arguments).arg("--config").arg(self.cluster.node(via).setup().file()).kill_on_drop(true);
-        let command = althing_tests::deadline::within_time(super::HEAL, "the command", async {
+        let command = althing_tests::deadline::within_time(super::HEAL_TIMEOUT, "the command", async {
             Ok(command.output().await?)
         });
         let killing = async {

@@ -1,7 +1,7 @@
 //! Tests of the checker of rooms: valid logs, and one for each kind of violation.
 
 use super::Observation::{Acknowledged, History, Left, Message, NewStream, Subject};
-use super::Violation::*;
+use super::ViolationKind::*;
 use super::*;
 
 const ALICE: usize = 0;
@@ -31,13 +31,13 @@ fn log(client: usize, observations: &[Observation]) -> RoomLog {
     RoomLog { client, room: 0, entries: observations.iter().map(|seen| (0, seen.clone())).collect() }
 }
 
-fn violations(logs: &[RoomLog], state: RoomState, client: Option<usize>) -> Vec<Violation> {
-    let breaches = check(logs, &[state]).breaches.into_iter();
-    breaches.filter(|breach| breach.client == client).map(|breach| breach.violation).collect()
+fn violations(logs: &[RoomLog], state: RoomState, client: Option<usize>) -> Vec<ViolationKind> {
+    let violations = check(logs, &[state]).violations.into_iter();
+    violations.filter(|violation| violation.client == client).map(|violation| violation.kind).collect()
 }
 
 /// The violations in the log of Alice after she has entered a room with Bob, who is on his second stream.
-fn of_alice(archive: &[u64], later: &[Observation]) -> Vec<Violation> {
+fn of_alice(archive: &[u64], later: &[Observation]) -> Vec<ViolationKind> {
     let alice = [&[NewStream, present(BOB, 2), present(ALICE, 1), Subject], later].concat();
     violations(&[log(ALICE, &alice), log(BOB, &[NewStream, NewStream])], state(archive), Some(ALICE))
 }

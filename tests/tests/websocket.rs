@@ -152,7 +152,7 @@ async fn host_meta_says_where_the_websocket_is_and_nothing_else_is_seen() {
 
 /// Connections that do not complete a step in time are closed. Invalid requests get an error (T1).
 #[tokio::test]
-async fn slow_and_broken_requests_are_closed_in_time() {
+async fn stalled_and_broken_requests_are_closed_in_time() {
     let node = TestNode::start("[limits]\nlogin_timeout_s = 2\n").await.unwrap();
     let endpoint = node.endpoint();
     // Cases: no data, an incomplete request, a WebSocket without data, and a stream without a login.

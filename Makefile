@@ -18,7 +18,7 @@ REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md 
 QUICK_ON_POSTGRES := $(addprefix three::,archive offline roster blocking stream_management_resume rooms_archive pubsub_service)
 
 # `cargo fmt` does not see files that a macro declares.
-MODULES = $(shell find server/src/modules -name '*.rs')
+MODULES = $(shell find server/modules/src -name '*.rs')
 
 # Python that is no test, and all shell scripts.
 TOOLS := tests/ops/live.py tests/image

@@ -1,16 +1,10 @@
-//! The Althing node, in layers: each module uses only those before it (`docs/architecture.md`).
+//! The program `althing`, and one path to the crates of a node (`docs/architecture.md`).
 
-pub mod auth;
 pub mod cli;
-pub mod config;
-pub mod core;
-pub mod metrics;
-pub mod modules;
-pub mod net;
-pub mod node;
-pub mod routing;
-pub mod rules;
-pub mod runtime;
-pub mod session;
+mod paths;
 
-pub use ::althing_storage as storage;
+pub use althing_base::{config, metrics, rules, runtime};
+pub use althing_engine::{auth, routing, session};
+pub use althing_node as node;
+pub use althing_storage as storage;
+pub use paths::{core, modules, net};

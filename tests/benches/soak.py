@@ -27,7 +27,7 @@ FAKETIME = "usr/lib/*/faketime/libfaketimeMT.so.1"
 CLIENTS = 200
 # The real time in which a day passes for the nodes.
 DAY_S = 300
-# `ROUND_INTERVAL` in server/src/node/retention.rs, and a minute for the round itself.
+# `ROUND_INTERVAL` in server/node/src/retention.rs, and a minute for the round itself.
 FIRST_DELETION_S = 11 * 60
 EXPIRED = 'althing_stanzas_dropped_total{reason="expired"}'
 SETTINGS = {

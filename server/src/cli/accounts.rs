@@ -3,23 +3,23 @@
 use anyhow::{Context, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
+use althing_base::config::{Backend, Config, Sources};
+use althing_base::runtime::clock;
 use althing_cluster::durable::create_private;
 use althing_cluster::node_id::NodeId;
+use althing_engine::auth::sources::MANAGED_ELSEWHERE;
+use althing_node::admin::account_address;
+use althing_node::admin::users::{UserDetails, describe};
+use althing_node::database::{Database, ensure_unused};
+use althing_node::identity::{Identity, ensure_alone};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Credentials;
-
-use super::node_user::as_node_user;
-use crate::auth::sources::MANAGED_ELSEWHERE;
-use crate::config::{Backend, Config, Sources};
-use crate::node::admin::account_address;
-use crate::node::admin::users::{UserDetails, describe};
-use crate::node::database::{Database, ensure_unused};
-use crate::node::identity::{Identity, ensure_alone};
-use crate::runtime::clock;
-use crate::storage::{
+use althing_storage::{
     Account, CreateAccount, DeleteAccount, EmbeddedOptions, ListAccounts, ListDisabled, MeasureAccount,
     PurgedSender, SetCredentials, SetDisabled, Storage, StorageError, Usage,
 };
+
+use super::node_user::as_node_user;
 
 /// Number of accounts that are read at once.
 const PAGE: usize = 500;
@@ -203,8 +203,9 @@ impl Accounts {
 
 #[cfg(test)]
 mod tests {
+    use althing_storage::GetAccount;
+
     use super::*;
-    use crate::storage::GetAccount;
 
     fn config(dir: &std::path::Path) -> Config {
         let mut config = Config::default();

@@ -6,11 +6,12 @@ use anyhow::{Context, bail};
 use clap::Args;
 use serde::Serialize;
 
+use althing_base::config::decode_text;
+use althing_node::admin::protocol::{Answer, REQUEST_BYTES, Request};
+
 use super::console::Format;
 use super::session::counted;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::config::decode_text;
-use crate::node::admin::protocol::{Answer, REQUEST_BYTES, Request};
 
 /// Arguments of `althing announce`.
 #[derive(Debug, Args)]

@@ -3,14 +3,15 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 
+use althing_node::admin::bans::{BanAnswer, BanRequest, ListedBan};
+use althing_node::admin::protocol::{Answer, Request};
+
 use super::backup::note;
 use super::console::{Format, say, say_next};
 use super::invite::parse_seconds;
 use super::session::counted;
 use super::table::table;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::bans::{BanAnswer, BanRequest, ListedBan};
-use crate::node::admin::protocol::{Answer, Request};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BanCommand {

@@ -7,18 +7,19 @@ use anyhow::Context;
 use clap::Args;
 use serde::Serialize;
 
+use althing_base::config::{Config, ConfigError, Problem};
+use althing_base::tls::TlsContext;
+use althing_engine::assembly::component_config;
+use althing_engine::auth::sources::AccountSources;
+use althing_modules::REGISTRY;
+use althing_net::servers::trust::Authorities;
+use althing_storage::postgres::Postgres;
+
 use super::ConfigFile;
 use super::cert::cluster;
 use super::console::Format;
 use super::node_user::NodeUser;
 use super::reload::uncovered_text;
-use crate::auth::sources::AccountSources;
-use crate::config::{Config, ConfigError, Problem};
-use crate::modules::REGISTRY;
-use crate::net::servers::trust::Authorities;
-use crate::net::tls::TlsContext;
-use crate::node::component_config;
-use crate::storage::postgres::Postgres;
 
 /// Arguments of `althing check-config`.
 #[derive(Debug, Args)]
@@ -85,9 +86,9 @@ pub(super) fn check_as_node_user(file: &Path) -> anyhow::Result<()> {
 pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     let config = Config::load(file)?;
     let mut warnings: Vec<String> = config.warnings().iter().map(ToString::to_string).collect();
-    crate::node::acme::check_files(&config)?;
+    althing_node::acme::check_files(&config)?;
     if let Some(context) = TlsContext::of(&config, std::sync::Arc::default())? {
-        if !context.is_valid(crate::runtime::clock::now()) {
+        if !context.is_valid(althing_base::runtime::clock::now()) {
             anyhow::bail!(
                 "the certificate is valid from {} to {}, not now",
                 context.not_before.to_xep0082(),
@@ -98,7 +99,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
         if !uncovered.is_empty() {
             warnings.push(uncovered_text(&uncovered));
         }
-        warnings.extend(context.warnings(&config, crate::runtime::clock::now()));
+        warnings.extend(context.warnings(&config, althing_base::runtime::clock::now()));
     }
     Authorities::load(&config.federation)?;
     if config.cluster.enabled {

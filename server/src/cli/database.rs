@@ -3,10 +3,11 @@
 use anyhow::bail;
 use clap::{Args, Subcommand};
 
+use althing_node::admin::protocol::{Answer, Request};
+
 use super::backup::Progress;
 use super::console::say;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::protocol::{Answer, Request};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DatabaseCommand {

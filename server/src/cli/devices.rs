@@ -4,8 +4,12 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use althing_base::runtime::clock;
+use althing_engine::auth::devices::{ListedDevice, Revoked, list_stored};
+use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::DeviceId;
+use althing_storage::{ListTokenDevices, RevokeDevices};
 
 use super::OTHER_ANSWER;
 use super::backup::note;
@@ -13,10 +17,6 @@ use super::console::{Format, say_next};
 use super::door::{AccountAccess, AccountOptions, AccountSource};
 use super::session::counted;
 use super::table::table;
-use crate::auth::devices::{ListedDevice, Revoked, list_stored};
-use crate::node::admin::protocol::{Answer, Request};
-use crate::runtime::clock;
-use crate::storage::{ListTokenDevices, RevokeDevices};
 
 /// Arguments of `user devices`.
 #[derive(Debug, Args)]

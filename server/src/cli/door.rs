@@ -3,17 +3,17 @@
 use anyhow::{bail, ensure};
 use clap::Args;
 
+use althing_base::config::Config;
+use althing_node::admin::protocol::{Answer, DataUsage, Reached, Request};
+use althing_node::admin::remote::RemoteServer;
+use althing_node::admin::users::UserDetails;
+use althing_node::admin::{AdminClient, account_address};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
+use althing_storage::PurgedSender;
 
 use super::accounts::Accounts;
 use super::{ConfigFile, OTHER_ANSWER, ServerOption};
-use crate::config::Config;
-use crate::node::admin::protocol::{Answer, DataUsage, Reached, Request};
-use crate::node::admin::remote::RemoteServer;
-use crate::node::admin::users::UserDetails;
-use crate::node::admin::{AdminClient, account_address};
-use crate::storage::PurgedSender;
 
 /// The options that say where the accounts are.
 #[derive(Debug, Args)]
@@ -245,9 +245,10 @@ async fn change(node: &mut AdminClient, request: Request) -> anyhow::Result<bool
 mod tests {
     use std::sync::Arc;
 
+    use althing_engine::core::context::NodeContext;
+    use althing_node::admin::{AdminSocket, NodeAdmin, status};
+
     use super::*;
-    use crate::core::context::NodeContext;
-    use crate::node::admin::{AdminSocket, NodeAdmin, status};
 
     fn config(dir: &std::path::Path) -> Config {
         let mut config = Config::default();
@@ -271,7 +272,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
         actix_rt::System::new().block_on(async {
-            let context = NodeContext::for_tests();
+            let context = althing_node::testing::context();
             context.configure(|config| config.auth.scram_iterations = 4096);
             let context = Arc::new(context);
             let backend = NodeAdmin::new(Arc::clone(&context), status::single(&context), None);

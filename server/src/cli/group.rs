@@ -4,13 +4,14 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use althing_node::admin::AdminClient;
+use althing_node::admin::groups::{GroupAnswer, GroupRequest, ListedMember};
+use althing_node::admin::protocol::{Answer, Request};
+
 use super::backup::{Progress, note};
 use super::console::{Format, say, say_next};
 use super::table::{Table, table};
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::AdminClient;
-use crate::node::admin::groups::{GroupAnswer, GroupRequest, ListedMember};
-use crate::node::admin::protocol::{Answer, Request};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {

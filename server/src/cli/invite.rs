@@ -7,15 +7,16 @@ use clap::{Args, Subcommand};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 
+use althing_modules::invitations::{Token, id_of};
+use althing_node::admin::AdminClient;
+use althing_node::admin::invitations::{
+    InvitationAnswer, InvitationOptions, InvitationRequest, ListedInvitation, NewInvitation,
+};
+use althing_node::admin::protocol::{Answer, Request};
+
 use super::console::{Format, say, say_next};
 use super::table::table;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::modules::invitations::{Token, id_of};
-use crate::node::admin::AdminClient;
-use crate::node::admin::invitations::{
-    InvitationAnswer, InvitationOptions, InvitationRequest, ListedInvitation, NewInvitation,
-};
-use crate::node::admin::protocol::{Answer, Request};
 
 /// Sets black on white, with colors that the theme of a terminal does not change.
 const BLACK_ON_WHITE: &str = "\x1b[38;5;16;48;5;231m";

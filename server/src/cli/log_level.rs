@@ -4,15 +4,16 @@ use anyhow::bail;
 use clap::Args;
 use serde::Serialize;
 
+use althing_node::admin::protocol::{Answer, Request};
+
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::protocol::{Answer, Request};
 
 /// Arguments of `althing log-level`.
 #[derive(Debug, Args)]
 pub(super) struct LogLevelArgs {
     /// The new filter, as in log.filter: a level (error, warn, info, debug, trace), or levels of parts, such as
-    /// info,althing_server::session=debug; without it the present one is shown
+    /// info,althing_engine::session=debug; without it the present one is shown
     filter: Option<String>,
     #[command(flatten)]
     door: NodeDoor,

@@ -41,10 +41,11 @@ use anyhow::Context;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::config::Config;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::SOCKET;
-use crate::node::admin::remote::RemoteServer;
+use althing_base::config::Config;
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::SOCKET;
+use althing_node::admin::remote::RemoteServer;
+
 use console::{OutputClosed, say};
 
 /// The path of the configuration, unless an option or the environment contains another one.
@@ -158,7 +159,7 @@ impl ServerOption {
 }
 
 fn host_and_port(text: &str) -> Result<String, String> {
-    crate::config::check_address(text).map(|()| text.to_owned())
+    althing_base::config::check_address(text).map(|()| text.to_owned())
 }
 
 /// The options that name a running node.

@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 
 use clap::ValueEnum;
 
+use althing_base::config::reference;
+use althing_base::metrics;
+use althing_modules::REGISTRY;
+use althing_node::telemetry;
+
 use super::queues;
-use crate::config::reference;
-use crate::metrics;
-use crate::modules::REGISTRY;
-use crate::node::telemetry;
 
 /// A reference page.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -49,24 +50,24 @@ impl Reference {
 /// Specifications that no module implements, because they apply before a stanza reaches the modules: name, title, source file.
 const CORE: &[(&str, &str, &str)] = &[
     ("RFC 4616", "SASL PLAIN, over TLS only", "proto/src/sasl/plain.rs"),
-    ("RFC 4511", "LDAP, as a client that checks passwords", "server/src/auth/sources/ldap.rs"),
-    ("RFC 7519", "JSON Web Tokens in place of passwords", "server/src/auth/sources/jwt.rs"),
+    ("RFC 4511", "LDAP, as a client that checks passwords", "server/engine/src/auth/sources/ldap.rs"),
+    ("RFC 7519", "JSON Web Tokens in place of passwords", "server/engine/src/auth/sources/jwt.rs"),
     ("RFC 7628", "SASL OAUTHBEARER, with JSON Web Tokens", "proto/src/sasl/oauth.rs"),
-    ("RFC 4505", "SASL ANONYMOUS, as XEP-0175 has it; off by default", "server/src/auth/anonymous.rs"),
+    ("RFC 4505", "SASL ANONYMOUS, as XEP-0175 has it; off by default", "server/engine/src/auth/anonymous.rs"),
     (
         "XEP-0060",
         "Publish-Subscribe: the service of each domain, and the nodes of accounts",
-        "server/src/modules/pubsub",
+        "server/modules/src/pubsub",
     ),
-    ("XEP-0379", "Pre-Authenticated Roster Subscription", "server/src/modules/invitations/subscription.rs"),
-    ("XEP-0445", "Pre-Authenticated In-Band Registration", "server/src/modules/invitations/registration.rs"),
+    ("XEP-0379", "Pre-Authenticated Roster Subscription", "server/modules/src/invitations/subscription.rs"),
+    ("XEP-0445", "Pre-Authenticated In-Band Registration", "server/modules/src/invitations/registration.rs"),
     ("XEP-0227", "Portable Import/Export Format", "server/src/cli/moving"),
-    ("RFC 8555", "ACME, with the challenge HTTP-01", "server/src/node/acme"),
+    ("RFC 8555", "ACME, with the challenge HTTP-01", "server/node/src/acme"),
     ("RFC 5802", "SCRAM-SHA-1, with and without -PLUS", "proto/src/sasl/server.rs"),
-    ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/src/net/tls.rs"),
+    ("RFC 5929 §4", "Channel binding tls-server-end-point", "server/base/src/tls/mod.rs"),
     ("RFC 6120", "XMPP: Core", "proto/src/stream/machine.rs"),
-    ("RFC 6121 §8", "Delivery of stanzas", "server/src/rules/delivery_rules.rs"),
-    ("RFC 6125", "Names in the certificates of other servers", "server/src/net/servers/trust.rs"),
+    ("RFC 6121 §8", "Delivery of stanzas", "server/base/src/rules/delivery_rules.rs"),
+    ("RFC 6125", "Names in the certificates of other servers", "server/net/src/servers/trust.rs"),
     ("RFC 7395", "Streams over WebSocket", "proto/src/stream/websocket.rs"),
     ("RFC 7622", "Addresses; what stringprep (RFC 6122) accepts keeps its form", "proto/src/jid.rs"),
     (
@@ -74,50 +75,50 @@ const CORE: &[(&str, &str, &str)] = &[
         "SCRAM-SHA-256; SCRAM-SHA-512 in the same way, both with and without -PLUS",
         "proto/src/sasl/mechanism.rs",
     ),
-    ("RFC 9266", "Channel binding tls-exporter, under TLS 1.3", "server/src/net/tls.rs"),
+    ("RFC 9266", "Channel binding tls-exporter, under TLS 1.3", "server/base/src/tls/mod.rs"),
     ("XEP-0178", "SASL EXTERNAL between servers", "proto/src/stream/server/incoming.rs"),
     ("XEP-0185", "Dialback Key Generation and Validation", "proto/src/stream/server/dialback.rs"),
     ("XEP-0220", "Server Dialback", "proto/src/stream/server/outgoing.rs"),
-    ("XEP-0452", "MUC Mention Notifications", "server/src/modules/rooms/mentions.rs"),
+    ("XEP-0452", "MUC Mention Notifications", "server/modules/src/rooms/mentions.rs"),
     ("XEP-0004", "Data Forms, with XEP-0068 for their FORM_TYPE", "proto/src/form/mod.rs"),
     ("XEP-0082", "XMPP Date and Time Profiles", "proto/src/time.rs"),
     ("XEP-0124", "BOSH, without key sequences and multiple streams", "proto/src/bosh/session.rs"),
-    ("XEP-0206", "XMPP over BOSH", "server/src/net/bosh/mod.rs"),
+    ("XEP-0206", "XMPP over BOSH", "server/net/src/bosh/mod.rs"),
     (
         "XEP-0156",
         "host-meta, which tells browsers the URLs for WebSocket and BOSH",
-        "server/src/net/web/host_meta.rs",
+        "server/net/src/web/host_meta.rs",
     ),
     (
         "XEP-0114",
         "Jabber Component Protocol: external components that connect to the server",
-        "server/src/net/component.rs",
+        "server/net/src/component.rs",
     ),
     (
         "XEP-0106",
         "JID Escaping: in registration and search; else a client's affair",
         "proto/src/jid/escaping.rs",
     ),
-    ("XEP-0126", "Invisibility, by privacy lists", "server/src/core/session/privacy.rs"),
+    ("XEP-0126", "Invisibility, by privacy lists", "server/engine/src/session/state/privacy.rs"),
     ("XEP-0128", "Service Discovery Extensions, of the server", "proto/src/disco.rs"),
     ("XEP-0172", "User Nickname: passes untouched", "tests/wire/nickname.wire"),
     (
         "XEP-0203",
         "Delayed Delivery, by the server alone for its own domain",
-        "server/src/session/actor/offline_messages.rs",
+        "server/engine/src/session/actor/offline_messages.rs",
     ),
-    ("XEP-0334", "Message Processing Hints", "server/src/rules/delivery_rules.rs"),
+    ("XEP-0334", "Message Processing Hints", "server/base/src/rules/delivery_rules.rs"),
     (
         "XEP-0368",
         "Direct TLS for clients and servers; the own SRV records are the operator's",
-        "server/src/net/tls.rs",
+        "server/base/src/tls/mod.rs",
     ),
     ("XEP-0386", "Bind 2; offline messages are still delivered", "proto/src/stream/bind2.rs"),
     ("XEP-0388", "Extensible SASL Profile (SASL2), without tasks", "proto/src/stream/sasl2.rs"),
     (
         "XEP-0402",
         "PEP Native Bookmarks, the same for clients of XEP-0048 (also XEP-0411)",
-        "server/src/modules/pubsub/bookmarks.rs",
+        "server/modules/src/pubsub/bookmarks.rs",
     ),
     ("XEP-0440", "SASL Channel-Binding Type Capability", "proto/src/stream/features.rs"),
     ("XEP-0474", "SASL SCRAM Downgrade Protection, version 0.5", "proto/src/sasl/downgrade.rs"),
@@ -133,7 +134,7 @@ const CORE: &[(&str, &str, &str)] = &[
 fn specifications() -> String {
     let modules = REGISTRY.iter().map(|module| {
         let spec = module.spec();
-        (spec.document, spec.version, spec.title, format!("server/src/modules/{}", spec.name))
+        (spec.document, spec.version, spec.title, format!("server/modules/src/{}", spec.name))
     });
     let core = CORE.iter().map(|(document, title, place)| (*document, "", *title, (*place).to_owned()));
     let mut rows: Vec<_> = modules.chain(core).collect();
@@ -164,6 +165,12 @@ mod tests {
         let (_, rest) = page.split_once(BEGIN).expect("the mark before the table");
         let (table, _) = rest.split_once(END).expect("the mark after the table");
         assert_eq!(table, specifications(), "run `make fix`");
+    }
+
+    #[test]
+    fn the_page_of_metrics_is_up_to_date() {
+        let page = std::fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
+        assert_eq!(page, Reference::Metrics.text(), "run `make fix`");
     }
 
     #[test]

@@ -5,9 +5,10 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::Args;
 
+use althing_node::admin::protocol::{Answer, ReloadReport, Request};
+
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::protocol::{Answer, ReloadReport, Request};
 
 /// Arguments of `althing reload`.
 #[derive(Debug, Args)]

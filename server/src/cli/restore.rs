@@ -10,15 +10,16 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use althing_base::config::Config;
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::backup::file::{FilePiece, Head, Reader, Totals};
+
 use super::backup::bucket::Place;
 use super::backup::target::open_backup;
 use super::backup::{Progress, counted, note, number, share};
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::config::Config;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, Request};
-use crate::node::backup::file::{FilePiece, Head, Reader, Totals};
 
 /// Arguments of `althing restore`.
 #[derive(Debug, Args)]

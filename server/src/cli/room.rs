@@ -4,6 +4,8 @@ use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use althing_modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary};
+use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
 
@@ -11,8 +13,6 @@ use super::console::{Format, say_next};
 use super::table::{Table, table};
 use super::user::read_password;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary};
-use crate::node::admin::protocol::{Answer, Request};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RoomCommand {

@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::Args;
 
+use althing_node::admin::protocol::{Answer, Request, RouteReport, SessionReport};
 use althing_proto::time::Timestamp;
 
 use super::console::Format;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::protocol::{Answer, Request, RouteReport, SessionReport};
 
 /// Arguments of `althing route`.
 #[derive(Debug, Args)]

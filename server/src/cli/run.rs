@@ -10,13 +10,13 @@ use clap::Args;
 use sd_notify::NotifyState;
 use tracing::{info, warn};
 
+use althing_base::config::Config;
 use althing_cluster::descriptors;
+use althing_node::{Node, Source, telemetry};
 
 use super::ConfigFile;
 use super::node_user::NodeUser;
 use super::signals::{EndSignals, end_at_second_interrupt, hang_ups, parent_gone};
-use crate::config::Config;
-use crate::node::{Node, Source, telemetry};
 
 /// Timeout for stopping a node that has failed.
 const FAILED_STOP: Duration = Duration::from_secs(30);

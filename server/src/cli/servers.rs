@@ -3,11 +3,12 @@
 use anyhow::bail;
 use clap::Args;
 
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::admin::servers::{Link, ServersReport};
+
 use super::console::Format;
 use super::table::table;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::protocol::{Answer, Request};
-use crate::node::admin::servers::{Link, ServersReport};
 
 /// Arguments of `althing servers`.
 #[derive(Debug, Args)]

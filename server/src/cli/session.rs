@@ -6,11 +6,12 @@ use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use althing_node::admin::protocol::{Answer, ListedSession, Request};
+
 use super::backup::note;
 use super::console::{Format, say_next};
 use super::table::Table;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::protocol::{Answer, ListedSession, Request};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SessionCommand {
@@ -149,8 +150,9 @@ pub(super) fn counted(sessions: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use althing_node::admin::protocol::ListedDetails;
+
     use super::*;
-    use crate::node::admin::protocol::ListedDetails;
 
     #[test]
     fn a_session_is_shown_with_what_is_known_of_it() {

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use anyhow::bail;
 use clap::Args;
 
+use althing_modules::FIGURES_NOT_ADDED;
+use althing_node::admin::protocol::{Answer, NodeStatistics, Request, StatisticsReport};
+
 use super::console::Format;
 use super::table::table;
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::modules::FIGURES_NOT_ADDED;
-use crate::node::admin::protocol::{Answer, NodeStatistics, Request, StatisticsReport};
 
 /// Arguments of `althing stats`.
 #[derive(Debug, Args)]

@@ -7,17 +7,17 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use althing_base::config::decode_text;
+use althing_node::admin::protocol::{DataUsage, USERS};
+use althing_node::admin::users::UserDetails;
 use althing_proto::sasl::Secret as Password;
+use althing_storage::PurgedSender;
 
 use super::backup::note;
 use super::console::{Format, say, say_next};
 use super::door::{AccountAccess, AccountOptions};
 use super::session::counted;
 use super::table::{Table, table};
-use crate::config::decode_text;
-use crate::node::admin::protocol::{DataUsage, USERS};
-use crate::node::admin::users::UserDetails;
-use crate::storage::PurgedSender;
 
 /// Time between two lines about the progress of a long command.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

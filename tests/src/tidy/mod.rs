@@ -35,7 +35,10 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     checks::lengths(tree, table::MAX_LINES, table::LONG_FILES, &mut findings);
     checks::words(tree, table::WORDS, &mut findings);
     checks::named_paths(tree, table::TOP_LEVEL, &mut findings);
-    layers::layers(tree, table::SERVER_LAYERS, &mut findings);
+    checks::crate_sizes(tree, table::CODE, table::MAX_CRATE_LINES, &mut findings);
+    for (folder, order) in table::LAYERS {
+        layers::layers(tree, folder, order, &mut findings);
+    }
     modules::registered(tree, &mut findings);
     queues::queues(tree, table::NOT_QUEUES, &mut findings);
     references::log_fields(tree, &mut findings);

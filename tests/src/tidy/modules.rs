@@ -1,11 +1,11 @@
-//! Rules for `server/src/modules`: each module is registered, has a `SPEC`, declares its stages and has a wire script.
+//! Rules for `server/modules/src`: each module is registered, has a `SPEC`, declares its stages and has a wire script.
 
 use std::collections::BTreeSet;
 
 use super::{Finding, Tree};
 
-const FOLDER: &str = "server/src/modules/";
-const REGISTRY: &str = "server/src/modules/mod.rs";
+const FOLDER: &str = "server/modules/src/";
+const REGISTRY: &str = "server/modules/src/lib.rs";
 
 /// Each module (a file or folder) has a line in `modules!`, a `SPEC`, and a script `tests/wire/NAME.wire`.
 pub fn registered(tree: &Tree, findings: &mut Vec<Finding>) {
@@ -14,7 +14,7 @@ pub fn registered(tree: &Tree, findings: &mut Vec<Finding>) {
         .filter_map(|(path, _)| path.strip_prefix(FOLDER))
         .filter_map(|rest| rest.split('/').next())
         .map(|name| name.trim_end_matches(".rs"))
-        .filter(|name| *name != "mod")
+        .filter(|name| !["lib", "testing", "tests"].contains(name))
         .collect();
     let registry = tree.text(REGISTRY).and_then(registry_of).unwrap_or_default();
     for name in names {
@@ -72,13 +72,13 @@ mod tests {
     #[test]
     fn a_whole_module_is_in_order() {
         let files =
-            [(REGISTRY, ONE), ("server/src/modules/ping.rs", "const SPEC: u8"), ("tests/wire/ping.wire", "")];
+            [(REGISTRY, ONE), ("server/modules/src/ping.rs", "const SPEC: u8"), ("tests/wire/ping.wire", "")];
         assert!(found(&files).is_empty());
     }
 
     #[test]
     fn each_missing_part_is_named() {
-        let files = [(REGISTRY, ONE), ("server/src/modules/time.rs", "")];
+        let files = [(REGISTRY, ONE), ("server/modules/src/time.rs", "")];
         assert_eq!(found(&files).len(), 3);
     }
 
@@ -86,8 +86,8 @@ mod tests {
     fn a_folder_is_one_module() {
         let files = [
             (REGISTRY, "\nmodules! {\n    pub presence,\n}\n"),
-            ("server/src/modules/presence/mod.rs", "pub const SPEC: u8"),
-            ("server/src/modules/presence/probe.rs", ""),
+            ("server/modules/src/presence/mod.rs", "pub const SPEC: u8"),
+            ("server/modules/src/presence/probe.rs", ""),
             ("tests/wire/presence.wire", ""),
         ];
         assert!(found(&files).is_empty());

@@ -4,11 +4,10 @@
 //! A `Notify` contains no data, so it is not a queue.
 
 use super::checks::{contains_word, without_comment};
+use super::table::CODE;
 use super::{Finding, Tree};
 
 const TABLE: &str = "server/src/cli/queues/";
-/// The folders that are searched for queues.
-const WITHIN: &[&str] = &["proto/src/", "cluster/src/", "server/src/", "server/storage/src/"];
 /// Files that only contain test code.
 const TESTS: &[&str] = &["tests.rs", "/tests/", "_tests.rs", "fake.rs", "testing.rs"];
 /// Functions that create queues.
@@ -32,7 +31,7 @@ pub fn queues(tree: &Tree, allowed: &[(&str, &str, &str)], findings: &mut Vec<Fi
         .collect();
     let made: Vec<(&str, usize, &str)> = tree
         .rust()
-        .filter(|(path, _)| WITHIN.iter().any(|place| path.starts_with(place)) && !path.starts_with(TABLE))
+        .filter(|(path, _)| CODE.iter().any(|place| path.starts_with(place)) && !path.starts_with(TABLE))
         .filter(|(path, _)| !TESTS.iter().any(|part| path.contains(part)))
         .flat_map(|(path, text)| makers(text).map(move |(number, line)| (path, number, line)))
         .collect();

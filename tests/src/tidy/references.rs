@@ -3,13 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use super::table::CODE;
 use super::{Finding, Tree};
 
 const LOG_PAGE: &str = "docs/reference/log-fields.md";
 const METRICS_PAGE: &str = "docs/reference/metrics.md";
-const METRICS_CODE: &str = "server/src/metrics/mod.rs";
-/// The folders with code that writes logs.
-const LOGGING: &[&str] = &["proto/src/", "cluster/src/", "server/src/"];
+const METRICS_CODE: &str = "server/base/src/metrics/mod.rs";
 /// The folders with dashboards and alerts. All metrics that they use must exist.
 const SHOWING: &[&str] = &["deploy/", "k8s/"];
 /// The macros of `tracing`.
@@ -34,7 +33,7 @@ pub fn log_fields(tree: &Tree, findings: &mut Vec<Finding>) {
     let Some(page) = tree.text(LOG_PAGE) else { return };
     let (fields, stops) = (rows(page, "| field |"), rows(page, "| stop |"));
     let (mut used_fields, mut used_stops) = (BTreeSet::new(), BTreeSet::new());
-    for (path, text) in tree.rust().filter(|(path, _)| LOGGING.iter().any(|place| path.starts_with(place))) {
+    for (path, text) in tree.rust().filter(|(path, _)| is_checked(path)) {
         for (line, argument) in arguments(text) {
             let Some((field, value)) = field(argument) else { continue };
             if !fields.contains(field) {
@@ -60,8 +59,7 @@ pub fn log_fields(tree: &Tree, findings: &mut Vec<Finding>) {
 pub fn metrics(tree: &Tree, findings: &mut Vec<Finding>) {
     let Some(page) = tree.text(METRICS_PAGE) else { return };
     let known = rows(page, "| name |");
-    let code = |path: &str| LOGGING.iter().any(|place| path.starts_with(place));
-    for (path, text) in tree.files().filter(|(path, _)| code(path)) {
+    for (path, text) in tree.files().filter(|(path, _)| is_checked(path)) {
         for (index, line) in text.lines().enumerate() {
             let names = line.split('"').skip(1).step_by(2).filter(|name| is_metric(name));
             for name in names.filter(|name| !known.contains(name)) {
@@ -91,7 +89,7 @@ pub fn metrics(tree: &Tree, findings: &mut Vec<Finding>) {
     for method in tree.text(METRICS_CODE).map(recorders).unwrap_or_default() {
         let call = format!(".{method}(");
         let fed = tree.rust().any(|(path, text)| {
-            path.starts_with("server/src/") && !path.starts_with("server/src/metrics") && calls(text, &call)
+            is_checked(path) && !path.starts_with("server/base/src/metrics") && calls(text, &call)
         });
         if !fed {
             findings
@@ -100,9 +98,24 @@ pub fn metrics(tree: &Tree, findings: &mut Vec<Finding>) {
     }
 }
 
+/// Whether the log fields and metrics in a file are checked. The store has names of tables that look like metrics.
+fn is_checked(path: &str) -> bool {
+    CODE.iter().any(|folder| path.starts_with(folder)) && !path.starts_with("server/storage/")
+}
+
 /// Whether a word is the name of a metric: it has the prefix, and is not the name of a crate.
 fn is_metric(word: &str) -> bool {
-    const CRATES: &[&str] = &["althing_proto", "althing_cluster", "althing_server", "althing_tests"];
+    const CRATES: &[&str] = &[
+        "althing_proto",
+        "althing_cluster",
+        "althing_base",
+        "althing_engine",
+        "althing_modules",
+        "althing_net",
+        "althing_node",
+        "althing_server",
+        "althing_tests",
+    ];
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let named = word.strip_prefix("althing_").is_some_and(|rest| !rest.is_empty());
     named && word.chars().all(plain) && !CRATES.contains(&word)

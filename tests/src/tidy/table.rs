@@ -3,13 +3,39 @@
 /// Maximum number of lines of a Rust file, including tests. A file contains one concept.
 pub const MAX_LINES: usize = 1_200;
 
+/// Maximum number of lines of a crate's sources. A larger crate makes each change slow to compile.
+pub const MAX_CRATE_LINES: usize = 45_000;
+
 /// Files that can be longer, each with the reason and the date of the exception.
 pub const LONG_FILES: &[(&str, &str)] = &[];
 
-/// The layers of the server, which are the folders of `server/src`. Each layer can use those before it.
-pub const SERVER_LAYERS: &[&str] = &[
-    "config", "metrics", "runtime", "rules", "core", "routing", "session", "auth", "modules", "net", "node",
-    "cli",
+/// The crates with several layers. Each layer lists its modules, and can use those before it. Between crates, cargo checks that.
+pub const LAYERS: &[(&str, &[&[&str]])] = &[
+    ("server/base/src/", &[&["config"], &["metrics"], &["runtime"], &["tls"], &["rules"]]),
+    (
+        "server/engine/src/",
+        &[
+            &["core", "session::handle", "session::pressure", "session::state", "session::stream_management"],
+            &["routing"],
+            &["session"],
+            &["auth"],
+            &["assembly"],
+        ],
+    ),
+];
+
+/// The sources of the product.
+pub const CODE: &[&str] = &[
+    "proto/src/",
+    "cluster/src/",
+    "server/storage/src/",
+    "server/base/src/",
+    "server/engine/src/",
+    "server/modules/src/",
+    "server/net/src/",
+    "server/node/src/",
+    "server/moving/src/",
+    "server/src/",
 ];
 
 /// The top-level folders whose paths are checked in the pages of the manual.
@@ -34,7 +60,6 @@ pub struct WordRule {
 const ALL: &[&str] = &["proto/", "cluster/", "server/", "tests/"];
 const PROTO: &[&str] = &["proto/src/"];
 const CLUSTER: &[&str] = &["cluster/src/"];
-const CODE: &[&str] = &["proto/src/", "cluster/src/", "server/src/", "server/storage/src/"];
 
 /// The words and their rules.
 pub const WORDS: &[WordRule] = &[
@@ -51,12 +76,17 @@ pub const WORDS: &[WordRule] = &[
     word("xmpp:", CLUSTER, &[], "cluster knows no XEP"),
     word("minidom", CLUSTER, &[], "cluster carries stanzas as bytes"),
     word("actix", CODE, ACTIX_PLACES, "actors are thin shells: what decides does not know them"),
-    word("tokio::net", CODE, NET_PLACES, "only listeners, streams, the HTTP door and links hold sockets"),
+    word(
+        "tokio::net",
+        CODE,
+        NET_PLACES,
+        "only listeners, streams, the port for probes and links hold sockets",
+    ),
     word("sled", CODE, SLED_PLACES, "only the store knows its engine"),
     word(
         "openraft",
         CODE,
-        &["cluster/src/raft/", "server/src/config/log_filter.rs"],
+        &["cluster/src/raft/", "server/base/src/config/log_filter.rs"],
         "Raft stays behind our own thin wrapper",
     ),
     word("faults::", CODE, FAULT_PLACES, "mistakes on purpose stand in few places, each one line"),
@@ -70,40 +100,40 @@ pub const WORDS: &[WordRule] = &[
 
 /// Code that runs actors, or starts and stops them.
 const ACTIX_PLACES: &[&str] = &[
-    "server/src/core/session_handle.rs",
-    "server/src/runtime/workers.rs",
-    "server/src/session/actor",
-    "server/src/node/admin/",
-    "server/src/node/mod.rs",
+    "server/engine/src/session/handle.rs",
+    "server/base/src/runtime/workers.rs",
+    "server/engine/src/session/actor",
+    "server/node/src/admin/",
+    "server/node/src/lib.rs",
     "server/src/cli/",
     "server/src/main.rs",
 ];
 const NET_PLACES: &[&str] = &[
-    "server/src/net/",
-    "server/src/node/admin/",
+    "server/net/src/",
+    "server/node/src/admin/",
     "server/src/cli/",
-    "server/src/runtime/http_client.rs",
+    "server/base/src/runtime/http_client.rs",
     "cluster/src/link/",
 ];
 const FAULT_PLACES: &[&str] = &[
-    "server/src/routing/messages/stored_messages.rs",
-    "server/src/session/actor/offline_messages.rs",
-    "server/src/core/acknowledgements",
+    "server/engine/src/routing/messages/stored_messages.rs",
+    "server/engine/src/session/actor/offline_messages.rs",
+    "server/engine/src/session/stream_management/acknowledgements",
 ];
 const SLED_PLACES: &[&str] = &[
     "server/storage/src/sled/",
     "server/storage/src/embedded/",
     "server/storage/src/test_backends.rs",
     "cluster/src/raft/log_store",
-    "server/src/config/log_filter.rs",
-    "server/src/config/node.rs",
+    "server/base/src/config/log_filter.rs",
+    "server/base/src/config/node.rs",
     "cluster/src/durable/",
 ];
 
 /// Code that looks like a queue, but that others cannot fill: file, word in the line, reason.
 pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
     (
-        "server/src/net/servers/outgoing.rs",
+        "server/net/src/servers/outgoing.rs",
         "actions",
         "the actions for one read of 4 KiB, performed before the next read",
     ),
@@ -117,12 +147,17 @@ pub const NOT_QUEUES: &[(&str, &str, &str)] = &[
         "init_requests",
         "commands of the admin socket, whose connections are bounded",
     ),
-    ("server/src/node/mod.rs", "hashing", "permits for cores: a login waits for one, and logins are bounded"),
     (
-        "server/src/node/backup/making.rs",
+        "server/engine/src/assembly.rs",
+        "hashing",
+        "permits for cores: a login waits for one, and logins are bounded",
+    ),
+    (
+        "server/node/src/backup/making.rs",
         "questions",
         "whoever makes a backup asks for one part after the other",
     ),
+    ("server/node/src/admin/http.rs", "report_start", "the thread reports its start"),
     ("server/src/cli/dev/child.rs", "last_lines", "the last lines of the log of a child of `althing dev`"),
 ];
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 
+use althing_base::runtime::clock;
+
 use super::note;
 use super::s3_client::{Client, Object, PART_BYTES, Upload};
 use super::target::{Kind, dated_name, is_dated};
-use crate::runtime::clock;
 
 /// The size of the range that is read for the head of a backup.
 const HEAD_BYTES: usize = 16 * 1024;

@@ -14,13 +14,14 @@ use clap::Args;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::signal::unix::{SignalKind, signal};
 
+use althing_base::runtime::clock;
+use althing_modules::upload::Absence;
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::backup::file::{FilePiece, Head, Totals, Writer};
+use althing_storage::{DiskFile, UploadList};
+
 use super::{NodeDoor, OTHER_ANSWER};
-use crate::modules::upload::Absence;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, Request};
-use crate::node::backup::file::{FilePiece, Head, Totals, Writer};
-use crate::runtime::clock;
-use crate::storage::{DiskFile, UploadList};
 use bucket::Place;
 use target::PartialFile;
 

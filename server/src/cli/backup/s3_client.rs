@@ -11,11 +11,12 @@ use hyper::header::{CONTENT_LENGTH, ETAG, RANGE};
 use hyper::{Method, Request, StatusCode};
 use minidom::Element;
 
+use althing_base::runtime::clock;
+use althing_base::runtime::http_client::{HttpClient, HttpError};
+use althing_base::runtime::s3;
+use althing_base::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
+
 use super::note;
-use crate::runtime::clock;
-use crate::runtime::http_client::{HttpClient, HttpError};
-use crate::runtime::s3;
-use crate::runtime::s3::{Location, REQUEST_VALIDITY, Signed, Signer};
 
 /// The size of the first parts of an upload, and of the ranges of a download.
 pub(super) const PART_BYTES: usize = 8 << 20;

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
+use althing_base::runtime::clock;
 use althing_cluster::durable::create_private;
+use althing_node::backup::file::{BackupError, Reader};
 use althing_proto::time::Timestamp;
-
-use crate::node::backup::file::{BackupError, Reader};
-use crate::runtime::clock;
 
 /// The form of the names in a folder: each `0` stands for a digit of the time in UTC.
 const DATED_NAME: &str = "althing-00000000T000000Z.backup";
@@ -185,8 +184,9 @@ mod tests {
     use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt;
 
+    use althing_node::backup::file::{Head, Writer};
+
     use super::*;
-    use crate::node::backup::file::{Head, Writer};
 
     #[test]
     fn a_file_is_replaced_only_by_a_complete_one() {

@@ -7,12 +7,13 @@ use clap::Args;
 use rcgen::{ExtendedKeyUsagePurpose, SanType};
 use time::OffsetDateTime;
 
+use althing_base::config::{Config, is_cluster_name};
+use althing_node::cluster::NodeCertificate;
+
 use super::authority;
 use super::authority::{Authority, Purpose, Signer};
 use crate::cli::console::say;
 use crate::cli::node_user::create_shared_dir;
-use crate::config::{Config, is_cluster_name};
-use crate::node::cluster::NodeCertificate;
 
 /// Validity of a node's certificate in days.
 const NODE_DAYS: u32 = 1825;
@@ -103,7 +104,7 @@ pub(in crate::cli) fn ensure(dir: &Path, names: &[String]) -> anyhow::Result<Vec
 /// # Errors
 /// The reason, with the configuration key.
 pub(in crate::cli) fn check(config: &Config) -> anyhow::Result<()> {
-    NodeCertificate::load(config, crate::runtime::clock::now())?
+    NodeCertificate::load(config, althing_base::runtime::clock::now())?
         .refused
         .map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
 }

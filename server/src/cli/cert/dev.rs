@@ -115,10 +115,11 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
+    use althing_base::config::Tls;
+    use althing_base::tls::TlsContext;
+
     use super::*;
     use crate::cli::cert::authority::{CA_DAYS, DAY, RENEW_DAYS, is_good};
-    use crate::config::Tls;
-    use crate::net::tls::TlsContext;
 
     fn ensure_for(dir: &Path, domain: &str) -> DevCertificates {
         ensure(dir, &[domain.to_owned()]).unwrap()
@@ -133,7 +134,7 @@ mod tests {
             key: Some(files.server_key.clone()),
             ..Tls::default()
         };
-        assert!(TlsContext::load(&tls).unwrap().is_valid(crate::runtime::clock::now()));
+        assert!(TlsContext::load(&tls).unwrap().is_valid(althing_base::runtime::clock::now()));
         for key in [&dir.path().join("ca.key"), &files.server_key] {
             assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o777, 0o600);
         }

@@ -7,14 +7,15 @@ use anyhow::bail;
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
+use althing_base::tls::sni::Source;
+use althing_node::admin::AdminClient;
+use althing_node::admin::certificates::{CertificatesReport, NameReport};
+use althing_node::admin::protocol::{Answer, Request};
+
 use crate::cli::backup::note;
 use crate::cli::console::Format;
 use crate::cli::table::table;
 use crate::cli::{NodeDoor, OTHER_ANSWER};
-use crate::net::sni::Source;
-use crate::node::admin::AdminClient;
-use crate::node::admin::certificates::{CertificatesReport, NameReport};
-use crate::node::admin::protocol::{Answer, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -55,7 +56,7 @@ pub(super) fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
     actix_rt::System::new().block_on(async {
         let (mut node, began) = (args.door.connect().await?, Instant::now());
         let mut report = ask(&mut node, &Request::RenewCertificates { name: args.name.clone() }).await?;
-        let chosen = args.name.as_deref().and_then(crate::config::dns_name);
+        let chosen = args.name.as_deref().and_then(althing_base::config::dns_name);
         let is_chosen = |name: &&NameReport| chosen.as_ref().is_none_or(|chosen| *chosen == name.name);
         let mut shown = String::new();
         while began.elapsed().as_secs() < args.timeout {

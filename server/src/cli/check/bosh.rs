@@ -9,6 +9,8 @@ use hyper::{Request, StatusCode, header};
 use minidom::Element;
 use tokio::time::timeout;
 
+use althing_base::runtime::http_client::{HttpClient, HttpError};
+use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
@@ -18,8 +20,6 @@ use super::client::escaped;
 use super::finding::{Finding, Verdict};
 use super::port::reason;
 use super::websocket::NO_LOGIN_CURE;
-use crate::node::admin::setup::DomainSetup;
-use crate::runtime::http_client::{HttpClient, HttpError};
 
 const STEP: &str = "BOSH";
 /// Timeout for the whole test.

@@ -11,6 +11,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
+use althing_base::tls::a_label;
+use althing_net::servers::targets::is_public;
+use althing_node::admin::client::Transport;
+use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
 use althing_proto::stun::{self, Credentials, HEADER_BYTES, Refusal, Request, Response, TransactionId};
 
@@ -20,10 +24,6 @@ use super::finding::{Finding, Verdict, alternatives};
 use super::login::open_session;
 use super::port::{reason, verdict_of};
 use crate::cli::backup::number;
-use crate::net::servers::targets::is_public;
-use crate::net::web::a_label;
-use crate::node::admin::client::Transport;
-use crate::node::admin::setup::DomainSetup;
 
 /// Timeout for a lookup, a connection or a request.
 const TIMEOUT: Duration = Duration::from_secs(4);

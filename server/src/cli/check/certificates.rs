@@ -5,17 +5,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rustls_pki_types::{CertificateDer, UnixTime};
 
+use althing_base::runtime::clock;
+use althing_base::tls::a_label;
+use althing_base::tls::certificate::{has_xmpp_server_name, parse, uncovered, validity};
+use althing_base::tls::trust::verify_chain;
+use althing_node::admin::certificates::NameReport;
+use althing_node::admin::setup::DomainSetup;
 use althing_proto::time::Timestamp;
 
 use super::checklist::Context;
 use super::finding::{Finding, Verdict};
 use super::port::{Port, Protocol, reason, verdict_of};
-use crate::net::certificate::{has_xmpp_server_name, parse, uncovered, validity};
-use crate::net::trust::verify_chain;
-use crate::net::web::a_label;
-use crate::node::admin::certificates::NameReport;
-use crate::node::admin::setup::DomainSetup;
-use crate::runtime::clock;
 
 /// The remaining validity that gets a warning, unless that is more than a quarter of the whole. Renewals are due earlier.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);

@@ -9,6 +9,14 @@ use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
+use althing_base::config::{Config, Listen};
+use althing_base::runtime::clock;
+use althing_base::tls::certificate::{parse, read_chain, uncovered, validity};
+use althing_base::tls::trust::Trust;
+use althing_modules::upload::CHECK_USER_PREFIX;
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::admin::remote::RemoteServer;
 use althing_proto::ns;
 use althing_proto::sasl::Secret;
 
@@ -17,14 +25,6 @@ use crate::cli::backup::{note, number};
 use crate::cli::console::say;
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
 use crate::cli::{NodeDoor, OTHER_ANSWER, host_and_port};
-use crate::config::{Config, Listen};
-use crate::modules::upload::CHECK_USER_PREFIX;
-use crate::net::certificate::{parse, read_chain, uncovered, validity};
-use crate::net::trust::Trust;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, Request};
-use crate::node::admin::remote::RemoteServer;
-use crate::runtime::clock;
 
 /// Timeout for each step of a client.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -282,7 +282,7 @@ fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnecto
 /// With ACME, only the node knows its certificate. Fails if clients would refuse it.
 async fn reported_connector(node: &mut AdminClient, domain: &str) -> anyhow::Result<TlsConnector> {
     let Answer::Certificates(report) = node.ask(&Request::Certificates).await? else { bail!(OTHER_ANSWER) };
-    let name = crate::net::web::a_label(domain);
+    let name = althing_base::tls::a_label(domain);
     let served = report.names.into_iter().find(|served| served.name == name && served.valid);
     let missing = || format!("{domain} has no valid certificate: `althing cert status` says why");
     let hash = served.and_then(|served| served.sha256).with_context(missing)?;

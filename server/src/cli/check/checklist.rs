@@ -6,6 +6,14 @@ use anyhow::{Context as _, bail, ensure};
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 
+use althing_base::config::Config;
+use althing_base::runtime::http_client::HttpClient;
+use althing_net::servers::resolve::Dns;
+use althing_node::admin::AdminClient;
+use althing_node::admin::certificates::CertificatesReport;
+use althing_node::admin::protocol::{Answer, Request, UploadCheck};
+use althing_node::admin::setup::{DomainSetup, Setup};
+
 use super::finding::{Finding, Verdict};
 use super::login::Account;
 use super::{Options, bosh, calls, certificates, database, login, records, upload, websocket};
@@ -13,13 +21,6 @@ use crate::cli::OTHER_ANSWER;
 use crate::cli::backup::note;
 use crate::cli::console::{Format, say};
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
-use crate::config::Config;
-use crate::net::servers::resolve::Dns;
-use crate::node::admin::AdminClient;
-use crate::node::admin::certificates::CertificatesReport;
-use crate::node::admin::protocol::{Answer, Request, UploadCheck};
-use crate::node::admin::setup::{DomainSetup, Setup};
-use crate::runtime::http_client::HttpClient;
 
 /// Number of parts that run at the same time: those of one domain.
 const PARTS_AT_ONCE: usize = Part::ALL.len();

@@ -9,6 +9,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use althing_base::config::Listen;
+use althing_base::tls::a_label;
+use althing_node::admin::client::Transport;
 use althing_proto::ns;
 use althing_proto::sasl::client::{ClientBinding, ScramClient};
 use althing_proto::sasl::{Mechanism, Secret};
@@ -17,9 +20,6 @@ use althing_proto::xml::reader::{StreamReader, XmlEvent};
 use althing_proto::xml::writer::write_attr_value;
 
 use super::chat::random_text;
-use crate::config::Listen;
-use crate::net::web::a_label;
-use crate::node::admin::client::Transport;
 
 /// How a client reaches the server.
 pub(super) struct Target {

@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use anyhow::{bail, ensure};
 use serde_json::json;
 
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::database::report::{DatabaseReport, Failure, Host, Ownership, Server, Step};
+use althing_storage::postgres::{FORMAT, PostgresOptions};
+
 use super::finding::{Finding, Verdict};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::console::Format;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, Request};
-use crate::node::database::report::{DatabaseReport, Failure, Host, Ownership, Server, Step};
-use crate::storage::postgres::{FORMAT, PostgresOptions};
 
 /// A change takes two or three round trips. Above this time, in microseconds, users notice them.
 const SLOW_ROUND_TRIP_US: u64 = 20_000;

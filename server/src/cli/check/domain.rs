@@ -4,10 +4,11 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use althing_node::admin::domain_check::{Part, Step, Verdict};
+use althing_node::admin::protocol::{Answer, Request};
+
 use crate::cli::console::{Format, say};
 use crate::cli::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::domain_check::{Part, Step, Verdict};
-use crate::node::admin::protocol::{Answer, Request};
 
 /// Arguments of `althing check domain`.
 #[derive(Debug, Args)]

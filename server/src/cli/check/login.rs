@@ -2,6 +2,10 @@
 
 use anyhow::Context as _;
 
+use althing_base::tls::trust::Trust;
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::Request;
+use althing_node::admin::setup::DomainSetup;
 use althing_proto::sasl::Secret;
 
 use super::chat::{exchange, limited, random_text, temporary_user};
@@ -10,10 +14,6 @@ use super::client::Client;
 use super::finding::{Finding, Verdict};
 use super::port::{Port, Protocol, reason, verdict_of};
 use crate::cli::NodeDoor;
-use crate::net::trust::Trust;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::Request;
-use crate::node::admin::setup::DomainSetup;
 
 /// An account that exists while the checklist runs.
 pub(super) struct Account {

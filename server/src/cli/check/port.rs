@@ -9,14 +9,14 @@ use rustls_pki_types::CertificateDer;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
+use althing_base::config::Listen;
+use althing_base::tls::trust::Trust;
+use althing_node::admin::setup::{Listeners, Setup};
 use althing_proto::ns;
 
 use super::checklist::Context;
 use super::client::{Client, NoConnection, Target};
 use super::finding::Verdict;
-use crate::config::Listen;
-use crate::net::trust::Trust;
-use crate::node::admin::setup::{Listeners, Setup};
 
 /// Timeout for a connection with its handshakes.
 const TIMEOUT: Duration = Duration::from_secs(8);

@@ -5,14 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use futures_util::future::join_all;
 use hyper::Uri;
 
+use althing_base::tls::a_label;
+use althing_base::tls::trust::fingerprint;
+use althing_net::servers::resolve::Dns;
+use althing_net::servers::targets::{Service, is_public, order};
+use althing_node::admin::setup::{DomainSetup, Setup};
+
 use super::checklist::Context;
 use super::finding::{Finding, Verdict, alternatives};
 use super::port::{Port, Protocol, reason, verdict_of};
-use crate::net::servers::resolve::Dns;
-use crate::net::servers::targets::{Service, is_public, order};
-use crate::net::trust::fingerprint;
-use crate::net::web::a_label;
-use crate::node::admin::setup::{DomainSetup, Setup};
 
 /// Maximum number of addresses of a host that are tested.
 const MAX_ADDRESSES: usize = 8;

@@ -11,14 +11,15 @@ use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
 use hyper::{Request as HttpRequest, Response, StatusCode};
 use serde::Serialize;
 
+use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody, empty};
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
+use althing_node::admin::setup::{DomainSetup, Setup};
+
 use super::checklist::Context;
 use super::finding::{Finding, Verdict};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::console::Format;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, CheckedSlot, Request, UploadCheck};
-use crate::node::admin::setup::{DomainSetup, Setup};
-use crate::runtime::http_client::{HttpClient, HttpError, RequestBody, empty};
 
 /// The timeout for each step.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -5,14 +5,14 @@ use std::io::IsTerminal as _;
 use anyhow::{Context as _, bail, ensure};
 use serde::Serialize;
 
+use althing_engine::auth::sources::{Step, StepResult};
+use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::sasl::Secret;
 
 use super::Options;
 use super::finding::Verdict;
-use crate::auth::sources::{Step, StepResult};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::user::read_password;
-use crate::node::admin::protocol::{Answer, Request};
 
 /// The output with `--json`.
 #[derive(Serialize)]

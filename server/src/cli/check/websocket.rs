@@ -15,6 +15,9 @@ use minidom::Element;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use althing_base::runtime::http_client::{HttpClient, HttpError, empty};
+use althing_base::tls::a_label;
+use althing_node::admin::setup::DomainSetup;
 use althing_proto::ns;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
@@ -25,9 +28,6 @@ use super::finding::{Finding, Verdict};
 use super::port::{is_unknown_authority, reason};
 use super::records::needs_no_record;
 use crate::cli::backup::number;
-use crate::net::web::a_label;
-use crate::node::admin::setup::DomainSetup;
-use crate::runtime::http_client::{HttpClient, HttpError, empty};
 
 /// Timeout for each step.
 const TIMEOUT: Duration = Duration::from_secs(8);

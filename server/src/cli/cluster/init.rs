@@ -3,9 +3,10 @@
 use anyhow::bail;
 use clap::Args;
 
+use althing_node::admin::protocol::{Answer, Request};
+
 use crate::cli::console::say;
 use crate::cli::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::protocol::{Answer, Request};
 
 /// Arguments of `althing cluster init`.
 #[derive(Debug, Args)]

@@ -7,13 +7,13 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use althing_cluster::members::seats::REPLICAS;
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::admin::status::{ClusterStatus, MemberStatus, Role};
 
 use super::status::{read, summary};
 use crate::cli::console::say;
 use crate::cli::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, Request};
-use crate::node::admin::status::{ClusterStatus, MemberStatus, Role};
 
 /// Interval between two requests.
 const POLL: Duration = Duration::from_millis(200);

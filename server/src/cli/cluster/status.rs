@@ -6,12 +6,13 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::Args;
 
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::admin::status::{ClusterStatus, MemberState, MemberStatus, Role, Standing};
+
 use crate::cli::console::Format;
 use crate::cli::table::table;
 use crate::cli::{NodeDoor, OTHER_ANSWER};
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, Request};
-use crate::node::admin::status::{ClusterStatus, MemberState, MemberStatus, Role, Standing};
 
 /// Arguments of `althing cluster status`.
 #[derive(Debug, Args)]
@@ -145,8 +146,9 @@ fn members(status: &ClusterStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use althing_node::admin::status::{GroupStatus, NodeStatus};
+
     use super::*;
-    use crate::node::admin::status::{GroupStatus, NodeStatus};
 
     fn status() -> ClusterStatus {
         let member = |index: u64, state, connected| MemberStatus {

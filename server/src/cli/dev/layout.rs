@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use toml::{Table, Value};
 
+use althing_base::config::{Config, read_text};
+use althing_node::identity::{ensure_alone, write};
+
 use super::DevArgs;
 use crate::cli::cert::cluster::{self as cluster_certificates, ClusterCertificate};
 use crate::cli::cert::dev::{self as certificates, DevCertificates};
-use crate::config::{Config, read_text};
-use crate::node::identity::{ensure_alone, write};
 
 /// Name of the node if there is only one.
 const SINGLE: &str = "node-0";
@@ -249,6 +250,7 @@ fn lay_over(table: &mut Table, overlay: &Table) {
 mod tests {
     use althing_cluster::link::hello::ClusterId;
     use althing_cluster::members::{ClusterIdentity, IdentityFile};
+
     use clap::Parser;
 
     use super::*;

@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 
+use althing_base::config::Hidden;
+use althing_node::admin::AdminClient;
+use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::sasl::Secret;
 
 use super::console::say;
 use super::door::AccountAccess;
 use super::signals::EndSignals;
-use crate::config::Hidden;
-use crate::node::admin::AdminClient;
-use crate::node::admin::protocol::{Answer, Request};
 use child::Child;
 use layout::NodeFiles;
 

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use futures_util::future::join_all;
 
+use althing_node::admin::probe;
+
 use super::layout::NodeFiles;
 use crate::cli::console::say;
-use crate::node::admin::probe;
 
 /// Interval between two checks of the starting nodes.
 const LOOK: Duration = Duration::from_millis(50);

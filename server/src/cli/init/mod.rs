@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 
+use althing_base::config::Config;
 use althing_proto::sasl::Secret;
 
 use super::console::say;
@@ -18,7 +19,6 @@ use super::door::AccountAccess;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
 use super::user::read_password;
 use super::{ConfigFile, check_config};
-use crate::config::Config;
 use plan::Plan;
 
 /// Maximum length of the answer to a question, in bytes.

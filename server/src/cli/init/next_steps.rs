@@ -3,11 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use althing_base::config::Config;
+use althing_net::servers::targets::is_public;
+
 use super::plan::Plan;
 use crate::cli::DEFAULT_CONFIG;
 use crate::cli::node_user::NodeUser;
-use crate::config::Config;
-use crate::net::servers::targets::is_public;
 
 /// The instructions for the server with the configuration `config` in `file`, which may have replaced another one.
 pub(super) fn text(plan: &Plan, config: &Config, file: &Path, is_replaced: bool) -> String {

@@ -6,10 +6,10 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use idna::AsciiDenyList;
 
+use althing_node::admin::account_address;
 use althing_proto::jid;
 
 use super::InitArgs;
-use crate::node::admin::account_address;
 
 /// The settings of the new server.
 #[derive(Debug)]

@@ -5,6 +5,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use althing_modules::pubsub::import::{ImportedNodes, UnusedOption};
+use althing_modules::{read_archive_preferences, read_privacy_list, vcard_document};
+use althing_moving::model::{Origin, Record, Setting};
+use althing_node::admin::moving::ImportSettings;
 use althing_proto::form::Field;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -16,14 +20,10 @@ use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name, writer};
+use althing_storage::{ImportData, MAX_NODE_USERS, NewDocument};
 
 use super::messages::{self, Message, SameTime, Unusable, address};
-use super::model::{Origin, Record, Setting};
 use super::report::Report;
-use crate::modules::pubsub::import::{ImportedNodes, UnusedOption};
-use crate::modules::{read_archive_preferences, read_privacy_list, vcard_document};
-use crate::node::admin::moving::ImportSettings;
-use crate::storage::{ImportData, MAX_NODE_USERS, NewDocument};
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// Maximum size of what is collected for one account, in bytes.

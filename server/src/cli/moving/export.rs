@@ -10,6 +10,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 
+use althing_engine::routing::messages::inbox::with_id_and_delay;
+use althing_engine::session::state::roster_pushes::item_element;
+use althing_modules::{archived_id, write_archive_preferences, write_privacy_rule};
+use althing_node::admin::account_address;
 use althing_proto::form::{Field, Form, FormKind};
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -17,21 +21,17 @@ use althing_proto::pubsub::{MAX_ITEMS, NodeConfig};
 use althing_proto::sasl::{Credentials, Mechanism};
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
+use althing_storage::{
+    ArchiveQuery, GetArchivePreferences, GetInboxMessage, GetNodeOptions, GetStanding, ItemChoice,
+    ListAccounts, ListInbox, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy,
+    LoadRoster, MAX_PAGE, NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, Standing, WhichList,
+};
 
 use super::messages::{is_id_by, remove_children};
 use super::store::Store;
 use crate::cli::backup::target::PartialFile;
 use crate::cli::backup::{Progress, note};
 use crate::cli::door::AccountOptions;
-use crate::core::roster_pushes::item_element;
-use crate::modules::{archived_id, write_archive_preferences, write_privacy_rule};
-use crate::node::admin::account_address;
-use crate::routing::messages::inbox::with_id_and_delay;
-use crate::storage::{
-    ArchiveQuery, GetArchivePreferences, GetInboxMessage, GetNodeOptions, GetStanding, ItemChoice,
-    ListAccounts, ListInbox, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy,
-    LoadRoster, MAX_PAGE, NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, Standing, WhichList,
-};
 
 const PIE: &str = "urn:xmpp:pie:0";
 const SCRAM: &str = "urn:xmpp:pie:0#scram";

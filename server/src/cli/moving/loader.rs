@@ -7,26 +7,26 @@ use std::collections::BTreeSet;
 use anyhow::{anyhow, bail, ensure};
 use ring::rand::{SecureRandom, SystemRandom};
 
+use althing_base::runtime::clock;
 use althing_cluster::wire;
+use althing_modules::groups::check_name;
+use althing_moving::model::{Origin, Record, Setting, Sink, Stopped};
+use althing_node::missing_keys;
 use althing_proto::jid::{BareJid, DomainPart, NodePart};
 use althing_proto::sasl::{Credentials, Hash, Secret};
 use althing_proto::time::Timestamp;
+use althing_storage::{
+    CheckImportMarks, GetImportState, Import, ImportData, ImportEntry, ImportState, Imported,
+    MAX_IMPORT_ENTRIES,
+};
 
 use super::ImportArgs;
 use super::account::{Account, Context, DAY};
 use super::messages::{Unusable, address};
-use super::model::{Origin, Record, Setting, Sink, Stopped};
 use super::report::{Kind, Report};
 use super::room::Room;
 use super::store::Store;
 use crate::cli::backup::{Progress, note};
-use crate::modules::groups::check_name;
-use crate::node::missing_keys;
-use crate::runtime::clock;
-use crate::storage::{
-    CheckImportMarks, GetImportState, Import, ImportData, ImportEntry, ImportState, Imported,
-    MAX_IMPORT_ENTRIES,
-};
 
 /// A batch has at most this many bytes, unless it has only one entry. This is the usual size of an entry of the log.
 const BATCH_BYTES: usize = 48 << 10;

@@ -7,8 +7,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-
-use crate::storage::{ImportData, MAX_MESSAGE_BYTES};
+use althing_storage::{ImportData, MAX_MESSAGE_BYTES};
 
 /// Maximum length of the id of a message, in bytes.
 const MAX_ID_BYTES: usize = 1_024;

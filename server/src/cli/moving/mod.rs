@@ -1,9 +1,8 @@
 //! `althing import` and `althing export`: moving users from and to another server. `docs/moving.md` is their manual.
+//! The crate `althing-moving` reads the formats of other servers.
 //!
 //! | file | content |
 //! |---|---|
-//! | `readers/` | the formats of other servers |
-//! | `model.rs` | the records that all readers produce |
 //! | `loader.rs` | decides which accounts and rooms are imported, and sends their data in batches |
 //! | `account.rs` | PURE: checks the records of an account, and converts them for the store |
 //! | `room.rs` | PURE: the same for a room |
@@ -16,8 +15,6 @@ mod account;
 mod export;
 mod loader;
 mod messages;
-mod model;
-mod readers;
 mod report;
 mod room;
 mod store;
@@ -28,6 +25,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use clap::Args;
 
+use althing_moving::readers;
 use althing_proto::jid::BareJid;
 
 use super::backup::note;

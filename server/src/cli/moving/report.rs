@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
+use althing_moving::model::Origin;
 use althing_proto::jid::BareJid;
+use althing_storage::{ImportData, RoomData};
 
-use super::model::Origin;
 use crate::cli::backup::note;
-use crate::storage::{ImportData, RoomData};
 
 /// Maximum number of different reasons. A source can cause any number of them, for example by the names of its hosts.
 const MAX_REASONS: usize = 200;

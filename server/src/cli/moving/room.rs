@@ -1,14 +1,14 @@
 //! PURE: checks the records of a room, and converts them for the store.
 
+use althing_modules::rooms::ImportedRoom;
+use althing_moving::model::{Record, Setting};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
 use althing_proto::time::Timestamp;
+use althing_storage::ImportData;
 
 use super::account::{Context, fields};
 use super::messages::{Message, SameTime, Unusable, address};
-use super::model::{Record, Setting};
-use crate::modules::rooms::ImportedRoom;
-use crate::storage::ImportData;
 
 /// Maximum number of affiliations: the highest value of `rooms.affiliations`.
 const MAX_AFFILIATIONS: usize = 100_000;

@@ -3,15 +3,16 @@
 use actix_rt::SystemRunner;
 use anyhow::{Context, bail};
 
+use althing_base::config::Config;
+use althing_node::admin::groups::{GroupAnswer, GroupRequest};
+use althing_node::admin::moving::ImportSettings;
+use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::jid::BareJid;
+use althing_storage as storage;
+use althing_storage::{Asked, Command, Import, Imported, Paged, Query};
 
 use crate::cli::OTHER_ANSWER;
 use crate::cli::door::{AccountAccess, AccountOptions, AccountSource};
-use crate::config::Config;
-use crate::node::admin::groups::{GroupAnswer, GroupRequest};
-use crate::node::admin::moving::ImportSettings;
-use crate::node::admin::protocol::{Answer, Request};
-use crate::storage::{self, Asked, Command, Import, Imported, Paged, Query};
 
 /// The store. Its methods block, since the readers are not asynchronous.
 pub(super) struct Store {

@@ -67,8 +67,9 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
 
+    use althing_base::metrics::{CLUSTER_METRICS, METRICS};
+
     use super::*;
-    use crate::metrics::{CLUSTER_METRICS, METRICS};
 
     fn read(path: &str) -> String {
         let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));

@@ -1,0 +1,300 @@
+//! Sections `[messages]`, `[archive]`, `[push]`, `[offline]` and `[receipts]`: storage and confirmation of messages.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use althing_storage::{ArchiveDefault, InboxQuota, InboxShares, SweepRules};
+
+use serde::{Deserialize, Serialize};
+
+use super::Config;
+use super::section::{Described, Kind, section, words};
+use super::validate::{Finding, finding};
+
+words! {
+    /// What is archived for users who have not said what they want.
+    ArchiveWhat {
+        /// Everything.
+        Always = "always",
+        /// Nothing.
+        Never = "never",
+        /// What has to do with contacts of the roster.
+        Roster = "roster",
+    }
+}
+
+impl From<ArchiveWhat> for ArchiveDefault {
+    fn from(what: ArchiveWhat) -> Self {
+        match what {
+            ArchiveWhat::Always => ArchiveDefault::Always,
+            ArchiveWhat::Never => ArchiveDefault::Never,
+            ArchiveWhat::Roster => ArchiveDefault::Roster,
+        }
+    }
+}
+
+words! {
+    /// What has happened to a message when it is acknowledged.
+    Durability {
+        /// It is stored.
+        Commit = "commit",
+        /// The server has received it.
+        Memory = "memory",
+    }
+}
+
+section! {
+    /// Acknowledgement of messages.
+    Messages = "messages" {
+        /// What the acknowledgement of a message (XEP-0198) guarantees. `commit`: the message is stored, in a cluster on a
+        /// majority of the replicas. `memory`: the server has received the message. It can be lost if the sender's node
+        /// fails at that moment.
+        durability: Durability = Durability::Commit;
+        /// Domains of `xmpp.domains` with another value, each in a table `[[messages.hosts]]` with the keys `domain` and
+        /// `durability`. If the domain of the sender or of the receiver has `commit`, the acknowledgement waits for the
+        /// store. Keep the list the same on all nodes.
+        hosts: Vec<HostMessages> = Vec::new();
+    }
+}
+
+/// What is another for a domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HostMessages {
+    /// One of `xmpp.domains`.
+    pub domain: String,
+    /// As `messages.durability`.
+    pub durability: Durability,
+}
+
+impl Described for Vec<HostMessages> {
+    const KIND: Kind = Kind::Tables("`domain` and `durability`");
+}
+
+impl Messages {
+    /// What the acknowledgement of a message means that is kept for `account`.
+    #[must_use]
+    pub fn durability_for(&self, account: &BareJid) -> Durability {
+        self.durability_of(account.domain().as_str())
+    }
+
+    /// The same for all accounts of a domain.
+    #[must_use]
+    pub fn durability_of(&self, domain: &str) -> Durability {
+        let host = self.hosts.iter().find(|host| host.domain == domain);
+        host.map_or(self.durability, |host| host.durability)
+    }
+
+    /// Whether an acknowledgement means on one of `domains` at least that a message is in the store.
+    #[must_use]
+    pub fn commits_somewhere(&self, domains: &[String]) -> bool {
+        domains.iter().any(|domain| self.durability_of(domain) == Durability::Commit)
+    }
+}
+
+impl Config {
+    pub(super) fn check_hosts(&self, found: &mut Vec<Finding>) {
+        const KEY: &str = "messages.hosts";
+        let mut seen = BTreeSet::new();
+        for HostMessages { domain, .. } in &self.messages.hosts {
+            let (what, allowed) = if !self.xmpp.domains.contains(domain) {
+                ("is not in xmpp.domains", self.xmpp.domains.join(", "))
+            } else if !seen.insert(domain) {
+                ("stands there twice", "each domain once".to_owned())
+            } else {
+                continue;
+            };
+            found.push(finding(KEY, format!("\"{domain}\" {what}"), allowed));
+        }
+    }
+}
+
+section! {
+    /// Archives of messages (XEP-0313).
+    Archive = "archive" {
+        /// Whether messages are archived for their senders and receivers.
+        enabled: bool = true;
+        /// What is archived for users who have not chosen it themselves (XEP-0441): `always` (all messages), `never`
+        /// (none), or `roster` (messages with their contacts).
+        default: ArchiveWhat = ArchiveWhat::Always;
+        /// Days after which an archived message is deleted. 0: never.
+        retention_days: u32 = 365, in 0..=36500;
+        /// Maximum size of a user's archive in bytes. If it is larger, the oldest messages are deleted. 0: no limit.
+        max_bytes_per_user: u64 = 1_073_741_824, in 0..=1000000000000;
+    }
+}
+
+section! {
+    /// Notifications for users whose devices are not connected (XEP-0357). They go to push services that the clients
+    /// register.
+    Push = "push" {
+        /// Whether clients can register push services. Those of most apps are on other servers, and need `federation.enabled`.
+        enabled: bool = true;
+        /// Maximum number of push services of an account. Each pubsub node of a service counts separately.
+        registrations: usize = 10, in 1..=100;
+        /// Whether a notification contains the sender of the last message. Third parties can read it.
+        sender: bool = false;
+        /// Whether a notification contains the text of the last message. Third parties can read it. If not, it says "New message".
+        body: bool = false;
+    }
+}
+
+section! {
+    /// Pending messages: those for absent users (XEP-0160), and those that a client has not acknowledged yet.
+    Offline = "offline" {
+        /// Whether messages for absent users are stored. If not, the senders get an error.
+        enabled: bool = true;
+        /// Maximum number of pending messages of a user. For further ones, the sender gets `resource-constraint`.
+        messages: u32 = 1_000, in 1..=100000;
+        /// Maximum size of the pending messages of a user, in bytes.
+        bytes: u64 = 16_777_216, in 65536..=1073741824;
+        /// The part of `messages` and `bytes` that one sender can fill while the user is absent, in percent. A stranger can
+        /// fill this part of the share of all strangers.
+        sender_percent: u32 = 50, in 1..=100;
+        /// The part that all strangers together can fill, in percent. Strangers are senders that are not in the user's roster.
+        strangers_percent: u32 = 40, in 1..=100;
+        /// Maximum number of different users to whom an account can write in an hour without a subscription, whether they are
+        /// absent or not. Each node counts by itself. Administrators and components have no limit. 0: no limit.
+        strangers_per_hour: u32 = 1_000, in 0..=1000000;
+        /// Days after which a pending message is deleted.
+        expiry_days: u32 = 30, in 1..=3650;
+        /// Whether clients can fetch pending messages in batches, in the namespace `http://jabber.org/protocol/offmsg`.
+        /// Only older clients need this. XEP-0013 and XEP-0313 are always available.
+        batches: bool = false;
+        /// Whether a message stays pending for each device of its receiver, and not only until the first device has
+        /// received it. Messages for an absent device count towards the limits of the user, until the device is forgotten.
+        per_device: bool = false;
+        /// Days after which an absent device is forgotten, if messages stay pending for each device.
+        device_days: u32 = 30, in 1..=3650;
+    }
+}
+
+section! {
+    /// Receipts with which clients confirm each message to the server (`urn:althing:receipts:0`), in addition to XEP-0198
+    /// and XEP-0184.
+    Receipts = "receipts" {
+        /// Whether clients can use these receipts. This requires `offline.enabled`, and a domain with
+        /// `messages.durability = "commit"`. On other domains, the server refuses them.
+        enabled: bool = false;
+        /// Seconds in which a client must send a receipt. Otherwise, its session ends, and the messages without a receipt
+        /// wait for the next session.
+        validity_s: u64 = 10, in 1..=3600;
+        /// Seconds after which a message without a receipt is sent again.
+        repeat_s: u64 = 3, in 1..=3600;
+        /// Whether messages and IQs of the type `crs`, which older clients send, count as receipts. RFC 6120 does not
+        /// define this type.
+        legacy_crs: bool = false;
+    }
+}
+
+impl Receipts {
+    /// How old a message without a receipt may be.
+    #[must_use]
+    pub fn validity(&self) -> Duration {
+        Duration::from_secs(self.validity_s)
+    }
+
+    /// After how long it is sent again.
+    #[must_use]
+    pub fn repeat(&self) -> Duration {
+        Duration::from_secs(self.repeat_s)
+    }
+}
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// That many days before `now`.
+fn days_before(now: Timestamp, days: u32) -> Timestamp {
+    let span = u64::try_from((DAY * days).as_millis()).unwrap_or(u64::MAX);
+    Timestamp::from_millis(now.as_millis().saturating_sub(span))
+}
+
+impl Archive {
+    /// What has been kept for long enough at `now`.
+    #[must_use]
+    pub fn sweep_rules(&self, now: Timestamp) -> SweepRules {
+        SweepRules {
+            now,
+            archive_before: (self.retention_days > 0).then(|| days_before(now, self.retention_days)),
+            archive_bytes: (self.max_bytes_per_user > 0).then_some(self.max_bytes_per_user),
+        }
+    }
+}
+
+impl Offline {
+    /// What may wait for one user.
+    #[must_use]
+    pub fn quota(&self) -> InboxQuota {
+        InboxQuota { messages: self.messages, bytes: self.bytes }
+    }
+
+    /// The parts of the quota that senders can use.
+    #[must_use]
+    pub fn shares(&self) -> InboxShares {
+        let percent = |value: u32| u8::try_from(value).unwrap_or(100);
+        InboxShares { sender: percent(self.sender_percent), strangers: percent(self.strangers_percent) }
+    }
+
+    /// Until when a message waits that came at `now`.
+    #[must_use]
+    pub fn expires(&self, now: Timestamp) -> Timestamp {
+        now.after(DAY * self.expiry_days)
+    }
+
+    /// Devices that were not seen since are forgotten at `now`.
+    #[must_use]
+    pub fn forget(&self, now: Timestamp) -> Timestamp {
+        days_before(now, self.device_days)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(text: &str) -> Result<Config, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("althing.toml");
+        let domains =
+            "[xmpp]\ndomains = [\"a.example\", \"b.example\"]\n[tls]\ncertificate = \"c\"\nkey = \"k\"\n";
+        std::fs::write(&file, format!("{domains}[messages]\n{text}")).unwrap();
+        Config::load_with(&file, []).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_host_has_a_durability_of_its_own() {
+        let own = |config: &Config, account| config.messages.durability_for(&BareJid::new(account).unwrap());
+        let quick = "[[messages.hosts]]\ndomain = \"b.example\"\ndurability = \"memory\"\n";
+        for (text, [a, b], commits) in [
+            ("", [Durability::Commit; 2], true),
+            ("durability = \"memory\"\n", [Durability::Memory; 2], false),
+            (quick, [Durability::Commit, Durability::Memory], true),
+            (&format!("durability = \"memory\"\n{quick}"), [Durability::Memory; 2], false),
+            (
+                &format!("durability = \"memory\"\n{}", quick.replace("\"memory\"", "\"commit\"")),
+                [Durability::Memory, Durability::Commit],
+                true,
+            ),
+        ] {
+            let config = load(text).unwrap();
+            assert_eq!([own(&config, "x@a.example"), own(&config, "x@b.example")], [a, b], "{text}");
+            assert_eq!(config.messages.commits_somewhere(&config.xmpp.domains), commits, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_with_a_host_is_told() {
+        let host =
+            |domain: &str| format!("[[messages.hosts]]\ndomain = \"{domain}\"\ndurability = \"memory\"\n");
+        let told = |text: &str| load(text).unwrap_err();
+        let foreign = told(&host("c.example"));
+        assert!(foreign.contains("messages.hosts: \"c.example\" is not in xmpp.domains"), "{foreign}");
+        assert!(foreign.contains("allowed: a.example, b.example"), "{foreign}");
+        assert!(told(&host("b.example").repeat(2)).contains("\"b.example\" stands there twice"));
+        let word = told(&host("b.example").replace("\"memory\"", "\"disk\""));
+        assert!(word.contains("messages.hosts") && word.contains("disk"), "{word}");
+        assert!(told("[[messages.hosts]]\ndomain = \"b.example\"\n").contains("durability"));
+    }
+}

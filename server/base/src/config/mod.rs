@@ -1,0 +1,470 @@
+//! The configuration: one struct a section, defaults written out.
+//!
+//! Three layers, the later wins: built-in defaults, one TOML file, environment variables
+//! `ALTHING__SECTION__KEY`. Every key, its default and its text stand in one place, the sections'
+//! definitions; [`reference`] makes the reference page and the example file from them.
+
+mod access;
+mod account_sources;
+mod acme;
+mod change;
+mod cluster;
+mod components;
+mod contact;
+mod database;
+mod error;
+mod federation;
+mod hidden;
+mod invitations;
+mod limits;
+mod listen;
+mod log_filter;
+mod messages;
+mod network;
+mod node;
+mod proxy65;
+mod pubsub;
+pub mod reference;
+mod rooms;
+pub mod section;
+mod services;
+mod sources;
+mod text;
+mod upload;
+mod validate;
+mod warnings;
+mod web;
+
+use std::path::{Path, PathBuf};
+
+use althing_proto::jid;
+use serde::{Deserialize, Serialize};
+
+pub use access::{Auth, MECHANISMS, Registration, Search};
+pub use account_sources::{HttpSource, JwtSource, LdapSource, Sources};
+pub use acme::{Acme, dns_name};
+pub use change::{Change, needs_restart};
+pub use cluster::check_address;
+pub use cluster::{Cluster, InitialNode, is_cluster_name};
+pub use components::{Components, External, LEAST_SECRET};
+pub use contact::Contact;
+pub use error::{ConfigError, Problem};
+pub use federation::{Federation, HostEntry};
+pub use hidden::Hidden;
+pub use invitations::Invitations;
+pub use limits::Limits;
+pub use listen::{CertificateFiles, Http, Listen, Tls, TlsVersion};
+pub use log_filter::directives as log_directives;
+pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Offline, Push, Receipts};
+pub use network::Network;
+pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
+pub use proxy65::Proxy65;
+pub use pubsub::{Creators, Pubsub};
+pub use rooms::Rooms;
+pub use services::{ExternalService, Services};
+pub use sources::ENV_PREFIX;
+pub use text::decode_text;
+pub use text::read_text;
+pub(crate) use text::without_mark;
+pub use upload::Upload;
+pub use validate::Finding;
+pub use web::Web;
+
+use section::{Key, Section};
+
+/// The whole configuration of one node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// Section `[node]`.
+    pub node: Node,
+    /// Section `[xmpp]`.
+    pub xmpp: Xmpp,
+    /// Section `[contact]`.
+    pub contact: Contact,
+    /// Section `[listen]`.
+    pub listen: Listen,
+    /// Section `[tls]`.
+    pub tls: Tls,
+    /// Section `[acme]`.
+    pub acme: Acme,
+    /// Section `[web]`.
+    pub web: Web,
+    /// Section `[upload]`.
+    pub upload: Upload,
+    /// Section `[proxy65]`.
+    pub proxy65: Proxy65,
+    /// Section `[cluster]`.
+    pub cluster: Cluster,
+    /// Section `[components]`.
+    pub components: Components,
+    /// Section `[services]`.
+    pub services: Services,
+    /// Section `[auth]`.
+    pub auth: Auth,
+    /// Section `[sources]`.
+    pub sources: Sources,
+    /// Section `[registration]`.
+    pub registration: Registration,
+    /// Section `[invitations]`.
+    pub invitations: Invitations,
+    /// Section `[search]`.
+    pub search: Search,
+    /// Section `[pubsub]`.
+    pub pubsub: Pubsub,
+    /// Section `[rooms]`.
+    pub rooms: Rooms,
+    /// Section `[federation]`.
+    pub federation: Federation,
+    /// Section `[messages]`.
+    pub messages: Messages,
+    /// Section `[archive]`.
+    pub archive: Archive,
+    /// Section `[offline]`.
+    pub offline: Offline,
+    /// Section `[receipts]`.
+    pub receipts: Receipts,
+    /// Section `[push]`.
+    pub push: Push,
+    /// Section `[limits]`.
+    pub limits: Limits,
+    /// Section `[storage]`.
+    pub storage: Storage,
+    /// Section `[log]`.
+    pub log: Log,
+    /// Section `[http]`.
+    pub http: Http,
+    /// Section `[runtime]`.
+    pub runtime: Runtime,
+}
+
+/// What is known of a section: name, text, keys.
+#[derive(Debug, Clone, Copy)]
+pub struct SectionInfo {
+    /// The section's name between brackets.
+    pub name: &'static str,
+    /// Its doc comment, a line an entry.
+    pub about: &'static [&'static str],
+    /// Its keys.
+    pub keys: &'static [Key],
+}
+
+const fn info<S: Section>() -> SectionInfo {
+    SectionInfo { name: S::NAME, about: S::ABOUT, keys: S::KEYS }
+}
+
+/// All sections, in the order of the reference.
+pub const SECTIONS: &[SectionInfo] = &[
+    info::<Node>(),
+    info::<Xmpp>(),
+    info::<Contact>(),
+    info::<Listen>(),
+    info::<Tls>(),
+    info::<Acme>(),
+    info::<Web>(),
+    info::<Upload>(),
+    info::<Proxy65>(),
+    info::<Cluster>(),
+    info::<Components>(),
+    info::<Services>(),
+    info::<Auth>(),
+    info::<Sources>(),
+    info::<Registration>(),
+    info::<Invitations>(),
+    info::<Search>(),
+    info::<Pubsub>(),
+    info::<Rooms>(),
+    info::<Federation>(),
+    info::<Messages>(),
+    info::<Archive>(),
+    info::<Offline>(),
+    info::<Receipts>(),
+    info::<Push>(),
+    info::<Limits>(),
+    info::<Storage>(),
+    info::<Log>(),
+    info::<Http>(),
+    info::<Runtime>(),
+];
+
+/// The key `section.name`, if there is one.
+fn find_key(section: &str, name: &str) -> Option<&'static Key> {
+    SECTIONS.iter().find(|info| info.name == section)?.keys.iter().find(|key| key.name == name)
+}
+
+/// The variables of this process.
+fn environment() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
+}
+
+impl Config {
+    /// Reads `file`, lays the environment of this process over it and checks the result.
+    ///
+    /// Relative paths in it count from the directory of `file`.
+    ///
+    /// # Errors
+    ///
+    /// Every problem found, each with the file or variable it stands in, the key, and what is allowed.
+    pub fn load(file: &Path) -> Result<Config, ConfigError> {
+        Config::load_with(file, environment())
+    }
+
+    /// As [`Config::load`], without the rules for running a node: a command on another machine has no node name or address.
+    ///
+    /// # Errors
+    ///
+    /// A file that cannot be read, unknown keys, or values of the wrong type.
+    pub fn load_for_command(file: &Path) -> Result<Config, ConfigError> {
+        let (mut config, _) = sources::read(file, environment())?;
+        config.prepare_addresses();
+        config.resolve_paths(file.parent().unwrap_or(Path::new("")));
+        Ok(config)
+    }
+
+    /// `node.data_dir` alone: to find a running node, whose file may have become wrong in other places.
+    ///
+    /// # Errors
+    ///
+    /// A file that cannot be read, or is no TOML.
+    pub fn data_dir(file: &Path) -> anyhow::Result<PathBuf> {
+        let base = file.parent().unwrap_or(Path::new(""));
+        if let Some(dir) = std::env::var_os(format!("{ENV_PREFIX}NODE__DATA_DIR")) {
+            return Ok(base.join(dir));
+        }
+        let table = sources::read_table(file)?;
+        let dir = table.get("node").and_then(|node| node.get("data_dir")).and_then(toml::Value::as_str);
+        Ok(base.join(dir.map_or_else(|| Node::default().data_dir, PathBuf::from)))
+    }
+
+    /// Whether `section.key` is set, in `file` or in the environment, and not left to its default.
+    #[must_use]
+    pub fn is_set(file: &Path, section: &str, key: &str) -> bool {
+        let variable = format!("{ENV_PREFIX}{section}__{key}").to_uppercase();
+        let table = || sources::read_file(file).ok()?.parse::<toml::Table>().ok();
+        let in_file =
+            || table().is_some_and(|table| table.get(section).is_some_and(|own| own.get(key).is_some()));
+        std::env::var_os(variable).is_some() || in_file()
+    }
+
+    /// As [`Config::load`], with the environment handed in.
+    ///
+    /// # Errors
+    ///
+    /// As [`Config::load`].
+    pub fn load_with(
+        file: &Path,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Config, ConfigError> {
+        let (mut config, origins) = sources::read(file, variables)?;
+        config.prepare_addresses();
+        let problems: Vec<Problem> = config
+            .validate()
+            .into_iter()
+            .map(|finding| {
+                let origin = sources::origin(&origins, &finding.key);
+                finding.into_problem(&origin)
+            })
+            .collect();
+        if !problems.is_empty() {
+            return Err(ConfigError::new(problems));
+        }
+        config.resolve_paths(file.parent().unwrap_or(Path::new("")));
+        Ok(config)
+    }
+
+    /// Gives domains and accounts the form by which clients and stored keys are compared (RFC 7622), however they are
+    /// spelled. What is no address is left for [`Config::validate`].
+    fn prepare_addresses(&mut self) {
+        self.federation.prepare_domains();
+        let xmpp =
+            self.xmpp.domains.iter_mut().chain(&mut self.xmpp.admins).chain(&mut self.auth.anonymous_hosts);
+        let hosts = self.messages.hosts.iter_mut().map(|host| &mut host.domain);
+        let components = self.components.external.iter_mut().map(|component| &mut component.domain);
+        for address in xmpp.chain(hosts).chain(components).chain(self.sources.domains_mut()) {
+            if let Ok(jid) = jid::parse(address) {
+                *address = jid.into_inner();
+            }
+        }
+    }
+
+    fn resolve_paths(&mut self, base: &Path) {
+        self.node.data_dir = base.join(&self.node.data_dir);
+        for path in self.sources.paths_mut() {
+            *path = base.join(&*path);
+        }
+        let (tls, cluster) = (&mut self.tls, &mut self.cluster);
+        for path in tls.certificates.iter_mut().flat_map(|files| [&mut files.certificate, &mut files.key]) {
+            *path = base.join(&*path);
+        }
+        let paths = [
+            &mut tls.certificate,
+            &mut tls.key,
+            &mut self.acme.ca,
+            &mut self.storage.ca,
+            &mut self.storage.password_file,
+            &mut self.federation.ca,
+            &mut cluster.ca,
+            &mut cluster.ca_key,
+            &mut cluster.certificate,
+            &mut cluster.key,
+        ];
+        let secrets = self.components.external.iter_mut().map(|component| &mut component.secret_file);
+        let services = self.services.external.iter_mut();
+        let of_services = services.flat_map(|service| [&mut service.secret_file, &mut service.password_file]);
+        let upload = self.upload.directory.iter_mut().chain(&mut self.upload.bucket_secret_file);
+        for path in paths.into_iter().chain(secrets).chain(of_services).flatten().chain(upload) {
+            *path = base.join(&*path);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(text: &str, variables: &[(&str, &str)]) -> Result<Config, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("althing.toml");
+        std::fs::write(&file, text).unwrap();
+        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Config::load_with(&file, variables)
+            .map_err(|error| error.to_string().replace(&*dir.path().to_string_lossy(), "DIR"))
+    }
+
+    #[test]
+    fn domains_and_accounts_may_be_spelled_in_any_form() {
+        let text = "[xmpp]\ndomains = [\"xn--Mnchen-3ya.example.\", \"Example.ORG\"]\n\
+                    admins = [\"Kim@EXAMPLE.org\"]\n";
+        let config = load(&(text.to_owned() + TLS), &[]).unwrap();
+        assert_eq!(config.xmpp.domains, ["m\u{fc}nchen.example", "example.org"]);
+        assert_eq!(config.xmpp.admins, ["kim@example.org"]);
+    }
+
+    const TLS: &str = "[tls]\ncertificate = \"c.pem\"\nkey = \"/k.pem\"\n";
+
+    #[test]
+    fn defaults_stand_where_the_file_is_silent() {
+        let config = load(TLS, &[]).unwrap();
+        assert_eq!(config.limits, Limits::default());
+        assert_eq!(config.xmpp.domains, ["localhost"]);
+    }
+
+    #[test]
+    fn relative_paths_count_from_the_file() {
+        let config = load(TLS, &[]).unwrap();
+        assert!(config.tls.certificate.unwrap().is_absolute());
+        assert_eq!(config.tls.key.unwrap(), Path::new("/k.pem"));
+    }
+
+    #[test]
+    fn the_data_directory_is_found_in_a_file_that_is_wrong_elsewhere() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("althing.toml");
+        for (text, expected) in [
+            ("[node]\ndata_dir = \"data\"\n[limits]\ndepth = \"x\"\n", dir.path().join("data")),
+            ("[nose]\n", Node::default().data_dir),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(Config::data_dir(&file).unwrap(), expected);
+        }
+        std::fs::write(&file, "[node").unwrap();
+        assert!(Config::data_dir(&file).is_err());
+    }
+
+    #[test]
+    fn a_key_that_is_set_to_its_default_is_set() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("althing.toml");
+        std::fs::write(&file, "[listen]\nhttp = \"0.0.0.0:5280\"\n").unwrap();
+        assert!(Config::is_set(&file, "listen", "http"));
+        assert!(!Config::is_set(&file, "listen", "c2s") && !Config::is_set(&file, "node", "name"));
+    }
+
+    #[test]
+    fn environment_wins_over_the_file() {
+        let text = format!("{TLS}min_version = \"1.3\"\n[limits]\ndepth = 32\n");
+        let config = load(
+            &text,
+            &[
+                ("ALTHING__LIMITS__DEPTH", "16"),
+                ("ALTHING__TLS__MIN_VERSION", "1.2"),
+                ("ALTHING__NODE__NAME", "7"),
+                ("ALTHING__XMPP__DOMAINS", "a.example, b.example"),
+                ("ALTHING__LISTEN__C2S", "[\"127.0.0.1:1\"]"),
+                ("ALTHING__REGISTRATION__ENABLED", "true"),
+                ("UNRELATED", "x"),
+            ],
+        )
+        .unwrap();
+        assert_eq!(config.limits.depth, 16);
+        assert_eq!(config.tls.min_version, TlsVersion::V1_2);
+        assert_eq!(config.node.name, "7");
+        assert_eq!(config.xmpp.domains, ["a.example", "b.example"]);
+        assert_eq!(config.listen.c2s, ["127.0.0.1:1".parse().unwrap()]);
+        assert!(config.registration.enabled);
+    }
+
+    #[test]
+    fn empty_listeners_are_possible() {
+        let config = load("[listen]\nc2s = []\nc2s_tls = []\n", &[("ALTHING__LISTEN__C2S_TLS", "")]).unwrap();
+        assert!(config.listen.c2s.is_empty() && config.listen.c2s_tls.is_empty());
+    }
+
+    #[test]
+    fn unknown_keys_are_named_with_those_that_exist() {
+        let error = load("[log]\nfilters = \"info\"\n[nose]\nx = 1\n", &[("ALTHING__LOG__LEVEL", "info")])
+            .unwrap_err();
+        assert!(
+            error.contains("DIR/althing.toml: log.filters: unknown key\n    allowed: filter, format"),
+            "{error}"
+        );
+        assert!(
+            error.contains("DIR/althing.toml: nose: unknown section\n    allowed: node, xmpp,"),
+            "{error}"
+        );
+        assert!(
+            error.contains("environment variable ALTHING__LOG__LEVEL: log.level: unknown key"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn wrong_types_name_source_key_and_what_is_allowed() {
+        let error = load("[limits]\ndepth = \"deep\"\n", &[]).unwrap_err();
+        assert!(error.contains("DIR/althing.toml: limits.depth: "), "{error}");
+        assert!(error.contains("allowed: whole number from 8 to 1024"), "{error}");
+        let error = load("", &[("ALTHING__TLS__MIN_VERSION", "1.1")]).unwrap_err();
+        assert!(
+            error.contains("environment variable ALTHING__TLS__MIN_VERSION: tls.min_version: "),
+            "{error}"
+        );
+        assert!(error.contains("allowed: \"1.2\" or \"1.3\""), "{error}");
+        let error = load("[listen]\nhttp = \"here\"\n", &[]).unwrap_err();
+        assert!(error.contains("listen.http") && error.contains("allowed: address:port"), "{error}");
+    }
+
+    #[test]
+    fn broken_toml_names_file_and_line() {
+        let error = load("[log]\nfilter = \n", &[]).unwrap_err();
+        assert!(error.contains("DIR/althing.toml") && error.contains("line 2"), "{error}");
+    }
+
+    #[test]
+    fn a_missing_file_is_named() {
+        let error = Config::load_with(Path::new("/nowhere/althing.toml"), []).unwrap_err();
+        assert!(error.to_string().contains("/nowhere/althing.toml"), "{error}");
+    }
+
+    #[test]
+    fn sections_and_structs_agree() {
+        let toml::Value::Table(written) = toml::Value::try_from(Config::default()).unwrap() else {
+            panic!("a config is a table");
+        };
+        assert_eq!(written.len(), SECTIONS.len());
+        for section in SECTIONS {
+            let keys = written[section.name].as_table().unwrap();
+            assert!(keys.keys().all(|key| find_key(section.name, key).is_some()));
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Sections `[node]`, `[xmpp]`, `[storage]`, `[log]` and `[runtime]`: the node itself.
+
+use std::path::PathBuf;
+
+use super::Hidden;
+use super::section::{section, words};
+
+section! {
+    /// Name and data directory of this node.
+    Node = "node" {
+        /// Name of the node, which must not change. In Kubernetes, this is the name of the pod.
+        name: String = "node-0".to_owned();
+        /// Directory for all data of the node. It is created if it does not exist.
+        data_dir: PathBuf = PathBuf::from("/var/lib/althing");
+    }
+}
+
+section! {
+    /// The XMPP service.
+    Xmpp = "xmpp" {
+        /// Domains of this server. A stream without `to` belongs to the first one.
+        domains: Vec<String> = vec!["localhost".to_owned()];
+        /// Accounts that can use the commands of XEP-0133 and read statistics: bare JIDs of `domains`, such as
+        /// `alice@example.org`. Create them with `althing user add`; clients cannot register them.
+        admins: Vec<String> = Vec::new();
+    }
+}
+
+words! {
+    /// Places where durable data can be kept.
+    Backend {
+        /// Files below `node.data_dir`.
+        Embedded = "embedded",
+        /// Nowhere: all accounts and rosters are gone when the node stops. For tests.
+        Memory = "memory",
+        /// A PostgreSQL database.
+        Postgres = "postgres",
+    }
+}
+
+words! {
+    /// Engines that can keep the embedded store.
+    StorageEngine {
+        /// sled.
+        Sled = "sled",
+        /// fjall.
+        Fjall = "fjall",
+    }
+}
+
+impl From<StorageEngine> for althing_storage::StorageEngine {
+    fn from(engine: StorageEngine) -> Self {
+        match engine {
+            StorageEngine::Sled => althing_storage::StorageEngine::Sled,
+            StorageEngine::Fjall => althing_storage::StorageEngine::Fjall,
+        }
+    }
+}
+
+section! {
+    /// Storage of accounts, rosters, messages and other data.
+    Storage = "storage" {
+        /// `embedded`: files below `node.data_dir`. `postgres`: the database in `url`. `memory`: no files, so all data is lost when
+        /// the node stops. To change it for a server with data, restore a backup into a new one.
+        backend: Backend = Backend::Embedded;
+        /// The PostgreSQL database, as a URL or as the keys of libpq; the same on all nodes. Of several hosts, the node uses the
+        /// one that accepts changes.
+        url: Option<Hidden> = None, like "\"postgresql://althing@db-1.example.org,db-2.example.org/althing\"";
+        /// File with the password of the database's user. It is read for each new connection.
+        password_file: Option<PathBuf> = None, like "\"/etc/althing/database-password\"";
+        /// PEM file with the authority of the database's certificate. With it, the node requires TLS and checks the host name,
+        /// unless `url` has another `sslmode`.
+        ca: Option<PathBuf> = None, like "\"/etc/althing/database-ca.pem\"";
+        /// Number of connections of this node to PostgreSQL for queries. It has one more for changes.
+        readers: usize = 4, in 1..=64;
+        /// Database engine of the embedded store: `fjall`, or `sled`, which needs more CPU time and disk space. At the
+        /// first start with `fjall`, the data of an existing sled store is copied. The old store stays on the disk until
+        /// you remove it. The only way back is a backup.
+        engine: StorageEngine = StorageEngine::Fjall;
+        /// Memory for the cache of the embedded store, in MiB.
+        cache_mib: u64 = 128, in 8..=1048576;
+        /// Disk space that should stay free, in MiB. If less is free, the server refuses new messages and changes with
+        /// `resource-constraint`, until a quarter more than this value is free. 0: the disk can become full, and the node
+        /// then needs a restart. A cluster accepts new data as long as most nodes have enough space. If less than half of
+        /// this value is free on a node, its copy of the store stops; if less than an eighth is free, the node serves no
+        /// clients. Both resume when there is space again.
+        reserve_mib: u64 = 256, in 0..=1048576;
+    }
+}
+
+impl Storage {
+    /// `cache_mib` in bytes.
+    #[must_use]
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache_mib.saturating_mul(1024 * 1024)
+    }
+
+    /// `reserve_mib` in bytes.
+    #[must_use]
+    pub fn reserve_bytes(&self) -> u64 {
+        self.reserve_mib.saturating_mul(1024 * 1024)
+    }
+}
+
+words! {
+    /// Forms of log lines.
+    LogFormat {
+        /// For people.
+        Human = "human",
+        /// One JSON object a line, for log collectors.
+        Json = "json",
+    }
+}
+
+section! {
+    /// The log, written to standard error.
+    Log = "log" {
+        /// A log level (`error`, `warn`, `info`, `debug`, `trace`), followed by other levels for some modules, separated by
+        /// commas: `info,althing_engine::routing=debug`.
+        filter: String = "info".to_owned();
+        /// `human`: readable lines. `json`: one JSON object per line, with the fields that log-fields.md describes.
+        format: LogFormat = LogFormat::Human;
+    }
+}
+
+section! {
+    /// Threads of the server.
+    Runtime = "runtime" {
+        /// Number of threads that run sessions. 0: one for each CPU core.
+        workers: usize = 0, in 0..=1024;
+    }
+}

@@ -1,0 +1,8 @@
+//! What all parts of an Althing node build on: configuration, metrics, helpers for threads and time, TLS settings, and the rules of
+//! delivery. Nothing here knows a session.
+
+pub mod config;
+pub mod metrics;
+pub mod rules;
+pub mod runtime;
+pub mod tls;

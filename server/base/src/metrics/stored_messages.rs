@@ -1,0 +1,45 @@
+//! Metrics of stored messages.
+
+use std::time::Duration;
+
+use prometheus::{Histogram, IntCounter, Result};
+
+use super::Maker;
+use super::labels::{Counters, StoreResult};
+
+/// Counts messages that are stored, and those that their receivers have got.
+#[derive(Debug, Clone)]
+pub struct StoredMessageMetrics {
+    duration: Histogram,
+    results: Counters<StoreResult>,
+    received: IntCounter,
+}
+
+impl StoredMessageMetrics {
+    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+        Ok(StoredMessageMetrics {
+            duration: make.histogram("althing_keep_duration_seconds")?,
+            results: make.by_label("althing_keeps_total")?,
+            received: make.counter("althing_messages_settled_total")?,
+        })
+    }
+
+    /// Counts the result of storing a message, `after` being the time since its arrival.
+    pub fn record_result(&self, result: StoreResult, after: Duration) {
+        self.results.inc(result);
+        if result == StoreResult::Stored {
+            self.duration.observe(after.as_secs_f64());
+        }
+    }
+
+    /// Counts messages that have been received and are no longer pending in the store.
+    pub fn add_received(&self, count: u64) {
+        self.received.inc_by(count);
+    }
+
+    /// The number of messages with this result, and the number of measured times.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn count(&self, result: StoreResult) -> (u64, u64) {
+        (self.results.get(result), self.duration.get_sample_count())
+    }
+}

@@ -1,0 +1,61 @@
+//! Metrics of the throttle for many logins at once.
+
+use std::time::Duration;
+
+use prometheus::{Histogram, IntGauge, Result};
+
+use super::labels::{BindRefused, Counters};
+use super::{Maker, Waiting};
+
+/// Metrics of the throttle that is used when many clients connect or disconnect at once.
+#[derive(Debug, Clone)]
+pub struct ThrottleMetrics {
+    waiting: IntGauge,
+    wait: Histogram,
+    binds_waiting: IntGauge,
+    binds_refused: Counters<BindRefused>,
+}
+
+impl ThrottleMetrics {
+    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+        Ok(ThrottleMetrics {
+            waiting: make.gauge("althing_turns_waiting")?,
+            wait: make.histogram("althing_turn_wait_seconds")?,
+            binds_waiting: make.gauge("althing_binds_waiting")?,
+            binds_refused: make.by_label("althing_binds_refused_total")?,
+        })
+    }
+
+    /// Counts a task that starts to wait for the throttle of its arbiter.
+    pub fn waits(&self) {
+        self.waiting.inc();
+    }
+
+    /// Counts a task that does not wait any more.
+    pub fn waits_no_more(&self) {
+        self.waiting.dec();
+    }
+
+    /// Records how long a task has waited for the throttle.
+    pub fn granted(&self, after: Duration) {
+        self.wait.observe(after.as_secs_f64());
+    }
+
+    /// The gauge for binds that wait.
+    #[must_use]
+    pub fn binds_waiting(&self) -> Waiting {
+        Waiting(self.binds_waiting.clone())
+    }
+
+    /// Counts a resource that was not bound.
+    pub fn bind_refused(&self, reason: BindRefused) {
+        self.binds_refused.inc(reason);
+    }
+
+    /// Metrics that are not exported.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn for_tests() -> Self {
+        let registry = prometheus::Registry::new();
+        super::NodeMetrics::register(&registry, "node-0").unwrap().turns
+    }
+}

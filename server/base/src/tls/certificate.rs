@@ -1,0 +1,378 @@
+//! Reads certificates and keys from files, explains what is wrong with them, and finds out which domains they cover.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ring::digest;
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::asn1_rs::Any;
+use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Version};
+
+use althing_proto::time::Timestamp;
+
+use super::a_label;
+use crate::config::without_mark;
+
+/// RFC 4985 §2: `id-on-dnsSRV`.
+const SRV_NAME: &str = "1.3.6.1.5.5.7.8.7";
+/// RFC 6120 §13.7.1.4: `id-on-xmppAddr`.
+const XMPP_ADDRESS: &str = "1.3.6.1.5.5.7.8.5";
+
+const DAMAGED_PEM: &str = "is not PEM: its BEGIN and END lines, or the text between them, are damaged";
+
+/// Why a certificate cannot be used. The text contains the name of the file.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// No file is configured.
+    #[error("{0} is not set")]
+    NotSet(&'static str),
+    /// The file cannot be read.
+    #[error("{}: cannot be read: {error}", .path.display())]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// What the system said.
+        error: std::io::Error,
+    },
+    /// The file is not PEM, or has no content of the expected kind.
+    #[error("{}: {what}", .path.display())]
+    Content {
+        /// The file.
+        path: PathBuf,
+        /// What is missing or broken.
+        what: String,
+    },
+    /// The key does not belong to the certificate, or its type is not supported.
+    #[error("{} does not fit {}: {reason}", .key.display(), .certificate.display())]
+    Mismatch {
+        /// The certificate's file.
+        certificate: PathBuf,
+        /// The key's file.
+        key: PathBuf,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The TLS library refuses the settings.
+    #[error("TLS cannot be set up: {0}")]
+    Setup(#[from] rustls::Error),
+}
+
+/// A hash of the contents of some files. Times and inodes do not show each change: Kubernetes replaces a link to a
+/// directory, and copies may keep their times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FilesHash([u8; 32]);
+
+impl FilesHash {
+    /// Reads the files that are set. One that cannot be read counts as empty. Blocks.
+    pub fn of(paths: &[&Option<PathBuf>]) -> Self {
+        FilesHash::of_all(paths.iter().copied().flatten())
+    }
+
+    /// As [`FilesHash::of`], for any number of files.
+    pub(crate) fn of_all<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Self {
+        let mut hash = digest::Context::new(&digest::SHA256);
+        for path in paths {
+            let content = std::fs::read(path).unwrap_or_default();
+            hash.update(digest::digest(&digest::SHA256, &content).as_ref());
+        }
+        FilesHash(hash.finish().as_ref().try_into().unwrap_or_default())
+    }
+}
+
+/// Reads a certificate with its chain and its key from two PEM files.
+///
+/// # Errors
+/// A file cannot be read or has the wrong content, or the key belongs to another certificate.
+pub fn read_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
+    certified(read_chain(certificate)?, &read_key(key)?, certificate, key)
+}
+
+/// As [`read_pair`], for a text that has the key and the chain. `origin` stands for it in errors.
+pub(crate) fn parse_pair(pem: &[u8], origin: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
+    certified(parse_chain(pem, origin)?, &parse_key(pem, origin)?, origin, origin)
+}
+
+fn certified(
+    chain: Vec<CertificateDer<'static>>,
+    private: &PrivateKeyDer<'_>,
+    certificate: &Path,
+    key: &Path,
+) -> Result<Arc<CertifiedKey>, TlsError> {
+    let mismatch = |reason: String| TlsError::Mismatch {
+        certificate: certificate.to_owned(),
+        key: key.to_owned(),
+        reason,
+    };
+    let signing = rustls::crypto::ring::sign::any_supported_type(private)
+        .map_err(|error| mismatch(error.to_string()))?;
+    let certified = CertifiedKey::new(chain, signing);
+    match certified.keys_match() {
+        Ok(()) => Ok(Arc::new(certified)),
+        Err(rustls::Error::InconsistentKeys(_)) => {
+            let behind = certified.cert.iter().skip(1).any(|other| {
+                CertifiedKey::new(vec![other.clone()], certified.key.clone()).keys_match().is_ok()
+            });
+            Err(mismatch(
+                match behind {
+                    true => {
+                        "its certificate is not the first of the file: put that before those of its authority"
+                    }
+                    false => "the key is another certificate's",
+                }
+                .to_owned(),
+            ))
+        }
+        Err(error) => Err(mismatch(error.to_string())),
+    }
+}
+
+/// Reads all certificates of a PEM file, in their order. There is at least one.
+pub fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    parse_chain(&read(path)?, path)
+}
+
+fn parse_chain(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let content = |what: String| TlsError::Content { path: path.to_owned(), what };
+    let chain = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<Vec<_>, _>>()
+        // The text of the error would quote a line, and the file may have the key too.
+        .map_err(|_| content(DAMAGED_PEM.to_owned()))?;
+    let leaf = chain.first().ok_or_else(|| content("holds no certificate".to_owned()))?;
+    let parsed = parse(leaf).map_err(content)?;
+    if parsed.version() != X509Version::V3 {
+        return Err(content(format!(
+            "is an X.509 v{} certificate, which has no domain names: make one of version 3, with subjectAltName",
+            parsed.version().0 + 1
+        )));
+    }
+    Ok(chain)
+}
+
+/// Reads the private key of a PEM file. No error contains a part of the file.
+pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    parse_key(&read(path)?, path)
+}
+
+fn parse_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let has = |text: &[u8]| pem.windows(text.len()).any(|window| window == text);
+    PrivateKeyDer::from_pem_slice(pem).map_err(|error| {
+        let what = match error {
+            // PKCS #8 (RFC 7468 §11), and the older form of OpenSSL.
+            _ if has(b"BEGIN ENCRYPTED PRIVATE KEY") || has(b"Proc-Type: 4,ENCRYPTED") => {
+                "the key has a passphrase, which the server cannot ask for: write it without one, with `openssl pkey -in \
+                 OLD -out NEW`"
+                    .to_owned()
+            }
+            rustls_pki_types::pem::Error::NoItemsFound => "holds no private key".to_owned(),
+            // The text of the error would quote a line, which may contain the key.
+            _ => DAMAGED_PEM.to_owned(),
+        };
+        TlsError::Content { path: path.to_owned(), what }
+    })
+}
+
+/// Reads a PEM file, which can also contain comments.
+pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
+    let pem = std::fs::read(path).and_then(without_mark).map_err(unreadable)?;
+    // This byte begins an ASN.1 sequence, and so every file in DER or PKCS #12.
+    if pem.first() == Some(&0x30) {
+        let what =
+            "is a binary file (DER or PKCS #12), not PEM: convert it with `openssl x509`, `pkey` or `pkcs12`";
+        return Err(TlsError::Content { path: path.to_owned(), what: what.to_owned() });
+    }
+    Ok(pem)
+}
+
+/// Parses a certificate.
+///
+/// # Errors
+/// The certificate cannot be parsed.
+pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    let parsed = X509Certificate::from_der(der);
+    parsed.map(|(_, parsed)| parsed).map_err(|error| format!("the first certificate cannot be read: {error}"))
+}
+
+/// The first and the last moment at which a certificate is valid.
+pub fn validity(certificate: &X509Certificate<'_>) -> (Timestamp, Timestamp) {
+    let at = |time: ASN1Time| {
+        Timestamp::from_millis(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000))
+    };
+    (at(certificate.validity().not_before), at(certificate.validity().not_after))
+}
+
+/// The domains that `certificate` does not cover according to the rules for clients (RFC 6120 §13.7.2, RFC 9525 §6).
+pub fn uncovered(certificate: &X509Certificate<'_>, domains: &[String]) -> Vec<String> {
+    let names = alternative_names(certificate);
+    let is_covered = |domain: &str| names.iter().any(|name| covers(name, "_xmpp-client.", domain));
+    domains.iter().filter(|domain| !is_covered(domain)).cloned().collect()
+}
+
+/// Whether `certificate` has `domain` as an XmppAddr, or as an SRV-ID for servers (RFC 6120 §13.7.1.2.1).
+pub fn has_xmpp_server_name(certificate: &X509Certificate<'_>, domain: &str) -> bool {
+    let mut names = alternative_names(certificate).iter();
+    names.any(|name| matches!(name, GeneralName::OtherName(..)) && covers(name, "_xmpp-server.", domain))
+}
+
+/// The domains and wildcards that `certificate` names in any form, in A-labels and lower case.
+pub(crate) fn domain_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let names = alternative_names(certificate).iter().filter_map(|name| match name {
+        GeneralName::DNSName(name) => Some(*name),
+        GeneralName::OtherName(kind, value) => match kind.to_id_string().as_str() {
+            SRV_NAME => other_name(value)?.split_once('.').map(|(_, domain)| domain),
+            XMPP_ADDRESS => other_name(value),
+            _ => None,
+        },
+        _ => None,
+    });
+    names.map(|name| a_label(name).to_ascii_lowercase()).collect()
+}
+
+fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralName<'a>] {
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.map(|names| names.value.general_names.as_slice()).unwrap_or_default()
+}
+
+/// `service` is the first label of an SRV-ID, with its dot.
+fn covers(name: &GeneralName<'_>, service: &str, domain: &str) -> bool {
+    match name {
+        GeneralName::DNSName(name) => is_dns_match(name, domain),
+        GeneralName::IPAddress(bytes) => match domain.trim_matches(['[', ']']).parse() {
+            Ok(IpAddr::V4(address)) => *bytes == address.octets(),
+            Ok(IpAddr::V6(address)) => *bytes == address.octets(),
+            Err(_) => false,
+        },
+        GeneralName::OtherName(kind, value) => {
+            let Some(name) = other_name(value) else { return false };
+            match kind.to_id_string().as_str() {
+                SRV_NAME => name.strip_prefix(service).is_some_and(|name| is_dns_match(name, domain)),
+                XMPP_ADDRESS => name == domain,
+                _ => false,
+            }
+        }
+        _ => false,
+    }
+}
+
+/// RFC 9525 §6.3: compares A-labels without regard to case. If the first label is `*`, it matches any one label.
+fn is_dns_match(name: &str, domain: &str) -> bool {
+    let domain = a_label(domain);
+    if name.eq_ignore_ascii_case(&domain) {
+        return true;
+    }
+    let rest = domain.split_once('.').map(|(_, rest)| rest);
+    rest.zip(name.strip_prefix("*.")).is_some_and(|(rest, name)| rest.eq_ignore_ascii_case(name))
+}
+
+/// RFC 5280 §4.2.1.6: the text of an `otherName`, which is inside another tag.
+fn other_name(value: &[u8]) -> Option<&str> {
+    let (_, outer) = Any::from_der(value).ok()?;
+    let (_, inner) = Any::from_der(outer.data).ok()?;
+    std::str::from_utf8(inner.data).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::string::Ia5String;
+    use rcgen::{CertificateParams, KeyPair, OtherNameValue, SanType};
+
+    use super::*;
+
+    /// Made by `openssl x509 -req` without extensions.
+    const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
+MIIBJDCBywIUE8oiRPPX6OywUWKHjshr+9ELFuUwCgYIKoZIzj0EAwIwFDESMBAG
+A1UEAwwJbG9jYWxob3N0MCAXDTI2MTIxODIzNTEwMloYDzIxMjYxMTI0MjM1MTAy
+WjAUMRIwEAYDVQQDDAlsb2NhbGhvc3QwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNC
+AAStBTHFdugURx8UsjZsuzxO9ExJO7K3Qf8/gK9KFaPAWLi5qLLJQG+Jgs9w6lBR
+Hyd4Un1hVyh9G/qTtUC43LUVMAoGCCqGSM49BAMCA0gAMEUCIDaaLKM5f3XDlcC2
+fDi4a0CXFHCbE1FRZhogY1JDltsPAiEAjPWzwAMTd/Ryd6niSYWYFqsdsYI/8vJf
+zRJGoaJ1RME=
+-----END CERTIFICATE-----
+";
+
+    fn not_covered(names: Vec<SanType>, domains: &[&str]) -> Vec<String> {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.subject_alt_names = names;
+        let certificate = params.self_signed(&key).unwrap();
+        let domains: Vec<String> = domains.iter().map(|domain| (*domain).to_owned()).collect();
+        uncovered(&parse(certificate.der()).unwrap(), &domains)
+    }
+
+    fn dns(name: &str) -> SanType {
+        SanType::DnsName(name.try_into().unwrap())
+    }
+
+    #[test]
+    fn a_domain_is_covered_as_clients_see_it() {
+        let names = || vec![dns("Example.ORG"), dns("*.example.net"), dns("xn--bcher-kva.example")];
+        assert_eq!(
+            not_covered(
+                names(),
+                &["example.org", "chat.example.net", "bücher.example", "bücher.example.net"]
+            ),
+            Vec::<String>::new()
+        );
+        let others = ["chat.example.org", "example.net", "a.b.example.net", "bucher.example", "example"];
+        assert_eq!(not_covered(names(), &others), others);
+        assert_eq!(not_covered(Vec::new(), &["localhost"]), ["localhost"]);
+        let address = SanType::IpAddress([192, 0, 2, 1].into());
+        assert_eq!(not_covered(vec![address], &["192.0.2.1", "192.0.2.2"]), ["192.0.2.2"]);
+    }
+
+    #[test]
+    fn names_of_xmpp_count() {
+        let other = |kind: u64, name: &str| {
+            let value = OtherNameValue::Utf8String(name.to_owned());
+            SanType::OtherName((vec![1, 3, 6, 1, 5, 5, 7, 8, kind], value))
+        };
+        let names = vec![
+            other(7, "_xmpp-client.a.example"),
+            other(5, "b.example"),
+            other(7, "_xmpp-server.c.example"),
+            other(3, "d.example"),
+            SanType::Rfc822Name(Ia5String::try_from("e.example").unwrap()),
+        ];
+        let domains = ["a.example", "b.example", "c.example", "d.example", "e.example"];
+        assert_eq!(not_covered(names, &domains), domains[2..]);
+    }
+
+    #[test]
+    fn what_is_wrong_with_a_file_is_named_with_the_cure() {
+        let dir = tempfile::tempdir().unwrap();
+        let (certificate, key) = (dir.path().join("c.pem"), dir.path().join("k.pem"));
+        let (own, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let signed = |key: &KeyPair| CertificateParams::default().self_signed(key).unwrap().pem();
+        let error = |chain: &[u8], private: &[u8]| {
+            std::fs::write(&certificate, chain).unwrap();
+            std::fs::write(&key, private).unwrap();
+            read_pair(&certificate, &key).map_or_else(|error| error.to_string(), |_| String::new())
+        };
+        let (chain, private) = (signed(&own), own.serialize_pem());
+        assert_eq!(error(chain.as_bytes(), private.as_bytes()), "");
+        let marked = [b"\xef\xbb\xbf", chain.replace('\n', "\r\n").as_bytes()].concat();
+        assert_eq!(error(&marked, private.as_bytes()), "");
+
+        let wide: Vec<u8> = private.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let turned = signed(&other) + &chain;
+        for (chain, private, words) in [
+            (VERSION_1, private.as_bytes(), "c.pem: is an X.509 v1 certificate"),
+            (&chain, other.serialize_pem().as_bytes(), "the key is another certificate's"),
+            (&turned, private.as_bytes(), "is not the first of the file"),
+            (&chain, &own.serialize_der(), "k.pem: is a binary file"),
+            (&chain, &wide, "k.pem: cannot be read: it is UTF-16: save the file as UTF-8"),
+            (&chain, b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nMA==\n", "k.pem: the key has a passphrase"),
+            (
+                &chain,
+                b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\nMA==\n-----END RSA PRIVATE KEY-----\n",
+                "k.pem: the key has a passphrase",
+            ),
+        ] {
+            let error = error(chain.as_bytes(), private);
+            assert!(error.contains(words), "{error}");
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Lists and revokes the devices of an account that have tokens (XEP-0484), with their sessions on all nodes.
+//!
+//! A revocation first changes the store and then ends the sessions. A session that begins in between, or moves to another node,
+//! reads the store after its route exists, and ends itself.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use tracing::warn;
+
+use althing_cluster::link::LinkError;
+use althing_cluster::routes::{BindIndex, Route};
+use althing_cluster::task::{
+    DescribeSessions, EndRevokedSession, FindDeviceSessions, SessionFound, TaskReply,
+};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::sasl::DeviceId;
+use althing_proto::time::Timestamp;
+use althing_storage::{ListTokenDevices, RevokeDevices, StorageError, TokenDevice};
+
+use crate::core::context::NodeContext;
+use crate::routing::deliver;
+use crate::session::ending::Ended;
+
+/// How long a node has to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long this node may take to learn of the latest binds.
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Whether a device has a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeviceState {
+    /// It has a session with a connection.
+    Connected,
+    /// It has a session that waits to be resumed (XEP-0198).
+    Detached,
+    /// It has no session.
+    Offline,
+}
+
+impl DeviceState {
+    /// The name for people.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            DeviceState::Connected => "connected",
+            DeviceState::Detached => "detached",
+            DeviceState::Offline => "offline",
+        }
+    }
+}
+
+/// A device that has a valid token or a session. Times have the format of XEP-0082.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedDevice {
+    /// The id by which it is revoked.
+    pub id: String,
+    /// The name of its program, as it has sent it.
+    pub software: Option<String>,
+    /// Its name, as it has sent it.
+    pub device: Option<String>,
+    /// Whether it has a session.
+    pub state: DeviceState,
+    /// The full JIDs of its sessions.
+    pub sessions: Vec<String>,
+    /// When it got its first token.
+    pub first_login: Option<String>,
+    /// Its last login, or one up to an hour before.
+    pub last_login: Option<String>,
+    /// The mechanism of its newest token; `None` if it has no valid token.
+    pub mechanism: Option<String>,
+    /// When this token expires.
+    pub expires: Option<String>,
+}
+
+/// The devices of an account.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceList {
+    /// The devices, the one with the latest login first.
+    pub devices: Vec<ListedDevice>,
+    /// The resources of the other sessions. Their clients have logged in without getting a token.
+    pub other_resources: Vec<String>,
+    /// The number of these sessions whose node did not answer. They may belong to devices.
+    pub unanswered: usize,
+}
+
+/// The result of a revocation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revoked {
+    /// The number of devices that had a valid token.
+    pub devices: u32,
+    /// The number of sessions that have ended.
+    pub sessions: usize,
+    /// The number of sessions whose node did not answer. The revocation can be repeated.
+    pub unanswered: usize,
+}
+
+/// A session of an account.
+struct AccountSession {
+    jid: FullJid,
+    route: Route,
+    device: Option<DeviceId>,
+    /// Whether its node has answered.
+    is_known: bool,
+    /// Whether it is known to wait for its resumption.
+    is_detached: bool,
+}
+
+/// Lists the devices of `user`. Returns `None` if there is no such account.
+///
+/// # Errors
+/// The error of the store.
+pub async fn list(node: &NodeContext, user: &BareJid) -> Result<Option<DeviceList>, StorageError> {
+    let stored = match node.storage.has_token_devices(user) {
+        true => node.storage.ask(ListTokenDevices { user: user.clone() }).await?,
+        false => Some(Vec::new()),
+    };
+    let Some(stored) = stored else { return Ok(None) };
+    let mut sessions = find_sessions(node, user).await;
+    let mut asked = Vec::new();
+    for session in &mut sessions {
+        if session.device.is_some() {
+            asked.push(mark_detached(node, session));
+        }
+    }
+    join_all(asked).await;
+    Ok(Some(combine(&stored, &sessions, node.now())))
+}
+
+/// Asks the node of a session whether the session has a connection.
+async fn mark_detached(node: &NodeContext, session: &mut AccountSession) {
+    let task = DescribeSessions { sessions: vec![session.route.index] };
+    let reply = node.links.ask(session.route.node, task.into(), ANSWER_TIMEOUT).await;
+    if let Ok(TaskReply::DescribeSessions(found)) = reply {
+        session.is_detached = found.iter().any(|details| details.is_detached);
+    }
+}
+
+/// Lists stored devices, for a server that is not running.
+#[must_use]
+pub fn list_stored(stored: &[TokenDevice], now: Timestamp) -> DeviceList {
+    combine(stored, &[], now)
+}
+
+fn combine(stored: &[TokenDevice], sessions: &[AccountSession], now: Timestamp) -> DeviceList {
+    let with_sessions = sessions.iter().filter_map(|session| session.device);
+    let ids: BTreeSet<DeviceId> = stored.iter().map(|it| it.record.agent.id).chain(with_sessions).collect();
+    let mut devices: Vec<ListedDevice> = ids
+        .into_iter()
+        .map(|id| describe(id, stored.iter().find(|it| it.record.agent.id == id), sessions, now))
+        .filter(|device| device.expires.is_some() || device.state != DeviceState::Offline)
+        .collect();
+    devices.sort_by(|one, other| other.last_login.cmp(&one.last_login));
+    let others = sessions.iter().filter(|session| session.device.is_none());
+    DeviceList {
+        devices,
+        other_resources: others.map(|session| session.jid.resource().as_str().to_owned()).collect(),
+        unanswered: sessions.iter().filter(|session| !session.is_known).count(),
+    }
+}
+
+fn describe(
+    id: DeviceId,
+    stored: Option<&TokenDevice>,
+    sessions: &[AccountSession],
+    now: Timestamp,
+) -> ListedDevice {
+    let record = stored.map(|it| &it.record);
+    let token = stored.and_then(|it| {
+        [&it.tokens.new, &it.tokens.current].into_iter().flatten().find(|token| token.expires > now)
+    });
+    let own = || sessions.iter().filter(move |session| session.device == Some(id));
+    let states = own().map(|session| match session.is_detached {
+        true => DeviceState::Detached,
+        false => DeviceState::Connected,
+    });
+    ListedDevice {
+        id: id.to_string(),
+        software: record.map(|record| record.agent.software.clone()).filter(|name| !name.is_empty()),
+        device: record.map(|record| record.agent.device.clone()).filter(|name| !name.is_empty()),
+        state: states.min().unwrap_or(DeviceState::Offline),
+        sessions: own().map(|session| session.jid.to_string()).collect(),
+        first_login: record.map(|record| record.first_login.to_xep0082()),
+        last_login: record.map(|record| record.last_login.to_xep0082()),
+        mechanism: token.map(|token| token.mechanism.clone()),
+        expires: token.map(|token| token.expires.to_xep0082()),
+    }
+}
+
+/// Revokes the tokens of one device of `user`, or of all, and ends their sessions.
+///
+/// # Errors
+/// The error of the store, such as [`StorageError::UnknownUser`]. The call can be repeated.
+pub async fn revoke(
+    node: &NodeContext,
+    user: &BareJid,
+    device: Option<DeviceId>,
+) -> Result<Revoked, StorageError> {
+    if !node.storage.has_token_devices(user) {
+        return Ok(Revoked::default());
+    }
+    let devices = node.storage.run(RevokeDevices { user: user.clone(), device, now: node.now() }).await?;
+    let Ended { sessions, unanswered } = end_sessions(node, user, device, None).await;
+    Ok(Revoked { devices, sessions, unanswered })
+}
+
+/// Ends the sessions of one revoked device of `user`, or of all devices. The session with the address `except` goes on.
+pub(super) async fn end_sessions(
+    node: &NodeContext,
+    user: &BareJid,
+    device: Option<DeviceId>,
+    except: Option<&FullJid>,
+) -> Ended {
+    let mut sessions = find_sessions(node, user).await;
+    let mut ended = Ended { sessions: 0, unanswered: sessions.iter().filter(|it| !it.is_known).count() };
+    sessions.retain(|it| it.device.is_some() && (device.is_none() || it.device == device));
+    sessions.retain(|it| Some(&it.jid) != except);
+    let asked = sessions.iter().map(|session| {
+        let task = EndRevokedSession { jid: session.jid.clone(), owner: session.route.index };
+        node.links.ask(session.route.node, task.into(), ANSWER_TIMEOUT)
+    });
+    for reply in join_all(asked).await {
+        match reply {
+            Ok(TaskReply::EndRevokedSession(SessionFound::Done)) => ended.sessions += 1,
+            Ok(_) => {}
+            Err(_) => ended.unanswered += 1,
+        }
+    }
+    if ended.unanswered > 0 {
+        warn!(jid = %user, sessions = ended.unanswered, "sessions of revoked devices are not known to have ended");
+    }
+    ended
+}
+
+/// The sessions of `user` on all nodes.
+async fn find_sessions(node: &NodeContext, user: &BareJid) -> Vec<AccountSession> {
+    // A session may have been bound on another node a moment ago. Without an answer, the route table is used as it is.
+    let _ = timeout(ROUTES_TIMEOUT, node.routes.barrier()).await;
+    let mut sessions = Vec::new();
+    node.routes.visit_account(user, &mut |jid, route| {
+        sessions.push(AccountSession {
+            jid: jid.clone(),
+            route: *route,
+            device: None,
+            is_known: false,
+            is_detached: false,
+        });
+    });
+    let members: BTreeSet<_> = sessions.iter().map(|session| session.route.node).collect();
+    let asked = members.iter().map(|member| {
+        node.links.ask(*member, FindDeviceSessions { account: user.clone() }.into(), ANSWER_TIMEOUT)
+    });
+    let replies = join_all(asked).await;
+    for (member, reply) in members.into_iter().zip(replies) {
+        let found = match reply {
+            Ok(TaskReply::FindDeviceSessions(found)) => found,
+            // An older release has no logins with tokens.
+            Err(LinkError::TooOld { .. }) => Vec::new(),
+            Ok(_) | Err(_) => continue,
+        };
+        for session in sessions.iter_mut().filter(|session| session.route.node == member) {
+            session.device = found.iter().find(|(index, _)| *index == session.route.index).map(|(_, id)| *id);
+            session.is_known = true;
+        }
+    }
+    sessions
+}
+
+/// The sessions of `account` on this node that belong to devices.
+pub async fn sessions_here(node: &NodeContext, account: &BareJid) -> Vec<(BindIndex, DeviceId)> {
+    let mut routes = Vec::new();
+    node.routes.visit_account(account, &mut |jid, route| {
+        if route.node == node.node_id {
+            routes.push((jid.clone(), route.index));
+        }
+    });
+    let mut found = Vec::new();
+    for (jid, index) in routes {
+        let session = deliver::wait_for_session(node, &jid, index).await;
+        found.extend(session.and_then(|session| session.device).map(|device| (index, device)));
+    }
+    found
+}

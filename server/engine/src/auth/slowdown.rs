@@ -1,0 +1,357 @@
+//! Slows down the guessing of passwords, for each address and each account.
+//!
+//! Each wrong password adds time to a debt, which shrinks as time passes. While the debt is above the configured burst, the result
+//! of a login is delayed, whether its password is right or wrong. So a client learns nothing from the lack of a quick answer. A
+//! wrong password is counted before the delay begins, so neither parallel connections nor closing them saves time. If the delay
+//! would be too long, the login is refused without a result, and does not count.
+//!
+//! Three separate counts for each account keep its owner from being locked out:
+//!
+//! - An address from which the account has logged in has a count of its own, and no other count applies to it.
+//! - Addresses that have sent few wrong passwords for the account share one count.
+//! - The other addresses share another one. A guesser soon belongs to them.
+//!
+//! Nothing here depends on whether an account exists. The counts are in the memory of each node.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use althing_base::config::Auth;
+use althing_base::metrics::Slowed;
+use althing_base::runtime::rate_limit::network;
+use althing_proto::jid::BareJid;
+
+use crate::core::context::NodeContext;
+
+/// The number of debts in each table. The tables never grow and never forget a debt, so a flood of names or addresses can neither
+/// fill the memory nor reset a count.
+const SLOTS: usize = 1 << 16;
+
+/// The number of recent pairs of account and address with a successful login that are remembered at least. Twice as many at most.
+const KNOWN_PAIRS: usize = 100_000;
+
+/// The longest delay. Clients have timeouts too.
+const MAX_DELAY: Duration = Duration::from_secs(20);
+
+/// The time that a client needs after a delay to bind its resource.
+const BIND_MARGIN: Duration = Duration::from_secs(3);
+
+/// A refusal is sent this long after the password has arrived. This hides how long the check has taken.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+
+/// The wrong passwords that a node has seen.
+pub struct Slowdown {
+    /// The origin of the times in `counts`.
+    started: Instant,
+    counts: Mutex<Counts>,
+}
+
+impl Default for Slowdown {
+    fn default() -> Self {
+        Slowdown { started: Instant::now(), counts: Mutex::default() }
+    }
+}
+
+/// A login with a password, from the arrival of the password or its proof until the result.
+pub struct Attempt<'a> {
+    node: &'a NodeContext,
+    user: &'a BareJid,
+    peer: IpAddr,
+    began: Instant,
+    /// The end of the longest delay that leaves time for the rest of the login.
+    latest: Instant,
+}
+
+impl<'a> Attempt<'a> {
+    /// Begins an attempt. `time_left` is the rest of `limits.login_timeout_s`.
+    #[must_use]
+    pub fn new(node: &'a NodeContext, user: &'a BareJid, peer: IpAddr, time_left: Duration) -> Self {
+        let began = Instant::now();
+        Attempt { node, user, peer, began, latest: began + time_left.saturating_sub(BIND_MARGIN) }
+    }
+
+    /// Whether the password may be checked. If not, the login is refused before it costs a hash or a request to a directory.
+    pub async fn admit(&self) -> bool {
+        let is_admitted = self.count(false).is_some();
+        if !is_admitted {
+            self.refuse().await;
+        }
+        is_admitted
+    }
+
+    /// Counts the result of the check, and waits until the client may get it. Returns `false` if the client must not get it.
+    pub async fn release(&self, is_wrong: bool) -> bool {
+        let Some(delay) = self.count(is_wrong) else {
+            self.refuse().await;
+            return false;
+        };
+        if delay.is_zero() {
+            return true;
+        }
+        self.node.metrics.login_slowed(Slowed::Delayed);
+        info!(peer = %self.peer, "login delayed: too many wrong passwords");
+        let mut stopping = self.node.stopping.subscribe();
+        tokio::select! {
+            () = sleep(delay) => true,
+            _ = stopping.wait_for(|stopping| *stopping) => false,
+        }
+    }
+
+    async fn refuse(&self) {
+        self.node.metrics.login_slowed(Slowed::Refused);
+        info!(peer = %self.peer, "login refused: too many wrong passwords");
+        tokio::time::sleep_until(self.began + REFUSAL_DELAY).await;
+    }
+
+    fn count(&self, is_wrong: bool) -> Option<Duration> {
+        let (config, slowdown) = (self.node.config(), self.node.state::<Slowdown>());
+        let login = Login {
+            user: self.user.as_str(),
+            network: network(self.peer),
+            is_shared: config.auth.is_shared_address(self.peer),
+            is_wrong,
+            max_delay: MAX_DELAY.min(self.latest.saturating_duration_since(Instant::now())),
+        };
+        let mut counts = slowdown.counts.lock();
+        counts.count(&login, Rates::of(&config.auth), slowdown.started.elapsed())
+    }
+}
+
+/// Records that `user` has logged in from `peer`, by any mechanism.
+pub fn record_login(node: &NodeContext, user: &BareJid, peer: IpAddr) {
+    node.state::<Slowdown>().counts.lock().record_login(user.as_str(), network(peer));
+}
+
+/// A limit for wrong passwords.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Rate {
+    burst: u32,
+    per_hour: u32,
+}
+
+impl Rate {
+    /// The debt for one wrong password.
+    fn cost(self) -> Duration {
+        Duration::from_secs(3_600) / self.per_hour.max(1)
+    }
+}
+
+/// The configured limits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Rates {
+    address: Rate,
+    account: Rate,
+}
+
+impl Rates {
+    /// How many wrong passwords for one account are few for an address: so few that it cannot use up the burst of the account.
+    fn few_failures(self) -> Rate {
+        Rate { burst: self.account.burst / 2, per_hour: 1 }
+    }
+
+    fn of(auth: &Auth) -> Self {
+        Rates {
+            address: Rate {
+                burst: auth.wrong_passwords_per_ip_burst,
+                per_hour: auth.wrong_passwords_per_ip_per_hour,
+            },
+            account: Rate {
+                burst: auth.wrong_passwords_per_account_burst,
+                per_hour: auth.wrong_passwords_per_account_per_hour,
+            },
+        }
+    }
+}
+
+/// The facts of a login.
+#[derive(Debug, Clone, Copy)]
+struct Login<'a> {
+    user: &'a str,
+    network: IpAddr,
+    /// Whether the address is in `auth.shared_addresses`.
+    is_shared: bool,
+    is_wrong: bool,
+    max_delay: Duration,
+}
+
+/// PURE: the times at which debts end, by the hashes of their keys. Each key uses two slots and reads the lower one, so it
+/// suffers from the debts of other keys only if both slots collide (a count-min sketch).
+#[derive(Default)]
+struct Debts(Vec<Duration>);
+
+impl Debts {
+    fn slots(key: u64) -> [usize; 2] {
+        [key as usize % SLOTS, (key >> 32) as usize % SLOTS]
+    }
+
+    /// When the debt of `key` ends; `now` if there is none.
+    fn end(&self, key: u64, now: Duration) -> Duration {
+        let [first, second] = Self::slots(key).map(|slot| self.0.get(slot).copied().unwrap_or_default());
+        first.min(second).max(now)
+    }
+
+    /// The time until `key` may send another wrong password.
+    fn delay(&self, key: u64, rate: Rate, now: Duration) -> Duration {
+        (self.end(key, now) - now).saturating_sub(rate.cost() * rate.burst.saturating_sub(1))
+    }
+
+    fn add(&mut self, key: u64, rate: Rate, now: Duration) {
+        let end = self.end(key, now) + rate.cost();
+        self.0.resize(SLOTS, Duration::ZERO);
+        for slot in Self::slots(key) {
+            self.0[slot] = self.0[slot].max(end);
+        }
+    }
+}
+
+/// PURE: all counts of a node.
+#[derive(Default)]
+struct Counts {
+    /// Random, so nobody can choose a name that shares its slots with another one.
+    keys: RandomState,
+    /// The limits with which the debts were made.
+    rates: Rates,
+    addresses: Debts,
+    accounts: Debts,
+    /// For each pair of account and address, by [`Rates::few_failures`].
+    pairs: Debts,
+    /// The pairs with a successful login. When the set is full, it replaces `known_earlier`.
+    known: HashSet<u64>,
+    known_earlier: HashSet<u64>,
+}
+
+impl Counts {
+    /// Counts a login, and returns the delay of its result. `None` if it is refused.
+    fn count(&mut self, login: &Login<'_>, rates: Rates, now: Duration) -> Option<Duration> {
+        if self.rates != rates {
+            // Debts are times, which would mean other numbers of passwords now.
+            (self.rates, self.addresses, self.accounts) = (rates, Debts::default(), Debts::default());
+        }
+        let pair = self.keys.hash_one((login.user, login.network));
+        let is_known = self.known.contains(&pair) || self.known_earlier.contains(&pair);
+        let has_few_failures = self.pairs.delay(pair, rates.few_failures(), now).is_zero();
+        let account = if is_known { pair } else { self.keys.hash_one((has_few_failures, login.user)) };
+        let address = (!is_known && !login.is_shared).then(|| self.keys.hash_one(login.network));
+        let of_address = address.map(|address| self.addresses.delay(address, rates.address, now));
+        let delay = self.accounts.delay(account, rates.account, now).max(of_address.unwrap_or_default());
+        if delay > login.max_delay {
+            return None;
+        }
+        if login.is_wrong {
+            self.accounts.add(account, rates.account, now);
+            if let Some(address) = address {
+                self.addresses.add(address, rates.address, now);
+            }
+            if has_few_failures {
+                self.pairs.add(pair, rates.few_failures(), now);
+            }
+        }
+        Some(delay)
+    }
+
+    fn record_login(&mut self, user: &str, network: IpAddr) {
+        if self.known.len() >= KNOWN_PAIRS {
+            self.known_earlier = std::mem::take(&mut self.known);
+        }
+        self.known.insert(self.keys.hash_one((user, network)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
+
+    fn address(number: u32) -> IpAddr {
+        IpAddr::from(number.to_be_bytes())
+    }
+
+    /// A login with the default limits, `second` seconds after the start.
+    fn log_in(counts: &mut Counts, user: &str, from: u32, is_wrong: bool, second: u64) -> Option<Duration> {
+        let login = Login { user, network: address(from), is_shared: false, is_wrong, max_delay: MAX_DELAY };
+        counts.count(&login, Rates::of(&Auth::default()), Duration::from_secs(second))
+    }
+
+    #[test]
+    fn many_addresses_get_no_more_results_than_the_rate_of_the_account() {
+        let mut counts = Counts::default();
+        let results = (0..36_000_u32)
+            .filter(|step| log_in(&mut counts, "kim", step % 2_000, true, u64::from(step / 10)).is_some());
+        assert!((360..=2 * (360 + 23)).contains(&results.count()));
+    }
+
+    #[test]
+    fn one_address_gets_no_more_results_than_its_rate_for_all_accounts() {
+        let mut counts = Counts::default();
+        let results = (0..36_000_u64)
+            .filter(|step| log_in(&mut counts, &step.to_string(), 1, true, step / 10).is_some());
+        assert!((1_800..=1_800 + 111).contains(&results.count()));
+        assert_eq!(log_in(&mut counts, "kim", 2, false, 3_600), AT_ONCE);
+    }
+
+    #[test]
+    fn a_guesser_does_not_delay_the_known_users_of_its_address() {
+        let mut counts = Counts::default();
+        counts.record_login("kim", address(1));
+        for name in 0..200 {
+            log_in(&mut counts, &format!("user{name}"), 1, true, 0);
+        }
+        assert_eq!(log_in(&mut counts, "lee", 1, false, 0), None);
+        assert_eq!(log_in(&mut counts, "kim", 1, false, 0), AT_ONCE);
+    }
+
+    #[test]
+    fn a_right_password_waits_as_long_as_a_wrong_one_and_does_not_count() {
+        let mut counts = Counts::default();
+        for _ in 0..40 {
+            let right = log_in(&mut counts, "kim", 1, false, 0);
+            assert_eq!(log_in(&mut counts, "kim", 1, true, 0), right);
+        }
+        assert_eq!(log_in(&mut counts, "kim", 1, false, 0), None);
+        assert_eq!(log_in(&mut counts, "kim", 1, false, 30), AT_ONCE);
+    }
+
+    #[test]
+    fn the_owner_logs_in_while_others_guess() {
+        let mut counts = Counts::default();
+        counts.record_login("kim", address(0));
+        for second in 0..600 {
+            for from in 1..=3 {
+                log_in(&mut counts, "kim", from, true, second);
+            }
+        }
+        assert_eq!(log_in(&mut counts, "kim", 4, false, 600), AT_ONCE, "from a new address");
+        for from in 100..200 {
+            log_in(&mut counts, "kim", from, true, 600);
+        }
+        assert_eq!(log_in(&mut counts, "kim", 4, false, 600), None);
+        assert_eq!(log_in(&mut counts, "kim", 0, false, 600), AT_ONCE, "from a known address");
+    }
+
+    #[test]
+    fn a_device_with_an_old_password_locks_out_nobody_at_its_address() {
+        let mut counts = Counts::default();
+        counts.record_login("kim", address(1));
+        let mut second = 0;
+        for _ in 0..500 {
+            let delay = log_in(&mut counts, "kim", 1, true, second).unwrap();
+            assert!(log_in(&mut counts, "kim", 1, false, second).is_some());
+            assert_eq!(log_in(&mut counts, "lee", 1, false, second), AT_ONCE);
+            second += delay.as_secs();
+        }
+    }
+
+    #[test]
+    fn the_memory_for_known_addresses_is_bounded() {
+        let mut counts = Counts::default();
+        (0..250_000).for_each(|number| counts.record_login("kim", address(number)));
+        assert!(counts.known.len() + counts.known_earlier.len() <= 2 * KNOWN_PAIRS);
+    }
+}

@@ -1,0 +1,155 @@
+//! JSON Web Tokens in place of passwords (RFC 7519, RFC 8725).
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{Algorithm, Validation};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use althing_base::config::JwtSource;
+use althing_proto::jid::BareJid;
+use althing_proto::sasl::oauth::unverified_claims;
+
+use super::keys::{Key, KeySet};
+use super::name::is_name_of;
+use super::steps::{Step, quote};
+
+/// The tolerated difference between the clocks of issuer and node, in seconds.
+const LEEWAY_S: u64 = 60;
+/// Maximum number of keys that are tried for one token.
+const MAX_KEYS_TRIED: usize = 8;
+
+type Claims = Map<String, Value>;
+
+/// The header of a token (RFC 7515 §4.1). Keys and URLs in it are never used.
+#[derive(Deserialize)]
+struct Header {
+    alg: Algorithm,
+    kid: Option<String>,
+    /// Extensions that must be understood. None is.
+    crit: Option<Value>,
+}
+
+impl Header {
+    fn read(token: &str) -> Option<Header> {
+        let json = URL_SAFE_NO_PAD.decode(token.split('.').next()?).ok()?;
+        serde_json::from_slice::<Header>(&json).ok().filter(|header| header.crit.is_none())
+    }
+}
+
+/// Checks the tokens of one issuer.
+pub(super) struct Issuer {
+    config: JwtSource,
+    pub(super) keys: KeySet,
+}
+
+impl Issuer {
+    /// Reads the files of the source.
+    pub(super) fn load(config: &JwtSource) -> anyhow::Result<Self> {
+        Ok(Issuer { config: config.clone(), keys: KeySet::load(config)? })
+    }
+
+    /// Checks that `token` is valid now, and is for `user`.
+    pub(super) async fn check(
+        &self,
+        user: &BareJid,
+        token: &str,
+        patience: Duration,
+        steps: &mut Vec<Step>,
+    ) -> Result<(), Step> {
+        let header = Header::read(token).ok_or_else(malformed)?;
+        let id = header.kid.as_deref();
+        let Some(keys) = self.keys.find(id, patience, steps).await? else {
+            let text = format!("the issuer has no usable key \"{}\"", quote(id.unwrap_or_default()));
+            return Err(Step::refused(
+                "keys",
+                text,
+                "Check that sources.jwt has the keys of the token's issuer.",
+            ));
+        };
+        let claims = self.verify(token, &header, &keys)?;
+        steps.push(Step::passed("token", "signature, issuer, audience and time are right"));
+        self.check_user(&claims, user)?;
+        steps.push(Step::passed("name", format!("{} names {user}", self.config.user_claim)));
+        Ok(())
+    }
+
+    fn verify(&self, token: &str, header: &Header, keys: &[Key]) -> Result<Claims, Step> {
+        let mut validation = Validation::new(header.alg);
+        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
+        validation.set_issuer(&[&self.config.issuer]);
+        validation.set_audience(&[&self.config.audience]);
+        validation.validate_nbf = true;
+        validation.leeway = LEEWAY_S;
+        let fitting =
+            keys.iter().filter(|key| key.algorithm == header.alg && key.has_id(header.kid.as_deref()));
+        for key in fitting.take(MAX_KEYS_TRIED) {
+            match jsonwebtoken::decode::<Claims>(token, &key.material, &validation) {
+                // The library skips a start time that it cannot read.
+                Ok(verified) if verified.claims.get("nbf").is_some_and(|start| !is_time(start)) => {
+                    return Err(refusal(&ErrorKind::ImmatureSignature, token));
+                }
+                Ok(verified) => return Ok(verified.claims),
+                Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
+                Err(error) => return Err(refusal(error.kind(), token)),
+            }
+        }
+        let cure = "Check that sources.jwt has the keys of the token's issuer, and the `alg` of the key.";
+        Err(Step::refused("signature", format!("no key for {:?} verifies it", header.alg), cure))
+    }
+
+    fn check_user(&self, claims: &Claims, user: &BareJid) -> Result<(), Step> {
+        let claim = &self.config.user_claim;
+        if !claims.get(claim).and_then(Value::as_str).is_some_and(|name| is_name_of(name, user)) {
+            let cure = "Set user_claim in sources.jwt to a claim with the user name or the JID.";
+            return Err(Step::refused("name", describe(claims, claim), cure));
+        }
+        // OpenID Connect Core §5.1: otherwise users may have entered any address.
+        let is_true = |value: &Value| value.as_bool() == Some(true) || value.as_str() == Some("true");
+        if claim == "email" && !claims.get("email_verified").is_none_or(is_true) {
+            let cure = "The user must confirm the address at the issuer.";
+            return Err(Step::refused("name", describe(claims, "email_verified"), cure));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a claim is a number of seconds that the library compares with the clock (RFC 7519 §2).
+fn is_time(claim: &Value) -> bool {
+    claim.as_f64().is_some_and(|seconds| (0.0..1e18).contains(&seconds))
+}
+
+fn describe(claims: &Claims, name: &str) -> String {
+    match claims.get(name) {
+        Some(value) => format!("{name} is {}", quote(&value.to_string())),
+        None => format!("the token has no {name}"),
+    }
+}
+
+fn malformed() -> Step {
+    let cure = "The password must be a whole token, such as an access token of the issuer.";
+    Step::refused("token", "it is no signed JSON Web Token with a supported header", cure)
+}
+
+fn refusal(error: &ErrorKind, token: &str) -> Step {
+    let (name, claim, cure) = match error {
+        ErrorKind::ExpiredSignature => {
+            ("expiry", "exp", "The token has expired. Get a new one, and check the clocks.")
+        }
+        ErrorKind::ImmatureSignature => ("expiry", "nbf", "The token is not valid yet. Check the clocks."),
+        ErrorKind::InvalidIssuer => {
+            ("issuer", "iss", "It must equal issuer in sources.jwt, also in a final slash.")
+        }
+        ErrorKind::InvalidAudience => {
+            ("audience", "aud", "Let the issuer add the audience of sources.jwt to its tokens.")
+        }
+        ErrorKind::MissingRequiredClaim(claim) => {
+            ("claims", claim.as_str(), "A token needs valid iss, aud and exp.")
+        }
+        _ => return malformed(),
+    };
+    Step::refused(name, describe(&unverified_claims(token).unwrap_or_default(), claim), cure)
+}

@@ -1,0 +1,224 @@
+//! The keys of an issuer of tokens (RFC 7517): how they are read, and when they are read again.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hyper::{Request, Uri};
+use jsonwebtoken::{Algorithm, DecodingKey};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+
+use althing_base::config::JwtSource;
+use althing_base::runtime::http_client::{HttpClient, empty};
+
+use super::steps::Step;
+use super::web;
+
+/// Keys of this age are read again, so that a withdrawn key stops working.
+const REFRESH_AGE: Duration = Duration::from_secs(5 * 60);
+/// Keys of this age are not used, even if they cannot be read again.
+const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+/// Minimum time between two reads after a failure or for an unknown key, which everybody can name.
+const PAUSE: Duration = Duration::from_secs(5);
+/// The size of the smallest RSA key (RFC 7518 §3.3), in bytes.
+const MIN_RSA_BYTES: usize = 256;
+/// The size of the smallest shared secret (RFC 7518 §3.2), in bytes.
+const MIN_SECRET_BYTES: usize = 32;
+
+/// A key with the only algorithm that it verifies (RFC 8725 §3.1).
+pub(super) struct Key {
+    pub(super) id: Option<String>,
+    pub(super) algorithm: Algorithm,
+    pub(super) material: DecodingKey,
+}
+
+impl Key {
+    /// Reads a JWK. Returns `None` for a key that is not for signatures, is too weak, or has an unknown algorithm.
+    fn read(jwk: &Value, may_be_secret: bool) -> Option<Key> {
+        use Algorithm::{ES256, ES384, EdDSA, HS256, HS384, HS512, PS256, PS384, PS512, RS256, RS384, RS512};
+
+        let text = |name: &str| jwk.get(name).and_then(Value::as_str);
+        let encoded = |name: &str| text(name).map(|value| value.trim_end_matches('='));
+        let bytes = |name: &str| URL_SAFE_NO_PAD.decode(encoded(name)?).ok();
+        let operations = jwk.get("key_ops").and_then(Value::as_array);
+        let may_verify = operations.is_none_or(|all| all.iter().any(|one| one.as_str() == Some("verify")));
+        if text("use").is_some_and(|purpose| purpose != "sig") || !may_verify {
+            return None;
+        }
+        // The first algorithm is that of a key without `alg`.
+        let (algorithms, material) = match (text("kty")?, text("crv")) {
+            ("RSA", _) => {
+                // Some issuers write the modulus as a signed number.
+                let modulus: Vec<u8> = bytes("n")?.into_iter().skip_while(|byte| *byte == 0).collect();
+                let key = DecodingKey::from_rsa_raw_components(&modulus, &bytes("e")?);
+                let key = (modulus.len() >= MIN_RSA_BYTES).then_some(key)?;
+                (vec![RS256, RS384, RS512, PS256, PS384, PS512], key)
+            }
+            ("EC", Some(curve @ ("P-256" | "P-384"))) => {
+                let key = DecodingKey::from_ec_components(encoded("x")?, encoded("y")?).ok()?;
+                (vec![if curve == "P-256" { ES256 } else { ES384 }], key)
+            }
+            ("OKP", Some("Ed25519")) => (vec![EdDSA], DecodingKey::from_ed_components(encoded("x")?).ok()?),
+            ("oct", _) if may_be_secret => {
+                let secret = bytes("k").filter(|secret| secret.len() >= MIN_SECRET_BYTES)?;
+                (vec![HS256, HS384, HS512], DecodingKey::from_secret(&secret))
+            }
+            _ => return None,
+        };
+        let algorithm = match text("alg") {
+            Some(name) => name.parse::<Algorithm>().ok().filter(|named| algorithms.contains(named))?,
+            None => *algorithms.first()?,
+        };
+        Some(Key { id: text("kid").map(str::to_owned), algorithm, material })
+    }
+
+    /// Whether a token with this `kid` may be signed by the key.
+    pub(super) fn has_id(&self, id: Option<&str>) -> bool {
+        id.is_none() || self.id.is_none() || self.id.as_deref() == id
+    }
+}
+
+/// Reads a JWK Set, or a single JWK. Keys that cannot be used are skipped (RFC 7517 §5).
+fn parse(json: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
+    let set: Value = serde_json::from_slice(json).context("the keys are not JSON")?;
+    let all = set.get("keys").and_then(Value::as_array).map_or(std::slice::from_ref(&set), Vec::as_slice);
+    let keys: Arc<[Key]> = all.iter().filter_map(|jwk| Key::read(jwk, may_be_secret)).collect();
+    ensure!(
+        !keys.is_empty(),
+        "there is no JWK for signatures: RSA of 2048 bits or more, P-256, P-384, Ed25519, or in a file a secret of 32 bytes or more"
+    );
+    Ok(keys)
+}
+
+enum Place {
+    File(PathBuf),
+    /// A published secret would let everybody sign, so only public keys count here.
+    Url(Uri, HttpClient),
+}
+
+#[derive(Clone, Default)]
+struct Cache {
+    /// The keys, and when they were read.
+    keys: Option<(Arc<[Key]>, Instant)>,
+    /// The keys are not read before this time.
+    paused_until: Option<Instant>,
+    /// Why the last read has failed.
+    failure: Option<Step>,
+}
+
+impl Cache {
+    /// The keys, if they are younger than `age` and one of them has this id.
+    fn matching(&self, id: Option<&str>, age: Duration) -> Option<Arc<[Key]>> {
+        let (keys, read) = self.keys.as_ref()?;
+        (read.elapsed() < age && keys.iter().any(|key| key.has_id(id))).then(|| Arc::clone(keys))
+    }
+}
+
+/// The keys of one issuer.
+pub(super) struct KeySet {
+    place: Place,
+    cache: Mutex<Cache>,
+    /// Permits one read at a time.
+    reading: tokio::sync::Mutex<()>,
+}
+
+impl KeySet {
+    /// Reads the files of the source. A URL is read at the first login, so a node starts while the issuer is down.
+    pub(super) fn load(config: &JwtSource) -> anyhow::Result<Self> {
+        let mut cache = Cache::default();
+        let place = match &config.keys_file {
+            Some(file) => {
+                let key = || format!("keys_file: {}", file.display());
+                let keys = parse(&std::fs::read(file).with_context(key)?, true).with_context(key)?;
+                cache.keys = Some((keys, Instant::now()));
+                Place::File(file.clone())
+            }
+            None => {
+                let url = config.keys_url.as_deref().unwrap_or_default().parse().context("keys_url")?;
+                Place::Url(url, web::client(config.ca.as_deref())?)
+            }
+        };
+        Ok(KeySet { place, cache: Mutex::new(cache), reading: tokio::sync::Mutex::new(()) })
+    }
+
+    /// Takes over the keys from the same URL, so that logins go on if a reload happens while the issuer is down.
+    pub(super) fn inherit(&self, old: &KeySet) {
+        if matches!((&self.place, &old.place), (Place::Url(new, _), Place::Url(old, _)) if new == old) {
+            let keys = old.cache.lock().keys.clone();
+            self.cache.lock().keys = keys;
+        }
+    }
+
+    fn cached(&self) -> Cache {
+        self.cache.lock().clone()
+    }
+
+    /// Returns the keys if one of them has the id of a token, and `None` if the issuer has no such key.
+    pub(super) async fn find(
+        &self,
+        id: Option<&str>,
+        patience: Duration,
+        steps: &mut Vec<Step>,
+    ) -> Result<Option<Arc<[Key]>>, Step> {
+        let before = self.cached();
+        if let Some(keys) = before.matching(id, REFRESH_AGE) {
+            return Ok(Some(keys));
+        }
+        let _turn = match (self.reading.try_lock(), before.matching(id, MAX_AGE)) {
+            (Ok(turn), _) => turn,
+            // Only one login with a known key waits for a slow issuer.
+            (Err(_), Some(keys)) => return Ok(Some(keys)),
+            (Err(_), None) => self.reading.lock().await,
+        };
+        let now = self.cached();
+        let is_paused = now.paused_until.is_some_and(|until| Instant::now() < until);
+        let mut failure = None;
+        if !is_paused && now.matching(id, REFRESH_AGE).is_none() {
+            failure = self.refresh(id, patience).await;
+        }
+        let after = self.cached();
+        match (after.matching(id, MAX_AGE), after.failure) {
+            (Some(keys), _) => {
+                steps.extend(failure);
+                Ok(Some(keys))
+            }
+            (None, Some(failure)) => Err(failure),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Reads the keys into the cache. Returns the failure, if there is one.
+    async fn refresh(&self, id: Option<&str>, patience: Duration) -> Option<Step> {
+        let read = self.read(patience).await;
+        let mut cache = self.cache.lock();
+        cache.failure = match read {
+            Ok(keys) => {
+                cache.keys = Some((keys, Instant::now()));
+                None
+            }
+            Err(error) => {
+                let cure = "Check keys_url and ca, or keys_file, in sources.jwt.";
+                Some(Step::unavailable("keys", error.to_string(), cure))
+            }
+        };
+        if cache.failure.is_some() || cache.matching(id, REFRESH_AGE).is_none() {
+            cache.paused_until = Some(Instant::now() + PAUSE);
+        }
+        cache.failure.clone()
+    }
+
+    async fn read(&self, patience: Duration) -> anyhow::Result<Arc<[Key]>> {
+        match &self.place {
+            Place::File(file) => parse(&timeout(patience, tokio::fs::read(file)).await??, true),
+            Place::Url(url, client) => {
+                let request = Request::get(url.clone()).body(empty())?;
+                parse(&web::fetch(client, request, patience).await?, false)
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! TLS, HTTP and files with secrets, for all sources.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::header::{ACCEPT, HeaderValue, USER_AGENT};
+use hyper::{Request, StatusCode};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use tokio::time::timeout;
+
+use althing_base::config::Hidden;
+use althing_base::runtime::http_client::{HttpClient, HttpError, RequestBody};
+
+/// Maximum size of an answer. Sets of keys with their certificates are the largest.
+const MAX_ANSWER_BYTES: usize = 256 * 1024;
+
+/// A client that trusts the authorities of the system and those in the file `ca`.
+pub(super) fn client(ca: Option<&Path>) -> anyhow::Result<HttpClient> {
+    let Some(file) = ca else { return Ok(HttpClient::new(None)?) };
+    let client = HttpClient::new(ca).with_context(|| format!("ca: {} cannot be read", file.display()))?;
+    ensure!(CertificateDer::from_pem_file(file).is_ok(), "ca: {} has no certificate in PEM", file.display());
+    Ok(client)
+}
+
+/// Reads the file that the configuration key `key` names.
+pub(super) fn read_secret(key: &'static str, file: Option<&Path>) -> anyhow::Result<Option<Hidden>> {
+    let secret = Hidden::read(None, file).context(key)?;
+    ensure!(secret.as_ref().is_none_or(|secret| !secret.expose().is_empty()), "{key}: the file is empty");
+    Ok(secret)
+}
+
+/// Sends a request and returns the body of an answer with status 200. Redirections are not followed.
+pub(super) async fn fetch(
+    client: &HttpClient,
+    mut request: Request<RequestBody>,
+    patience: Duration,
+) -> anyhow::Result<Bytes> {
+    request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("althing"));
+    let answer = timeout(patience, Box::pin(exchange(client, request, patience))).await;
+    answer.map_err(|_| HttpError::Timeout(patience))?
+}
+
+async fn exchange(
+    client: &HttpClient,
+    request: Request<RequestBody>,
+    patience: Duration,
+) -> anyhow::Result<Bytes> {
+    let answer = client.send(request, patience).await?;
+    ensure!(answer.status() == StatusCode::OK, HttpError::Status(answer.status()));
+    match Limited::new(answer.into_body(), MAX_ANSWER_BYTES).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(error) => anyhow::bail!("the answer is incomplete or has more than 256 KiB: {error}"),
+    }
+}

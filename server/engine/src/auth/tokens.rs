@@ -1,0 +1,273 @@
+//! Issues and checks the tokens with which a device logs in instead of the password (XEP-0484).
+//!
+//! A login with a token calls [`check`], which also rotates. It reads the store once, and writes only if it changes something. A
+//! login with the password calls [`issue`] if the client requests a token, with the stamp of the keys that the password was checked
+//! against (`Credentials::stamp`, `PasswordCheck::stamp`). After either has succeeded, `ClientConnection::device` names the device,
+//! so that a revocation finds its session.
+
+use std::time::Duration;
+
+use tracing::warn;
+
+use althing_base::config::Config;
+use althing_proto::jid::BareJid;
+use althing_proto::sasl::token::{IssuedToken, TokenMechanism, TokenProof};
+use althing_proto::sasl::{PasswordStamp, SaslCondition, UserAgent};
+use althing_proto::time::Timestamp;
+use althing_storage::{DeviceStanding, GetTokenDevice, GrantToken, RecordTokenLogin, Token, TokenDevice};
+
+use crate::core::context::NodeContext;
+
+/// The age at which a token is replaced, unless half of its lifetime is less.
+const ROTATION_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A login is not recorded if it changes nothing else and the last one was recorded less than this long ago.
+const LAST_LOGIN_PRECISION: Duration = Duration::from_secs(60 * 60);
+
+/// The answer to every token that is not valid (§4.2). Clients then use the password, and strangers learn nothing.
+const REFUSED: SaslCondition = SaslCondition::CredentialsExpired;
+
+/// Whether users of `domain` get tokens. A source of accounts does not report a new password or a locked user, so it has to
+/// decide each login.
+#[must_use]
+pub fn is_offered(config: &Config, domain: &str) -> bool {
+    config.auth.token_lifetime_s > 0
+        && !config.sources.has(domain)
+        && config.xmpp.domains.iter().any(|served| served == domain)
+}
+
+/// A login with a token.
+#[derive(Debug, Clone)]
+pub struct TokenLogin {
+    /// The account.
+    pub user: BareJid,
+    /// The device.
+    pub agent: UserAgent,
+    /// The proof that the device has a token.
+    pub proof: TokenProof,
+    /// The attribute `count` of `<fast/>`.
+    pub count: Option<u32>,
+    /// The attribute `invalidate` of `<fast/>`.
+    pub invalidate: bool,
+    /// The mechanism of `<request-token/>`.
+    pub request: Option<TokenMechanism>,
+}
+
+/// The answer after a login with a valid token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenAccepted {
+    /// The additional data of `<success/>`.
+    pub responder: Vec<u8>,
+    /// The token for `<success/>`, if the client has requested one or its token is rotated.
+    pub token: Option<IssuedToken>,
+}
+
+/// The result of a token check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TokenCheck {
+    /// The result for the client.
+    pub verdict: Result<TokenAccepted, SaslCondition>,
+    /// Whether the account exists. For the log only.
+    pub is_known: bool,
+}
+
+/// Gives a token to a device that has logged in with the password that has `stamp`. Returns `None` if it gets none, for example
+/// because the password has changed since, or during an upgrade of the cluster. The login succeeds anyway.
+pub async fn issue(
+    node: &NodeContext,
+    user: &BareJid,
+    agent: &UserAgent,
+    mechanism: TokenMechanism,
+    stamp: PasswordStamp,
+) -> Option<IssuedToken> {
+    let (lifetime, now) = (lifetime(node, user)?, node.now());
+    let token = new_token(node, mechanism, now.after(lifetime))?;
+    let issued = for_client(&token);
+    let grant = GrantToken { user: user.clone(), agent: agent.clone(), stamp, token, now };
+    match node.storage.run(grant).await {
+        Ok(is_granted) => is_granted.then_some(issued),
+        Err(error) => {
+            warn!(jid = %user, %error, "storage could not answer: a device gets no token");
+            None
+        }
+    }
+}
+
+/// Checks a login with a token. Also rotates or invalidates the token, and issues one that the client requests.
+pub async fn check(node: &NodeContext, login: TokenLogin) -> TokenCheck {
+    let unknown = |condition| TokenCheck { verdict: Err(condition), is_known: false };
+    let Some(lifetime) = lifetime(node, &login.user) else { return unknown(REFUSED) };
+    match node.storage.ask(GetTokenDevice { user: login.user.clone(), device: login.agent.id }).await {
+        Ok(Some(standing)) => {
+            TokenCheck { verdict: Box::pin(admit(node, login, &standing, lifetime)).await, is_known: true }
+        }
+        Ok(None) => unknown(REFUSED),
+        Err(error) => {
+            warn!(%error, "storage could not answer: a login fails");
+            unknown(SaslCondition::TemporaryAuthFailure)
+        }
+    }
+}
+
+async fn admit(
+    node: &NodeContext,
+    login: TokenLogin,
+    standing: &DeviceStanding,
+    lifetime: Duration,
+) -> Result<TokenAccepted, SaslCondition> {
+    let now = node.now();
+    let plan = standing.device.as_ref().and_then(|device| Plan::new(&login, device, lifetime, now));
+    let plan = plan.ok_or(REFUSED)?;
+    if standing.is_disabled {
+        return Err(SaslCondition::AccountDisabled);
+    }
+    let next = plan.issue.and_then(|mechanism| new_token(node, mechanism, now.after(lifetime)));
+    let responder = login.proof.responder(&plan.secret);
+    let mut token = next.as_ref().map(for_client).or(plan.resend);
+    if plan.write != Write::None {
+        let TokenLogin { user, agent, invalidate, .. } = login;
+        let (secret, count) = (plan.secret, plan.count);
+        match node.storage.run(RecordTokenLogin { user, agent, secret, count, invalidate, next, now }).await {
+            Ok(true) => {}
+            Ok(false) => return Err(REFUSED),
+            Err(error) if plan.write == Write::Optional => {
+                warn!(%error, "storage could not answer: a device keeps its token");
+                token = None;
+            }
+            Err(error) => {
+                warn!(%error, "storage could not answer: a login fails");
+                return Err(SaslCondition::TemporaryAuthFailure);
+            }
+        }
+    }
+    Ok(TokenAccepted { responder, token })
+}
+
+/// The lifetime of new tokens; `None` if `user` has no tokens.
+fn lifetime(node: &NodeContext, user: &BareJid) -> Option<Duration> {
+    let config = node.config();
+    let has_tokens = is_offered(&config, user.domain().as_str()) && node.storage.has_token_devices(user);
+    has_tokens.then(|| Duration::from_secs(config.auth.token_lifetime_s))
+}
+
+/// Returns `None` if the system has no random bytes.
+fn new_token(node: &NodeContext, mechanism: TokenMechanism, expires: Timestamp) -> Option<Token> {
+    Some(Token { secret: node.random()?, mechanism: mechanism.name().to_owned(), expires, count: 0 })
+}
+
+fn for_client(token: &Token) -> IssuedToken {
+    IssuedToken::new(&token.secret, token.expires)
+}
+
+/// Whether a login changes the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Write {
+    None,
+    /// The login succeeds even if the store does not accept the change.
+    Optional,
+    /// The change takes a token or a count out of use.
+    Required,
+}
+
+/// The consequences of a login with a valid token.
+struct Plan {
+    /// The secret of the token that was used.
+    secret: [u8; 32],
+    /// The count for the store.
+    count: Option<u32>,
+    /// The mechanism of a token that is to be issued.
+    issue: Option<TokenMechanism>,
+    /// A token that was issued before and has not been used: its `<success/>` may have been lost.
+    resend: Option<IssuedToken>,
+    write: Write,
+}
+
+impl Plan {
+    /// Returns `None` if the proof matches no valid token of the device (§5.1).
+    fn new(login: &TokenLogin, device: &TokenDevice, lifetime: Duration, now: Timestamp) -> Option<Plan> {
+        let (tokens, mechanism) = (&device.tokens, login.proof.mechanism());
+        let is_valid = |token: &&Token| {
+            login.proof.is_made_with(&token.secret)
+                && token.mechanism == mechanism.name()
+                && token.expires > now
+        };
+        let first_use = tokens.new.as_ref().filter(is_valid);
+        let used = first_use.or(tokens.current.as_ref().filter(is_valid))?;
+        // §3.4 demands a count only with early data of TLS, which the server does not accept. A proof that is bound to the
+        // exporter is of no use on another connection. Clients may begin at 0, the store begins at 1.
+        let count = login.count.filter(|_| mechanism != TokenMechanism::Exporter);
+        let count = count.map(|count| count.saturating_add(1));
+        if count.is_some_and(|count| count <= used.count) {
+            return None;
+        }
+        // A token that expires much later than a new one was issued before the operator has shortened the lifetime.
+        let age = ROTATION_AGE.min(lifetime / 2);
+        let is_fresh = |token: &Token| token.expires.since(now).abs_diff(lifetime) < age;
+        let wanted = login.request.or((!login.invalidate && !is_fresh(used)).then_some(mechanism));
+        let unused = tokens.new.as_ref().filter(|_| first_use.is_none() && !login.invalidate);
+        let resend = unused
+            .filter(|token| wanted.is_some_and(|wanted| token.mechanism == wanted.name()) && is_fresh(token));
+        let issue = wanted.filter(|_| resend.is_none());
+        let is_news = first_use.is_some()
+            || login.agent != device.record.agent
+            || now.since(device.record.last_login) >= LAST_LOGIN_PRECISION;
+        let write =
+            if count.is_some() || login.invalidate || (first_use.is_some() && tokens.current.is_some()) {
+                Write::Required
+            } else if issue.is_some() || is_news {
+                Write::Optional
+            } else {
+                Write::None
+            };
+        Some(Plan { secret: used.secret, count, issue, resend: resend.map(for_client), write })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::sasl::token;
+    use althing_storage::{DeviceRecord, Tokens};
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(60 * 60);
+    const LIFETIME: Duration = HOUR.saturating_mul(30 * 24);
+
+    fn at(hour: u32) -> Timestamp {
+        Timestamp::from_millis(0).after(HOUR * hour)
+    }
+
+    fn issued_at(hour: u8) -> Token {
+        let mechanism = TokenMechanism::Unbound.name().to_owned();
+        Token { secret: [hour; 32], mechanism, expires: at(hour.into()).after(LIFETIME), count: 0 }
+    }
+
+    fn plan(used: &Token, new: Option<Token>, hour: u32) -> Option<Plan> {
+        let agent = UserAgent::new("a", "", "").unwrap();
+        let message = token::write("j", for_client(used).token.expose(), &[]);
+        let proof = token::parse(TokenMechanism::Unbound, None, &message).unwrap().proof;
+        let stamp = PasswordStamp([0; 16]);
+        let record = DeviceRecord { agent: agent.clone(), stamp, first_login: at(0), last_login: at(30) };
+        let device = TokenDevice { record, tokens: Tokens { new, current: Some(issued_at(20)) } };
+        let user = BareJid::new("j@d").unwrap();
+        let login = TokenLogin { user, agent, proof, count: None, invalidate: false, request: None };
+        Plan::new(&login, &device, LIFETIME, at(hour))
+    }
+
+    #[test]
+    fn a_reconnect_writes_at_most_once_an_hour_and_rotates_daily() {
+        let outcome = |hour| plan(&issued_at(20), None, hour).map(|plan| (plan.write, plan.issue));
+        assert_eq!(outcome(30), Some((Write::None, None)));
+        assert_eq!(outcome(31), Some((Write::Optional, None)));
+        assert_eq!(outcome(44), Some((Write::Optional, Some(TokenMechanism::Unbound))));
+        assert_eq!(outcome(20 + 30 * 24), None);
+    }
+
+    #[test]
+    fn a_token_that_was_lost_on_the_way_is_sent_again() {
+        let again = plan(&issued_at(20), Some(issued_at(44)), 45).unwrap();
+        assert_eq!((again.issue, again.resend), (None, Some(for_client(&issued_at(44)))));
+        let first_use = plan(&issued_at(44), Some(issued_at(44)), 45).unwrap();
+        assert_eq!((first_use.issue, first_use.resend, first_use.write), (None, None, Write::Required));
+    }
+}

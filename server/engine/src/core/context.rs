@@ -1,0 +1,265 @@
+//! The context that all parts of a node share: configuration, store, routes, sessions and metrics.
+//!
+//! The context depends on no module and on no upper layer. Each of them keeps its runtime state in a value of its own type
+//! ([`NodeContext::state`]).
+
+use std::any::{Any, TypeId, type_name};
+use std::hash::RandomState;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::{ArcSwap, Guard};
+use ring::rand::{SecureRandom, SystemRandom};
+use tokio::sync::{Semaphore, watch};
+
+use althing_base::config::{Config, Limits};
+use althing_base::metrics::NodeMetrics;
+use althing_base::runtime::connections::Connections;
+use althing_base::runtime::workers::Workers;
+use althing_base::tls::{ServedCertificate, TlsContext};
+use althing_cluster::lease::Lease;
+use althing_cluster::link::Links;
+use althing_cluster::node_id::NodeId;
+use althing_cluster::routes::{BindIndex, NodeState, Routes};
+use althing_proto::jid::Jid;
+use althing_proto::privacy::SessionKey;
+use althing_proto::time::Timestamp;
+use althing_storage::{PrivacyLimits, RosterLimits, Storage};
+
+use super::own_requests::Requests;
+use super::pipeline::Registry;
+use super::statistics::Statistics;
+use crate::session::handle::SessionRegistry;
+use crate::session::stream_management::stream_records::Records;
+
+/// The shared context of a node.
+pub struct NodeContext {
+    pub(crate) config: ArcSwap<Config>,
+    /// Limits that also change for open sessions when the configuration is reloaded.
+    pub bounds: Bounds,
+    /// The store.
+    pub storage: Storage,
+    /// This node's id.
+    pub node_id: NodeId,
+    /// The route table: the node and the priority of each session.
+    pub routes: Arc<dyn Routes>,
+    /// The lease of this node. Without a valid lease, the node must not act.
+    pub lease: Lease,
+    /// The connections to the other nodes.
+    pub links: Arc<Links>,
+    /// Random keys for the hashes of addresses that sessions remember, so nobody can choose addresses with the same hash.
+    pub seen_keys: RandomState,
+    /// When the node was started.
+    pub started: Timestamp,
+    /// Requests (IQ) of the server itself that wait for an answer.
+    pub requests: Requests,
+    /// The threads that run connections. Sessions without a connection are started there too.
+    pub workers: OnceLock<Workers>,
+    /// The records of this node's streams in the store.
+    pub records: Records,
+    /// The secret from which the ids of messages on resumable streams are derived. It is the same on all nodes, and not set until
+    /// the node has read it from the store.
+    pub stream_secret: OnceLock<[u8; 32]>,
+    /// The sessions of this node.
+    pub sessions: SessionRegistry,
+    /// The modules, in the order in which they are called.
+    pub modules: Registry,
+    /// Statistics of parts that are not modules.
+    pub statistics: Statistics,
+    /// Metrics.
+    pub metrics: NodeMetrics,
+    /// The numbers of open connections.
+    pub connections: Arc<Connections>,
+    /// A secret of this node that survives restarts. The salts of unknown users are derived from it until `stream_secret` is known.
+    pub decoy_secret: [u8; 32],
+    /// One permit per core, for work that occupies a core, such as PBKDF2.
+    pub hashing: Semaphore,
+    /// Becomes `true` when the node stops.
+    pub stopping: watch::Sender<bool>,
+    pub(crate) random: SystemRandom,
+    /// Runtime state of the upper layers and the modules.
+    pub(crate) state: State,
+    /// The runtime for tasks that belong to no session.
+    pub runtime: tokio::runtime::Handle,
+}
+
+impl NodeContext {
+    /// The current configuration. A reload can replace it at any time, so keep the result for one operation only.
+    #[must_use]
+    pub fn config(&self) -> Guard<Arc<Config>> {
+        self.config.load()
+    }
+
+    /// Replaces the configuration. [`Bounds::set`] applies its limits to open sessions.
+    pub fn set_config(&self, config: Arc<Config>) {
+        self.config.store(config);
+    }
+
+    /// The current certificate with its TLS configuration, if one is configured.
+    #[must_use]
+    pub fn tls(&self) -> Option<Arc<TlsContext>> {
+        self.state::<ServedCertificate>().get()
+    }
+
+    /// The current time of the wall clock.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        althing_base::runtime::clock::now()
+    }
+
+    /// Random bytes, or `None` if the system provides none.
+    #[must_use]
+    pub fn random<const N: usize>(&self) -> Option<[u8; N]> {
+        let mut bytes = [0; N];
+        self.random.fill(&mut bytes).ok().map(|()| bytes)
+    }
+
+    /// The nodes that are up according to the route table, this one first. Only these nodes have sessions.
+    #[must_use]
+    pub fn nodes_up(&self) -> Vec<NodeId> {
+        let is_up = |peer: &NodeId| matches!(self.routes.node_state(*peer), Some(NodeState::Up(_)));
+        std::iter::once(self.node_id).chain(self.links.peers().into_iter().filter(is_up)).collect()
+    }
+
+    /// Whether this server serves `domain`.
+    #[must_use]
+    pub fn serves(&self, domain: &str) -> bool {
+        self.config().xmpp.domains.iter().any(|served| served == domain)
+    }
+
+    /// Whether stanzas to `jid` go to another server.
+    #[must_use]
+    pub fn is_remote(&self, jid: &Jid) -> bool {
+        let config = self.config();
+        config.federation.enabled && !config.is_own_domain(jid.domain().as_str())
+    }
+
+    /// Whether `jid` is one of `xmpp.admins`, or a resource of one.
+    #[must_use]
+    pub fn is_admin(&self, jid: &Jid) -> bool {
+        let account = jid.as_str().split_once('/').map_or(jid.as_str(), |(bare, _)| bare);
+        self.config().xmpp.admins.iter().any(|admin| admin == account)
+    }
+
+    /// The limits for rosters.
+    #[must_use]
+    pub fn roster_limits(&self) -> RosterLimits {
+        let config = self.config();
+        let limits = &config.limits;
+        let bound = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        RosterLimits { items: bound(limits.roster_items), requests: bound(limits.pending_subscriptions) }
+    }
+
+    /// The limits for privacy lists.
+    #[must_use]
+    pub fn privacy_limits(&self) -> PrivacyLimits {
+        let config = self.config();
+        let limits = &config.limits;
+        let bound = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        PrivacyLimits {
+            entries: bound(limits.block_entries),
+            entry_bytes: bound(limits.block_bytes),
+            lists: bound(limits.privacy_lists),
+            items: bound(limits.privacy_items),
+        }
+    }
+
+    /// The key of a session in the store. It stays unique after a restart of the node.
+    #[must_use]
+    pub fn session_key(&self, bind: BindIndex) -> SessionKey {
+        // In a cluster, the numbers of binds come from the replicated log and continue after a restart.
+        let start = if self.config().cluster.enabled { 0 } else { self.started.as_millis() };
+        SessionKey { start, bind: bind.0 }
+    }
+
+    /// Adds runtime state before the context is shared. It replaces an earlier value of the same type.
+    pub fn add_state<T: Any + Send + Sync>(&mut self, value: T) {
+        self.state.add(value);
+    }
+
+    /// Returns the runtime state of type `T`. Each part of the node adds its state before the node starts.
+    ///
+    /// # Panics
+    /// If no part has added a value of this type. This is a bug in the setup of the node and shows at the first use.
+    #[must_use]
+    pub fn state<T: Any>(&self) -> &T {
+        self.state.get()
+    }
+}
+
+/// The runtime state of the parts of a node: one value per type.
+#[derive(Default)]
+pub struct State(Vec<(TypeId, Box<dyn Any + Send + Sync>)>);
+
+impl State {
+    /// Adds a value and replaces an earlier one of the same type.
+    pub fn add<T: Any + Send + Sync>(&mut self, value: T) {
+        self.0.retain(|(id, _)| *id != TypeId::of::<T>());
+        self.0.push((TypeId::of::<T>(), Box::new(value)));
+    }
+
+    #[expect(clippy::panic, reason = "a part without its state is a mistake in the assembly of the node")]
+    fn get<T: Any>(&self) -> &T {
+        let found = self.0.iter().find(|(id, _)| *id == TypeId::of::<T>());
+        match found.and_then(|(_, value)| value.downcast_ref()) {
+            Some(value) => value,
+            None => panic!("the node was made without {}", type_name::<T>()),
+        }
+    }
+}
+
+/// A limit that many parts read and a reload of the configuration changes.
+#[derive(Debug, Clone)]
+pub struct Bound(Arc<AtomicUsize>);
+
+impl Bound {
+    /// The current value.
+    #[must_use]
+    pub fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn set(&self, number: usize) {
+        self.0.store(number, Ordering::Relaxed);
+    }
+}
+
+impl From<usize> for Bound {
+    fn from(number: usize) -> Self {
+        Bound(Arc::new(AtomicUsize::new(number)))
+    }
+}
+
+/// The limits for the queues of a session.
+#[derive(Debug)]
+pub struct Bounds {
+    /// `limits.outbox_bytes`.
+    pub outbox_bytes: Bound,
+    /// `limits.mailbox_bytes`.
+    pub mailbox_bytes: Bound,
+    /// `limits.unacked_stanzas`.
+    pub unacked_stanzas: Bound,
+    /// `limits.unacked_bytes`.
+    pub unacked_bytes: Bound,
+}
+
+impl Bounds {
+    /// The limits of a configuration.
+    #[must_use]
+    pub fn new(limits: &Limits) -> Self {
+        Bounds {
+            outbox_bytes: limits.outbox_bytes.into(),
+            mailbox_bytes: limits.mailbox_bytes.into(),
+            unacked_stanzas: limits.unacked_stanzas.into(),
+            unacked_bytes: limits.unacked_bytes.into(),
+        }
+    }
+
+    /// Changes the limits for all sessions.
+    pub fn set(&self, limits: &Limits) {
+        self.outbox_bytes.set(limits.outbox_bytes);
+        self.mailbox_bytes.set(limits.mailbox_bytes);
+        self.unacked_stanzas.set(limits.unacked_stanzas);
+        self.unacked_bytes.set(limits.unacked_bytes);
+    }
+}

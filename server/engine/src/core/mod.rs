@@ -1,0 +1,15 @@
+//! The contract between modules and the node: the shared context of a node, the pipeline for modules, and effects. It performs no
+//! effects itself.
+
+pub mod background;
+pub mod capabilities;
+pub mod command;
+pub mod context;
+pub mod effect;
+pub mod faults;
+pub mod message_entry;
+pub mod module;
+pub mod offer;
+pub mod own_requests;
+pub mod pipeline;
+pub mod statistics;

@@ -1,0 +1,228 @@
+//! The trait for modules. A module implements one XEP, or a part of one. `CONTRIBUTING.md`, "Add a XEP", explains how to write
+//! one.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use minidom::Element;
+
+use althing_base::config::Config;
+use althing_proto::disco::{Identity, Info, Item};
+use althing_proto::form::Form;
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
+use althing_proto::xml::build::ElementExt;
+
+use super::background::Capacity;
+use super::command::Command;
+use super::context::{NodeContext, State};
+use super::pipeline::{At, Interest, Outcome, Packet, Verdict, View};
+use super::statistics::Statistic;
+
+/// A function that applies a changed configuration.
+pub type Apply = Box<dyn FnOnce(&NodeContext)>;
+
+/// A pending message for a client without a connection.
+#[derive(Debug, Clone, Copy)]
+pub struct WaitingMessage<'a> {
+    /// The account of the receiver.
+    pub account: &'a BareJid,
+    /// The resource for which the message is pending. `None`: for the next client of the account.
+    pub resource: Option<&'a str>,
+    /// The message. `None` if it is not known whether the client has received it.
+    pub message: Option<&'a Stanza>,
+}
+
+impl WaitingMessage<'_> {
+    /// Notifies all modules of the message.
+    pub fn announce(&self, node: &Arc<NodeContext>) {
+        node.modules.modules().for_each(|module| module.on_waiting(node, self));
+    }
+}
+
+/// The specification that a module implements, for `docs/specifications.md`, logs and metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Spec {
+    /// The name of the module, which is also the name of its file.
+    pub name: &'static str,
+    /// The specification, for example `XEP-0199` or `RFC 6121 §2`.
+    pub document: &'static str,
+    /// The implemented version of a XEP. Empty for an RFC.
+    pub version: &'static str,
+    /// The specification's title.
+    pub title: &'static str,
+}
+
+/// A feature for service discovery (XEP-0030 §3.1), and the entities that have it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Feature {
+    /// The value of `var`.
+    pub var: &'static str,
+    /// [`At::SERVER`], [`At::OWN_ACCOUNT`] or both.
+    pub at: At,
+}
+
+/// A stage of the pipeline that calls only the modules that declare it, so it costs nothing for the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// [`Module::preprocess`].
+    Preprocess,
+    /// [`Module::postprocess`].
+    Postprocess,
+    /// [`Module::filter`].
+    Filter,
+}
+
+/// A part of XMPP. A module decides and returns effects, but performs none. All methods except the first have a default.
+pub trait Module: Send + Sync {
+    /// The specification that the module implements.
+    fn spec(&self) -> Spec;
+
+    /// The stanzas for which [`Module::process`] is called.
+    fn interests(&self) -> &'static [Interest] {
+        &[]
+    }
+
+    /// The stages, besides [`Module::process`], in which the module takes part.
+    fn stages(&self) -> &'static [Stage] {
+        &[]
+    }
+
+    /// The features for service discovery.
+    fn features(&self, _view: &View<'_>) -> Vec<Feature> {
+        Vec::new()
+    }
+
+    /// Additional identities of the server or of accounts (XEP-0030 §3.1).
+    fn identities(&self, _view: &View<'_>) -> Vec<(At, Identity)> {
+        Vec::new()
+    }
+
+    /// Additional information about the server or accounts, as forms with a `FORM_TYPE` (XEP-0128). It must be the same for all
+    /// users and at all times, because its hash is computed only once.
+    fn extensions(&self, _view: &View<'_>) -> Vec<(At, Form)> {
+        Vec::new()
+    }
+
+    /// Items for the answer to the request `packet` (XEP-0030 §4.1).
+    fn items(&self, _packet: &Packet, _view: &View<'_>) -> Vec<Item> {
+        Vec::new()
+    }
+
+    /// Items that are read from the store, in addition to those of [`Module::items`]. The module checks which of them the sender
+    /// may see: other users than the owner of an account get only these if they may not see the account's presence.
+    fn stored_items(&self, _packet: &Packet, _view: &View<'_>) -> Option<BoxFuture<'static, Vec<Item>>> {
+        None
+    }
+
+    /// The answer to a request for `node` (XEP-0030 §3.2, §4.2), or `None` if the node does not belong to this module. The module
+    /// checks whether the sender may know the node.
+    /// [`is_info`] tells whether the request is for information or items.
+    fn discover(&self, _packet: &Packet, _node: &str, _view: &View<'_>) -> Option<Discovered> {
+        None
+    }
+
+    /// The ad-hoc commands of the module (XEP-0050), in the order of the list.
+    fn commands(&self) -> &'static [&'static dyn Command] {
+        &[]
+    }
+
+    /// Stream features that the server offers after login (RFC 6120 §4.3.2).
+    fn stream_features(&self) -> Vec<Element> {
+        Vec::new()
+    }
+
+    /// Adds the runtime state of the module before the node starts. [`NodeContext::state`] returns it later.
+    ///
+    /// # Errors
+    /// The configuration is invalid, for example because a file cannot be read.
+    fn start(&self, _config: &Config, _state: &mut State) -> anyhow::Result<()> {
+        Ok(())
+    }
+
+    /// Prepares a change of the configuration while the node runs. The returned function applies the change and cannot fail.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start). Then the old configuration stays.
+    fn reload(&self, _config: &Config) -> anyhow::Result<Apply> {
+        Ok(Box::new(|_| ()))
+    }
+
+    /// Called if a message is pending in the store, or for a client that has lost its connection.
+    fn on_waiting(&self, _node: &Arc<NodeContext>, _waiting: &WaitingMessage<'_>) {}
+
+    /// Called if a session of `account` has a stored message. Must be cheap.
+    fn on_delivered(&self, _node: &Arc<NodeContext>, _account: &BareJid, _message: &Stanza) {}
+
+    /// Called for presence from another server to an account or one of its resources, whether or not a session gets it. Privacy
+    /// lists are not applied yet.
+    fn on_remote_presence(&self, _node: &Arc<NodeContext>, _presence: &Stanza) {}
+
+    /// Called when a session of `user` has ended.
+    fn on_session_end(&self, _node: &Arc<NodeContext>, _user: &BareJid) {}
+
+    /// The limits of the queue for the module's background jobs ([`Outcome::Background`]).
+    fn capacity(&self) -> Capacity {
+        Capacity::default()
+    }
+
+    /// Additional statistics of the module. Every module has the general ones already. Must be cheap.
+    fn statistics(&self, _node: &NodeContext) -> Vec<Statistic> {
+        Vec::new()
+    }
+
+    /// Stage 1: called for every packet, and may block it. Must be cheap.
+    fn preprocess(&self, _packet: &Packet, _view: &View<'_>) -> Verdict {
+        Verdict::Pass
+    }
+
+    /// Stage 2: called for packets that match [`Module::interests`].
+    fn process(&self, _packet: &Packet, _view: &View<'_>) -> Outcome {
+        Outcome::Pass
+    }
+
+    /// Stage 3: called for packets that no module has processed in stage 2.
+    fn postprocess(&self, _packet: &Packet, _view: &View<'_>) -> Outcome {
+        Outcome::Pass
+    }
+
+    /// Stage 4: called for every resulting stanza. `false` discards it.
+    fn filter(&self, _stanza: &Stanza, _view: &View<'_>) -> bool {
+        true
+    }
+}
+
+/// The answer of a module to a request for a node (XEP-0030 §3.2, §4.2).
+pub enum Discovered {
+    /// The answer to `disco#info`.
+    Info(Info),
+    /// The answer to `disco#items`.
+    Items(Vec<Item>),
+    /// A complete answer to either request.
+    Told(Element),
+    /// An error: the node does not exist, or this user may not know about it.
+    Refused(StanzaError),
+    /// The answer follows when the future is complete.
+    Later(BoxFuture<'static, Discovered>),
+}
+
+impl Discovered {
+    /// The node does not exist.
+    #[must_use]
+    pub fn nothing() -> Self {
+        Discovered::Refused(StanzaCondition::ItemNotFound.into())
+    }
+
+    /// For a node without items: returns `info` or an empty list of items, depending on the request.
+    #[must_use]
+    pub fn leaf(packet: &Packet, info: Info) -> Self {
+        if is_info(packet) { Discovered::Info(info) } else { Discovered::Items(Vec::new()) }
+    }
+}
+
+/// Whether a request of service discovery is for information. Otherwise it is for items.
+#[must_use]
+pub fn is_info(packet: &Packet) -> bool {
+    packet.stanza.payload().is_some_and(|query| query.is_ns(ns::DISCO_INFO))
+}

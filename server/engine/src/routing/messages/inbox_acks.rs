@@ -1,0 +1,197 @@
+//! Acknowledgements of stored messages: when a client has received a message, it is removed from the pending messages.
+//!
+//! All acknowledgements that arrive within a short time are stored in one change.
+//!
+//! If an acknowledgement is dropped, or lost with the node, the message stays pending for a session that has ended, and is
+//! delivered again.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use althing_base::metrics::Dropped;
+use althing_base::runtime::wait;
+use althing_proto::jid::BareJid;
+use althing_proto::stanza_id::StanzaId;
+use althing_storage::{AcknowledgeEarlyMessages, DeviceId, InboxAck, MAX_PAGE};
+
+use crate::core::context::NodeContext;
+
+/// The maximum number of acknowledgements that wait. While the store does not answer, further ones are dropped.
+const MAX_WAITING: usize = 65_536;
+
+/// How long acknowledgements are collected for one change, unless a caller waits for them.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+
+/// This many acknowledgements are written at once. Messages wait while the store applies a change, so it should be short.
+const ENOUGH: usize = 16;
+
+/// How many changes are submitted together. One alone would fall behind the messages with which it shares a busy store.
+const CHANGES_AT_ONCE: usize = 8;
+
+/// The number of attempts while the store is unavailable, and the pause between them.
+const ATTEMPTS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the end of a session waits for its acknowledgements to be stored.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The acknowledgements of one node that are not stored yet.
+#[derive(Debug, Default)]
+pub struct InboxAcks {
+    state: Mutex<State>,
+    /// Wakes the writer early: a caller waits, or there are [`ENOUGH`] acknowledgements.
+    write_now: Notify,
+    written: Notify,
+}
+
+/// The acknowledgements of an account.
+type Unstored = foldhash::HashSet<(StanzaId, Option<DeviceId>)>;
+
+#[derive(Debug, Default)]
+struct State {
+    unstored: HashMap<BareJid, Unstored>,
+    /// The number of acknowledgements in `unstored`.
+    count: usize,
+    /// Those that are to be written next.
+    waiting: VecDeque<InboxAck>,
+    /// Whether a writer is running. It checks `waiting` again before it ends.
+    is_writing: bool,
+}
+
+impl InboxAcks {
+    /// Queues the acknowledgement of a message.
+    pub fn queue(node: &Arc<NodeContext>, ack: InboxAck) {
+        let mut state = node.routing().acks.state.lock();
+        if state.count >= MAX_WAITING {
+            node.metrics.dropped(Dropped::AcksFull);
+        } else if state.unstored.entry(ack.user.clone()).or_default().insert((ack.id, ack.device)) {
+            state.count += 1;
+            state.push(node, ack);
+        }
+    }
+
+    /// Waits until the acknowledgements of an account are stored. After a timeout, their messages may be
+    /// delivered again.
+    pub async fn flush(&self, user: &BareJid) {
+        let is_done = || !self.state.lock().unstored.contains_key(user);
+        if !is_done() {
+            self.write_now.notify_one();
+            let _in_time = timeout(FLUSH_TIMEOUT, wait::until(&self.written, is_done)).await;
+        }
+    }
+
+    /// The messages of an account that this device has acknowledged and that may still be in the store. An
+    /// acknowledgement without a device counts for all devices.
+    #[must_use]
+    pub fn arrived(&self, user: &BareJid, device: Option<DeviceId>) -> Vec<StanzaId> {
+        let state = self.state.lock();
+        let acks = state.unstored.get(user).into_iter().flatten();
+        acks.filter(|(_, by)| by.is_none() || *by == device).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether this message is one of them.
+    #[must_use]
+    pub fn is_acknowledged(&self, user: &BareJid, id: StanzaId, device: Option<DeviceId>) -> bool {
+        let state = self.state.lock();
+        state
+            .unstored
+            .get(user)
+            .is_some_and(|acks| acks.contains(&(id, device)) || acks.contains(&(id, None)))
+    }
+}
+
+impl State {
+    fn push(&mut self, node: &Arc<NodeContext>, ack: InboxAck) {
+        self.waiting.push_back(ack);
+        if !std::mem::replace(&mut self.is_writing, true) {
+            node.runtime.spawn(write(Arc::clone(node)));
+        } else if self.waiting.len() == ENOUGH {
+            node.routing().acks.write_now.notify_one();
+        }
+    }
+
+    /// Takes the acknowledgements for the next changes. If there are none, the writer has to end.
+    fn take_batch(&mut self) -> Option<Vec<InboxAck>> {
+        let count = self.waiting.len().min(MAX_PAGE * CHANGES_AT_ONCE);
+        self.is_writing = count > 0;
+        self.is_writing.then(|| self.waiting.drain(..count).collect())
+    }
+
+    /// Records that an acknowledgement was written.
+    fn finish(&mut self, InboxAck { user, id, device }: &InboxAck) {
+        let Some(acks) = self.unstored.get_mut(user) else { return };
+        self.count -= usize::from(acks.remove(&(*id, *device)));
+        if acks.is_empty() {
+            self.unstored.remove(user);
+        }
+    }
+}
+
+/// Writes until no acknowledgement waits. During each write, the next ones are collected.
+async fn write(node: Arc<NodeContext>) {
+    let acks = &node.routing().acks;
+    loop {
+        if acks.state.lock().waiting.len() < ENOUGH {
+            let _is_early = timeout(BATCH_DELAY, acks.write_now.notified()).await;
+        }
+        // This batch answers all calls so far. One that stayed would cut the next wait short.
+        let _is_called = acks.write_now.notified().now_or_never();
+        let Some(batch) = acks.state.lock().take_batch() else { return };
+        let unknown = join_all(batch.chunks(MAX_PAGE).map(|change| write_batch(&node, change))).await;
+        let known = batch.len().saturating_sub(unknown.into_iter().sum());
+        node.metrics.stored_messages.add_received(known as u64);
+        let mut state = acks.state.lock();
+        for ack in &batch {
+            state.finish(ack);
+        }
+        acks.written.notify_waiters();
+    }
+}
+
+/// Writes acknowledgements to the store. Returns the number of those whose messages all owners have deleted already.
+async fn write_batch(node: &NodeContext, batch: &[InboxAck]) -> usize {
+    for attempt in 1..=ATTEMPTS {
+        // Repeating this change does no harm.
+        match node.storage.run(AcknowledgeEarlyMessages { messages: batch.to_vec() }).await {
+            Ok(unknown) => return unknown.len(),
+            Err(error) if error.is_passing() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
+            Err(error) => {
+                warn!(%error, messages = batch.len(), "messages that have arrived will be delivered once more");
+                break;
+            }
+        }
+    }
+    0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// R23: if one device acknowledges a message, the other devices of the account must still get it.
+    #[tokio::test]
+    async fn r23_what_arrives_early_at_one_device_still_comes_to_another() {
+        let node = Arc::new(crate::testing::context());
+        let user = BareJid::new("b@localhost").unwrap();
+        node.has_account(&user).await;
+        let [phone, desk] = [1, 2].map(|device| Some(DeviceId(device)));
+        let [early, refused] = [7, 8].map(|byte| StanzaId::from_bytes([byte; 16]));
+        InboxAcks::queue(&node, InboxAck { user: user.clone(), id: early, device: phone });
+        InboxAcks::queue(&node, InboxAck { user: user.clone(), id: refused, device: None });
+        let acks = &node.routing().acks;
+        assert_eq!(acks.arrived(&user, phone).len(), 2);
+        assert_eq!(acks.arrived(&user, desk), [refused], "that one is for nobody");
+        let known = [(early, phone), (early, desk), (refused, desk)];
+        assert_eq!(known.map(|(id, at)| acks.is_acknowledged(&user, id, at)), [true, false, true]);
+        InboxAcks::queue(&node, InboxAck { user: user.clone(), id: early, device: desk });
+        assert_eq!(acks.arrived(&user, desk).len(), 2);
+    }
+}

@@ -1,0 +1,582 @@
+//! Stores a message, then delivers it.
+//!
+//! The commit gives the message a number in the account of its sender and one in that of its receiver. Then the sessions of both
+//! accounts are notified. The sender's acknowledgement (XEP-0198) waits for the commit too: its [`AckGuard`] is released when the
+//! message is stored, or when the sender has received an error.
+//!
+//! A message for which no session is available waits in the store (XEP-0160). The sender's node commits the message and then
+//! reads the route table. A session commits its priority to the route table and then reads the store. So at least one of them
+//! notices the other. The sender cannot tell an absent user from one that does not exist, is disabled, or has blocked it.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+use althing_base::config::Durability;
+use althing_base::metrics::{Dropped, StoreResult};
+use althing_base::rules::delivery_rules;
+use althing_base::rules::delivery_rules::policy_of;
+use althing_base::runtime::workers;
+use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_proto::time::Timestamp;
+use althing_storage as storage;
+use althing_storage::{
+    DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, MAX_MESSAGE_BYTES, MessageName,
+    MessageOwner, OwnerOutcome, StorageError, StoreMessage, StoreOptions, StoreOutbound,
+};
+
+use super::in_flight::{InFlightGuard, StorePermit};
+use super::notifications::{Notified, Recipient, notify_sessions};
+use super::waiting_messages;
+use super::waiting_messages::find_next_recipient;
+use crate::core::context::NodeContext;
+use crate::core::faults::Fault;
+use crate::core::message_entry::{Entry, Way, id_of};
+use crate::core::{faults, message_entry};
+use crate::routing::bounce;
+use crate::routing::deliver::Receiver;
+use crate::routing::router::{Origin, service};
+use crate::routing::servers::sending::OutboxTicket;
+use crate::routing::servers::{failures, refusals, sending};
+use crate::session::handle::EndReason;
+use crate::session::stream_management::acknowledgements::{AckGuard, without_delay};
+
+/// How long a message is retried while the store is unavailable. After that, its sender gets an error.
+const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The first and the longest pause between two attempts. Each pause is twice as long as the one before.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+
+/// A stanza grows by less than this many bytes when it is serialized as a standalone document.
+const STANDALONE_OVERHEAD_BYTES: usize = 64;
+
+/// Whether messages stay pending in the store until a session has received them.
+#[must_use]
+pub fn has_inbox(node: &NodeContext) -> bool {
+    node.config().offline.enabled
+}
+
+/// Whether a stanza is stored before it is delivered. A message that already has a stanza-id of its receiver's account is not.
+#[must_use]
+pub fn is_stored(node: &NodeContext, stanza: &Stanza) -> bool {
+    let policy = storage_policy(node, stanza);
+    if !policy.is_pending && !policy.archive {
+        return false;
+    }
+    // RFC 6120 §10.3.1: a stanza without a recipient is for the sender's own account.
+    let is_sent_here = stanza.to().or(stanza.from()).is_some_and(|to| is_ours(node, to));
+    let is_sender_here = || stanza.from().is_some_and(|from| is_ours(node, from));
+    // A room, a component, or a domain that cannot be reached. The server itself and its services keep no conversations.
+    let is_for_other_domain = || {
+        stanza.to().is_some_and(|to| !node.serves(to.domain().as_str())) && service(node, stanza).is_none()
+    };
+    let has_owner = is_sent_here || policy.archive && is_sender_here() && is_for_other_domain();
+    let is_small = || {
+        stanza.to_bytes().len() + STANDALONE_OVERHEAD_BYTES <= MAX_MESSAGE_BYTES
+            || stanza.to_standalone().len() <= MAX_MESSAGE_BYTES
+    };
+    has_owner && is_small() && stanza.to().is_none_or(|to| id_of(stanza, &to.to_bare()).is_none())
+}
+
+/// Whether the acknowledgement to the sender waits for the commit. It does if the receiver's domain has the durability `commit`,
+/// or if the sender's has it and the message goes into the sender's archive.
+#[must_use]
+pub fn needs_durable_commit(
+    node: &NodeContext,
+    stanza: &Stanza,
+    account: Option<&BareJid>,
+    archived: bool,
+) -> bool {
+    let config = node.config();
+    let commits = |owner: &BareJid| config.messages.durability_for(owner) == Durability::Commit;
+    if account.is_some_and(commits) {
+        return true;
+    }
+    let sender = stanza.from().filter(|_| archived && config.archive.enabled);
+    sender.is_some_and(|from| is_ours(node, from) && commits(&from.to_bare()))
+}
+
+/// Whether this is the address of an account of this server, or of one of its sessions.
+fn is_ours(node: &NodeContext, jid: &Jid) -> bool {
+    jid.node().is_some() && node.serves(jid.domain().as_str())
+}
+
+/// The device id of a resource. `None` unless messages stay pending for each device (`offline.per_device`).
+#[must_use]
+pub fn device(node: &NodeContext, resource: &str) -> Option<DeviceId> {
+    node.config().offline.per_device.then(|| {
+        let hash = StanzaId::derived(b"device", &[resource.as_bytes()]);
+        let [a, b, c, d, e, f, g, h, ..] = *hash.as_bytes();
+        // 0 means that there is no device.
+        DeviceId(u64::from_be_bytes([a, b, c, d, e, f, g, h]).max(1))
+    })
+}
+
+/// Converts the chosen sessions into the form that the store needs.
+fn recipients(node: &NodeContext, receivers: &[Receiver]) -> Vec<DeliverySession> {
+    let session = |Receiver { jid, route }: &Receiver| DeliverySession {
+        bind: route.index,
+        device: device(node, jid.resource().as_str()),
+    };
+    receivers.iter().map(session).collect()
+}
+
+/// A random id. One system call provides 32 of them.
+fn random_id(node: &NodeContext) -> Option<StanzaId> {
+    thread_local!(static UNUSED: RefCell<Vec<[u8; StanzaId::BYTES]>> = const { RefCell::new(Vec::new()) });
+    UNUSED.with_borrow_mut(|unused| {
+        if unused.is_empty() {
+            unused.extend_from_slice(node.random::<{ 32 * StanzaId::BYTES }>()?.as_chunks().0);
+        }
+        unused.pop().map(StanzaId::from_bytes)
+    })
+}
+
+/// The id of a message from another server that has an origin-id (XEP-0359). It depends only on the content, so the message is
+/// stored once if that server sends it again. `xml` is the message as a standalone document.
+fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
+    if !node.is_remote(message.from()?) || !message.element().has_child("origin-id", ns::STANZA_ID) {
+        return None;
+    }
+    let first = without_delay(message).map(|first| first.to_standalone());
+    Some(StanzaId::derived(node.stream_secret.get()?, &[b"origin-id", first.as_deref().unwrap_or(xml)]))
+}
+
+/// A message that has a permit and is ready to be stored.
+#[derive(Debug)]
+pub struct PreparedMessage {
+    id: StanzaId,
+    stamp: Timestamp,
+    since: Instant,
+    xml: Bytes,
+    /// The stanza as it was received.
+    stanza: Stanza,
+    policy: delivery_rules::StoragePolicy,
+    /// The receiver, if it is an account of this server.
+    account: Option<BareJid>,
+    permit: StorePermit,
+    /// Set if the same commit appends the stanza to the outbox for another server.
+    outbox: Option<Box<OutboxTicket>>,
+}
+
+impl PreparedMessage {
+    /// Prepares a stanza that [is to be stored](is_stored).
+    #[must_use]
+    pub fn new(
+        node: &NodeContext,
+        stanza: &Stanza,
+        policy: delivery_rules::StoragePolicy,
+        account: Option<BareJid>,
+        (ack_guard, permit): (Option<&AckGuard>, StorePermit),
+    ) -> PreparedMessage {
+        let xml = Bytes::from(stanza.to_standalone());
+        let stamp = node.now();
+        // If the system provides no randomness, a hash that is unique in practice is good enough for an id.
+        let derived = || {
+            let parts = [&node.node_id.get().to_be_bytes()[..], &stamp.as_millis().to_be_bytes(), &xml];
+            StanzaId::derived(&node.decoy_secret, &parts)
+        };
+        // If the store has a record of the sender's stream, the id is derived from it. A stanza that is sent again is then stored
+        // once.
+        let known = ack_guard.zip(node.stream_secret.get());
+        let id = known.and_then(|(ack_guard, secret)| ack_guard.stanza_id(secret, stanza, &xml));
+        let id = id
+            .or_else(|| repeatable_id(node, stanza, &xml))
+            .or_else(|| random_id(node))
+            .unwrap_or_else(derived);
+        PreparedMessage {
+            id,
+            stamp,
+            since: Instant::now(),
+            xml,
+            stanza: stanza.clone(),
+            policy,
+            account,
+            permit,
+            outbox: None,
+        }
+    }
+
+    /// The stanza as it was received.
+    #[must_use]
+    pub fn stanza(&self) -> &Stanza {
+        &self.stanza
+    }
+
+    /// Keeps the stanza out of all accounts.
+    #[must_use]
+    pub fn without_archive(self) -> Self {
+        PreparedMessage { policy: delivery_rules::StoragePolicy::default(), ..self }
+    }
+
+    /// Makes the commit append the stanza to an outbox.
+    #[must_use]
+    pub fn with_outbox(self, ticket: OutboxTicket) -> Self {
+        PreparedMessage { outbox: Some(Box::new(ticket)), ..self }
+    }
+
+    /// Submits the command to the store.
+    fn submit(
+        &self,
+        node: &NodeContext,
+        message: StoreMessage,
+        options: StoreOptions,
+    ) -> storage::StoreMessageFuture {
+        let (Some(ticket), Some(from)) = (&self.outbox, self.stanza.from()) else {
+            return node.storage.store_stream_message(message, options);
+        };
+        let (pair, from, limits) = (ticket.pair.clone(), from.clone(), sending::outbox_limits(node));
+        node.storage.store_outbound(StoreOutbound { pair, from, message, handled: options.handled, limits })
+    }
+
+    fn needs_durable_commit(&self, node: &NodeContext) -> bool {
+        self.outbox.is_some()
+            || needs_durable_commit(node, &self.stanza, self.account.as_ref(), self.policy.archive)
+    }
+
+    fn options(&self, node: &NodeContext, handled: Option<Handled>) -> StoreOptions {
+        StoreOptions {
+            handled,
+            is_durable: self.needs_durable_commit(node),
+            shares: node.config().offline.shares(),
+        }
+    }
+
+    /// Stores the message for the sessions in `receivers`, or for the next session that connects if there are none. Then notifies
+    /// the sessions of sender and receiver. The message has its place in the order of the store when this function returns.
+    pub fn store(
+        self,
+        node: &Arc<NodeContext>,
+        receivers: &[Receiver],
+        ack_guard: Option<AckGuard>,
+        origin: Origin<'_>,
+    ) {
+        let recipients = recipients(node, receivers);
+        let message = self.message(node, &recipients);
+        if message.owners.is_empty() && self.outbox.is_none() {
+            return;
+        }
+        let options = self.options(node, None);
+        let mut ack_guard = ack_guard.filter(|_| options.is_durable);
+        let handled = ack_guard.as_mut().and_then(AckGuard::assign_position);
+        // A client's message stays on the thread of its session: waking another thread costs more than the work. The timers of the
+        // first attempt must belong to the runtime that waits for it.
+        let is_local = matches!(origin, Origin::Client(_) | Origin::Server(_));
+        let _entered = (!is_local).then(|| node.runtime.enter());
+        node.routing().in_flight.begin_announcement();
+        let first = self.submit(node, message, StoreOptions { handled, ..options });
+        if faults::makes(Fault::AckBeforeCommit)
+            && let Some(ack_guard) = ack_guard.take()
+        {
+            ack_guard.mark_committed();
+        }
+        let guard = node.routing().in_flight.start(self.stanza.from(), self.stanza.to().map(Jid::to_bare));
+        let (own, losses) = (Arc::clone(node), node.lease.losses());
+        let task = async move {
+            let outcome = self.commit(&own, &recipients, first, (ack_guard.as_mut(), &guard)).await;
+            if own.lease.losses() != losses {
+                // The sender's session ended with the lease, and the other nodes look for new messages themselves.
+                if let (Err(_), Some(ack_guard)) = (outcome, ack_guard) {
+                    ack_guard.never_acknowledge();
+                }
+                return;
+            }
+            let is_known = !matches!(outcome, Err(StorageError::Unknown));
+            self.finish(&own, outcome, recipients, (ack_guard, guard)).await;
+            if is_known {
+                own.routing().in_flight.end_announcement();
+            }
+        };
+        if is_local { workers::spawn_batched(task) } else { drop(tokio::spawn(task)) }
+    }
+
+    /// Waits for the commit. While the store is unavailable, the message is retried in order. It is also retried if the result of
+    /// an attempt is unknown, since the store accepts each id once.
+    async fn commit(
+        &self,
+        node: &Arc<NodeContext>,
+        recipients: &[DeliverySession],
+        mut storing: storage::StoreMessageFuture,
+        (mut ack_guard, guard): (Option<&mut AckGuard>, &InFlightGuard),
+    ) -> Result<Vec<OwnerOutcome>, StorageError> {
+        let (since, losses, mut pause) = (Instant::now(), node.lease.losses(), FIRST_PAUSE);
+        let mut may_be_stored = false;
+        loop {
+            let error = match storing.await {
+                Ok(numbers) => return Ok(numbers),
+                Err(error) => error,
+            };
+            let is_final = !error.is_passing() || since.elapsed() >= STORE_RETRY_TIMEOUT;
+            // A later attempt that fails says nothing about an earlier one, unless the store has looked for the message.
+            may_be_stored = match error {
+                StorageError::Unknown => true,
+                StorageError::Full { .. } => false,
+                _ => may_be_stored,
+            };
+            let failed = Err(if may_be_stored { StorageError::Unknown } else { error });
+            if is_final {
+                return failed;
+            }
+            if let Some(ack_guard) = &mut ack_guard {
+                ack_guard.void_position();
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(MAX_PAUSE);
+            let keeps_order = guard.wait_for_retry().await;
+            if ack_guard.as_ref().is_some_and(|ack_guard| ack_guard.is_stream_abandoned()) {
+                // The message comes again, behind an earlier one that was not stored either.
+                return failed;
+            }
+            if !keeps_order && !may_be_stored || !node.lease.serving().await || node.lease.losses() != losses
+            {
+                return failed;
+            }
+            let handled = ack_guard.as_mut().and_then(|ack_guard| ack_guard.assign_position());
+            storing = self.submit(node, self.message(node, recipients), self.options(node, handled));
+        }
+    }
+
+    /// The command that stores the message for these sessions.
+    fn message(&self, node: &NodeContext, recipients: &[DeliverySession]) -> StoreMessage {
+        let config = node.config();
+        let archived = self.policy.archive && config.archive.enabled;
+        let archive = archived.then(|| config.archive.default.into());
+        let mut owners = Vec::with_capacity(2);
+        if let (Some(sender), Some(to), Some(_)) = (self.sender(node), self.stanza.to(), archive) {
+            owners.push(MessageOwner {
+                owner: sender,
+                peer: to.clone(),
+                outgoing: true,
+                archive,
+                inbox: None,
+            });
+        }
+        if let Some(account) = &self.account {
+            let inbox = self.policy.is_pending.then(|| InboxDelivery {
+                sessions: recipients.to_vec(),
+                expires: config.offline.expires(self.stamp),
+                quota: config.offline.quota(),
+                each_device: config.offline.per_device,
+            });
+            let peer = self.stanza.from().cloned().unwrap_or_else(|| Jid::from(account.clone()));
+            if archive.is_some() || inbox.is_some() {
+                owners.push(MessageOwner { owner: account.clone(), peer, outgoing: false, archive, inbox });
+            }
+        }
+        // The name by which the sender can retract the message (XEP-0424 §5).
+        let name = match self.stanza.kind() {
+            Kind::Message(MessageType::Chat | MessageType::Normal) if archived => {
+                self.stanza.id().zip(self.stanza.to())
+            }
+            _ => None,
+        };
+        let name = name.map(|(id, to)| MessageName::of(&to.to_bare(), id));
+        StoreMessage { id: self.id, stamp: self.stamp, xml: self.xml.clone(), owners, name }
+    }
+
+    /// The sender's account, if it is on this server and is not the receiver.
+    fn sender(&self, node: &NodeContext) -> Option<BareJid> {
+        let from = self.stanza.from().filter(|from| is_ours(node, from))?;
+        Some(from.to_bare()).filter(|sender| self.account.as_ref() != Some(sender))
+    }
+
+    /// Notifies the sessions if the message is stored. Otherwise the sender gets an error. The futures of the rare cases are
+    /// boxed, so that the task of every message is small.
+    async fn finish(
+        self,
+        node: &Arc<NodeContext>,
+        outcome: Result<Vec<OwnerOutcome>, StorageError>,
+        recipients: Vec<DeliverySession>,
+        (mut ack_guard, guard): (Option<AckGuard>, InFlightGuard),
+    ) {
+        let result = match &outcome {
+            Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => StoreResult::Closed,
+            Ok(_) => StoreResult::Stored,
+            Err(_) => StoreResult::Refused,
+        };
+        node.metrics.stored_messages.record_result(result, self.since.elapsed());
+        match outcome {
+            // The client continued on another stream, was told there that this message was not handled, and sends it again.
+            Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => {
+                debug!(stop = "delivery.keep", "the stream of a message is closed");
+                if let Some(ack_guard) = ack_guard {
+                    ack_guard.never_acknowledge();
+                }
+            }
+            Ok(mut outcome) => {
+                guard.mark_committed();
+                if let Some(ticket) = &self.outbox
+                    && let Some(OwnerOutcome::At(number)) = outcome.pop()
+                {
+                    ticket.commit(number);
+                }
+                if self.account.is_some() && outcome.last() == Some(&OwnerOutcome::Skipped) {
+                    // Sessions cannot put messages into order without a number.
+                    guard.wait_until_first().await;
+                }
+                let notified = self.notify(node, &outcome, &recipients);
+                if let Some(ack_guard) = ack_guard {
+                    ack_guard.mark_committed();
+                }
+                drop(self.permit);
+                let Some((entry, notified)) = notified else { return };
+                if recipients.is_empty() {
+                    return waiting_messages::spawn_find_next_recipient(node, entry);
+                }
+                let recipient = notified.recipient().await;
+                if recipient != Recipient::None {
+                    node.modules
+                        .modules()
+                        .for_each(|module| module.on_delivered(node, &entry.account, &self.stanza));
+                }
+                match recipient {
+                    Recipient::Present => node.routing().slow.remove(&entry.account),
+                    Recipient::Slow => Box::pin(slow_down_senders(node, &entry.account)).await,
+                    Recipient::None => {
+                        // The next session with this address must get the messages in order.
+                        guard.wait_until_first().await;
+                        Box::pin(find_next_recipient(node, &entry)).await;
+                    }
+                }
+            }
+            Err(StorageError::Unknown) => Box::pin(self.finish_unknown(node, ack_guard)).await,
+            Err(_) if ack_guard.as_ref().is_some_and(AckGuard::is_stream_abandoned) => {
+                ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
+            }
+            // The error is sent before the acknowledgement.
+            Err(error) => {
+                if let Some(ack_guard) = &mut ack_guard {
+                    ack_guard.void_position();
+                }
+                let refusal = match (&self.outbox, &error) {
+                    (Some(ticket), StorageError::Full { .. }) => {
+                        failures::refuse(node, &self.stanza, &failures::queue_full(&ticket.pair))
+                    }
+                    _ => bounce::not_stored(node, &self.stanza, &error),
+                };
+                Box::pin(refusals::refuse(node, &self.stanza, refusal, ack_guard.as_ref())).await;
+                drop(ack_guard);
+            }
+        }
+    }
+
+    /// Handles a message that may or may not be stored. An error could be wrong, so a stream that can be resumed ends instead: the
+    /// answer to `<resume/>` tells its client whether the message was handled (XEP-0198 §5). The stream of another server ends too.
+    async fn finish_unknown(self, node: &Arc<NodeContext>, mut ack_guard: Option<AckGuard>) {
+        if let Some(account) = self.account.filter(|_| self.policy.is_pending) {
+            node.runtime.spawn(waiting_messages::release_when_possible(Arc::clone(node), account, self.id));
+        }
+        if ack_guard.as_ref().is_some_and(AckGuard::abandon_stream) {
+            return;
+        }
+        let Some(sender) = ack_guard.as_ref().and_then(AckGuard::resumable_session) else {
+            ack_guard.iter_mut().for_each(AckGuard::void_position);
+            let refusal = bounce::not_stored(node, &self.stanza, &StorageError::Unknown);
+            return refusals::refuse(node, &self.stanza, refusal, ack_guard.as_ref()).await;
+        };
+        ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
+        if let Some(session) = node.sessions.get(sender) {
+            let text = "the store does not answer: resume the stream to learn which messages were stored";
+            session.end(EndReason::Error(StreamError::new(StreamCondition::InternalServerError, text))).await;
+        }
+    }
+
+    /// Notifies the sessions of both accounts. Returns the result for the receiver's sessions if they get the message.
+    fn notify(
+        &self,
+        node: &Arc<NodeContext>,
+        outcome: &[OwnerOutcome],
+        recipients: &[DeliverySession],
+    ) -> Option<(Arc<Entry>, Notified)> {
+        if outcome.is_empty() {
+            // Only the outbox has the stanza.
+            return None;
+        }
+        let number = |outcome: Option<&OwnerOutcome>| match outcome {
+            Some(OwnerOutcome::At(number)) => Some(*number),
+            _ => None,
+        };
+        // `outcome` has one value per account that stores the message: the sender's first.
+        let is_for_both = outcome.len() > usize::from(self.account.is_some());
+        let entry = |account, outcome, way, owed: Vec<_>| {
+            let number = number(outcome);
+            let is_pending = number.is_some() && way == Way::Received && self.policy.is_pending;
+            let message = Some(self.stanza.clone());
+            Arc::new(Entry { account, number, id: self.id, way, message, owed, is_pending })
+        };
+        if let Some(sender) = self.sender(node) {
+            let entry = entry(sender, outcome.first().filter(|_| is_for_both), Way::Sent, Vec::new());
+            if entry.number.is_some() || message_entry::is_eligible(&self.stanza, Way::Sent) {
+                drop(notify_sessions(node, &entry));
+            }
+        }
+        if self.outbox.is_some() {
+            return None;
+        }
+        let outcome = outcome.last();
+        let owed: Vec<_> = recipients.iter().map(|recipient| recipient.bind).collect();
+        if outcome == Some(&OwnerOutcome::UnknownUser) || number(outcome).is_none() && owed.is_empty() {
+            node.metrics.dropped(Dropped::Rule);
+            return None;
+        }
+        let entry = entry(self.account.clone()?, outcome, Way::Received, owed);
+        let notified = notify_sessions(node, &entry);
+        // `Refused` includes messages from blocked senders: each session applies its own privacy list.
+        (outcome != Some(&OwnerOutcome::Refused)).then_some((entry, notified))
+    }
+}
+
+/// Slows down the senders to an account whose client does not keep up with its messages.
+async fn slow_down_senders(node: &NodeContext, account: &BareJid) {
+    let slow = &node.routing().slow;
+    if slow.add(account, Instant::now())
+        && let Ok(waiting) = node.storage.ask(GetInboxSummary { user: account.clone() }).await
+    {
+        slow.set_waiting(account, (waiting, node.config().offline.quota()), Instant::now());
+    }
+}
+
+/// Where a message is stored, according to its content and the configuration. Other stanzas are not stored.
+#[must_use]
+pub fn storage_policy(node: &NodeContext, stanza: &Stanza) -> delivery_rules::StoragePolicy {
+    if !matches!(stanza.kind(), Kind::Message(_)) {
+        return delivery_rules::StoragePolicy::default();
+    }
+    let config = node.config();
+    let policy = policy_of(stanza);
+    delivery_rules::StoragePolicy {
+        is_pending: policy.is_pending && config.offline.enabled,
+        archive: policy.archive && config.archive.enabled,
+    }
+}
+
+/// Waits until everything that a session of this node has sent is delivered or stored, `patience` at most. The stream or the
+/// address may then continue on another node, and stanzas sent from there overtake nothing.
+pub async fn flush_sender(node: &NodeContext, sender: &FullJid, patience: Duration) {
+    let all = async {
+        sending::flush_sender(node, &sender.clone().into()).await;
+        node.routing().in_flight.wait_until_clear(Some(&sender.clone().into()), None).await;
+        node.routing().transit.flush_sender(sender).await;
+    };
+    if timeout(patience, all).await.is_err() {
+        debug!(jid = %sender, "not all that a session has sent is with its receivers");
+    }
+}
+
+/// Whether a message is stored if no session is available.
+#[must_use]
+pub fn is_stored_offline(node: &NodeContext, stanza: &Stanza) -> bool {
+    node.config().offline.enabled && policy_of(stanza).is_pending
+}
+
+#[cfg(test)]
+mod tests;

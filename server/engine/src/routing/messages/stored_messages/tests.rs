@@ -1,0 +1,236 @@
+//! Tests with a store that is unavailable for some time.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use async_trait::async_trait;
+use tokio::time::timeout;
+
+use althing_base::config::HostMessages;
+use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::FullJid;
+use althing_proto::stream::management::Count;
+use althing_storage as storage;
+use althing_storage::{
+    Answer, ArchiveQuery, Command, GetInboxSummary, GetStream, ReadArchive, Reply, StorageBackend, StreamKey,
+};
+
+use super::*;
+use crate::session::stream_management::acknowledgements::ReceivedStanzas;
+
+/// A store that is unavailable for the first messages.
+struct Failing {
+    store: Arc<dyn StorageBackend>,
+    failures: AtomicU32,
+    /// How many changes of stream records fail.
+    forgetful: AtomicU32,
+}
+
+fn fails(times: &AtomicU32) -> Result<(), StorageError> {
+    let one = |left: u32| left.checked_sub(1);
+    let failed = times.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one).is_ok();
+    if failed { Err(StorageError::Unavailable { why: "it fails".to_owned() }) } else { Ok(()) }
+}
+
+impl Failing {
+    fn node(failures: u32) -> Arc<NodeContext> {
+        Failing::forgetful_node(failures).0
+    }
+
+    fn forgetful_node(failures: u32) -> (Arc<NodeContext>, Arc<Failing>) {
+        let mut node = crate::testing::context();
+        let (store, [failures, forgetful]) =
+            (Arc::clone(&node.storage.backend), [failures, 0].map(AtomicU32::new));
+        let failing = Arc::new(Failing { store, failures, forgetful });
+        node.storage.backend = failing.clone();
+        (Arc::new(node), failing)
+    }
+}
+
+#[async_trait]
+impl StorageBackend for Failing {
+    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        match &command {
+            Command::StoreMessage(_) | Command::StoreStreamMessage(_) | Command::StoreOfflineMessage(_) => {
+                fails(&self.failures)?
+            }
+            Command::ChangeStreams(_) => fails(&self.forgetful)?,
+            _ => {}
+        }
+        self.store.run(command).await
+    }
+
+    async fn ask(&self, query: storage::Query) -> Result<Answer, StorageError> {
+        self.store.ask(query).await
+    }
+}
+
+/// A message from `jid` to `account`, which was received as the stanza that `own` guards.
+async fn message(
+    node: &Arc<NodeContext>,
+    jid: &FullJid,
+    account: &BareJid,
+    own: &AckGuard,
+) -> PreparedMessage {
+    let xml = format!(
+        "<message xmlns='jabber:client' from='{jid}' to='{account}' type='chat'><body>x</body></message>"
+    );
+    let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
+    let permit = node.routing().permits.next(None).await.unwrap();
+    PreparedMessage::new(node, &stanza, policy_of(&stanza), Some(account.clone()), (Some(own), permit))
+}
+
+/// Begins to store a message from `jid` to `account`, sent over a stream that has a record in the store.
+async fn keep_one(node: &Arc<NodeContext>, jid: &FullJid, account: &BareJid) -> Arc<ReceivedStanzas> {
+    for user in [&jid.to_bare(), account] {
+        node.has_account(user).await;
+    }
+    let received = ReceivedStanzas::new(Count(0), Arc::default());
+    let key = StreamKey { jid: jid.clone(), hash: [7; 32] };
+    received.record(node, key, BindIndex(1), 60);
+    let own = received.begin();
+    own.mark_last(true);
+    let plan = message(node, jid, account, &own).await;
+    plan.store(node, &[], Some(own.clone()), Origin::Elsewhere);
+    received
+}
+
+/// R1, R7: if the store is unavailable for a moment, the message does not return to its sender. It is acknowledged after the
+/// commit, which also records it as handled.
+#[tokio::test]
+async fn r1_r7_what_cannot_be_kept_now_is_tried_again() {
+    let node = Failing::node(2);
+    let jid = FullJid::new("a@localhost/x").unwrap();
+    let account = BareJid::new("b@localhost").unwrap();
+    let received = keep_one(&node, &jid, &account).await;
+    assert_eq!(received.handled(), Count(0));
+    timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
+    assert_eq!(node.storage.ask(GetInboxSummary { user: account.clone() }).await.unwrap().messages, 1);
+    let record = node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap();
+    assert_eq!(record.handled, Count(1));
+}
+
+/// If the node loses its lease in the meantime, it sends no error and no acknowledgement. The client sends the message again on
+/// another stream, and an error about the first attempt would be wrong.
+#[tokio::test]
+async fn r1_a_node_without_a_lease_sends_nothing_back() {
+    let second = Duration::from_secs(1);
+    let times = LeaseTimes { suspend: 600 * second, close: 1_200 * second, down: 1_800 * second };
+    let lease = Lease::new(times);
+    lease.begin_anew();
+    lease.grant(boot_time(), 600 * second);
+    let mut node = Arc::into_inner(Failing::node(u32::MAX)).unwrap();
+    node.lease = lease.clone();
+    let node = Arc::new(node);
+    let jid = FullJid::new("a@localhost/x").unwrap();
+    let received = keep_one(&node, &jid, &BareJid::new("b@localhost").unwrap()).await;
+    lease.lose();
+    // The task that stores the message holds a reference until it ends.
+    let done = async {
+        while Arc::strong_count(&received) > 1 {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(Duration::from_secs(120), done).await.unwrap();
+    assert_eq!(received.handled(), Count(0));
+}
+
+/// R1: the store refuses the first of two messages. Until the sender has received the error, neither counts as handled: if the
+/// node fails before, the sender sends both again.
+#[tokio::test]
+async fn r1_no_number_covers_a_message_that_was_refused_before_its_sender_was_told() {
+    let node = Arc::new(crate::testing::context());
+    let jid = FullJid::new("a@localhost/x").unwrap();
+    let [full, other] = ["b@localhost", "c@localhost"].map(|jid| BareJid::new(jid).unwrap());
+    for user in [&jid.to_bare(), &full, &other] {
+        node.has_account(user).await;
+    }
+    let received = ReceivedStanzas::new(Count(0), Arc::default());
+    received.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
+    let handled = async || node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap().handled;
+    for (to, most) in [(&full, 0), (&other, 99)] {
+        node.configure(|config| config.offline.messages = most);
+        let own = received.begin();
+        own.mark_last(true);
+        message(&node, &jid, to, &own).await.store(&node, &[], Some(own.clone()), Origin::Elsewhere);
+    }
+    assert_eq!(handled().await, Count(0));
+    assert_eq!(node.storage.ask(GetInboxSummary { user: other.clone() }).await.unwrap().messages, 1);
+    timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
+    // The next message also records the refused one as handled, because the sender has received the error.
+    let own = received.begin();
+    own.mark_last(true);
+    message(&node, &jid, &other, &own).await.store(&node, &[], Some(own.clone()), Origin::Elsewhere);
+    assert_eq!(handled().await, Count(3));
+    let counted =
+        [StoreResult::Stored, StoreResult::Refused].map(|what| node.metrics.stored_messages.count(what));
+    assert!(counted[0].0 >= 1 && counted[0].0 == counted[0].1, "each with its time: {counted:?}");
+    assert_eq!(counted[1].0, 1);
+}
+
+/// R2: stanzas other than messages are recorded as handled later. If the store fails for a moment, the next change records them.
+#[tokio::test]
+async fn r2_what_could_not_be_noted_is_noted_later() {
+    let (node, failing) = Failing::forgetful_node(0);
+    let jid = FullJid::new("a@localhost/x").unwrap();
+    node.has_account(&jid.to_bare()).await;
+    let received = ReceivedStanzas::new(Count(0), Arc::default());
+    received.record(&node, StreamKey { jid: jid.clone(), hash: [7; 32] }, BindIndex(1), 60);
+    drop(received.begin());
+    failing.forgetful.store(1, Ordering::Relaxed);
+    assert!(node.records.flush(&node).await.is_err());
+    assert_eq!(node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap().handled, Count(0));
+    node.records.flush(&node).await.unwrap();
+    assert_eq!(node.storage.ask(GetStream { jid: jid.clone() }).await.unwrap().unwrap().handled, Count(1));
+}
+
+/// An acknowledgement waits for the commit if the receiver's domain has the durability `commit`, or if the sender's has it and
+/// the sender's archive stores the message. Otherwise it does not wait.
+#[tokio::test]
+async fn r1_an_acknowledgement_waits_where_one_of_the_owners_is_of_a_host_that_commits() {
+    for (from, to, archives, waits) in [
+        ("a@localhost/x", "b@localhost", true, true),
+        ("a@localhost/x", "b@quick.localhost", true, true),
+        ("a@quick.localhost/x", "b@localhost", true, true),
+        ("a@quick.localhost/x", "b@quick.localhost", true, false),
+        ("a@localhost/x", "b@quick.localhost", false, false),
+        ("a@elsewhere/x", "b@quick.localhost", true, false),
+    ] {
+        let (node, failing) = Failing::forgetful_node(u32::MAX);
+        node.configure(|config| {
+            config.xmpp.domains.push("quick.localhost".to_owned());
+            let quick = HostMessages { domain: "quick.localhost".to_owned(), durability: Durability::Memory };
+            config.messages.hosts.push(quick);
+            config.archive.enabled = archives;
+        });
+        let jid = FullJid::new(from).unwrap();
+        let account = BareJid::new(to).unwrap();
+        let received = keep_one(&node, &jid, &account).await;
+        let stored = async || {
+            let query = ArchiveQuery { limit: 9, ..ArchiveQuery::default() };
+            node.storage
+                .ask(ReadArchive { user: account.clone(), query })
+                .await
+                .unwrap()
+                .unwrap()
+                .messages
+                .len()
+        };
+        if !waits {
+            // The store still fails at this moment.
+            timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
+            failing.failures.store(0, Ordering::Relaxed);
+            let kept = async {
+                while archives && stored().await == 0 {
+                    tokio::task::yield_now().await;
+                }
+            };
+            timeout(Duration::from_secs(120), kept).await.unwrap();
+            continue;
+        }
+        assert_eq!(received.handled(), Count(0), "{from} to {to}");
+        failing.failures.store(2, Ordering::Relaxed);
+        timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
+        assert_eq!(stored().await, 1, "{from} to {to}");
+    }
+}

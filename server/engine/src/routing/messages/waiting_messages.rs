@@ -1,0 +1,181 @@
+//! Messages that wait in the store for a session: which session gets them next, and how the sessions are told.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use tracing::{debug, warn};
+
+use althing_base::metrics::{Delivery, Dropped};
+use althing_base::rules::delivery_rules;
+use althing_base::rules::delivery_rules::{Presence, Rule};
+use althing_cluster::link::LinkError;
+use althing_cluster::task::{ClusterTask, DrainInbox};
+use althing_proto::jid::BareJid;
+use althing_proto::stanza::{Kind, Stanza};
+use althing_proto::stanza_id::StanzaId;
+use althing_storage::{MAX_MESSAGE_BYTES, ReleaseMessages};
+
+use super::notifications::{Recipient, notify_sessions};
+use super::stored_messages::is_stored_offline;
+use crate::core::context::NodeContext;
+use crate::core::effect::UserEvent;
+use crate::core::message_entry;
+use crate::core::message_entry::Entry;
+use crate::core::module::WaitingMessage;
+use crate::routing::nodes::account_events;
+use crate::routing::{Next, bounce, deliver, drive};
+
+/// Handles a message whose recipients have ended. The session that has taken over the address gets it. Without such a session, it
+/// stays in the store for the next one, or returns to its sender.
+pub(crate) async fn find_next_recipient(node: &Arc<NodeContext>, entry: &Entry) {
+    let (account, stanza) = (&entry.account, entry.message.as_ref());
+    if let Some(to) = stanza.and_then(|stanza| stanza.to()?.try_as_full().ok())
+        && node.routes.barrier().await.is_ok()
+        && let Some(route) = node.routes.locate(to).filter(|route| !entry.is_recipient(route.index))
+    {
+        let entry = Arc::new(Entry { owed: vec![route.index], ..entry.clone() });
+        if notify_sessions(node, &entry).recipient().await != Recipient::None {
+            return;
+        }
+    }
+    if !entry.is_pending {
+        let answer = stanza.map(|stanza| bounce::unavailable(node, stanza));
+        return drive(node, answer.unwrap_or_default()).await;
+    }
+    debug!(stop = "delivery.keep", jid = %account, "kept until somebody is there");
+    node.metrics.delivery(Delivery::Pending);
+    WaitingMessage { account, resource: None, message: stanza }.announce(node);
+    notify_available(node, account).await;
+}
+
+/// As [`find_next_recipient`], in a background task. When the node stops, its runtime runs longer than the threads of the sessions.
+pub fn spawn_find_next_recipient(node: &Arc<NodeContext>, entry: Arc<Entry>) {
+    node.routing().in_flight.begin_announcement();
+    let own = Arc::clone(node);
+    node.runtime.spawn(async move {
+        find_next_recipient(&own, &entry).await;
+        own.routing().in_flight.end_announcement();
+    });
+}
+
+/// How long another node may take to notify its sessions of pending messages.
+const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the release of a message is retried while the store is unavailable, and the pause between two attempts.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
+const RELEASE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The number of attempts to bring the route table up to date while the cluster does not answer.
+const ATTEMPTS: u32 = 8;
+
+/// Handles a stanza that is not stored and that no session has accepted. Whatever the route table contains, the rules for an
+/// account without available sessions apply (RFC 6121 §8.5.2.2, §8.5.3.2).
+pub fn no_recipient(node: &Arc<NodeContext>, stanza: &Stanza, account: &BareJid) -> Next {
+    if let Some(id) = message_entry::id_of(stanza, account) {
+        // The message is in the store. A node of 0.2.0 or 0.3.0 sends it as a stanza until it knows this node's version.
+        let (node, account) = (Arc::clone(node), account.clone());
+        return Next::Wait(Box::pin(async move {
+            release(&node, &account, id).await;
+            Vec::new()
+        }));
+    }
+    match rule_without_sessions(stanza) {
+        Rule::StoreForLater if is_stored_offline(node, stanza) => {
+            Next::Effects(bounce::too_large(node, stanza, MAX_MESSAGE_BYTES))
+        }
+        rule if rule == Rule::Ignore || matches!(stanza.kind(), Kind::Presence(_)) => {
+            node.metrics.dropped(Dropped::Rule);
+            Next::NOTHING
+        }
+        _ => Next::Effects(bounce::unavailable(node, stanza)),
+    }
+}
+
+/// Releases a message in the store, so that any session of the account can receive it, and notifies the available sessions.
+pub(crate) async fn release(node: &Arc<NodeContext>, account: &BareJid, id: StanzaId) {
+    // A message that is no longer in the store has been delivered.
+    if let Err(error) = node.storage.run(ReleaseMessages { messages: vec![(account.clone(), id)] }).await {
+        warn!(jid = %account, %error, "a message waits until the session that it was for has ended");
+    }
+    notify_available(node, account).await;
+}
+
+/// As [`release`], for a message that may have been stored without a notification. Waits for the store to return. After a timeout,
+/// a session finds the message together with the next one, or at its next login.
+pub(crate) async fn release_when_possible(node: Arc<NodeContext>, account: BareJid, id: StanzaId) {
+    let released = async {
+        while node.storage.run(ReleaseMessages { messages: vec![(account.clone(), id)] }).await.is_err() {
+            tokio::time::sleep(RELEASE_RETRY_DELAY).await;
+        }
+    };
+    if tokio::time::timeout(RELEASE_TIMEOUT, released).await.is_ok() {
+        notify_available(&node, &account).await;
+    }
+}
+
+/// The delivery rule for a stanza if no session of the account is available.
+#[must_use]
+pub fn rule_without_sessions(stanza: &Stanza) -> Rule {
+    let there = match stanza.to().is_some_and(|to| to.resource().is_some()) {
+        true => Presence::ResourceAbsent { reachable: false },
+        false => Presence::Account { reachable: false },
+    };
+    delivery_rules::rule(stanza.kind(), there)
+}
+
+/// Notifies the available sessions of the account of pending messages, after bringing the route table up to date.
+pub(crate) async fn notify_available(node: &Arc<NodeContext>, account: &BareJid) {
+    for _ in 0..ATTEMPTS {
+        match node.routes.barrier().await {
+            Ok(()) => return notify_available_and_wait(node, account).await,
+            Err(error) => warn!(jid = %account, %error, "who came meanwhile is not known yet"),
+        }
+        // If this node is cut off from the cluster, it ends its sessions. Sessions of other nodes then look for messages
+        // themselves.
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+}
+
+/// Notifies the available sessions of the account of pending messages. Uses this node's route table as it is.
+pub fn notify_available_now(node: &Arc<NodeContext>, account: &BareJid) {
+    let mut there = false;
+    node.routes.visit_account(account, &mut |_, route| there |= route.priority >= Some(0));
+    if there {
+        account_events::notify(node, account, &UserEvent::Drain);
+    }
+}
+
+/// As [`notify_available_now`], and waits until the other nodes have notified their sessions, or until a timeout. Whatever is
+/// sent to these sessions afterwards, from any node, arrives after the notification.
+async fn notify_available_and_wait(node: &Arc<NodeContext>, account: &BareJid) {
+    let mut elsewhere = BTreeSet::new();
+    node.routes.visit_account(account, &mut |_, route| {
+        if route.node != node.node_id && route.priority >= Some(0) {
+            elsewhere.insert(route.node);
+        }
+    });
+    notify_available_here(node, account);
+    let task = || ClusterTask::from(DrainInbox { account: account.clone() });
+    let tell = async |target| match node.links.ask(target, task(), NOTIFICATION_TIMEOUT).await {
+        Err(LinkError::Full) => node.routing().overflow.tell(node, target, task()),
+        Err(error) => debug!(jid = %account, %error, "whoever came is not known to be told"),
+        Ok(_) => {}
+    };
+    join_all(elsewhere.into_iter().map(tell)).await;
+}
+
+/// As [`notify_available_now`], but only for sessions of this node.
+pub fn notify_available_here(node: &Arc<NodeContext>, account: &BareJid) {
+    let mut here = Vec::new();
+    node.routes.visit_account(account, &mut |_, route| {
+        if route.node == node.node_id && route.priority >= Some(0) {
+            here.push(route.index);
+        }
+    });
+    for index in here {
+        deliver::notify(node, index, &UserEvent::Drain);
+    }
+}

@@ -1,0 +1,391 @@
+//! Takes requests to the node of their room.
+//!
+//! This node has a queue for each room that it has requests for. It sends one batch at a time, and repeats it until a node has
+//! handled it. The requests are numbered, and the room stores the last number, so it handles each once and in order even if it
+//! moves meanwhile.
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::debug;
+
+use althing_base::rules::room_events::Attendance;
+use althing_base::rules::shared_stanza::SharedStanza;
+use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_cluster::routes::BindIndex;
+use althing_cluster::task::{AskRoom, TaskReply};
+use althing_cluster::wire;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+
+use super::{failed_answer, host_of};
+use crate::core::context::NodeContext;
+use crate::core::effect::Effect;
+use crate::routing::servers::refusals;
+use crate::session::state::SessionState;
+use crate::session::stream_management::acknowledgements::{AckGuard, without_delay};
+
+/// With more stanzas of one client that rooms have not handled, the server does not read its socket.
+pub const MAX_UNHANDLED_PER_SESSION: usize = 64;
+/// Maximum size of a stanza to a room, in bytes.
+const MAX_STANZA_BYTES: usize = 512 << 10;
+/// Maximum size of the requests that wait for one room, and for all rooms together, in bytes.
+const MAX_ROOM_BYTES: usize = 16 << 20;
+const MAX_NODE_BYTES: usize = 128 << 20;
+/// The memory that a request takes besides its stanza, in bytes.
+const REQUEST_OVERHEAD_BYTES: usize = 512;
+/// A batch ends when it has this many bytes.
+const BATCH_BYTES: usize = 128 << 10;
+/// How long one attempt waits for the room's node.
+pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
+/// After this time, a request is not sent again. It is much longer than it takes to declare a node down.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// A request to a room. Nodes of different releases exchange it: fields never change, and new cases are added at the end.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Request {
+    /// A stanza to the room or to an occupant.
+    Stanza {
+        /// The stanza.
+        stanza: SharedStanza,
+        /// The session that has sent it, if any.
+        session: Option<BindIndex>,
+        /// Stays the same if the client sends the message again after it has lost its connection.
+        fingerprint: Option<StanzaId>,
+    },
+    /// A session says whether it is in the room.
+    Attendance {
+        /// Its address.
+        jid: Jid,
+        /// Its bind index.
+        session: BindIndex,
+        /// Whether it is in the room.
+        attendance: Attendance,
+    },
+    /// A change by an operator, in the encoding of the module.
+    Operator(Bytes),
+    /// The stored rows of the room may have changed.
+    Refresh,
+    /// The server of this domain is lost, so its users leave the room.
+    DomainLost(String),
+}
+
+impl Request {
+    /// Whether this is a stanza of a user of another server.
+    #[must_use]
+    pub fn is_from_other_server(&self, node: &NodeContext) -> bool {
+        let Request::Stanza { stanza, session: None, .. } = self else { return false };
+        stanza.stanza().and_then(Stanza::from).is_some_and(|from| node.is_remote(from))
+    }
+}
+
+/// Requests of one node to one room.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Batch {
+    /// The room.
+    pub room: BareJid,
+    /// The sending node.
+    pub node: NodeId,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// When its process started.
+    pub started: Timestamp,
+    /// The requests with their numbers, in order.
+    pub requests: Vec<(u64, Request)>,
+}
+
+/// The numbers of the operators' requests in a batch that were refused, each with the reason.
+pub type Refusals = Vec<(u64, String)>;
+
+/// Hands a batch to its room on this node. The result is `None` if the batch has to be sent again. The module of the rooms adds
+/// this function to the state of the node.
+pub struct LocalRooms(pub fn(&Arc<NodeContext>, Batch) -> BoxFuture<'static, Option<Refusals>>);
+
+/// The requests of this node that rooms have not handled yet.
+#[derive(Default)]
+pub struct RoomQueues(Mutex<Queues>);
+
+#[derive(Default)]
+struct Queues {
+    rooms: HashMap<BareJid, Queue>,
+    bytes: usize,
+    last_number: u64,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Queued>,
+    bytes: usize,
+}
+
+struct Queued {
+    number: u64,
+    request: Request,
+    bytes: usize,
+    since: Instant,
+    /// How often the node had lost its lease. After another loss, the request is void.
+    losses: u64,
+    waiters: Waiters,
+}
+
+/// The parties that wait until a request is handled.
+#[derive(Default)]
+struct Waiters {
+    ack_guard: Option<AckGuard>,
+    session: Option<watch::Sender<usize>>,
+    caller: Option<oneshot::Sender<Result<(), String>>>,
+}
+
+impl Drop for Waiters {
+    fn drop(&mut self) {
+        // First, so that the stanza counts as handled when the session continues.
+        drop(self.ack_guard.take());
+        if let Some(unhandled) = &self.session {
+            unhandled.send_modify(|count| *count -= 1);
+        }
+    }
+}
+
+/// Sends a stanza to `room`. If it comes from a client, it is acknowledged (XEP-0198) when the room has committed its effects.
+///
+/// # Errors
+/// The error for the sender.
+pub fn send_stanza(
+    node: &Arc<NodeContext>,
+    room: BareJid,
+    stanza: &Stanza,
+    session: Option<&SessionState>,
+    ack_guard: Option<&AckGuard>,
+) -> Result<(), StanzaError> {
+    let mut shared = SharedStanza::from(stanza.clone());
+    if shared.xml().len() > MAX_STANZA_BYTES {
+        let text = format!("a stanza to a room has at most {MAX_STANZA_BYTES} bytes");
+        let error = StanzaError::new(StanzaCondition::PolicyViolation, text);
+        match stanza.kind() {
+            // An answer gets no error (RFC 6120 §8.2.3).
+            Kind::Iq(IqType::Result | IqType::Error) => shared = failed_answer(stanza, &error).into(),
+            _ => return Err(error),
+        }
+    }
+    let counter = session.map(|session| session.room_stanza_counter().clone());
+    let waiters = Waiters {
+        ack_guard: ack_guard.cloned(),
+        session: counter.inspect(|unhandled| unhandled.send_modify(|count| *count += 1)),
+        caller: None,
+    };
+    let fingerprint = fingerprint(node, session, stanza, shared.xml());
+    let session = session.map(SessionState::index);
+    enqueue(node, room, Request::Stanza { stanza: shared, session, fingerprint }, waiters)
+}
+
+/// Identifies a message that its client or another server sends again: by its origin-id (XEP-0359), or else by its place in the
+/// resumable stream of a client.
+fn fingerprint(
+    node: &NodeContext,
+    session: Option<&SessionState>,
+    message: &Stanza,
+    xml: &[u8],
+) -> Option<StanzaId> {
+    if !matches!(
+        message.kind(),
+        Kind::Message(MessageType::Groupchat | MessageType::Chat | MessageType::Normal)
+    ) {
+        return None;
+    }
+    if !message.element().has_child("origin-id", ns::STANZA_ID) {
+        return session?.ack_guard()?.stanza_id(node.stream_secret.get()?, message, xml);
+    }
+    // The new session can have another resource.
+    let author = match session {
+        Some(session) => session.account().clone(),
+        None => message.from().filter(|from| node.is_remote(from))?.to_bare(),
+    };
+    let first = without_delay(message).as_ref().unwrap_or(message).with_from(author);
+    Some(StanzaId::derived(b"origin-id", &[&first.to_bytes()]))
+}
+
+/// Tells `room` whether the session is in it.
+pub fn report_attendance(node: &Arc<NodeContext>, room: &BareJid, session: &SessionState) {
+    let (jid, attendance) = (session.jid().clone().into(), session.attendance(room));
+    let request = Request::Attendance { jid, session: session.index(), attendance };
+    // If the queue is full, the room asks again.
+    let _ = enqueue(node, room.clone(), request, Waiters::default());
+}
+
+/// Sends a request to `room`, unless too many are waiting for it.
+pub fn post(node: &Arc<NodeContext>, room: BareJid, request: Request) {
+    if let Err(error) = enqueue(node, room.clone(), request, Waiters::default()) {
+        debug!(jid = %room, %error, "a request to a room was dropped");
+    }
+}
+
+/// Sends a request to `room`, and waits until it is handled.
+///
+/// # Errors
+/// The reason, for an operator.
+pub async fn ask(node: &Arc<NodeContext>, room: &BareJid, request: Request) -> Result<(), String> {
+    let (caller, result) = oneshot::channel();
+    let waiters = Waiters { ack_guard: None, session: None, caller: Some(caller) };
+    enqueue(node, room.clone(), request, waiters).map_err(|error| error.to_string())?;
+    result.await.unwrap_or_else(|_| Err("this node has lost the other nodes of its cluster".to_owned()))
+}
+
+fn enqueue(
+    node: &Arc<NodeContext>,
+    room: BareJid,
+    request: Request,
+    waiters: Waiters,
+) -> Result<(), StanzaError> {
+    let bytes = REQUEST_OVERHEAD_BYTES
+        + match &request {
+            Request::Stanza { stanza, .. } => stanza.xml().len(),
+            Request::Operator(change) => change.len(),
+            Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) => 0,
+        };
+    // Other servers can fill only half of each limit.
+    let divisor = if request.is_from_other_server(node) { 2 } else { 1 };
+    let queues = &mut *node.state::<RoomQueues>().0.lock();
+    if queues.bytes > MAX_NODE_BYTES / divisor
+        || queues.rooms.get(&room).is_some_and(|queue| queue.bytes > MAX_ROOM_BYTES / divisor)
+    {
+        let text = "too many stanzas are waiting for this room: try again later";
+        return Err(StanzaError::new(StanzaCondition::ResourceConstraint, text));
+    }
+    let queue = match queues.rooms.entry(room) {
+        Entry::Occupied(entry) => entry.into_mut(),
+        Entry::Vacant(entry) => {
+            node.runtime.spawn(empty_queue(Arc::clone(node), entry.key().clone()));
+            entry.insert(Queue::default())
+        }
+    };
+    queues.last_number += 1;
+    queues.bytes += bytes;
+    queue.bytes += bytes;
+    let (number, since, losses) = (queues.last_number, Instant::now(), node.lease.losses());
+    queue.waiting.push_back(Queued { number, request, bytes, since, losses, waiters });
+    node.metrics.rooms.waiting.inc();
+    Ok(())
+}
+
+impl Queues {
+    /// Takes the next batch for `room`, after one of `done_bytes`. Removes the queue if it is empty.
+    fn take_batch(&mut self, room: &BareJid, done_bytes: usize) -> Option<Vec<Queued>> {
+        let queue = self.rooms.get_mut(room)?;
+        queue.bytes -= done_bytes;
+        self.bytes -= done_bytes;
+        let Some(losses) = queue.waiting.front().map(|first| first.losses) else {
+            self.rooms.remove(room);
+            return None;
+        };
+        let mut bytes = 0;
+        let fits = |queued: &&Queued| {
+            let has_room = bytes < BATCH_BYTES;
+            bytes += queued.bytes;
+            has_room && queued.losses == losses
+        };
+        let count = queue.waiting.iter().take_while(fits).count();
+        Some(queue.waiting.drain(..count).collect())
+    }
+}
+
+/// Sends the requests for `room` until none is left.
+async fn empty_queue(node: Arc<NodeContext>, room: BareJid) {
+    let mut done_bytes = 0;
+    loop {
+        let Some(batch) = node.state::<RoomQueues>().0.lock().take_batch(&room, done_bytes) else { return };
+        done_bytes = batch.iter().map(|queued| queued.bytes).sum();
+        let result = send_batch(&node, &room, &batch).await;
+        for queued in batch {
+            node.metrics.rooms.waiting.dec();
+            finish(&node, queued, &result).await;
+        }
+    }
+}
+
+/// Why a batch is not sent again.
+enum Failure {
+    /// The sessions of this node have ended. Their clients repeat the stanzas on another node.
+    LeaseLost,
+    /// The senders get this error.
+    Refused(StanzaError),
+}
+
+async fn send_batch(node: &Arc<NodeContext>, room: &BareJid, queued: &[Queued]) -> Result<Refusals, Failure> {
+    let Some(last) = queued.last() else { return Ok(Refusals::new()) };
+    loop {
+        if (!node.lease.holds() && !node.lease.serving().await) || node.lease.losses() != last.losses {
+            return Err(Failure::LeaseLost);
+        }
+        if last.since.elapsed() > REQUEST_TIMEOUT {
+            let text = "the room does not answer: try again later";
+            return Err(Failure::Refused(StanzaError::new(StanzaCondition::RemoteServerTimeout, text)));
+        }
+        let batch = Batch {
+            room: room.clone(),
+            node: node.node_id,
+            incarnation: node.links.incarnation(),
+            started: node.started,
+            requests: queued.iter().map(|queued| (queued.number, queued.request.clone())).collect(),
+        };
+        if let Some(refusals) = attempt(node, batch).await {
+            return Ok(refusals);
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn attempt(node: &Arc<NodeContext>, batch: Batch) -> Option<Refusals> {
+    let host = host_of(node, &batch.room);
+    if host == node.node_id {
+        return timeout(ATTEMPT_TIMEOUT, node.state::<LocalRooms>().0(node, batch)).await.ok().flatten();
+    }
+    let task = AskRoom { requests: wire::encode(&batch).ok()?.into() };
+    match node.links.ask(host, task.into(), ATTEMPT_TIMEOUT).await {
+        Ok(TaskReply::AskRoom(refusals)) => refusals,
+        Ok(_) => None,
+        Err(error) => {
+            debug!(jid = %batch.room, member = node.links.name(host), %error, "the node of a room does not answer");
+            None
+        }
+    }
+}
+
+/// Passes the result of its batch to all who wait for a request.
+async fn finish(node: &Arc<NodeContext>, mut queued: Queued, result: &Result<Refusals, Failure>) {
+    let refusal = match result {
+        Ok(refusals) => {
+            refusals.iter().find(|(number, _)| *number == queued.number).map(|(_, why)| why.clone())
+        }
+        Err(Failure::LeaseLost) => {
+            if let Some(ack_guard) = queued.waiters.ack_guard.take() {
+                ack_guard.never_acknowledge();
+            }
+            return;
+        }
+        Err(Failure::Refused(error)) => {
+            if let Request::Stanza { stanza, .. } = &queued.request
+                && let Some(stanza) = stanza.stanza()
+            {
+                let answer: Vec<_> = stanza.error(error.clone()).map(Effect::Route).into_iter().collect();
+                refusals::refuse(node, stanza, answer, queued.waiters.ack_guard.as_ref()).await;
+            }
+            error.text.clone()
+        }
+    };
+    if let Some(caller) = queued.waiters.caller.take() {
+        // The caller may have stopped waiting.
+        let _ = caller.send(refusal.map_or(Ok(()), Err));
+    }
+}

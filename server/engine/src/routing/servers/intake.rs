@@ -1,0 +1,278 @@
+//! Routes the stanzas of one stream from another server or from a component.
+//!
+//! Such a stream carries many conversations. A stanza that has to wait delays only the later ones of its sender to its receiver,
+//! which form a *lane*. A lane exists only while a stanza waits. Each stanza has an [`AckGuard`], so the stream counts it as handled
+//! when its effects are committed, or its receiver's session has it.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::hash::BuildHasher;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use althing_base::metrics::Dropped;
+use althing_base::runtime::wait;
+use althing_cluster::lease::LeaseState;
+use althing_proto::jid::Jid;
+use althing_proto::stanza::{IqType, Kind, Stanza};
+use althing_proto::stream::management::Count;
+
+use super::refusals;
+use super::strangers::Screen;
+use crate::core::context::NodeContext;
+use crate::core::effect::Effect;
+use crate::core::pipeline::Effects;
+use crate::routing::router::{Origin, ServerOrigin};
+use crate::routing::{MAX_CHAIN, Next, from_peer, perform};
+use crate::session::stream_management::acknowledgements::{AckGuard, ReceivedStanzas};
+
+/// With this many bytes of stanzas in its lanes, a stream is not read.
+const MAX_LANE_BYTES: usize = 4 << 20;
+
+/// A stanza that has waited for this long no longer waits for a slow receiver. Acknowledgements are cumulative, so one account
+/// would otherwise set the pace for its whole stream.
+const MAX_BRAKING: Duration = Duration::from_secs(1);
+
+/// The stanzas of one stream that are not handled yet. It must stay on the arbiter of its connection.
+pub struct Intake(Rc<Shared>);
+
+struct Shared {
+    node: Arc<NodeContext>,
+    /// How often the node had lost its lease when the stream began.
+    losses: u64,
+    /// The limits for strangers. `None` for a component, which is trusted.
+    screen: Option<Screen>,
+    received: Arc<ReceivedStanzas>,
+    /// For each lane, the stanzas behind the one that is being routed.
+    lanes: RefCell<HashMap<u64, VecDeque<Routing>>>,
+    lane_bytes: Cell<usize>,
+    /// Notified when `lane_bytes` has fallen.
+    progress: Notify,
+}
+
+/// A stanza with the effects that remain to be performed for it.
+struct Routing {
+    stanza: Stanza,
+    ack_guard: AckGuard,
+    since: Instant,
+    is_started: bool,
+    /// Whether the stanza has passed the limits for strangers.
+    is_admitted: bool,
+    effects: VecDeque<Effect>,
+    performed: usize,
+}
+
+impl Intake {
+    /// The intake for a stream from another server.
+    #[must_use]
+    pub fn of_server(node: &Arc<NodeContext>) -> Self {
+        Intake::new(node, Some(Screen::default()))
+    }
+
+    /// The intake for a component. It is not slowed down by receivers, and the limits for strangers do not apply.
+    #[must_use]
+    pub fn of_component(node: &Arc<NodeContext>) -> Self {
+        Intake::new(node, None)
+    }
+
+    fn new(node: &Arc<NodeContext>, screen: Option<Screen>) -> Self {
+        Intake(Rc::new(Shared {
+            node: Arc::clone(node),
+            losses: node.lease.losses(),
+            screen,
+            received: ReceivedStanzas::new(Count(0), Arc::default()),
+            lanes: RefCell::default(),
+            lane_bytes: Cell::new(0),
+            progress: Notify::new(),
+        }))
+    }
+
+    /// The count of the stanzas. A stanza that is not submitted is counted with [`ReceivedStanzas::begin`].
+    #[must_use]
+    pub fn received(&self) -> &Arc<ReceivedStanzas> {
+        &self.0.received
+    }
+
+    /// Routes a stanza whose addresses are checked, now or after the earlier ones of its lane.
+    pub fn submit(&self, stanza: Stanza) {
+        let (shared, node) = (&self.0, &self.0.node);
+        let stanza = match (&shared.screen, stanza.from()) {
+            // A component may name itself.
+            (None, Some(from)) => {
+                let own = from.clone();
+                stanza.without_forgeries(|named| {
+                    named != own.domain().as_str() && node.config().is_own_domain(named)
+                })
+            }
+            _ => stanza.without_forgeries(|named| node.config().is_own_domain(named)),
+        };
+        let lane = lane_of(node, &stanza);
+        let (ack_guard, since) = (shared.received.begin(), Instant::now());
+        let mut routing = Routing {
+            stanza,
+            ack_guard,
+            since,
+            is_started: false,
+            is_admitted: false,
+            effects: VecDeque::new(),
+            performed: 0,
+        };
+        if let Some(behind) = shared.lanes.borrow_mut().get_mut(&lane) {
+            shared.lane_bytes.set(shared.lane_bytes.get() + routing.bytes());
+            return behind.push_back(routing);
+        }
+        let Some(waiting) = shared.advance(&mut routing) else { return };
+        shared.lane_bytes.set(shared.lane_bytes.get() + routing.bytes());
+        shared.lanes.borrow_mut().insert(lane, VecDeque::new());
+        actix_rt::spawn(Rc::clone(shared).empty_lane(lane, routing, waiting));
+    }
+
+    /// Whether more of the stream may be read.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.0.lane_bytes.get() < MAX_LANE_BYTES && self.0.received.has_room()
+    }
+
+    /// Waits until more of the stream may be read.
+    pub async fn room(&self) {
+        self.0.received.room().await;
+        wait::until(&self.0.progress, || self.0.lane_bytes.get() < MAX_LANE_BYTES).await;
+    }
+}
+
+impl Shared {
+    async fn empty_lane(self: Rc<Self>, lane: u64, mut routing: Routing, first: BoxFuture<'static, Effects>) {
+        let mut waiting = Some(first);
+        loop {
+            while let Some(future) = waiting {
+                routing.prepend(future.await);
+                waiting = self.advance(&mut routing);
+            }
+            self.lane_bytes.set(self.lane_bytes.get() - routing.bytes());
+            self.progress.notify_waiters();
+            let next = self.lanes.borrow_mut().get_mut(&lane).and_then(VecDeque::pop_front);
+            let Some(next) = next else { break };
+            routing = next;
+            waiting = self.advance(&mut routing);
+        }
+        self.lanes.borrow_mut().remove(&lane);
+    }
+
+    /// Performs effects until one has to wait. Returns its future, or `None` when the stanza needs nothing more.
+    fn advance(&self, routing: &mut Routing) -> Option<BoxFuture<'static, Effects>> {
+        let node = &self.node;
+        while !routing.is_started || !routing.effects.is_empty() {
+            let holds = node.lease.holds();
+            let is_lost =
+                node.lease.losses() != self.losses || !holds && node.lease.state() == LeaseState::Lost;
+            if is_lost || self.received.is_abandoned() {
+                // The peer sends the stanza again, on another stream.
+                routing.ack_guard.clone().never_acknowledge();
+                return None;
+            }
+            if !holds {
+                let node = Arc::clone(node);
+                return Some(Box::pin(async move {
+                    node.lease.serving().await;
+                    Effects::new()
+                }));
+            }
+            routing.performed += 1;
+            let next = match routing.effects.pop_front() {
+                None => self.start(routing),
+                Some(_) if routing.performed > MAX_CHAIN => {
+                    node.metrics.dropped(Dropped::Loop);
+                    Next::NOTHING
+                }
+                Some(effect) => self.perform(effect, routing),
+            };
+            match next {
+                Next::Effects(effects) => routing.prepend(effects),
+                Next::Wait(future) => return Some(future),
+            }
+        }
+        None
+    }
+
+    fn start(&self, routing: &mut Routing) -> Next {
+        routing.is_started = true;
+        let stanza = routing.stanza.clone();
+        let is_request = matches!(stanza.kind(), Kind::Iq(IqType::Get | IqType::Set));
+        let is_for_domain =
+            |to: &Jid| to.node().is_none() && self.node.config().is_own_domain(to.domain().as_str());
+        let (received, number) = (&self.received, routing.ack_guard.number());
+        if is_request && stanza.to().is_some_and(is_for_domain) && received.handled().next() != number {
+            // Peers without XEP-0198 take the answer to a ping as the confirmation of all earlier stanzas.
+            let (received, node) = (Arc::clone(received), Arc::clone(&self.node));
+            return Next::Wait(Box::pin(async move {
+                tokio::select! {
+                    () = received.handled_before(number) => {}
+                    () = node.lease.lost() => {}
+                }
+                vec![Effect::Route(stanza)]
+            }));
+        }
+        match &self.screen {
+            Some(_) if refusals::may_refuse_own_message(&self.node, &stanza) => {
+                let (node, ack_guard) = (Arc::clone(&self.node), routing.ack_guard.clone());
+                Next::Wait(Box::pin(refusals::receive(node, stanza, ack_guard)))
+            }
+            Some(screen) => screen.check(&self.node, stanza),
+            None => Next::Effects(vec![Effect::Route(stanza)]),
+        }
+    }
+
+    fn perform(&self, effect: Effect, routing: &mut Routing) -> Next {
+        match effect {
+            // The stanza itself, also after it has waited, and not an answer to it.
+            Effect::Route(stanza) if stanza.from() == routing.stanza.from() => {
+                routing.is_admitted = true;
+                let is_braked = self.screen.is_some() && routing.since.elapsed() < MAX_BRAKING;
+                let origin = ServerOrigin { ack_guard: &routing.ack_guard, is_braked };
+                from_peer(&self.node, stanza, Origin::Server(origin))
+            }
+            // The lane does not wait for the commit. Strangers above their limit cause none.
+            Effect::Route(answer)
+                if routing.is_admitted && refusals::is_refusal(&self.node, &routing.stanza, &answer) =>
+            {
+                let (node, message) = (Arc::clone(&self.node), routing.stanza.clone());
+                let ack_guard = routing.ack_guard.clone();
+                actix_rt::spawn(async move {
+                    refusals::refuse(&node, &message, vec![Effect::Route(answer)], Some(&ack_guard)).await;
+                });
+                Next::NOTHING
+            }
+            // A change is committed before it is acknowledged. Other jobs may wait for an answer on this very stream.
+            Effect::Background(mut job) if matches!(routing.stanza.kind(), Kind::Iq(IqType::Set)) => {
+                let ack_guard = routing.ack_guard.clone();
+                job.future = Box::pin(job.future.inspect(move |_| drop(ack_guard)));
+                perform(&self.node, Effect::Background(job))
+            }
+            effect => perform(&self.node, effect),
+        }
+    }
+}
+
+impl Routing {
+    fn prepend(&mut self, effects: Effects) {
+        effects.into_iter().rev().for_each(|effect| self.effects.push_front(effect));
+    }
+
+    fn bytes(&self) -> usize {
+        self.stanza.to_bytes().len()
+    }
+}
+
+/// The lane of a stanza: a hash of the bare addresses, so that the stanzas of a room stay in order too. Answers to requests of
+/// this server have a lane of their own, because an earlier stanza may be waiting for them.
+fn lane_of(node: &NodeContext, stanza: &Stanza) -> u64 {
+    let is_answer = matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error))
+        && stanza.to().is_some_and(Jid::is_bare);
+    let [from, to] = [stanza.from(), stanza.to()].map(|jid| jid.map(|jid| (jid.node(), jid.domain())));
+    node.seen_keys.hash_one((from, to, is_answer))
+}

@@ -1,0 +1,37 @@
+//! The way to other servers and back. `server/net/src/servers/` has the connections.
+//!
+//! | file | content |
+//! |---|---|
+//! | `sending.rs` | commits a stanza to its outbox, and takes it to the node of its pair of domains |
+//! | `senders.rs`, `sender.rs`, `send_queue.rs` | the senders of a node, one of them, and the order in which it writes |
+//! | `link.rs` | the contract between a sender and its connection |
+//! | `failures.rs`, `reachability.rs` | errors for senders; tells sessions and rooms of a lost server |
+//! | `incoming.rs`, `intake.rs` | the streams from other servers, and the order of their stanzas |
+//! | `refusals.rs` | stores the errors with which a server refuses messages, on both sides |
+//! | `strangers.rs` | limits for senders that are not contacts |
+
+pub mod failures;
+pub mod incoming;
+pub mod intake;
+pub mod link;
+pub mod reachability;
+pub mod refusals;
+mod send_queue;
+mod sender;
+pub mod senders;
+pub mod sending;
+pub mod strangers;
+mod threads;
+
+pub use althing_proto::stream::server::Pair;
+
+use crate::core::context::NodeContext;
+
+/// The first version of the protocol between nodes that has federation.
+const FEDERATION_VERSION: u16 = 4;
+
+/// Whether federation is on, and all nodes of the cluster run a release that has it.
+#[must_use]
+pub fn is_active(node: &NodeContext) -> bool {
+    node.config().federation.enabled && node.links.spoken() >= FEDERATION_VERSION
+}

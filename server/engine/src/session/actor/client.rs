@@ -1,0 +1,476 @@
+//! What passes between a session and its client: stanzas in both directions, and their acknowledgements (XEP-0198).
+
+use std::hash::BuildHasher;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use minidom::Element;
+use tracing::debug;
+
+use althing_base::metrics::{Direction, Dropped};
+use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::own_xml;
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, MessageType, ParseError, PresenceType, Stanza, StanzaCondition};
+use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_proto::stream::management::{self, Count, Request};
+use althing_proto::stream::second_bind;
+use althing_proto::time::Timestamp;
+use althing_proto::xml::build::ElementExt;
+
+use super::background::IncomingStanza;
+use super::{Session, Shutdown};
+use crate::core::effect::{Effect, SessionChange, stanza_span};
+use crate::core::message_entry::{Way, copied};
+use crate::core::pipeline::{Effects, Packet, Pass};
+use crate::core::{message_entry, pipeline};
+use crate::routing;
+use crate::routing::messages::inbox::delayed;
+use crate::session::handle::{EndReason, Work};
+use crate::session::outbox::{Entry, Full};
+use crate::session::stream_management::handover;
+use crate::session::stream_management::handover::{Ticket, UnacknowledgedStanza};
+
+impl Session {
+    /// Writes a stanza that the modules have accepted for this session.
+    pub(crate) fn write(&mut self, stanza: &Stanza) {
+        self.push_if_away(stanza);
+        let archive = &self.node.config().archive;
+        let default = archive.enabled.then(|| archive.default.into());
+        // Removes the `<stanza-id/>` if the message is not in the archive. A client that sends receipts needs it in every case.
+        let promised = match self.state.gives_receipts() {
+            true => None,
+            false => self.state.without_false_stanza_id(stanza, default),
+        };
+        let bytes = promised.as_ref().unwrap_or(stanza).to_bytes();
+        debug!(stop = "stream.connection", direction = "out", bytes = bytes.len());
+        let entry = match self.outbox.is_inactive() {
+            true => inactive_entry(stanza).unwrap_or_else(|| entry(stanza)),
+            false => entry(stanza),
+        };
+        let pushed = match self.inbox_id(stanza) {
+            Some(id) if self.state.gives_receipts() => self.push_for_receipt(entry, stanza, bytes, id),
+            Some(id) => self.outbox.push_stored(entry, bytes, id, || self.acknowledger()),
+            // A client that sends receipts confirms only the message itself.
+            None if !self.state.gives_receipts()
+                && let Some(id) = message_entry::id_of_copied(stanza, self.state.account()) =>
+            {
+                self.outbox.push_copy(entry, bytes, id)
+            }
+            None => {
+                let known = promised.and_then(|_| message_entry::id_of(stanza, self.state.account()));
+                self.outbox.push_stanza(entry, bytes, (self.redelivery_time(stanza), known))
+            }
+        };
+        match pushed {
+            Ok(superseded) => {
+                if superseded {
+                    self.node.metrics.presence_superseded();
+                }
+                self.node.metrics.stanza(stanza.kind(), Direction::Out);
+                self.see(stanza);
+            }
+            Err(Full) => self.end_slow_client(),
+        }
+    }
+
+    /// Writes a copy of a message that stays in the store.
+    pub(crate) fn write_copy(&mut self, stanza: &Stanza) {
+        match self.outbox.push(Entry::Stanza(None), stanza.to_bytes()) {
+            Ok(_) => self.node.metrics.stanza(stanza.kind(), Direction::Out),
+            Err(Full) => self.end_slow_client(),
+        }
+    }
+
+    /// Ends the session because its outbox is full.
+    pub(crate) fn end_slow_client(&mut self) {
+        self.node.metrics.slow_consumer();
+        let error = StreamError::new(
+            StreamCondition::PolicyViolation,
+            "the client reads too slowly: limits.outbox_bytes are waiting",
+        );
+        self.unsent = self.outbox.take_undelivered();
+        self.outbox.abort(self.outbox.last_words(Some(&error)));
+        drop(self.end(&EndReason::Error(error)));
+    }
+
+    /// Publishes the session's current presence. Called before anybody is notified of the change.
+    pub(crate) fn show(&self) {
+        self.shown.set(self.state.visible());
+        self.shown.set_fetches(self.state.fetches());
+    }
+
+    /// Ends only the stream: without a lease, the node must not change the route or notify the contacts.
+    pub(crate) fn cut_off(&mut self) -> Shutdown {
+        let error = StreamError::new(
+            StreamCondition::SystemShutdown,
+            "this server has lost the other servers of its cluster: connect again",
+        );
+        self.node.metrics.stream_error(error.condition);
+        debug!(jid = %self.state.jid(), "session ends: the lease is lost");
+        // Without a lease, the queued stanzas must not be written.
+        self.outbox.abort(self.outbox.last_words(Some(&error)));
+        self.shown.set(None);
+        self.node.sessions.remove(self.state.index());
+        let shutdown: BoxFuture<'static, ()> = Box::pin(std::future::ready(()));
+        self.shutdown.insert(shutdown.shared()).clone()
+    }
+
+    /// Remembers whose presence the client has received, for whatever reason it was sent.
+    fn see(&mut self, stanza: &Stanza) {
+        if let (Kind::Presence(_), Some(from)) = (stanza.kind(), stanza.from())
+            && self.node.is_remote(from)
+        {
+            return self.see_remote(stanza, from);
+        }
+        let Kind::Presence(kind @ (PresenceType::Available | PresenceType::Unavailable)) = stanza.kind()
+        else {
+            return;
+        };
+        let Some(from) = stanza.from().filter(|from| from.resource().is_some()) else { return };
+        // A room itself reports the occupants that are lost with their node.
+        if from.as_str() == self.state.jid().as_str() || routing::rooms::is_room(&self.node, from) {
+            return;
+        }
+        let hash = self.node.seen_keys.hash_one(from.as_str());
+        if kind == PresenceType::Unavailable {
+            self.state.seen_mut().unavailable(hash);
+        } else if !self.state.seen_mut().available(hash) {
+            debug!(jid = %self.state.jid(), "more contacts are available than a session remembers");
+        }
+    }
+
+    /// The time of delivery if the stanza has to be delivered elsewhere when the client does not acknowledge it, otherwise
+    /// `None`.
+    fn redelivery_time(&self, stanza: &Stanza) -> Option<Timestamp> {
+        let matters = match stanza.kind() {
+            Kind::Message(kind) => kind != MessageType::Error,
+            Kind::Iq(kind) => matches!(kind, IqType::Get | IqType::Set),
+            Kind::Presence(_) => false,
+        };
+        // Carbon copies and archive results come from the account itself. Other resources have no use for them.
+        let own = stanza.from().is_some_and(|from| from.as_str() == self.state.account().as_str());
+        (matters && !own && self.alone && (self.received.is_some() || self.outbox.is_fetched()))
+            .then(|| self.node.now())
+    }
+}
+
+/// How a stanza is queued for the client. Broadcast presence is addressed to the account (RFC 6121 §4.2.2) and can be replaced by
+/// a newer one. Presence for a resource is sent in any case: several can be needed.
+fn entry(stanza: &Stanza) -> Entry<'_> {
+    let from = stanza.from();
+    let broadcast =
+        matches!(stanza.kind(), Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
+            && stanza.to().is_some_and(|to| to.resource().is_none());
+    match from {
+        Some(from) if broadcast && from.resource().is_some() => Entry::Presence(from.as_str()),
+        _ => Entry::Stanza(from.map(|from| from.as_str())),
+    }
+}
+
+impl Session {
+    /// Processes an element of XEP-0352, which is not a stanza and is not counted. Returns all others.
+    pub(crate) fn client_state(&mut self, element: Element) -> Option<Element> {
+        let unwatched = match element.name() {
+            "active" if element.has_ns(ns::CLIENT_STATE) => false,
+            "inactive" if element.has_ns(ns::CLIENT_STATE) => true,
+            _ => return Some(element),
+        };
+        self.set_client_state(unwatched);
+        None
+    }
+
+    /// Makes the client inactive, or active again.
+    pub(super) fn set_client_state(&self, unwatched: bool) {
+        let most = self.node.config().limits.inactive_bytes;
+        let most = Some(most).filter(|most| unwatched && *most > 0);
+        self.outbox.set_inactive(most);
+        self.shown.set_unwatched(unwatched);
+    }
+}
+
+/// How a stanza is queued while the client is inactive, if that differs from [`entry`].
+pub(crate) fn inactive_entry(stanza: &Stanza) -> Option<Entry<'_>> {
+    let from = stanza.from()?.as_str();
+    match stanza.kind() {
+        Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
+            let alone = stanza.to().is_some_and(|to| to.resource().is_some());
+            alone.then_some(Entry::Directed(from))
+        }
+        Kind::Message(MessageType::Error) => None,
+        Kind::Message(_) => match copied(stanza) {
+            None => is_state(stanza.element()).then_some(Entry::State(from)),
+            Some((_, original)) if !is_state(original) => None,
+            // The chat state of the original sender is the same, whichever resource it was sent to.
+            Some((Way::Received, original)) => original.attr("from").map(Entry::State),
+            Some((Way::Sent, _)) => Some(Entry::Directed(from)),
+        },
+        _ => None,
+    }
+}
+
+/// Whether a message has a chat state (XEP-0085) and no other content.
+fn is_state(message: &Element) -> bool {
+    let mut tells = false;
+    let all = message.children().all(|child| {
+        tells |= child.has_ns(ns::CHAT_STATES);
+        child.has_ns(ns::CHAT_STATES)
+            || child.has_ns(ns::HINTS)
+            || child.has_ns(ns::STANZA_ID)
+            || child.is("thread", ns::CLIENT)
+    });
+    all && tells
+}
+
+impl Session {
+    /// Finishes the current stanza. Returns a future if the next one has to wait, because too many are not handled yet.
+    pub(crate) fn next_stanza(&mut self, work: &Work) -> Option<BoxFuture<'static, Effects>> {
+        let received = self.received.as_ref()?;
+        self.state.replace_ack_guard(None);
+        if work.elements.is_empty() || received.has_room() {
+            return None;
+        }
+        let received = received.clone();
+        Some(Box::pin(async move {
+            received.room().await;
+            Effects::new()
+        }))
+    }
+
+    /// Called before an effect of the current stanza is performed. `alone` says that no later effect stores anything. If the
+    /// effect routes a stanza, the commit of this stanza can then record the client's stanza as handled.
+    pub(crate) fn mark_last(&self, effect: &Effect, alone: bool) {
+        if let Some(ack_guard) = self.state.ack_guard() {
+            ack_guard.mark_last(alone && matches!(effect, Effect::Route(_)));
+        }
+    }
+
+    /// Counts a stanza of the client. Processes elements of XEP-0198 and XEP-0352, which are not counted (§4), and returns all
+    /// others.
+    pub(crate) fn counted(&mut self, element: Element) -> Option<Element> {
+        if element.is_ns(ns::STREAM_MANAGEMENT) {
+            self.manage(&element);
+            return None;
+        }
+        let element = self.client_state(element)?;
+        let is_stanza = element.is_ns(ns::CLIENT) && matches!(element.name(), "message" | "presence" | "iq");
+        if let Some(received) = self.received.as_ref().filter(|_| is_stanza) {
+            let ack_guard = received.begin();
+            self.state.replace_ack_guard(Some(ack_guard));
+        }
+        Some(element)
+    }
+
+    fn manage(&mut self, element: &Element) {
+        let said = match (Request::read(element), &self.received) {
+            (Some(Ok(Request::Enable { resume, max })), None) => self.enable(resume, max),
+            // §3 allows one attempt to enable stream management. §6: the stream survives this error.
+            (Some(Ok(Request::Enable { .. } | Request::Resume { .. })), _) => {
+                self.say(management::failed_bytes(StanzaCondition::UnexpectedRequest))
+            }
+            (Some(Ok(Request::Ask)), Some(_)) => self.outbox.push_answer(),
+            (Some(Ok(Request::Answer { handled })), Some(_)) => {
+                self.acknowledged(handled);
+                Ok(())
+            }
+            (Some(Err(_)), _) if matches!(element.name(), "enable" | "resume") => {
+                self.say(management::failed_bytes(StanzaCondition::BadRequest))
+            }
+            (Some(Err(_)), Some(_)) => {
+                let text = format!("<{}/> breaks the schema of XEP-0198", element.name());
+                self.close_stream(StreamError::new(StreamCondition::InvalidXml, text));
+                Ok(())
+            }
+            (_, None) | (None, _) => {
+                let text = format!("<{}/> comes before <enable/>", element.name());
+                self.close_stream(StreamError::new(StreamCondition::UnsupportedStanzaType, text));
+                Ok(())
+            }
+        };
+        if said == Err(Full) {
+            self.end_slow_client();
+        }
+    }
+
+    /// Makes the stream resumable, if the client wants this and the server permits it. Returns the SM-ID and the time in seconds.
+    pub(super) fn make_ticket(&mut self, resume: bool, max: Option<u64>) -> Option<(String, u64)> {
+        let most_seconds = self.node.config().limits.resume_s;
+        let random = self.node.random().filter(|_| resume && most_seconds > 0);
+        let id = handover::sm_id(random?, self.state.jid());
+        let seconds = max.unwrap_or(most_seconds).min(most_seconds);
+        self.resumption.ticket = Some(Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
+        Some((id, seconds))
+    }
+
+    fn enable(&mut self, resume: bool, max: Option<u64>) -> Result<(), Full> {
+        let resumable = self.make_ticket(resume, max);
+        let enabled = management::enabled(resumable.as_ref().map(|(id, seconds)| (id.as_str(), *seconds)));
+        let bounds = &self.node.bounds;
+        let most = (bounds.unacked_stanzas.clone(), bounds.unacked_bytes.clone());
+        let metric = self.node.metrics.streams.unacknowledged();
+        self.received = Some(self.outbox.manage(Bytes::from(enabled), most, metric)?);
+        self.record();
+        Ok(())
+    }
+
+    fn say(&self, element: Vec<u8>) -> Result<(), Full> {
+        self.outbox.push_element(Bytes::from(element))
+    }
+
+    fn acknowledged(&mut self, handled: Count) {
+        if let Err(too_high) = self.outbox.acknowledged(handled) {
+            self.close_stream(too_high.into());
+        }
+    }
+
+    pub(crate) fn close_stream(&mut self, error: StreamError) {
+        drop(self.end(&EndReason::Error(error)));
+    }
+
+    /// When the session ends, unacknowledged stanzas are treated like stanzas for an absent resource (§4).
+    pub(crate) fn give_up_unacknowledged(&mut self, left: Vec<UnacknowledgedStanza>) {
+        let (messages, answers) = split_unacknowledged(left, self.state.jid());
+        for stanza in messages {
+            self.forward_or_reroute(IncomingStanza { stanza, share: OtherReceivers::Alone });
+        }
+        if self.node.lease.losses() == self.losses {
+            routing::spawn_effects(&self.node, answers);
+        }
+    }
+}
+
+/// Sorts stanzas that the client `jid` has not acknowledged. Returns messages that have to be routed again, and errors that
+/// answer requests.
+pub(crate) fn split_unacknowledged(left: Vec<UnacknowledgedStanza>, jid: &FullJid) -> (Vec<Stanza>, Effects) {
+    let (mut messages, mut answers) = (Vec::new(), Effects::new());
+    for UnacknowledgedStanza { bytes, elsewhere, known, .. } in left {
+        let (Some(stanza), Some(at)) = (own_xml::read_stanza(&bytes), elsewhere) else { continue };
+        let stanza = match known {
+            Some(id) => stanza.with_child(message_entry::stanza_id(&jid.to_bare(), id)),
+            None => stanza,
+        };
+        match stanza.kind() {
+            Kind::Iq(_) => answers.extend(unanswered(&stanza, &jid.to_bare())),
+            _ => messages.push(delayed(&stanza, &jid.to_bare(), at)),
+        }
+    }
+    (messages, answers)
+}
+
+/// The error for a request of somebody else that the client has not acknowledged.
+fn unanswered(stanza: &Stanza, account: &BareJid) -> Option<Effect> {
+    let asker = stanza.from().filter(|from| from.as_str() != account.as_str() && from.node().is_some())?;
+    let answer = stanza.error(StanzaCondition::RecipientUnavailable)?;
+    Some(Effect::Route(answer.with_to(asker.clone())))
+}
+
+/// Adds the time of delivery to a message that the client receives over another connection (XEP-0203 §2).
+pub(crate) fn add_delivery_time(left: &mut UnacknowledgedStanza, jid: &FullJid, now: Timestamp) {
+    let Some(since) = left.since.take().filter(|_| left.bytes.starts_with(b"<message")) else { return };
+    let Some(stanza) = own_xml::read_stanza(&left.bytes) else { return };
+    // Messages from the store have a time already, and so do results of an archive query.
+    let says_when = |child: &Element| child.is("delay", ns::DELAY) || child.is("result", ns::MAM);
+    if !stanza.element().children().any(says_when) {
+        let waited = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let at = Timestamp::from_millis(now.as_millis().saturating_sub(waited));
+        left.bytes = delayed(&stanza, &jid.to_bare(), at).to_bytes();
+    }
+}
+
+impl Session {
+    /// Passes an element from the client through the modules, on behalf of the sender.
+    pub(crate) fn on_client(&mut self, element: Element) -> Effects {
+        let Some(element) = self.counted(element) else { return Effects::new() };
+        let Some(element) = self.legacy_receipt(element) else { return Effects::new() };
+        let stanza = match Stanza::received(element, self.state.jid()) {
+            Ok(stanza) => stanza,
+            Err(error) => return self.refuse(error).into_iter().collect(),
+        };
+        if let Some(error) = second_bind(stanza.element()) {
+            return stanza.error(error).map(Effect::Deliver).into_iter().collect();
+        }
+        let stanza = stanza.without_forgeries(|domain| self.node.serves(domain));
+        self.node.metrics.stanza(stanza.kind(), Direction::In);
+        if !matches!(stanza.kind(), Kind::Iq(_)) {
+            self.shown.set_last_active(self.node.now());
+        }
+        let span = stanza_span(&stanza, Some(self.state.jid()));
+        let _in_span = span.enter();
+        debug!(stop = "session.actor", pass = "outbound", to = stanza.to().map(tracing::field::display));
+        let packet = Packet::new(stanza, Pass::Outbound);
+        pipeline::run(&self.node.modules, &packet, &self.view())
+    }
+
+    /// The answer to an element that is not a valid stanza.
+    fn refuse(&self, error: ParseError) -> Option<Effect> {
+        let close = |error| Some(Effect::Session(SessionChange::Close(error)));
+        match error {
+            ParseError::Answer(answer, condition) => {
+                self.node.metrics.stanza_error(condition);
+                Some(Effect::Deliver(*answer))
+            }
+            ParseError::Stream(error) => close(error),
+            ParseError::MalformedFrom { .. } => close(StreamCondition::InvalidFrom.into()),
+            ParseError::Ignore(why) => {
+                debug!(stop = "session.actor", pass = "outbound", reason = why, "stanza dropped");
+                self.node.metrics.dropped(Dropped::Malformed);
+                None
+            }
+            // RFC 6120 §4.9.3.24.
+            ParseError::NotAStanza(element) => close(StreamError::new(
+                StreamCondition::UnsupportedStanzaType,
+                format!("<{}/> is no stanza and was not negotiated", element.name()),
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod client_state_tests {
+    use althing_proto::jid::BareJid;
+
+    use super::*;
+
+    #[test]
+    fn what_may_wait_is_told_from_what_matters() {
+        let state = "<composing xmlns='http://jabber.org/protocol/chatstates'/><thread>t</thread>";
+        let stanza = |xml: &str| Stanza::parse(xml.parse().unwrap()).unwrap();
+        let message = |kind: &str, content: &str| {
+            stanza(&format!(
+                "<message xmlns='jabber:client' type='{kind}' from='b@c/d' to='a@b/x'>{content}</message>"
+            ))
+        };
+        assert_eq!(inactive_entry(&message("chat", state)), Some(Entry::State("b@c/d")));
+        for content in
+            ["", "<thread>t</thread>", "<body>x</body>", "<received xmlns='urn:xmpp:receipts' id='1'/>"]
+        {
+            assert_eq!(inactive_entry(&message("chat", content)), None, "{content}");
+            let both = format!("{state}{content}");
+            let waits = content.is_empty() || content.starts_with("<thread");
+            assert_eq!(inactive_entry(&message("chat", &both)).is_some(), waits, "{both}");
+        }
+        assert_eq!(inactive_entry(&message("error", state)), None);
+        let copy = |way: &str, content: &str| {
+            let inner = String::from_utf8(message("chat", content).to_standalone()).unwrap();
+            let content = format!(
+                "<{way} xmlns='urn:xmpp:carbons:2'><forwarded xmlns='urn:xmpp:forward:0'>{inner}</forwarded></{way}>"
+            );
+            message("chat", &content).with_from(BareJid::new("a@b").unwrap())
+        };
+        assert_eq!(inactive_entry(&copy("received", state)), Some(Entry::State("b@c/d")));
+        assert_eq!(inactive_entry(&copy("sent", state)), Some(Entry::Directed("a@b")));
+        assert_eq!(inactive_entry(&copy("received", "<body>x</body>")), None);
+
+        let presence = |kind: &str, to: &str| {
+            stanza(&format!("<presence xmlns='jabber:client' {kind} from='r@c/d' to='{to}'/>"))
+        };
+        assert_eq!(inactive_entry(&presence("", "a@b/x")), Some(Entry::Directed("r@c/d")));
+        assert_eq!(inactive_entry(&presence("", "a@b")), None, "as under pressure");
+        assert_eq!(inactive_entry(&presence("type='subscribe'", "a@b/x")), None);
+        assert_eq!(
+            inactive_entry(&stanza("<iq xmlns='jabber:client' type='get' id='1' from='b@c/d'><q/></iq>")),
+            None
+        );
+    }
+}

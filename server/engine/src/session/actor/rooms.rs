@@ -1,0 +1,232 @@
+//! Sends the events of chat rooms to the client, once and in order. Missing ones are read from the store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
+use futures_util::future::{BoxFuture, FutureExt};
+use minidom::Element;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{info, warn};
+
+use althing_base::metrics::Delivery;
+use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::room_events;
+use althing_base::rules::room_events::{Event, Notice, Occupancy, Publication, StoredEvents};
+use althing_cluster::wire;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+use althing_storage::{GetRoomHead, ReadRoomRows, RoomPart, StorageError};
+
+use super::Session;
+use super::background::IncomingStanza;
+use crate::core::context::NodeContext;
+use crate::core::pipeline::Effects;
+use crate::routing::rooms::{failed_answer, is_from_occupant, is_room, requests};
+use crate::session::handle::RoomEvents;
+
+/// How long a session tries to read missing events. After that, it leaves the room.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a session waits for a room before it continues with other work. The room may be moving to another node.
+pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A message on a resumable stream waits longer by `cluster.down_ms` and this time, until another node has the room. Its commit
+/// could not count it as handled before (XEP-0198), so its client might send it twice.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
+/// An answer of an occupant with up to this many bytes is hardly larger than an error in its place.
+const SMALL_ANSWER_BYTES: usize = 2 << 10;
+
+impl Handler<RoomEvents> for Session {
+    type Result = ();
+
+    fn handle(&mut self, RoomEvents(publication): RoomEvents, ctx: &mut Self::Context) {
+        if self.over().is_none() {
+            return self.when_serving(ctx, |session, ctx| session.receive_room_events(publication, ctx));
+        }
+        let own = publication.events.iter().filter_map(|event| match event {
+            Event::Direct { to, notice, .. } if to == self.state.jid() => Some(notice.stanzas()),
+            _ => None,
+        });
+        let is_pending = |stanza: &Stanza| self.inbox_id(stanza).is_some();
+        if !self.resumption.moved && own.flatten().any(|shared| shared.stanza().is_some_and(is_pending)) {
+            // Another session of the account takes the private message from the store.
+            self.outbox.pressure().set_missed_message();
+        }
+        // If the session has moved, it reads the stored events itself, and asks the room whether it has entered.
+        let mut answers = Publication::clone(&publication);
+        answers.events.retain(|event| {
+            matches!(event, Event::Direct { notice: Notice::Stanzas(_), is_stored: false, .. })
+        });
+        for stanza in room_events::apply(&mut None, self.state.jid(), &answers) {
+            self.forward_if_moved(&IncomingStanza { stanza, share: OtherReceivers::Broadcast });
+        }
+    }
+}
+
+impl Session {
+    /// Continues in the rooms of a resumed stream. Each room answers with its last number, which reveals missing events.
+    pub(super) fn restore_rooms(&mut self, occupancies: Vec<Occupancy>) {
+        self.state.restore_occupancies(occupancies);
+        self.report_to_unconfirmed_rooms();
+    }
+
+    /// Reports to the rooms whose answer the session waits for. A node that fails can have replied to a request without having sent
+    /// its events.
+    pub(super) fn report_to_unconfirmed_rooms(&self) {
+        for room in self.state.rooms(|jid| is_room(&self.node, jid)) {
+            if !self.state.occupancy(&room).is_some_and(Occupancy::is_confirmed) {
+                requests::report_attendance(&self.node, &room, &self.state);
+            }
+        }
+    }
+
+    /// Returns a future if the client's `next` element has to wait until rooms have handled its earlier stanzas
+    /// (RFC 6120 §10.1). A direct invitation, for example, must not overtake the request that opens the room.
+    pub(super) fn wait_behind_rooms(&mut self, next: &Element) -> Option<BoxFuture<'static, Effects>> {
+        let Some(handled) = self.state.wait_for_rooms(0) else {
+            self.room_deadline = None;
+            return None;
+        };
+        let to = || next.attr("to").and_then(|to| Jid::new(to).ok());
+        if !next.has_ns(ns::CLIENT) || to().is_some_and(|to| is_room(&self.node, &to)) {
+            return None;
+        }
+        let mut deadline = *self.room_deadline.get_or_insert_with(|| Instant::now() + ORDER_TIMEOUT);
+        if next.name() == "message" && self.resumption.ticket.is_some() {
+            deadline += Duration::from_millis(self.node.config().cluster.down_ms) + TAKEOVER_TIMEOUT;
+        }
+        (Instant::now() < deadline)
+            .then(|| FutureExt::map(timeout_at(deadline, handled), |_| Effects::new()).boxed())
+    }
+
+    fn receive_room_events(&mut self, publication: Arc<Publication>, ctx: &mut Context<Self>) {
+        let behind = self.state.occupancy(&publication.room).filter(|state| state.is_behind(&publication));
+        let Some(position) = behind.map(|state| state.position) else {
+            return self.send_room_events(Vec::new(), &publication, ctx);
+        };
+        self.node.metrics.rooms.catch_ups.inc();
+        let missed = read_missed(Arc::clone(&self.node), publication.room.clone(), position);
+        ctx.wait(missed.into_actor(self).map(move |missed, session, ctx| {
+            session.when_serving(ctx, move |session, ctx| {
+                let earlier = session.apply_missed(missed, &publication);
+                session.send_room_events(earlier, &publication, ctx);
+            });
+        }));
+    }
+
+    /// Applies the stored events before `next`, or leaves the room if they are not available. Returns the stanzas for the client.
+    fn apply_missed(&mut self, missed: Option<Vec<StoredEvents>>, next: &Publication) -> Vec<Stanza> {
+        let room = &next.room;
+        let Some(missed) = missed else {
+            info!(jid = %self.state.jid(), from = %room, "a session has missed too much of a room: it leaves");
+            let presence = self.state.abandon_room(room);
+            requests::report_attendance(&self.node, room, &self.state);
+            return presence.into_iter().collect();
+        };
+        let earlier = missed.into_iter().take_while(|stored| stored.number <= next.previous);
+        earlier.flat_map(|stored| self.state.apply_room_events(&stored.repeated(room))).collect()
+    }
+
+    /// Sends `stanzas` to the client, and then those of the publication.
+    fn send_room_events(
+        &mut self,
+        mut stanzas: Vec<Stanza>,
+        publication: &Publication,
+        ctx: &mut Context<Self>,
+    ) {
+        let mut is_burst = !stanzas.is_empty();
+        stanzas.extend(self.state.apply_room_events(publication));
+        for event in &publication.events {
+            match event {
+                Event::Direct { to, notice, is_stored } if to == self.state.jid() => match notice {
+                    Notice::Check => requests::report_attendance(&self.node, &publication.room, &self.state),
+                    _ => is_burst |= !is_stored,
+                },
+                _ => {}
+            }
+        }
+        if is_burst {
+            self.outbox.allow_burst(stanzas.iter().map(|stanza| stanza.to_bytes().len()).sum());
+        }
+        self.node.metrics.deliveries(Delivery::Delivered, stanzas.len() as u64);
+        let incoming = |stanza| IncomingStanza { stanza, share: OtherReceivers::Broadcast };
+        if !self.outbox.is_open() && self.outbox.is_crowded() {
+            stanzas.retain(|stanza| !self.hold_back_private_message(stanza, ctx));
+        }
+        let effects = stanzas.into_iter().flat_map(|stanza| self.receive(incoming(stanza))).collect();
+        self.perform_then(effects, ctx, |_, _| ());
+    }
+
+    /// Keeps a private message out of the crowded outbox of a client that has no connection, as any other chat message: it stays
+    /// in the store, or its sender gets an error. Returns `false` for other stanzas.
+    fn hold_back_private_message(&mut self, stanza: &Stanza, ctx: &mut Context<Self>) -> bool {
+        let is_private = matches!(
+            stanza.kind(),
+            Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline)
+        );
+        if !is_private || !is_from_occupant(&self.node, stanza) {
+            return false;
+        }
+        let incoming = IncomingStanza { stanza: stanza.clone(), share: OtherReceivers::Alone };
+        if self.inbox_id(stanza).is_some() && self.receives_pending_messages() {
+            self.push_if_allowed(stanza);
+            self.schedule_drain();
+            self.leave_in_store(incoming, ctx);
+        } else {
+            self.congested(&incoming);
+        }
+        true
+    }
+
+    /// Keeps the requests and large answers of occupants out of a crowded outbox, since every visitor of a room could otherwise
+    /// end the session (XEP-0045 §14.6). Returns the stanza for the client.
+    pub(super) fn limit_occupant_traffic(&mut self, incoming: IncomingStanza) -> Option<IncomingStanza> {
+        let Kind::Iq(kind) = incoming.stanza.kind() else { return Some(incoming) };
+        if !self.outbox.is_crowded() || !is_from_occupant(&self.node, &incoming.stanza) {
+            return Some(incoming);
+        }
+        if matches!(kind, IqType::Get | IqType::Set) {
+            self.congested(&incoming);
+            return None;
+        }
+        if incoming.stanza.to_bytes().len() <= SMALL_ANSWER_BYTES {
+            return Some(incoming);
+        }
+        self.node.metrics.mailbox_full();
+        let error = StanzaError::new(
+            StanzaCondition::ResourceConstraint,
+            "earlier stanzas are not read yet: ask again",
+        );
+        Some(IncomingStanza { stanza: failed_answer(&incoming.stanza, &error), ..incoming })
+    }
+}
+
+/// Reads the events after `position`. `None` if some have expired, or if the store does not answer.
+async fn read_missed(node: Arc<NodeContext>, room: BareJid, position: u64) -> Option<Vec<StoredEvents>> {
+    let read = || async {
+        let rows = node.storage.list(ReadRoomRows::new(&room, RoomPart::EventsAfter(position))).await?;
+        // After the rows, because they can expire while they are read.
+        let head = node.storage.ask(GetRoomHead { room: room.clone() }).await?;
+        Ok::<_, StorageError>(head.is_some_and(|head| head.expired_events <= position).then_some(rows))
+    };
+    let attempts = async {
+        loop {
+            match read().await {
+                Ok(rows) => {
+                    let events: Result<_, _> = rows?.iter().map(|row| wire::decode(&row.value)).collect();
+                    return events
+                        .inspect_err(
+                            |error| warn!(jid = %room, %error, "stored events of a room are damaged"),
+                        )
+                        .ok();
+                }
+                Err(_) => sleep(RETRY_DELAY).await,
+            }
+        }
+    };
+    tokio::select! {
+        missed = timeout(CATCH_UP_TIMEOUT, attempts) => missed.ok().flatten(),
+        () = node.lease.lost() => None,
+    }
+}

@@ -1,0 +1,95 @@
+//! The bans of IP addresses, as this node knows them. They are in memory, so that a connection costs no query to the store.
+//!
+//! The node that changes a ban asks all nodes to read the bans again. A node that misses this reads them a little later.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+use tracing::{debug, warn};
+
+use althing_base::config::Network;
+use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_storage::{Ban, ListBans, Query, StorageError};
+
+use crate::core::context::NodeContext;
+use crate::session::handle::EndReason;
+
+/// Time between two reads of the bans.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay before a read that has failed is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The bans of this node.
+#[derive(Default)]
+pub struct Bans {
+    current: ArcSwap<Vec<(Network, Ban)>>,
+    /// Held while the bans are read, so that an older list never replaces a newer one.
+    reading: Mutex<()>,
+}
+
+impl NodeContext {
+    /// Whether clients with this address are refused.
+    #[must_use]
+    pub fn is_banned(&self, address: IpAddr) -> bool {
+        let (bans, address) = (self.state::<Bans>().current.load(), address.to_canonical());
+        bans.iter().any(|(network, ban)| network.has(address) && ban.is_active(self.now()))
+    }
+}
+
+/// The end of a session whose address is banned. The reason for the ban is for operators only.
+#[must_use]
+pub fn end_reason() -> EndReason {
+    EndReason::Error(StreamError::new(StreamCondition::PolicyViolation, "your address is banned"))
+}
+
+/// Whether all nodes know bans.
+fn is_supported(node: &NodeContext) -> bool {
+    node.storage.engine.has_version(Query::from(ListBans).since())
+}
+
+/// Reads the bans, and ends the sessions of this node whose addresses are banned. Returns their number.
+///
+/// # Errors
+/// The store does not answer. The bans stay as they are.
+pub async fn reload(node: &NodeContext) -> Result<u64, StorageError> {
+    let bans = node.state::<Bans>();
+    let _reading = bans.reading.lock().await;
+    let mut parsed = Vec::new();
+    for ban in node.storage.ask(ListBans).await? {
+        match Network::parse(&ban.network) {
+            Some(network) => parsed.push((network, ban)),
+            None => warn!(network = ban.network.as_str(), "a stored ban has no valid address and is ignored"),
+        }
+    }
+    if **bans.current.load() == parsed {
+        return Ok(0);
+    }
+    bans.current.store(Arc::new(parsed));
+    // A session that is registered after this checks its address itself.
+    let mut ended = 0;
+    for session in node.sessions.all() {
+        if session.connection.is_some_and(|client| node.is_banned(client.address)) {
+            ended += 1;
+            tokio::spawn(async move { session.end(end_reason()).await });
+        }
+    }
+    Ok(ended)
+}
+
+/// Reads the bans if the cluster knows them. Returns whether they were read.
+pub async fn try_reload(node: &NodeContext) -> bool {
+    is_supported(node)
+        && reload(node).await.inspect_err(|error| debug!(%error, "the bans cannot be read now")).is_ok()
+}
+
+/// Reads the bans at intervals, until the task is dropped.
+pub async fn follow(node: Arc<NodeContext>) {
+    loop {
+        let delay = if try_reload(&node).await { RELOAD_INTERVAL } else { RETRY_DELAY };
+        sleep(delay).await;
+    }
+}

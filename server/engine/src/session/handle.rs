@@ -1,0 +1,645 @@
+//! The interface of a session for other parts of the node: its handle, the messages that its actor accepts, and the registry of
+//! this node's sessions.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use actix::dev::ToEnvelope;
+use actix::prelude::SendError;
+use actix::{Actor, Addr, Handler, MailboxError, Message, MessageResponse};
+use futures_util::future::BoxFuture;
+use minidom::Element;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::known_presences::Lost;
+use althing_base::rules::published_presence::PublishedPresence;
+use althing_base::rules::room_events::Publication;
+use althing_base::runtime::wait;
+use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::FullJid;
+use althing_proto::sasl::DeviceId;
+use althing_proto::stanza::Stanza;
+use althing_proto::stream::Framing;
+use althing_proto::stream::error::StreamError;
+use althing_proto::stream::server::Pair;
+use althing_proto::time::Timestamp;
+
+use super::pressure::Pressure;
+use super::stream_management::acknowledgements::AckGuard;
+use super::stream_management::handover::{Claim, TransferError, TransferredSession};
+use crate::core::effect::{Effect, UserEvent};
+use crate::core::message_entry::Entry;
+use crate::core::pipeline::Effects;
+
+/// Why a session or a component did not accept a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refused {
+    /// The mailbox is full: `limits.mailbox_stanzas` or `limits.mailbox_bytes` is reached.
+    Full,
+    /// The session is ending. Its mailbox accepts nothing after the end.
+    Ending,
+    /// The session has ended.
+    Gone,
+}
+
+impl<T> From<SendError<T>> for Refused {
+    fn from(error: SendError<T>) -> Self {
+        match error {
+            SendError::Full(_) => Refused::Full,
+            SendError::Closed(_) => Refused::Gone,
+        }
+    }
+}
+
+/// The connection of a client.
+#[derive(Debug, Clone, Copy)]
+pub struct ClientConnection {
+    /// The address of the client.
+    pub address: IpAddr,
+    /// The TCP port of the client. `None` if a proxy has reported the address, because it does not report the port.
+    pub port: Option<u16>,
+    /// Whether the client uses TCP, a WebSocket or BOSH.
+    pub framing: Framing,
+    /// Whether the connection is encrypted with TLS.
+    pub is_encrypted: bool,
+    /// The device, if the client has logged in with a token or has got one (XEP-0484).
+    pub device: Option<DeviceId>,
+}
+
+/// Defines the trait of the actor behind a handle, with one method for each message that the actor accepts.
+macro_rules! session_actor {
+    ($($post:ident($message:ty),)* ; $($ask:ident($question:ty) -> $answer:ty,)*) => {
+        /// The actor behind a handle. It processes messages in the order in which these methods are called.
+        pub trait SessionActor: std::fmt::Debug + Send + Sync {
+            $(
+                #[doc = "Sends the message unless the mailbox is full."]
+                #[doc = ""]
+                #[doc = "# Errors"]
+                #[doc = "The mailbox is full, or the actor has ended."]
+                fn $post(&self, message: $message) -> Result<(), SendError<$message>>;
+            )*
+            $(
+                #[doc = "Sends the message. The future waits for the answer."]
+                fn $ask(&self, message: $question) -> BoxFuture<'static, Result<$answer, MailboxError>>;
+            )*
+        }
+
+        impl<A> SessionActor for Addr<A>
+        where
+            A: Actor $(+ Handler<$message>)* $(+ Handler<$question>)*,
+            A::Context: Sized $(+ ToEnvelope<A, $message>)* $(+ ToEnvelope<A, $question>)*,
+        {
+            $(
+                fn $post(&self, message: $message) -> Result<(), SendError<$message>> {
+                    self.try_send(message)
+                }
+            )*
+            $(
+                fn $ask(&self, message: $question) -> BoxFuture<'static, Result<$answer, MailboxError>> {
+                    Box::pin(self.send(message))
+                }
+            )*
+        }
+    };
+}
+
+session_actor! {
+    deliver(Deliver),
+    show(Show),
+    notify_message(NewMessage),
+    notify(Notify),
+    notify_room_events(RoomEvents),
+    tell_lost(LostSessions),
+    tell_of_servers(ServerEvent),
+    ;
+    return_effects(JobEffects) -> bool,
+    can_move(CanMove) -> bool,
+    check_receipts(CheckReceipts) -> bool,
+    advance(Advance) -> Progress,
+    detach(Detach) -> bool,
+    close_if_idle(CloseIfIdle) -> bool,
+    prepare(Prepare) -> Result<(), TransferError>,
+    hand_over(HandOver) -> (),
+    end(End) -> (),
+}
+
+/// The interface of a session for other parts of the node.
+#[derive(Debug)]
+pub struct SessionHandle {
+    /// The full JID.
+    pub jid: FullJid,
+    /// The bind that started the session.
+    pub index: BindIndex,
+    /// How often the node had lost its lease when the session began. Another loss ends the session.
+    pub losses: u64,
+    /// When the session began.
+    pub since: Timestamp,
+    /// The connection of the client when the session began or was resumed.
+    pub connection: Option<ClientConnection>,
+    /// The device of its last connection. The session ends when this device is revoked.
+    pub device: Option<DeviceId>,
+    actor: Box<dyn SessionActor>,
+    pressure: Arc<Pressure>,
+    shown: Arc<PublishedPresence>,
+    /// Locked for writing while the end is added to the mailbox, so the end follows all accepted stanzas.
+    gate: RwLock<()>,
+}
+
+/// The facts about a session that are known when it begins. [`SessionHandle`] explains them.
+#[derive(Debug)]
+pub struct SessionStart {
+    /// The full JID.
+    pub jid: FullJid,
+    /// The bind that started the session.
+    pub index: BindIndex,
+    /// How often the node had lost its lease.
+    pub losses: u64,
+    /// When the session began.
+    pub since: Timestamp,
+    /// The connection of the client.
+    pub connection: Option<ClientConnection>,
+    /// The device.
+    pub device: Option<DeviceId>,
+}
+
+impl SessionHandle {
+    /// The handle of a running session.
+    #[must_use]
+    pub fn new(
+        start: SessionStart,
+        actor: impl SessionActor + 'static,
+        pressure: Arc<Pressure>,
+        shown: Arc<PublishedPresence>,
+    ) -> Self {
+        let SessionStart { jid, index, losses, since, connection, device } = start;
+        SessionHandle {
+            jid,
+            index,
+            losses,
+            since,
+            connection,
+            device,
+            actor: Box::new(actor),
+            pressure,
+            shown,
+            gate: RwLock::default(),
+        }
+    }
+
+    /// The amount of data that waits for the session.
+    #[must_use]
+    pub fn pressure(&self) -> &Pressure {
+        &self.pressure
+    }
+
+    /// The presence that the session publishes.
+    #[must_use]
+    pub fn shown(&self) -> &PublishedPresence {
+        &self.shown
+    }
+
+    /// Adds presences to the session's mailbox, as one message.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn show(&self, presences: Vec<Stanza>) -> Result<(), Refused> {
+        let bytes = presences.iter().map(|presence| presence.to_bytes().len()).sum();
+        if !self.pressure.enter_presence(bytes) {
+            return Err(Refused::Full);
+        }
+        let sent = self.actor.show(Show(presences));
+        if sent.is_err() {
+            self.pressure.leave_presence(bytes);
+        }
+        Ok(sent?)
+    }
+
+    /// Adds a stanza to the session's mailbox. An ending session accepts only broadcasts, because they can be discarded.
+    ///
+    /// # Errors
+    /// [`Refused`]. `routing/deliver.rs` describes how the caller handles it.
+    pub fn deliver(&self, stanza: Stanza, share: OtherReceivers) -> Result<(), Refused> {
+        let _open = self.gate.read();
+        if self.pressure.is_ending() && !matches!(share, OtherReceivers::Broadcast) {
+            return Err(Refused::Ending);
+        }
+        let bytes = stanza.to_bytes().len();
+        if !self.pressure.enter(bytes) {
+            return Err(Refused::Full);
+        }
+        let sent = self.actor.deliver(Deliver { stanza, share });
+        if sent.is_err() {
+            self.pressure.leave(bytes);
+        }
+        Ok(sent?)
+    }
+
+    /// Notifies the session of a message. Returns `false` if the session has ended or is ending. If the mailbox is full, only the
+    /// number of the message is recorded, and the session reads the message from the store.
+    #[must_use]
+    pub fn notify_message(&self, entry: &Arc<Entry>) -> bool {
+        let _open = self.gate.read();
+        if self.pressure.is_ending() {
+            if entry.is_pending && entry.is_recipient(self.index) {
+                self.pressure.set_missed_message();
+            }
+            return false;
+        }
+        match self.actor.notify_message(NewMessage(Arc::clone(entry))) {
+            Ok(()) => true,
+            Err(SendError::Full(_)) => {
+                // A message without a number is not stored, so it returns to its sender.
+                entry.number.inspect(|number| self.pressure.add_unread_number(*number)).is_some()
+            }
+            Err(SendError::Closed(_)) => false,
+        }
+    }
+
+    /// Notifies the session of an event.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn notify(&self, event: UserEvent) -> Result<(), Refused> {
+        Ok(self.actor.notify(Notify(event))?)
+    }
+
+    /// Notifies the session of events of a chat room.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn notify_room_events(&self, publication: &Arc<Publication>) -> Result<(), Refused> {
+        Ok(self.actor.notify_room_events(RoomEvents(Arc::clone(publication)))?)
+    }
+
+    /// Waits until the session has processed all earlier messages. The caller sets the deadline.
+    pub async fn caught_up(&self) {
+        // Every message is suitable, because they are processed in order. An error means that the session has ended.
+        let _ = self.actor.can_move(CanMove).await;
+    }
+
+    /// Passes the effects of a background job to the session, and waits until the session has started to perform them. If they
+    /// are answers for a client that reads too slowly, the call first drops `order_guard`, so the next job can run, and then waits
+    /// for the client. Returns the effects if the session has ended.
+    pub async fn return_effects(
+        &self,
+        effects: Effects,
+        (sender, ack_guard): (Option<u64>, Option<AckGuard>),
+        order_guard: impl Send,
+    ) -> Effects {
+        let (effects, mut order_guard) = (Arc::new(Mutex::new(effects)), Some(order_guard));
+        loop {
+            let back = JobEffects { effects: Arc::clone(&effects), sender, ack_guard: ack_guard.clone() };
+            match self.actor.return_effects(back).await {
+                Ok(true) => return Effects::new(),
+                Ok(false) => {
+                    drop(order_guard.take());
+                    self.pressure.relieved().await;
+                }
+                // The session has ended.
+                Err(_) => return std::mem::take(&mut *effects.lock()),
+            }
+        }
+    }
+
+    /// Lets the session check whether receipts are overdue. Returns `false` if no further checks are necessary.
+    pub async fn check_receipts(&self) -> bool {
+        self.actor.check_receipts(CheckReceipts).await.unwrap_or(false)
+    }
+
+    /// Notifies the session of other sessions that were lost with a failed node.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn tell_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
+        Ok(self.actor.tell_lost(LostSessions(lost))?)
+    }
+
+    /// Notifies the session of an event that concerns other servers.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn tell_of_servers(&self, event: ServerEvent) -> Result<(), Refused> {
+        Ok(self.actor.tell_of_servers(event)?)
+    }
+
+    /// Lets the session continue with the work of its own client.
+    ///
+    /// # Errors
+    /// [`MailboxError`] if the session has ended.
+    pub async fn advance(&self, work: Work) -> Result<Progress, MailboxError> {
+        self.actor.advance(Advance(work)).await
+    }
+
+    /// The client has lost its connection. Returns `false` if the session has to be ended. Otherwise it waits to be resumed, or
+    /// already has a new connection.
+    pub async fn detach(&self) -> bool {
+        self.actor.detach(Detach).await.unwrap_or(false)
+    }
+
+    /// Closes the connection if the client is idle and can resume its stream. Returns whether it was closed.
+    pub async fn close_if_idle(&self) -> bool {
+        self.actor.close_if_idle(CloseIfIdle).await.unwrap_or(false)
+    }
+
+    /// Whether the session can be transferred to another connection.
+    pub async fn can_move(&self) -> bool {
+        self.actor.can_move(CanMove).await.unwrap_or(false)
+    }
+
+    /// Transfers the session to the node `to`, where a client resumes it (XEP-0198 §5). The incarnation says which start of this
+    /// node is meant.
+    ///
+    /// # Errors
+    /// [`TransferError`].
+    pub async fn hand_over(
+        &self,
+        claim: Claim,
+        to: (NodeId, Incarnation),
+    ) -> Result<TransferredSession, TransferError> {
+        self.prepare(Prepare::Resumed(claim), to, None).await
+    }
+
+    /// Transfers the session to the node `to`, because this one stops. Waits until `stored` for the store. The connection is
+    /// closed when `given` is complete.
+    ///
+    /// # Errors
+    /// [`TransferError`].
+    pub async fn give(
+        &self,
+        to: (NodeId, Incarnation),
+        given: oneshot::Receiver<()>,
+        stored: Instant,
+    ) -> Result<TransferredSession, TransferError> {
+        self.prepare(Prepare::Stopping(stored), to, Some(given)).await
+    }
+
+    async fn prepare(
+        &self,
+        prepare: Prepare,
+        to: (NodeId, Incarnation),
+        given: Option<oneshot::Receiver<()>>,
+    ) -> Result<TransferredSession, TransferError> {
+        self.actor.prepare(prepare).await.unwrap_or(Err(TransferError::Unknown))?;
+        let (answer, handed) = oneshot::channel();
+        let sent = {
+            let _shut = self.gate.write();
+            self.pressure.set_ending();
+            self.actor.hand_over(HandOver { to, answer, given })
+        };
+        // If the session has ended, the sender of the answer was dropped with the message.
+        let _ = sent.await;
+        handed.await.unwrap_or(Err(TransferError::Unknown))
+    }
+
+    /// Ends the session and waits until its contacts are notified and its route is removed. Has no effect if the session has
+    /// already ended.
+    pub async fn end(&self, reason: EndReason) {
+        let end = {
+            let _shut = self.gate.write();
+            self.pressure.set_ending();
+            self.actor.end(End(reason))
+        };
+        // An error means that the actor has already ended.
+        let _ = end.await;
+    }
+}
+
+/// An action for a session that has not started yet. It gets `None` if the session does not start.
+pub type StartAction = Box<dyn FnOnce(Option<&Arc<SessionHandle>>) + Send>;
+
+/// All sessions of this node.
+#[derive(Default)]
+pub struct SessionRegistry {
+    /// The actions for sessions that are in the route table, but not registered yet.
+    starting: Mutex<HashMap<BindIndex, Vec<StartAction>>>,
+    sessions: RwLock<HashMap<BindIndex, Arc<SessionHandle>>>,
+    /// Notifies waiting tasks of each added session.
+    added: tokio::sync::Notify,
+    /// Notifies waiting tasks of each removed session.
+    removed: tokio::sync::Notify,
+}
+
+impl SessionRegistry {
+    /// Adds a session. Its deferred actions run before anybody else can find it, so later stanzas overtake nothing.
+    pub fn insert(&self, handle: Arc<SessionHandle>) {
+        let mut starting = self.starting.lock();
+        starting.remove(&handle.index).into_iter().flatten().for_each(|action| action(Some(&handle)));
+        self.sessions.write().insert(handle.index, handle);
+        self.added.notify_waiters();
+    }
+
+    /// Runs an action when a session is registered, in the order of the calls. Returns `true` for the first action that has to
+    /// wait: its caller has to [cancel](Self::cancel_deferred) the actions if the session does not start.
+    #[must_use]
+    pub fn defer(&self, index: BindIndex, action: StartAction) -> bool {
+        let mut starting = self.starting.lock();
+        if let Some(session) = self.get(index) {
+            action(Some(&session));
+            return false;
+        }
+        let actions = starting.entry(index).or_default();
+        actions.push(action);
+        actions.len() == 1
+    }
+
+    /// Runs the actions that still wait for a session, without the session.
+    pub fn cancel_deferred(&self, index: BindIndex) {
+        let actions = self.starting.lock().remove(&index);
+        actions.into_iter().flatten().for_each(|action| action(None));
+    }
+
+    /// Waits until the session of the bind `index` is registered. The caller sets the deadline.
+    pub async fn added(&self, index: BindIndex) -> Arc<SessionHandle> {
+        wait::until_some(&self.added, || self.get(index)).await
+    }
+
+    /// Waits until the session of the bind `index` is removed. The caller sets the deadline.
+    pub async fn gone(&self, index: BindIndex) {
+        wait::until_some(&self.removed, || self.get(index).is_none().then_some(())).await;
+    }
+
+    /// Removes the session of the bind `index`.
+    pub fn remove(&self, index: BindIndex) {
+        self.sessions.write().remove(&index);
+        self.removed.notify_waiters();
+    }
+
+    /// The session of the bind `index`.
+    #[must_use]
+    pub fn get(&self, index: BindIndex) -> Option<Arc<SessionHandle>> {
+        self.sessions.read().get(&index).cloned()
+    }
+
+    /// All sessions at this moment.
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<SessionHandle>> {
+        self.sessions.read().values().cloned().collect()
+    }
+
+    /// The number of sessions.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.sessions.read().len()
+    }
+
+    /// Whether there are no sessions.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+/// Elements and effects of a client that are not processed yet. While the session has to wait for something, the connection keeps
+/// them, so the session itself never blocks.
+#[derive(Debug, Default)]
+pub struct Work {
+    /// Effects to perform first, in order.
+    pub effects: VecDeque<Effect>,
+    /// Elements from the client, in the order received.
+    pub elements: VecDeque<Element>,
+}
+
+/// The result of processing the work.
+#[derive(MessageResponse)]
+pub enum Progress {
+    /// Everything is processed.
+    Done,
+    /// The future returns the effects to perform next. Then the remaining work continues.
+    Waiting(BoxFuture<'static, Effects>, Work),
+    /// The session has ended and discards the rest.
+    Ended,
+}
+
+/// Continue with the work of the session's own client.
+#[derive(Message)]
+#[rtype(result = "Progress")]
+pub struct Advance(pub Work);
+
+/// A stanza for this session. It passes the modules for the receiver.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Deliver {
+    /// The stanza.
+    pub stanza: Stanza,
+    /// Which other sessions get the stanza.
+    pub share: OtherReceivers,
+}
+
+/// Notifies the session of a message of its account.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct NewMessage(pub Arc<Entry>);
+
+/// Presences that this session has asked for. They pass the modules for the receiver one after the other.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Show(pub Vec<Stanza>);
+
+/// An event for all sessions of the account.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Notify(pub UserEvent);
+
+/// Events of a chat room. Their stanzas pass the modules for the receiver.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct RoomEvents(pub Arc<Publication>);
+
+/// The effects of a background job. If the session has ended, the sender of this message takes the effects back. The session
+/// answers `false` and takes nothing if they are for a client that first has to read other data.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct JobEffects {
+    /// The effects, until the session takes them.
+    pub effects: Arc<Mutex<Effects>>,
+    /// In the receiver's pass: the hash of the stanza's sender, whose later stanzas wait for these effects.
+    pub sender: Option<u64>,
+    /// In the sender's pass: the guard that delays the acknowledgement of the stanza until the effects are performed.
+    pub ack_guard: Option<AckGuard>,
+}
+
+/// Check whether receipts are overdue. The answer says whether another check is necessary.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct CheckReceipts;
+
+/// These sessions were lost with a failed node.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct LostSessions(pub Arc<Lost>);
+
+/// An event that concerns other servers.
+#[derive(Debug, Clone, Message)]
+#[rtype(result = "()")]
+pub enum ServerEvent {
+    /// The other server of the pair is lost.
+    Lost(Arc<Pair>),
+    /// It has returned.
+    Returned(Arc<Pair>),
+    /// The store lists receivers for the address of the session under another bind: of a predecessor, or from before a move.
+    Row {
+        /// Identifies the row.
+        first_bind: BindIndex,
+    },
+}
+
+/// The client has lost its connection. The answer is `false` if the session has to be ended.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct Detach;
+
+/// Asks the session to close its connection if the client is idle and can resume its stream. The answer is whether it has.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct CloseIfIdle;
+
+/// Asks whether the session can be transferred: its stream can be resumed, and it has not ended.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct CanMove;
+
+/// The stream will continue on another connection. The session answers when all received stanzas are handled. Then [`HandOver`]
+/// follows.
+#[derive(Message)]
+#[rtype(result = "Result<(), TransferError>")]
+pub enum Prepare {
+    /// A client resumes the stream. The old connection is closed.
+    Resumed(Claim),
+    /// The node stops. The connection stays open for a moment. The session waits until this time at most for the store.
+    Stopping(Instant),
+}
+
+/// Transfer the session to this start of a node. The mailbox accepts no stanzas after this message.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct HandOver {
+    /// The node and its incarnation.
+    pub to: (NodeId, Incarnation),
+    /// Receives the session. The answer of the message itself would be lost, because the actor ends at the same time.
+    pub answer: oneshot::Sender<Result<TransferredSession, TransferError>>,
+    /// If the node stops: complete when the session has arrived. Then the connection is closed.
+    pub given: Option<oneshot::Receiver<()>>,
+}
+
+/// Why a session ends.
+#[derive(Debug, Clone)]
+pub enum EndReason {
+    /// The client has closed its stream (RFC 6120 §4.4) or lost its connection.
+    ClientGone,
+    /// Another task ends the session and has given the reason. This caller only waits for the end.
+    Known,
+    /// The server ends the session with this stream error.
+    Error(StreamError),
+    /// The node has lost its lease. The stream is closed, but the route stays, and contacts are not notified.
+    LeaseLost,
+}
+
+/// End the session. The answer follows when its contacts are notified and its route is removed.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct End(pub EndReason);

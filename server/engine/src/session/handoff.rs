@@ -1,0 +1,307 @@
+//! Transfers sessions to other nodes when this node stops (XEP-0198 §5), and ends routes whose session was lost.
+
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, timeout_at};
+use tracing::{debug, info, warn};
+
+use althing_cluster::link::LinkError;
+use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_cluster::routes::table::is_session;
+use althing_cluster::routes::{BindIndex, NodeState};
+use althing_cluster::task::{GiveStream, TaskReply};
+use althing_proto::jid::FullJid;
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_proto::stream::Framing;
+use althing_proto::stream::error::StreamCondition;
+use althing_proto::xml::Element;
+
+use super::actor::Session;
+use super::ending;
+use super::outbox::Outbox;
+use crate::core::context::NodeContext;
+use crate::session::handle::{EndReason, SessionHandle, Work};
+use crate::session::pressure::Pressure;
+use crate::session::stream_management::handover::{Carried, HANDOVER_TIMEOUT, TransferredSession};
+
+/// Maximum number of sessions that are transferred at the same time.
+const AT_ONCE: usize = 128;
+
+/// How long another node has to accept a session.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long all sessions together wait until the stanzas of their clients are handled and stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A node that can accept sessions, and its current incarnation.
+pub type Target = (NodeId, Incarnation);
+
+/// Transfers sessions to other nodes while this one stops.
+pub struct Handoff {
+    node: Arc<NodeContext>,
+    targets: Vec<Target>,
+    turns: Arc<Semaphore>,
+    next: AtomicUsize,
+    /// No transfer starts after this time.
+    until: Instant,
+    /// Until this time, sessions wait for the store.
+    stored: Instant,
+}
+
+impl Handoff {
+    /// Transfers sessions of this node to the others that are up and do not stop. New transfers start within `patience`.
+    #[must_use]
+    pub fn new(node: &Arc<NodeContext>, patience: Duration) -> Self {
+        let up = |peer: NodeId| match node.routes.node_state(peer) {
+            Some(NodeState::Up(incarnation)) if peer != node.node_id => Some((peer, incarnation)),
+            _ => None,
+        };
+        let stopping = node.routes.stopping_nodes();
+        let staying = node.links.peers().into_iter().filter(|peer| !stopping.contains(peer));
+        let targets = staying.filter_map(up).collect();
+        let (turns, now) = (Arc::new(Semaphore::new(AT_ONCE)), Instant::now());
+        let (until, stored) = (now + patience, now + STORE_TIMEOUT);
+        Handoff { node: Arc::clone(node), targets, turns, next: AtomicUsize::new(0), until, stored }
+    }
+
+    /// Transfers a session. Returns `false` if it has to end here: its stream cannot be resumed, or there is no time left.
+    pub async fn give(&self, session: &Arc<SessionHandle>) -> bool {
+        // Sessions that have to end here neither take a permit nor wait for one.
+        if self.targets.is_empty() || timeout_at(self.until, session.can_move()).await != Ok(true) {
+            return false;
+        }
+        let turn = timeout_at(self.until, Arc::clone(&self.turns).acquire_owned()).await;
+        let Ok(Ok(turn)) = turn else { return false };
+        if Instant::now() >= self.until {
+            return false;
+        }
+        // Distributes the sessions evenly.
+        let first = self.next.fetch_add(1, Ordering::Relaxed) % self.targets.len();
+        let targets: Vec<_> =
+            self.targets.iter().cycle().skip(first).take(self.targets.len()).copied().collect();
+        let giving = give(Arc::clone(&self.node), Arc::clone(session), targets, self.stored);
+        // The transfer is completed even if the caller stops waiting, so that no session is left in between.
+        let given = tokio::spawn(async move {
+            let given = giving.await;
+            drop(turn);
+            given
+        });
+        matches!(timeout_at(self.until + ACCEPT_TIMEOUT, given).await, Ok(Ok(true)))
+    }
+}
+
+async fn give(
+    node: Arc<NodeContext>,
+    session: Arc<SessionHandle>,
+    targets: Vec<Target>,
+    stored: Instant,
+) -> bool {
+    let mut targets = targets.into_iter();
+    let Some(mut asked) = targets.next() else { return false };
+    let (given, closes) = oneshot::channel();
+    let mut handed = match session.give(asked, closes, stored).await {
+        Ok(handed) => handed,
+        Err(why) => {
+            debug!(jid = %session.jid, reason = ?why, "a session stays");
+            return false;
+        }
+    };
+    let taken = loop {
+        match send(&node, &session.jid, asked, &handed).await {
+            Answer::Taken => break true,
+            // The other node may have the session. If not, it finds the route without a session and ends it ([`Orphans`]).
+            Answer::Unknown => break true,
+            // The other node is stopping too, or cannot accept the session.
+            Answer::Refused => {}
+        }
+        let Some(next) = targets.next() else { break false };
+        match node.routes.move_to(&session.jid, handed.index, next).await {
+            Ok(index) => (handed.index, asked) = (index, next),
+            Err(_) => break false,
+        }
+    };
+    if !taken {
+        lost(&node, session.jid.clone(), handed).await;
+    }
+    // The old connection may already be closed.
+    let _ = given.send(());
+    true
+}
+
+/// How another node has answered a transfer.
+enum Answer {
+    Taken,
+    Refused,
+    /// There was no answer. The node may have the session.
+    Unknown,
+}
+
+async fn send(node: &NodeContext, jid: &FullJid, to: Target, handed: &TransferredSession) -> Answer {
+    let bytes = match handed.encode(node.links.spoken_by(to.0)) {
+        Ok(bytes) => bytes,
+        Err(error) => {
+            warn!(%jid, %error, "a session cannot be sent");
+            return Answer::Refused;
+        }
+    };
+    let sent = u32::try_from(handed.sent).unwrap_or(u32::MAX);
+    let task = GiveStream { jid: jid.clone(), owner: handed.index, sent, session: bytes };
+    match node.links.ask(to.0, task.into(), ACCEPT_TIMEOUT).await {
+        Ok(TaskReply::GiveStream(true)) => Answer::Taken,
+        Err(error @ (LinkError::Deadline | LinkError::Disconnected)) => {
+            info!(%jid, member = node.links.name(to.0), %error, "a session is not known to have been taken");
+            Answer::Unknown
+        }
+        Err(error) => {
+            info!(%jid, member = node.links.name(to.0), %error, "a session is not taken");
+            Answer::Refused
+        }
+        Ok(_) => Answer::Refused,
+    }
+}
+
+/// Ends a session that no other node has accepted. It is first restored here, without a connection.
+async fn lost(node: &Arc<NodeContext>, jid: FullJid, handed: TransferredSession) {
+    warn!(%jid, "a session is not taken by another node: it ends");
+    let own = Arc::clone(node);
+    let ended = on_an_arbiter(node, move || async move {
+        let outbox = outbox(&own);
+        let session = Session::resume(&own, jid, handed, &outbox, None);
+        outbox.detach(Bytes::new());
+        end_at_once(&own, session, EndReason::Error(StreamCondition::SystemShutdown.into())).await;
+    });
+    ended.await;
+}
+
+/// Ends a session that was started only for this purpose.
+pub(crate) async fn end_at_once(node: &NodeContext, session: Arc<SessionHandle>, why: EndReason) {
+    node.sessions.insert(Arc::clone(&session));
+    // The answer shows that the session has loaded the account's data.
+    let _ = session.advance(Work::default()).await;
+    session.end(why).await;
+}
+
+/// Runs a future on an arbiter for sessions, and waits until it is complete. Returns `false` if it was not completed.
+pub(crate) async fn on_an_arbiter<F: Future<Output = ()> + 'static>(
+    node: &NodeContext,
+    run: impl FnOnce() -> F + Send + 'static,
+) -> bool {
+    let (finished, done) = oneshot::channel();
+    let spawned = node.workers.get().is_some_and(|workers| {
+        workers.spawn(move || {
+            actix_rt::spawn(async move {
+                run().await;
+                // The caller may have stopped waiting.
+                let _ = finished.send(());
+            });
+        })
+    });
+    spawned && done.await.is_ok()
+}
+
+/// Creates an outbox for a session without a connection.
+pub(crate) fn outbox(node: &NodeContext) -> Rc<Outbox> {
+    let pressure = Arc::new(Pressure::new(node.bounds.mailbox_bytes.clone()));
+    let waiting = node.metrics.presence_waiting();
+    Rc::new(Outbox::new(node.bounds.outbox_bytes.clone(), pressure, Framing::Tcp, waiting))
+}
+
+/// Accepts a session from a node that stops. It waits here until its client resumes it. Returns `false` if this is not possible.
+pub async fn take(node: &Arc<NodeContext>, task: GiveStream) -> bool {
+    if *node.stopping.borrow() || !node.lease.holds() {
+        return false;
+    }
+    let mut handed = match TransferredSession::decode(&task.session) {
+        Ok(handed) => handed,
+        Err(error) => {
+            warn!(jid = %task.jid, %error, "what another node has given cannot be read");
+            return false;
+        }
+    };
+    handed.index = task.owner;
+    handed.sent = usize::try_from(task.sent).unwrap_or(usize::MAX);
+    let (own, jid) = (Arc::clone(node), task.jid);
+    on_an_arbiter(node, move || async move { wait(&own, jid, handed).await }).await
+}
+
+/// Starts the session without a connection.
+async fn wait(node: &Arc<NodeContext>, jid: FullJid, handed: TransferredSession) {
+    let outbox = outbox(node);
+    debug!(%jid, member = node.links.name(handed.from), "session taken");
+    let session = Session::resume(node, jid, handed, &outbox, None);
+    outbox.detach(Bytes::new());
+    node.sessions.insert(Arc::clone(&session));
+    if let Some(reason) = ending::overtaken(node, &session) {
+        return session.end(reason).await;
+    }
+    let _ = session.advance(Work::default()).await;
+    if !session.detach().await {
+        debug!(jid = %session.jid, "a session that was taken has ended");
+    }
+}
+
+/// Routes that had no session at the last check.
+#[derive(Debug, Default)]
+pub struct Orphans(HashMap<BindIndex, FullJid>);
+
+/// Checks regularly for routes without a session, and ends them. Never returns.
+pub async fn watch(node: Arc<NodeContext>) {
+    let mut orphans = Orphans::default();
+    loop {
+        // Longer than it can take until a transferred session follows its route.
+        tokio::time::sleep(HANDOVER_TIMEOUT + Duration::from_secs(2)).await;
+        if node.lease.holds() {
+            orphans.check(&node).await;
+        }
+    }
+}
+
+impl Orphans {
+    /// Ends routes that had no session at the last check and still have none.
+    pub async fn check(&mut self, node: &Arc<NodeContext>) {
+        let own = node.links.incarnation();
+        if node.routes.node_state(node.node_id) != Some(NodeState::Up(own)) {
+            return;
+        }
+        let table = node.routes.table();
+        let is_orphan =
+            |(jid, index): &(FullJid, BindIndex)| is_session(jid) && node.sessions.get(*index).is_none();
+        let routes = table.routes_on(node.node_id).filter(|(_, route)| route.incarnation == own);
+        let found = routes.map(|(jid, route)| (jid.clone(), route.index)).filter(is_orphan);
+        let before = std::mem::replace(&mut self.0, found.map(|(jid, index)| (index, jid)).collect());
+        for (index, jid) in before {
+            if self.0.remove(&index).is_some() {
+                end(node, jid, index).await;
+            }
+        }
+    }
+}
+
+async fn end(node: &Arc<NodeContext>, jid: FullJid, index: BindIndex) {
+    let Some(route) = node.routes.locate(&jid).filter(|route| route.index == index) else { return };
+    warn!(%jid, "a route has no session: it ends");
+    let own = Arc::clone(node);
+    on_an_arbiter(node, move || async move {
+        let presence = route.priority.map(|_| available(&jid));
+        let carried = Carried { said: presence.clone(), presence, ..Carried::default() };
+        let outbox = outbox(&own);
+        let session = Session::of_lost(&own, (jid, index), carried, &outbox);
+        outbox.detach(Bytes::new());
+        end_at_once(&own, session, EndReason::ClientGone).await;
+    })
+    .await;
+}
+
+/// An available presence, as the contacts may have it from the lost session.
+fn available(jid: &FullJid) -> Bytes {
+    let element = Element::builder("presence", ns::CLIENT).build();
+    let kind = Kind::Presence(PresenceType::Available);
+    Stanza::from_parts(kind, Some(jid.clone().into()), None, element).to_standalone().into()
+}

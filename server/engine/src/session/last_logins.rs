@@ -1,0 +1,52 @@
+//! Stores the time of each account's last login, for operators. No login waits for this, and many are stored in one write.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tracing::warn;
+
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use althing_storage::{Command, MAX_ACCOUNTS_AT_ONCE, NoteLogins};
+
+use crate::core::context::NodeContext;
+
+/// How long logins are collected after a write.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The logins of this node that are not stored yet: at most one for each account.
+#[derive(Default)]
+pub struct LastLogins {
+    pending: Mutex<HashMap<BareJid, Timestamp>>,
+    has_pending: Notify,
+}
+
+/// Records that `user` has logged in now.
+pub fn record(node: &NodeContext, user: &BareJid) {
+    let logins = node.state::<LastLogins>();
+    logins.pending.lock().insert(user.clone(), node.now());
+    logins.has_pending.notify_one();
+}
+
+/// Stores the recorded logins, until the task is dropped. Those that the store does not accept are discarded.
+pub async fn run(node: Arc<NodeContext>) {
+    let logins = node.state::<LastLogins>();
+    let version = Command::from(NoteLogins { logins: Vec::new() }).since();
+    loop {
+        logins.has_pending.notified().await;
+        let pending = Vec::from_iter(std::mem::take(&mut *logins.pending.lock()));
+        if node.storage.engine.has_version(version) {
+            for some in pending.chunks(MAX_ACCOUNTS_AT_ONCE) {
+                if let Err(error) = node.storage.run(NoteLogins { logins: some.to_vec() }).await {
+                    warn!(%error, "the time of logins could not be stored");
+                    break;
+                }
+            }
+        }
+        sleep(WRITE_INTERVAL).await;
+    }
+}

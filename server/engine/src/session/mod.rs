@@ -1,0 +1,31 @@
+//! Sessions. A session is one bound resource.
+//!
+//! | file | content |
+//! |---|---|
+//! | `state` | PURE: what a session knows and decides |
+//! | `stream_management` | XEP-0198: counts of handled stanzas, their records in the store, the state that a resumption moves |
+//! | `handle`, `pressure` | what other parts of the node see of a session |
+//! | `actor`, `outbox` | performs the decisions, and queues stanzas for the client |
+//! | `bind`, `resume`, `ending` | how a session begins, moves and ends |
+//!
+//! The files of the first three rows are a part of the layer `core`: the pipeline and routing use them. The others use routing.
+
+pub mod actor;
+pub mod admission;
+pub mod announcements;
+pub mod bans;
+pub mod bind;
+pub mod ending;
+pub mod handle;
+pub mod handoff;
+pub mod inbox_checks;
+pub mod last_logins;
+pub mod logouts;
+pub mod node_loss;
+pub mod outbox;
+pub mod overview;
+pub mod pressure;
+pub mod reorder_buffer;
+pub mod resume;
+pub mod state;
+pub mod stream_management;

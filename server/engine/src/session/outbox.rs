@@ -1,0 +1,714 @@
+//! The queue of stanzas for one client.
+//!
+//! The queue is bounded. If it is long, messages are sent before broadcast presence, and a newer presence of a sender replaces an
+//! older one.
+
+mod carbon_copies;
+mod queue;
+mod stream_management;
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use foldhash::HashSet;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use althing_base::metrics::Waiting;
+use althing_proto::jid::BareJid;
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::stream::Framing;
+use althing_proto::stream::error::StreamError;
+use althing_proto::time::Timestamp;
+use althing_storage::{DeviceId, InboxAck};
+
+use crate::core::context::{Bound, NodeContext};
+use crate::routing::messages::inbox_acks::InboxAcks;
+use crate::session::pressure::Pressure;
+use crate::session::stream_management::handover::UnacknowledgedStanza;
+pub use carbon_copies::MAX_COPIES;
+use carbon_copies::{CarbonCopies, CopyState};
+pub use queue::Entry;
+use queue::Queue;
+pub use stream_management::HandedOver;
+use stream_management::Managed;
+
+/// If more bytes are queued, broadcast presence is deferred.
+const PRESENCE_DEFERRAL_BYTES: usize = 32 * 1024;
+
+/// Bursts raise the limit by at most this many times its size.
+const MAX_BURST_FACTOR: usize = 8;
+
+/// The state of the outbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Open,
+    /// Nothing more is accepted. The queue is still written.
+    Closing,
+    /// The connection of a stream that can be resumed is gone. Stanzas are still accepted, but only the final bytes of the stream
+    /// are written.
+    Detached,
+    /// Nothing is written any more.
+    Closed,
+}
+
+/// An item of the queue.
+#[derive(Debug)]
+enum Piece {
+    /// A stanza. Other sessions may share its bytes, so it is framed when it is written.
+    Stanza(UnacknowledgedStanza),
+    /// An element that is not a stanza and is not counted.
+    Element(Bytes),
+    /// The `<enabled/>` element: stanzas after it are counted (XEP-0198 §4).
+    Enabled(Bytes),
+    /// The answer to `<r/>`. Its number is determined when it is written, so that no answer has a lower number than an earlier
+    /// one.
+    Answer,
+    /// Bytes that are already framed.
+    Ready(Bytes),
+}
+
+/// The queue between a session and the task that writes to its socket.
+#[derive(Debug)]
+pub struct Outbox {
+    framing: Framing,
+    queue: RefCell<Queue<Piece>>,
+    /// Counts deferred presence, for all outboxes of the node.
+    deferred: Waiting,
+    bytes: Cell<usize>,
+    limit: Bound,
+    /// Extra bytes that are accepted until most of the queue is written: for the backlog of a resumed stream, or for one large
+    /// element.
+    allowance: Cell<usize>,
+    /// Shows other sessions whether the client keeps up.
+    pressure: Arc<Pressure>,
+    state: Cell<State>,
+    /// The final bytes for a connection that is given up.
+    final_bytes: RefCell<Option<Bytes>>,
+    /// Set on a stream with XEP-0198.
+    managed: RefCell<Option<Managed>>,
+    /// Messages that stay in the store until the client has received them.
+    stored: StoredInFlight,
+    /// If the client [fetches](Self::is_fetched) and has no XEP-0198: the stanzas on their way that can be delivered elsewhere,
+    /// each with the position of its end in the writer's buffer.
+    unfetched: RefCell<Vec<(usize, UnacknowledgedStanza)>>,
+    /// Wakes the writer.
+    filled: Arc<Notify>,
+    /// Wakes the task that reads from the socket, when the stream has to end.
+    ended: Notify,
+}
+
+/// The limit of the queue would be exceeded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Full;
+
+impl Outbox {
+    /// An empty outbox that accepts up to `limit` bytes.
+    #[must_use]
+    pub fn new(
+        limit: impl Into<Bound>,
+        pressure: Arc<Pressure>,
+        framing: Framing,
+        deferred: Waiting,
+    ) -> Self {
+        Outbox {
+            framing,
+            queue: RefCell::default(),
+            deferred,
+            bytes: Cell::new(0),
+            limit: limit.into(),
+            allowance: Cell::new(0),
+            pressure,
+            state: Cell::new(State::Open),
+            final_bytes: RefCell::default(),
+            managed: RefCell::default(),
+            stored: StoredInFlight::default(),
+            unfetched: RefCell::default(),
+            filled: Arc::default(),
+            ended: Notify::new(),
+        }
+    }
+
+    /// Appends an element, in the form that [`Framing::write`] accepts. Returns whether it has replaced an older presence. An
+    /// outbox that is closing ignores the element.
+    ///
+    /// # Errors
+    /// [`Full`] if the limit would be exceeded. Nothing is appended then.
+    pub fn push(&self, entry: Entry<'_>, element: Bytes) -> Result<bool, Full> {
+        self.push_stanza(entry, element, (None, None))
+    }
+
+    /// As [`push`](Self::push), for a stanza that can be delivered elsewhere if the client does not acknowledge it: with the time
+    /// of this delivery, and the id of the message in the store if the stanza does not contain it.
+    ///
+    /// # Errors
+    /// As [`push`](Self::push).
+    pub fn push_stanza(
+        &self,
+        entry: Entry<'_>,
+        bytes: Bytes,
+        (elsewhere, known): (Option<Timestamp>, Option<StanzaId>),
+    ) -> Result<bool, Full> {
+        let length = self.framing.length(&bytes);
+        let since = Some(Instant::now());
+        self.append(
+            entry,
+            Piece::Stanza(UnacknowledgedStanza { bytes, elsewhere, known, pending_id: None, since }),
+            length,
+        )
+    }
+
+    /// Appends an element that is not a stanza.
+    ///
+    /// # Errors
+    /// As [`push`](Self::push).
+    pub fn push_element(&self, element: Bytes) -> Result<(), Full> {
+        let length = self.framing.length(&element);
+        self.append(Entry::Stanza(None), Piece::Element(element), length).map(|_| ())
+    }
+
+    /// Appends bytes from the stream state machine, which are already framed.
+    ///
+    /// # Errors
+    /// As [`push`](Self::push).
+    pub fn push_ready(&self, bytes: Bytes) -> Result<(), Full> {
+        let length = bytes.len();
+        self.append(Entry::Stanza(None), Piece::Ready(bytes), length).map(|_| ())
+    }
+
+    fn append(&self, entry: Entry<'_>, piece: Piece, length: usize) -> Result<bool, Full> {
+        if !matches!(self.state.get(), State::Open | State::Detached) {
+            return Ok(false);
+        }
+        let detached = self.state.get() == State::Detached;
+        let total = self.bytes.get() + length;
+        let mut limit = self.limit.get() + self.allowance.get();
+        if total > limit && self.bytes.get() <= self.limit.get() / 2 {
+            // A client that keeps up gets a single element of any size. There is still room for others after it.
+            self.allowance.set(self.allowance.get().max(length));
+            limit = self.limit.get() + self.allowance.get();
+        }
+        if total > limit {
+            // An older presence that is replaced makes room.
+            let freed = self.queue.borrow().replaced_by(entry);
+            if total - freed > limit {
+                return Err(Full);
+            }
+        }
+        let superseded = self
+            .change(|queue| queue.push(entry, piece, length, total > PRESENCE_DEFERRAL_BYTES || detached));
+        let total = total - superseded.unwrap_or(0);
+        self.count(total);
+        let is_presence = matches!(entry, Entry::Presence(_));
+        // Senders do not wait for a client without a connection.
+        if total > self.limit.get() / 2 && !detached {
+            self.pressure.set_congested(true);
+        }
+        if self.queue.borrow().is_due() {
+            self.filled.notify_one();
+        }
+        Ok(superseded.is_some() && is_presence)
+    }
+
+    /// Accepts `bytes` more than the limit until most of the queue is written. A client that enters many rooms gets their occupants
+    /// faster than it can read them.
+    pub fn allow_burst(&self, bytes: usize) {
+        let raised = (self.allowance.get() + bytes).min(self.limit.get().saturating_mul(MAX_BURST_FACTOR));
+        self.allowance.set(raised.max(self.allowance.get()));
+    }
+
+    /// Whether the client is inactive (XEP-0352).
+    #[must_use]
+    pub fn is_inactive(&self) -> bool {
+        self.queue.borrow().is_inactive()
+    }
+
+    /// Makes the client inactive: up to `most` bytes of presence and chat states are deferred until something more important is
+    /// sent. With `None` the client is active again, and everything deferred is sent first (XEP-0352).
+    pub fn set_inactive(&self, most: Option<usize>) {
+        let most = most.map(|most| most.min(self.limit.get() / 4));
+        self.change(|queue| queue.set_inactive(most));
+        self.filled.notify_one();
+    }
+
+    /// Changes the queue, and updates the metric for deferred presence.
+    fn change<T>(&self, how: impl FnOnce(&mut Queue<Piece>) -> T) -> T {
+        let mut queue = self.queue.borrow_mut();
+        let before = queue.late();
+        let result = how(&mut queue);
+        self.deferred.changed(before, queue.late());
+        result
+    }
+
+    fn count(&self, bytes: usize) {
+        self.bytes.set(bytes);
+        self.pressure.set_waiting(bytes);
+    }
+
+    /// Closes the outbox. The queue and `last` are written, then the socket is closed.
+    pub fn close(&self, last: Bytes) {
+        if self.state.get() != State::Open {
+            return;
+        }
+        self.count(self.bytes.get() + last.len());
+        self.change(|queue| queue.push_last(Piece::Ready(last)));
+        self.state.set(State::Closing);
+        self.pressure.set_congested(false);
+        self.filled.notify_one();
+        self.ended.notify_one();
+    }
+
+    /// Closes the outbox and discards the queue. Only `last` is still written.
+    pub fn abort(&self, last: Bytes) {
+        if self.state.get() != State::Open {
+            return;
+        }
+        self.change(Queue::clear);
+        self.count(0);
+        self.close(last);
+    }
+
+    /// Closes the outbox because the socket has failed. Nothing more is written. On a stream with XEP-0198, stanzas that the
+    /// client has not received are kept.
+    pub fn hang_up(&self) {
+        if self.is_managed() {
+            return self.detach(Bytes::new());
+        }
+        let undelivered = self.take_undelivered();
+        self.unfetched.borrow_mut().extend(undelivered.into_iter().map(|stanza| (usize::MAX, stanza)));
+        self.state.set(State::Closed);
+        self.pressure.set_congested(false);
+        self.change(Queue::clear);
+        self.count(0);
+        self.filled.notify_one();
+        self.ended.notify_one();
+    }
+
+    /// Waits for queued bytes and moves them into `out`. Returns `false` if the outbox is closed and empty. The future can be
+    /// dropped without loss.
+    pub async fn take(&self, out: &mut Vec<u8>) -> bool {
+        loop {
+            if self.take_now(out) {
+                return true;
+            }
+            if self.state.get() != State::Open {
+                return false;
+            }
+            self.filled().await;
+        }
+    }
+
+    /// Waits until something may have been queued. The future can be dropped without loss.
+    pub async fn filled(&self) {
+        self.filled.notified().await;
+    }
+
+    /// Moves queued bytes into `out`. Returns `false` if there are none.
+    pub fn take_now(&self, out: &mut Vec<u8>) -> bool {
+        let before = out.len();
+        self.stored.begin_buffer(before);
+        if self.state.get() == State::Detached {
+            out.extend_from_slice(&self.final_bytes.take().unwrap_or_default());
+        } else if self.managed.borrow().is_some() {
+            self.take_managed(out);
+        } else if !self.queue.borrow().is_empty() {
+            self.change(|queue| {
+                queue.take(|piece| {
+                    match piece {
+                        Piece::Stanza(stanza) => {
+                            self.framing.write(&stanza.bytes, out);
+                            self.stored.add_to_buffer(StoredAs::of(&stanza), out.len());
+                            if self.is_fetched() && stanza.elsewhere.is_some() {
+                                self.unfetched.borrow_mut().push((out.len(), stanza));
+                            }
+                        }
+                        Piece::Element(bytes) | Piece::Enabled(bytes) => self.framing.write(&bytes, out),
+                        Piece::Ready(bytes) => out.extend_from_slice(&bytes),
+                        // Only a stream with XEP-0198 has these.
+                        Piece::Answer => {}
+                    }
+                    true
+                });
+            });
+        }
+        out.len() > before
+    }
+
+    /// Records that `count` bytes were written. They no longer count against the limit.
+    pub fn written(&self, count: usize) {
+        self.stored.written(count);
+        self.unfetched.borrow_mut().retain(|(end, _)| *end > self.stored.written.get());
+        let remaining = self.bytes.get().saturating_sub(count);
+        self.count(remaining);
+        if remaining <= self.limit.get() / 4 {
+            self.allowance.set(0);
+            self.pressure.set_congested(false);
+        }
+    }
+
+    /// How much waits for the session, as other sessions see it.
+    #[must_use]
+    pub fn pressure(&self) -> &Arc<Pressure> {
+        &self.pressure
+    }
+
+    /// Waits until the stream has to end.
+    pub async fn ended(&self) {
+        while self.state.get() == State::Open {
+            self.ended.notified().await;
+        }
+    }
+
+    /// The final bytes of the stream: the error, if there is one, and the closing tag.
+    #[must_use]
+    pub fn last_words(&self, error: Option<&StreamError>) -> Bytes {
+        self.framing.last_words(error).into()
+    }
+
+    /// Whether the client fetches its stanzas, by BOSH. Then a write is complete only when the client has them.
+    #[must_use]
+    pub fn is_fetched(&self) -> bool {
+        self.framing == Framing::Bosh
+    }
+
+    /// Whether more than half of the limit is queued.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.bytes.get() > self.limit.get() / 2
+    }
+
+    /// Whether the client is connected and its stream is not closing.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.state.get() == State::Open
+    }
+}
+
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        // If the connection was aborted, the queue may still have items, which must leave the metric.
+        self.change(Queue::clear);
+    }
+}
+
+/// Acknowledges messages of one session in the store.
+pub struct Acknowledger {
+    /// The node.
+    pub node: Arc<NodeContext>,
+    /// The account.
+    pub user: BareJid,
+    /// The device of the session, if messages are pending for each device.
+    pub device: Option<DeviceId>,
+}
+
+impl Acknowledger {
+    /// Records that the client has received a message.
+    pub fn mark_received(&self, id: StanzaId) {
+        InboxAcks::queue(&self.node, InboxAck { user: self.user.clone(), id, device: self.device });
+    }
+}
+
+impl fmt::Debug for Acknowledger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Acknowledger").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// The form in which a stanza brings a stored message to the client.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StoredAs {
+    /// The message itself, which is pending until the client has it.
+    Pending(StanzaId),
+    /// A carbon copy. Its arrival does not end the delivery to other devices.
+    Copy(StanzaId),
+}
+
+impl StoredAs {
+    /// `None` if the stanza has no stored message.
+    pub(super) fn of(stanza: &UnacknowledgedStanza) -> Option<Self> {
+        stanza.pending_id.map(StoredAs::Pending).or(stanza.known.map(StoredAs::Copy))
+    }
+}
+
+/// The stored messages that are on their way to the client.
+#[derive(Debug, Default)]
+pub(super) struct StoredInFlight {
+    acknowledger: RefCell<Option<Acknowledger>>,
+    /// Messages that the client has not received yet.
+    unreceived: RefCell<HashSet<StanzaId>>,
+    /// Messages in the writer's buffer, each with the position of its end.
+    writing: RefCell<VecDeque<(usize, StoredAs)>>,
+    copies: RefCell<CarbonCopies>,
+    written: Cell<usize>,
+}
+
+impl StoredInFlight {
+    /// Called before the writer's buffer is filled. If it has no bytes, the messages of the previous buffer were written or
+    /// discarded.
+    pub(super) fn begin_buffer(&self, bytes: usize) {
+        if bytes == 0 {
+            self.writing.borrow_mut().clear();
+            self.written.set(0);
+        }
+    }
+
+    /// Records that the writer's buffer contains a stanza, which ends at `end`.
+    pub(super) fn add_to_buffer(&self, stored: Option<StoredAs>, end: usize) {
+        if let Some(stored) = stored {
+            self.writing.borrow_mut().push_back((end, stored));
+        }
+    }
+
+    /// Records that `count` more bytes of the buffer were written.
+    pub(super) fn written(&self, count: usize) {
+        let written = self.written.get() + count;
+        self.written.set(written);
+        while let Some(stored) = self.take_written(written) {
+            self.arrived(Some(stored));
+        }
+    }
+
+    /// Removes the next message that was completely written.
+    fn take_written(&self, written: usize) -> Option<StoredAs> {
+        let mut writing = self.writing.borrow_mut();
+        let (end, stored) = writing.front().copied()?;
+        (end <= written).then(|| {
+            writing.pop_front();
+            stored
+        })
+    }
+
+    /// Records that the client has received a stanza.
+    pub(super) fn arrived(&self, stored: Option<StoredAs>) {
+        let id = match stored {
+            None => return,
+            Some(StoredAs::Pending(id)) => id,
+            Some(StoredAs::Copy(id)) => {
+                self.copies.borrow_mut().mark_received(id);
+                if !self.unreceived.borrow().contains(&id) {
+                    return;
+                }
+                id
+            }
+        };
+        let Some(acknowledger) = &*self.acknowledger.borrow() else { return };
+        self.unreceived.borrow_mut().remove(&id);
+        acknowledger.mark_received(id);
+    }
+}
+
+impl Outbox {
+    /// Appends a message that is pending in the store under `id`.
+    ///
+    /// # Errors
+    /// [`Full`].
+    pub fn push_stored(
+        &self,
+        entry: Entry<'_>,
+        bytes: Bytes,
+        id: StanzaId,
+        acknowledger: impl FnOnce() -> Acknowledger,
+    ) -> Result<bool, Full> {
+        self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
+        let length = self.framing.length(&bytes);
+        let since = Some(Instant::now());
+        let stanza =
+            UnacknowledgedStanza { bytes, elsewhere: None, known: None, pending_id: Some(id), since };
+        let pushed = self.append(entry, Piece::Stanza(stanza), length)?;
+        self.stored.unreceived.borrow_mut().insert(id);
+        Ok(pushed)
+    }
+
+    /// Appends the carbon copy of a message that the account has received and that is stored under `id`.
+    ///
+    /// # Errors
+    /// [`Full`].
+    pub fn push_copy(&self, entry: Entry<'_>, bytes: Bytes, id: StanzaId) -> Result<bool, Full> {
+        let pushed = self.push_stanza(entry, bytes, (None, Some(id)))?;
+        self.stored.copies.borrow_mut().add(id, Instant::now());
+        Ok(pushed)
+    }
+
+    /// Lets the carbon copy of a pending message count as the message: it leaves the store when the client has the copy. Returns
+    /// `false` if there is no copy, so the message itself has to be sent.
+    pub fn substitute_copy(&self, id: StanzaId, acknowledger: impl FnOnce() -> Acknowledger) -> bool {
+        let Some(state) = self.stored.copies.borrow().state(id) else { return false };
+        self.stored.acknowledger.borrow_mut().get_or_insert_with(acknowledger);
+        match state {
+            CopyState::Received => self.stored.arrived(Some(StoredAs::Pending(id))),
+            CopyState::Sent => self.stored.unreceived.borrow_mut().extend([id]),
+        }
+        true
+    }
+
+    /// Whether the client has received a carbon copy of this message.
+    #[must_use]
+    pub fn has_received_copy(&self, id: StanzaId) -> bool {
+        self.stored.copies.borrow().state(id) == Some(CopyState::Received)
+    }
+
+    /// The messages of which the client has received carbon copies, the oldest first.
+    #[must_use]
+    pub fn received_copies(&self) -> Vec<StanzaId> {
+        self.stored.copies.borrow().received().collect()
+    }
+
+    /// Takes over the stanzas of an interrupted stream. Some of them may be pending in the store.
+    pub(super) fn add_stored(&self, stanzas: &[UnacknowledgedStanza]) {
+        for stored in stanzas.iter().filter_map(StoredAs::of) {
+            match stored {
+                StoredAs::Pending(id) => self.stored.unreceived.borrow_mut().extend([id]),
+                StoredAs::Copy(id) => self.stored.copies.borrow_mut().add(id, Instant::now()),
+            }
+        }
+    }
+
+    /// Sets the [`Acknowledger`] for the stored messages of a resumed stream.
+    pub fn set_acknowledger(&self, acknowledger: Acknowledger) {
+        self.stored.acknowledger.borrow_mut().get_or_insert(acknowledger);
+    }
+
+    /// Whether the outbox may have had stored messages.
+    #[must_use]
+    pub fn had_stored_messages(&self) -> bool {
+        self.stored.acknowledger.borrow().is_some()
+    }
+
+    /// Whether there are stored messages that the client has not received yet.
+    #[must_use]
+    pub fn has_unreceived(&self) -> bool {
+        !self.stored.unreceived.borrow().is_empty()
+    }
+
+    /// Whether `id` is one of them.
+    #[must_use]
+    pub fn is_unreceived(&self, id: StanzaId) -> bool {
+        self.stored.unreceived.borrow().contains(&id)
+    }
+
+    /// Removes stored messages that are not being written yet, when the session ends. Other sessions get them.
+    pub fn release_waiting(&self) {
+        if !self.has_unreceived() {
+            return;
+        }
+        let released = self.change(|queue| {
+            queue.extract(|piece| {
+                matches!(piece, Piece::Stanza(UnacknowledgedStanza { pending_id: Some(_), .. }))
+            })
+        });
+        for piece in released {
+            if let Piece::Stanza(stanza) = piece {
+                self.count(self.bytes.get().saturating_sub(self.framing.length(&stanza.bytes)));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bytes(text: &'static str) -> Bytes {
+        Bytes::from_static(text.as_bytes())
+    }
+
+    fn outbox(limit: usize) -> Outbox {
+        Outbox::new(limit, Arc::new(Pressure::new(1)), Framing::Tcp, Waiting::for_tests())
+    }
+
+    #[actix_rt::test]
+    async fn others_see_a_client_that_does_not_keep_up() {
+        let outbox = outbox(8);
+        outbox.push(Entry::Stanza(None), bytes("abcd")).unwrap();
+        assert!(!outbox.pressure().is_congested());
+        outbox.push(Entry::Stanza(None), bytes("e")).unwrap();
+        assert!(outbox.pressure().is_congested());
+        assert!(outbox.take(&mut Vec::new()).await);
+        outbox.written(2);
+        assert!(outbox.pressure().is_congested());
+        outbox.written(1);
+        assert!(!outbox.pressure().is_congested());
+    }
+
+    #[actix_rt::test]
+    async fn bytes_come_out_in_order_and_count_until_written() {
+        let outbox = outbox(6);
+        outbox.push(Entry::Stanza(None), bytes("abc")).unwrap();
+        outbox.push(Entry::Stanza(None), bytes("def")).unwrap();
+        let mut out = Vec::new();
+        assert!(outbox.take(&mut out).await);
+        assert_eq!(out, b"abcdef");
+        assert_eq!(outbox.push(Entry::Stanza(None), bytes("g")), Err(Full), "taken, but not written");
+        outbox.written(6);
+        assert_eq!(outbox.push(Entry::Stanza(None), bytes("g")), Ok(false));
+    }
+
+    /// RFC 6121 §2.1.4: a roster can be larger than the limit of the queue.
+    #[actix_rt::test]
+    async fn one_element_of_any_size_is_taken_where_little_waits_and_leaves_room_behind_it() {
+        let outbox = outbox(100);
+        let push = |length| outbox.push(Entry::Stanza(None), Bytes::from(vec![b'x'; length]));
+        assert_eq!((push(50), push(1_000)), (Ok(false), Ok(false)));
+        assert_eq!((push(50), push(1)), (Ok(false), Err(Full)), "what comes meanwhile has room, and a bound");
+        let mut out = Vec::new();
+        assert!(outbox.take(&mut out).await);
+        outbox.written(out.len());
+        assert_eq!((push(100), push(1)), (Ok(false), Err(Full)), "as before");
+    }
+
+    /// The bytes that the framing of a WebSocket adds must be counted in and out, otherwise the limit changes with each stanza.
+    #[actix_rt::test]
+    async fn over_a_websocket_each_element_is_a_message_and_counts_as_one() {
+        let outbox = Outbox::new(40, Arc::new(Pressure::new(1)), Framing::WebSocket, Waiting::for_tests());
+        outbox.push(Entry::Stanza(None), bytes("<presence/>")).unwrap();
+        assert_eq!(outbox.push(Entry::Stanza(None), bytes("<x/>")), Err(Full));
+        outbox.push_ready(bytes("\u{1}\u{2}")).unwrap();
+        let mut out = Vec::new();
+        assert!(outbox.take(&mut out).await);
+        assert_eq!(out, b"\x81\x21<presence xmlns='jabber:client'/>\x01\x02");
+        outbox.written(out.len());
+        assert_eq!(outbox.bytes.get(), 0);
+    }
+
+    /// P14: only the latest presence is needed, also if the queue is full.
+    #[actix_rt::test]
+    async fn p14_a_later_presence_has_the_room_of_the_earlier_one() {
+        let outbox = outbox(100_000);
+        let text = |length: usize| Bytes::from("x".repeat(length));
+        outbox.push(Entry::Stanza(None), text(PRESENCE_DEFERRAL_BYTES)).unwrap();
+        for (from, length) in [("a", 40_000), ("b", 100_000 - PRESENCE_DEFERRAL_BYTES - 40_000)] {
+            assert_eq!(outbox.push(Entry::Presence(from), text(length)), Ok(false));
+        }
+        assert_eq!(outbox.push(Entry::Presence("a"), text(40_000)), Ok(true));
+        assert_eq!(outbox.push(Entry::Presence("a"), text(40_001)), Err(Full));
+        assert_eq!(outbox.push(Entry::Stanza(Some("a")), text(40_000)), Err(Full), "it takes nobody's place");
+        assert_eq!(outbox.push(Entry::Presence("a"), text(1)), Ok(true));
+        assert_eq!(outbox.bytes.get(), 100_000 - 40_000 + 1);
+    }
+
+    #[actix_rt::test]
+    async fn closing_writes_what_waits_and_the_last_words() {
+        let outbox = outbox(3);
+        outbox.push(Entry::Stanza(None), bytes("abc")).unwrap();
+        outbox.close(bytes("</stream:stream>"));
+        outbox.push(Entry::Stanza(None), bytes("too late")).unwrap();
+        outbox.ended().await;
+        let mut out = Vec::new();
+        assert!(outbox.take(&mut out).await);
+        assert_eq!(out, b"abc</stream:stream>");
+        assert!(!outbox.take(&mut out).await);
+    }
+
+    #[actix_rt::test]
+    async fn aborting_drops_what_waits() {
+        let outbox = outbox(3);
+        outbox.push(Entry::Stanza(None), bytes("abc")).unwrap();
+        outbox.abort(bytes("!"));
+        let mut out = Vec::new();
+        assert!(outbox.take(&mut out).await);
+        assert_eq!(out, b"!");
+    }
+}

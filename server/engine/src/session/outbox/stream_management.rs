@@ -1,0 +1,649 @@
+//! The stanzas that the client of a stream with XEP-0198 has not acknowledged yet.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use althing_base::metrics::Waiting;
+use althing_proto::stream::management;
+use althing_proto::stream::management::{Count, TooHigh};
+
+use super::queue::Queue;
+use super::{Entry, Full, Outbox, Piece, State, StoredAs};
+use crate::core::context::Bound;
+use crate::session::stream_management::acknowledgements::ReceivedStanzas;
+use crate::session::stream_management::handover::UnacknowledgedStanza;
+
+/// The effect of an acknowledgement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Acknowledged {
+    /// How many stanzas were acknowledged.
+    pub stanzas: usize,
+}
+
+/// The server's stanzas on a stream that continues elsewhere.
+#[derive(Debug, Default)]
+pub struct HandedOver {
+    /// The number of the last stanza that the client has acknowledged.
+    pub acknowledged: Count,
+    /// The later stanzas, in order.
+    pub stanzas: Vec<UnacknowledgedStanza>,
+    /// How many of them were already sent.
+    pub sent: usize,
+}
+
+/// The state of a stream with XEP-0198.
+#[derive(Debug)]
+pub(super) struct Managed {
+    received: Arc<ReceivedStanzas>,
+    sent: SentStanzas<UnacknowledgedStanza>,
+    /// Whether `<enabled/>` was written. Stanzas are counted from then on.
+    counting: bool,
+    /// The limits for unacknowledged stanzas and their bytes.
+    most: (Bound, Bound),
+    /// Counts unacknowledged stanzas, for all outboxes of the node.
+    unacknowledged: Waiting,
+}
+
+impl Managed {
+    /// Changes the unacknowledged stanzas, and updates their metric.
+    fn change<T>(&mut self, how: impl FnOnce(&mut SentStanzas<UnacknowledgedStanza>) -> T) -> T {
+        let before = self.sent.count();
+        let result = how(&mut self.sent);
+        self.unacknowledged.changed(before, self.sent.count());
+        result
+    }
+
+    fn is_full(&self) -> bool {
+        self.sent.count() >= self.most.0.get() || self.sent.bytes() >= self.most.1.get()
+    }
+}
+
+impl Drop for Managed {
+    fn drop(&mut self) {
+        self.change(|sent| drop(sent.take_all()));
+    }
+}
+
+impl Outbox {
+    /// Enables XEP-0198 for the stream. Stanzas after `enabled` are counted. `most` limits the unacknowledged stanzas and their
+    /// bytes. Returns the counter for the client's own stanzas.
+    ///
+    /// # Errors
+    /// [`Full`].
+    pub fn manage(
+        &self,
+        enabled: Bytes,
+        most: (Bound, Bound),
+        unacknowledged: Waiting,
+    ) -> Result<Arc<ReceivedStanzas>, Full> {
+        let length = self.framing.length(&enabled);
+        self.append(Entry::Stanza(None), Piece::Enabled(enabled), length)?;
+        let received = ReceivedStanzas::new(Count::default(), Arc::clone(&self.filled));
+        let sent = SentStanzas::after(Count::default());
+        let managed =
+            Managed { received: Arc::clone(&received), sent, counting: false, most, unacknowledged };
+        *self.managed.borrow_mut() = Some(managed);
+        Ok(received)
+    }
+
+    /// Continues a stream that was interrupted. `handled` is the number of the client's stanzas that were handled, and
+    /// `acknowledged` the number of the server's stanzas that the client has acknowledged. `waiting` has the others; the client
+    /// may already have received the first `already` of them.
+    #[must_use]
+    pub fn resume(
+        &self,
+        (handled, acknowledged): (Count, Count),
+        (mut waiting, already): (Vec<UnacknowledgedStanza>, usize),
+        most: (Bound, Bound),
+        unacknowledged: Waiting,
+    ) -> Arc<ReceivedStanzas> {
+        let received = ReceivedStanzas::new(handled, Arc::clone(&self.filled));
+        let sent = SentStanzas::after(acknowledged);
+        let most_bytes = most.1.get();
+        let managed = Managed { received: Arc::clone(&received), sent, counting: true, most, unacknowledged };
+        *self.managed.borrow_mut() = Some(managed);
+        self.add_stored(&waiting);
+        let now = Instant::now();
+        let largest = waiting.iter().map(|stanza| stanza.bytes.len()).max().unwrap_or(0);
+        for stanza in waiting.drain(..already.min(waiting.len())) {
+            if let Some(managed) = self.managed.borrow_mut().as_mut() {
+                let length = stanza.bytes.len();
+                managed.change(|sent| sent.push(stanza, length, now));
+            }
+        }
+        for stanza in waiting {
+            let length = self.framing.length(&stanza.bytes);
+            self.count(self.bytes.get() + length);
+            self.change(|queue| queue.push(Entry::Stanza(None), Piece::Stanza(stanza), length, false));
+        }
+        // This backlog is not the fault of the client, so it must not end the stream.
+        let waiting = self.bytes.get();
+        self.allowance.set(waiting.min(most_bytes.saturating_add(largest)));
+        if waiting > self.limit.get() / 2 {
+            self.pressure.set_congested(true);
+        }
+        self.filled.notify_one();
+        received
+    }
+
+    /// Removes all stanzas that the client has not acknowledged or was not sent, for the session that continues the stream.
+    #[must_use]
+    pub fn hand_over(&self) -> HandedOver {
+        let mut managed = self.managed.borrow_mut();
+        let Some(managed) = managed.as_mut() else { return HandedOver::default() };
+        let mut stanzas = managed.change(SentStanzas::take_for_resending);
+        let sent = stanzas.len();
+        let acknowledged = managed.sent.last();
+        self.change(Queue::forget_inactive);
+        while !self.queue.borrow().is_empty() {
+            self.change(|queue| {
+                queue.take(|piece| {
+                    if let Piece::Stanza(stanza) = piece {
+                        stanzas.push(stanza);
+                    }
+                    true
+                });
+            });
+        }
+        self.count(0);
+        HandedOver { acknowledged, stanzas, sent }
+    }
+
+    /// Answers the client's request for an acknowledgement. The answer is sent in order with the stanzas.
+    ///
+    /// # Errors
+    /// [`Full`].
+    pub fn push_answer(&self) -> Result<(), Full> {
+        self.append(Entry::Stanza(None), Piece::Answer, self.answer_length()).map(|_| ())
+    }
+
+    /// The largest length of an answer.
+    fn answer_length(&self) -> usize {
+        self.framing.length(management::MAX_ANSWER)
+    }
+
+    /// Whether the stream uses XEP-0198.
+    #[must_use]
+    pub fn is_managed(&self) -> bool {
+        self.managed.borrow().is_some()
+    }
+
+    /// Processes an acknowledgement: the client has handled `handled` stanzas.
+    ///
+    /// # Errors
+    /// [`TooHigh`].
+    pub fn acknowledged(&self, handled: Count) -> Result<Acknowledged, TooHigh> {
+        let mut managed = self.managed.borrow_mut();
+        let Some(managed) = managed.as_mut() else { return Ok(Acknowledged { stanzas: 0 }) };
+        let was_full = managed.is_full();
+        let mut stanzas = 0;
+        managed.change(|sent| {
+            sent.acknowledged(handled, |stanza: UnacknowledgedStanza| {
+                stanzas += 1;
+                self.stored.arrived(StoredAs::of(&stanza));
+            })
+        })?;
+        if was_full || managed.sent.count() > 0 {
+            // The writer can continue, or has to ask for the next acknowledgement.
+            self.filled.notify_one();
+        }
+        Ok(Acknowledged { stanzas })
+    }
+
+    /// When the writer has to check the stream again, even if nothing is queued. The client has `patience` to acknowledge.
+    #[must_use]
+    pub fn next_check(&self, patience: Duration) -> Option<Instant> {
+        self.managed.borrow().as_ref()?.sent.next_check(patience)
+    }
+
+    /// Whether the client was asked for an acknowledgement and has not answered within `patience`.
+    #[must_use]
+    pub fn is_overdue(&self, patience: Duration) -> bool {
+        let managed = self.managed.borrow();
+        managed.as_ref().is_some_and(|managed| managed.sent.is_overdue(Instant::now(), patience))
+    }
+
+    /// Restarts the client's time to answer. Used if the node could not process the answer, because it had no lease.
+    pub fn restart_timeout(&self) {
+        if let Some(managed) = self.managed.borrow_mut().as_mut() {
+            managed.sent.restart_timeout(Instant::now());
+        }
+    }
+
+    /// Gives up the connection. Only `last` is still written. Unacknowledged and new stanzas are kept.
+    pub fn detach(&self, last: Bytes) {
+        if self.state.get() != State::Open {
+            return;
+        }
+        self.state.set(State::Detached);
+        // XEP-0352 §5.2: a new connection starts as active.
+        self.change(Queue::forget_inactive);
+        *self.final_bytes.borrow_mut() = Some(last);
+        self.pressure.set_congested(false);
+        self.filled.notify_one();
+        self.ended.notify_one();
+    }
+
+    /// The messages that the client has not acknowledged or was not sent, in order.
+    #[must_use]
+    pub fn unacknowledged_messages(&self) -> Vec<Bytes> {
+        let (managed, queue) = (self.managed.borrow(), self.queue.borrow());
+        let sent = managed.iter().flat_map(|managed| &managed.sent.unacknowledged).map(|(stanza, _)| stanza);
+        let waiting = queue.ready().filter_map(|piece| match piece {
+            Piece::Stanza(stanza) => Some(stanza),
+            _ => None,
+        });
+        sent.chain(waiting)
+            .map(|stanza| &stanza.bytes)
+            .filter(|bytes| bytes.starts_with(b"<message"))
+            .cloned()
+            .collect()
+    }
+
+    /// Removes the stanzas that the client has not acknowledged or was not sent and that can be delivered elsewhere. Returns them
+    /// in order, when the session ends.
+    #[must_use]
+    pub fn take_undelivered(&self) -> Vec<UnacknowledgedStanza> {
+        let mut managed = self.managed.borrow_mut();
+        if managed.is_none() && !self.is_fetched() {
+            return Vec::new();
+        }
+        let mut undelivered: Vec<UnacknowledgedStanza> =
+            self.unfetched.take().into_iter().map(|(_, stanza)| stanza).collect();
+        if let Some(managed) = managed.as_mut() {
+            undelivered.extend(managed.change(SentStanzas::take_all));
+        }
+        undelivered.retain(|stanza| stanza.elsewhere.is_some());
+        let waiting = self.change(|queue| {
+            queue.extract(|piece| {
+                matches!(piece, Piece::Stanza(UnacknowledgedStanza { elsewhere: Some(_), .. }))
+            })
+        });
+        for piece in waiting {
+            if let Piece::Stanza(stanza) = piece {
+                self.count(self.bytes.get().saturating_sub(self.framing.length(&stanza.bytes)));
+                undelivered.push(stanza);
+            }
+        }
+        undelivered
+    }
+
+    /// As [`Outbox::take_now`], for a stream with XEP-0198.
+    pub(super) fn take_managed(&self, out: &mut Vec<u8>) {
+        let mut managed = self.managed.borrow_mut();
+        let Some(managed) = managed.as_mut() else { return };
+        let now = Instant::now();
+        // If the stream is ending, stanzas that are delivered elsewhere were already removed. The limits do not apply to the
+        // others.
+        let is_open = self.state.get() == State::Open;
+        if !(is_open && managed.is_full()) {
+            self.change(|queue| {
+                queue.take(|piece| {
+                    match piece {
+                        Piece::Stanza(stanza) => {
+                            self.framing.write(&stanza.bytes, out);
+                            if managed.counting {
+                                let length = stanza.bytes.len();
+                                managed.change(|sent| sent.push(stanza, length, now));
+                            }
+                        }
+                        Piece::Element(bytes) => self.framing.write(&bytes, out),
+                        Piece::Enabled(bytes) => {
+                            self.framing.write(&bytes, out);
+                            managed.counting = true;
+                        }
+                        Piece::Ready(bytes) => out.extend_from_slice(&bytes),
+                        Piece::Answer => {
+                            let answer = management::answer(managed.received.answer_request());
+                            let spare = self.answer_length().saturating_sub(self.framing.length(&answer));
+                            self.count(self.bytes.get().saturating_sub(spare));
+                            self.framing.write(&answer, out);
+                        }
+                    }
+                    !(is_open && managed.is_full())
+                });
+            });
+        }
+        let mut write = |element: &[u8]| {
+            self.count(self.bytes.get() + self.framing.length(element));
+            self.framing.write(element, out);
+        };
+        if is_open && managed.counting {
+            if let Some(handled) = managed.received.take_due() {
+                write(&management::answer(handled));
+            }
+            if managed.sent.request_if_due(now) {
+                write(&management::ask());
+            }
+        }
+    }
+}
+
+/// The server asks for an acknowledgement after this number of stanzas.
+pub(super) const STANZAS_PER_REQUEST: usize = 16;
+
+/// The server asks for an acknowledgement at this time after a stanza, if it has not done so earlier.
+pub(super) const REQUEST_DELAY: Duration = Duration::from_secs(1);
+
+/// The server's stanzas, kept until the client has acknowledged them. `T` is a stanza.
+#[derive(Debug)]
+pub(super) struct SentStanzas<T> {
+    last: Count,
+    unacknowledged: VecDeque<(T, usize)>,
+    bytes: usize,
+    /// When the server has asked for an acknowledgement, if the client has not answered.
+    requested: Option<Instant>,
+    /// When the first stanza after this request was sent, and how many there are.
+    since_request: Option<(Instant, usize)>,
+}
+
+impl<T> SentStanzas<T> {
+    /// Starts with a client that has acknowledged all stanzas up to `last`.
+    #[must_use]
+    pub(super) fn after(last: Count) -> Self {
+        SentStanzas { last, unacknowledged: VecDeque::new(), bytes: 0, requested: None, since_request: None }
+    }
+
+    /// Records that a stanza is sent.
+    pub(super) fn push(&mut self, stanza: T, bytes: usize, now: Instant) {
+        self.last = self.last.next();
+        self.bytes += bytes;
+        self.unacknowledged.push_back((stanza, bytes));
+        self.since_request.get_or_insert((now, 0)).1 += 1;
+    }
+
+    /// The number of unacknowledged stanzas.
+    #[must_use]
+    pub(super) fn count(&self) -> usize {
+        self.unacknowledged.len()
+    }
+
+    /// The size of the unacknowledged stanzas.
+    #[must_use]
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The client has handled all stanzas up to `handled`. Passes them to `on_acknowledged`, in order. An acknowledgement that is
+    /// older than the last one has no effect.
+    ///
+    /// # Errors
+    /// [`TooHigh`] if fewer stanzas were sent (§6).
+    pub(super) fn acknowledged(
+        &mut self,
+        handled: Count,
+        on_acknowledged: impl FnMut(T),
+    ) -> Result<(), TooHigh> {
+        let first =
+            Count(self.last.0.wrapping_sub(u32::try_from(self.unacknowledged.len()).unwrap_or(u32::MAX)));
+        let many = handled.since(first).and_then(|many| usize::try_from(many).ok()).unwrap_or(0);
+        if many > self.unacknowledged.len() {
+            return Err(TooHigh { handled, sent: self.last });
+        }
+        let mut bytes = 0;
+        let stanzas = self.unacknowledged.drain(..many).map(|(stanza, length)| {
+            bytes += length;
+            stanza
+        });
+        stanzas.for_each(on_acknowledged);
+        // An idle session keeps no memory of its last burst.
+        self.unacknowledged.shrink_to(self.unacknowledged.len() * 4);
+        self.bytes -= bytes;
+        self.requested = None;
+        Ok(())
+    }
+
+    /// Returns whether the server has to ask for an acknowledgement now, and records the request. There is only one at a time.
+    pub(super) fn request_if_due(&mut self, now: Instant) -> bool {
+        let due = self
+            .since_request
+            .is_some_and(|(since, many)| many >= STANZAS_PER_REQUEST || now >= since + REQUEST_DELAY);
+        // A client that has acknowledged everything by itself need not be asked.
+        let request = due && self.requested.is_none() && !self.unacknowledged.is_empty();
+        if request {
+            self.requested = Some(now);
+        }
+        if request || (due && self.unacknowledged.is_empty()) {
+            self.since_request = None;
+        }
+        request
+    }
+
+    /// When to check again whether to ask, or whether the client has not answered within `patience`.
+    #[must_use]
+    pub(super) fn next_check(&self, patience: Duration) -> Option<Instant> {
+        let asked = self.requested.map(|since| since + patience);
+        asked.or_else(|| self.since_request.map(|(since, _)| since + REQUEST_DELAY))
+    }
+
+    /// Whether the client has not answered within `patience`.
+    #[must_use]
+    pub(super) fn is_overdue(&self, now: Instant, patience: Duration) -> bool {
+        self.requested.is_some_and(|since| now >= since + patience)
+    }
+
+    /// Restarts the client's time to answer.
+    pub(super) fn restart_timeout(&mut self, now: Instant) {
+        self.requested = self.requested.map(|_| now);
+    }
+
+    /// Removes all unacknowledged stanzas, in order.
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
+        (self.bytes, self.requested, self.since_request) = (0, None, None);
+        std::mem::take(&mut self.unacknowledged).into_iter().map(|(stanza, _)| stanza)
+    }
+
+    /// Removes all unacknowledged stanzas, because they are sent again. The count returns to the last acknowledged one.
+    pub(super) fn take_for_resending(&mut self) -> Vec<T> {
+        self.last =
+            Count(self.last.0.wrapping_sub(u32::try_from(self.unacknowledged.len()).unwrap_or(u32::MAX)));
+        self.take_all().collect()
+    }
+
+    /// The number of the last stanza that was sent.
+    #[must_use]
+    pub(super) fn last(&self) -> Count {
+        self.last
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_proto::stream::Framing;
+    use althing_proto::time::Timestamp;
+
+    use super::*;
+    use crate::session::pressure::Pressure;
+
+    const AT: Option<Timestamp> = Some(Timestamp::from_millis(7));
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    fn outbox() -> Outbox {
+        Outbox::new(100_000, Arc::new(Pressure::new(1)), Framing::Tcp, Waiting::for_tests())
+    }
+
+    fn managed(most: usize) -> (Outbox, Arc<ReceivedStanzas>) {
+        let outbox = outbox();
+        let enabled = Bytes::from_static(b"<enabled/>");
+        let received = outbox.manage(enabled, (most.into(), 100_000.into()), Waiting::for_tests()).unwrap();
+        (outbox, received)
+    }
+
+    fn push(outbox: &Outbox, text: &'static str, elsewhere: Option<Timestamp>) {
+        outbox
+            .push_stanza(Entry::Stanza(None), Bytes::from_static(text.as_bytes()), (elsewhere, None))
+            .unwrap();
+    }
+
+    fn taken(outbox: &Outbox) -> String {
+        let mut out = Vec::new();
+        outbox.take_now(&mut out);
+        outbox.written(out.len());
+        String::from_utf8(out).unwrap()
+    }
+
+    #[tokio::test]
+    async fn stanzas_count_from_enabled_on_and_nothing_else_does() {
+        let outbox = outbox();
+        push(&outbox, "1", None);
+        outbox.manage(Bytes::from_static(b"<enabled/>"), (9.into(), 9.into()), Waiting::for_tests()).unwrap();
+        push(&outbox, "2", None);
+        outbox.push_element(Bytes::from_static(b"<a/>")).unwrap();
+        assert_eq!(taken(&outbox), "1<enabled/>2<a/>");
+        assert_eq!(outbox.acknowledged(Count(2)), Err(TooHigh { handled: Count(2), sent: Count(1) }));
+        assert_eq!(outbox.acknowledged(Count(1)), Ok(Acknowledged { stanzas: 1 }));
+        assert_eq!(outbox.acknowledged(Count(1)), Ok(Acknowledged { stanzas: 0 }));
+    }
+
+    #[tokio::test]
+    async fn a_client_that_acknowledges_nothing_is_sent_nothing_more() {
+        let (outbox, _) = managed(2);
+        for text in ["1", "2", "3"] {
+            push(&outbox, text, None);
+        }
+        assert_eq!(taken(&outbox), "<enabled/>12");
+        assert_eq!(taken(&outbox), "");
+        outbox.acknowledged(Count(1)).unwrap();
+        assert_eq!(taken(&outbox), "3");
+    }
+
+    #[tokio::test]
+    async fn r3_the_client_is_asked_in_the_same_write() {
+        let (outbox, _) = managed(1_000);
+        for _ in 0..STANZAS_PER_REQUEST {
+            push(&outbox, "x", None);
+        }
+        assert!(taken(&outbox).ends_with("x<r xmlns='urn:xmpp:sm:3'/>"));
+        assert!(outbox.next_check(PATIENCE).is_some_and(|at| at > Instant::now() + REQUEST_DELAY));
+        assert!(!outbox.is_overdue(PATIENCE) && outbox.is_overdue(Duration::ZERO));
+        outbox.acknowledged(Count(STANZAS_PER_REQUEST as u32)).unwrap();
+        assert_eq!(outbox.next_check(PATIENCE), None);
+        push(&outbox, "y", None);
+        assert_eq!(taken(&outbox), "y");
+        assert!(outbox.next_check(PATIENCE).is_some_and(|at| at <= Instant::now() + REQUEST_DELAY));
+        assert_eq!(outbox.bytes.get(), 0, "what it says itself is counted too");
+    }
+
+    #[tokio::test]
+    async fn r4_unacknowledged_stanzas_are_delivered_elsewhere_in_order_and_not_written() {
+        let (outbox, _) = managed(2);
+        for (text, elsewhere) in [("1", AT), ("2", None), ("3", AT), ("4", None), ("5", AT)] {
+            push(&outbox, text, elsewhere);
+        }
+        assert_eq!(taken(&outbox), "<enabled/>12");
+        let undelivered = outbox.take_undelivered();
+        let undelivered: Vec<&[u8]> = undelivered.iter().map(|stanza| &stanza.bytes[..]).collect();
+        assert_eq!(undelivered, [b"1", b"3", b"5"]);
+        outbox.close(Bytes::from_static(b"|"));
+        assert_eq!(taken(&outbox), "4|");
+        assert_eq!(outbox.bytes.get(), 0);
+    }
+
+    #[tokio::test]
+    async fn r2_the_writer_acknowledges_newly_handled_stanzas() {
+        let (outbox, received) = managed(9);
+        let guard = received.begin();
+        outbox.push_answer().unwrap();
+        assert_eq!(taken(&outbox), "<enabled/><a xmlns='urn:xmpp:sm:3' h='0'/>");
+        assert_eq!((taken(&outbox), outbox.bytes.get()), (String::new(), 0));
+        drop(guard);
+        let mut out = Vec::new();
+        assert!(outbox.take(&mut out).await);
+        assert_eq!(out, b"<a xmlns='urn:xmpp:sm:3' h='1'/>");
+    }
+
+    /// An answer that waits, because the client acknowledges nothing, has no lower number than answers that were sent meanwhile.
+    #[tokio::test]
+    async fn r2_no_answer_has_a_lower_number_than_an_earlier_one() {
+        let (outbox, received) = managed(1);
+        let [first, second] = [(); 2].map(|()| received.begin());
+        outbox.push_answer().unwrap();
+        push(&outbox, "1", None);
+        assert_eq!(taken(&outbox), "<enabled/><a xmlns='urn:xmpp:sm:3' h='0'/>1");
+        outbox.push_answer().unwrap();
+        drop((first, second));
+        assert_eq!(taken(&outbox), "<a xmlns='urn:xmpp:sm:3' h='2'/>");
+        outbox.acknowledged(Count(1)).unwrap();
+        assert_eq!(taken(&outbox), "<a xmlns='urn:xmpp:sm:3' h='2'/>");
+    }
+
+    /// The backlog of an interrupted stream can be larger than the limit of the queue.
+    #[tokio::test]
+    async fn a_resumed_stream_accepts_a_large_backlog() {
+        let outbox = Outbox::new(10, Arc::new(Pressure::new(1)), Framing::Tcp, Waiting::for_tests());
+        let stanza = |text: &'static str| UnacknowledgedStanza {
+            bytes: Bytes::from_static(text.as_bytes()),
+            elsewhere: None,
+            known: None,
+            pending_id: None,
+            since: None,
+        };
+        let waiting = vec![stanza("12345678"), stanza("12345678")];
+        drop(outbox.resume((Count(0), Count(0)), (waiting, 0), (9.into(), 20.into()), Waiting::for_tests()));
+        assert!(outbox.pressure().is_congested(), "whoever writes to it is slowed down");
+        push(&outbox, "1234", None);
+        assert!(
+            outbox.push_stanza(Entry::Stanza(None), vec![b'x'; 10].into(), (None, None)).is_err(),
+            "it has an end"
+        );
+        assert_eq!(taken(&outbox).len(), 20);
+        assert!(!outbox.pressure().is_congested());
+        push(&outbox, "123456", None);
+        assert!(
+            outbox.push_stanza(Entry::Stanza(None), vec![b'x'; 5].into(), (None, None)).is_err(),
+            "as ever"
+        );
+    }
+}
+
+#[cfg(test)]
+mod sent_stanzas_tests {
+    use super::*;
+
+    fn acknowledged(sent: &mut SentStanzas<u32>, handled: u32) -> Result<Vec<u32>, TooHigh> {
+        let mut stanzas = Vec::new();
+        sent.acknowledged(Count(handled), |stanza| stanzas.push(stanza)).map(|()| stanzas)
+    }
+
+    #[test]
+    fn r2_an_acknowledgement_covers_each_stanza_once() {
+        let now = Instant::now();
+        let mut sent = SentStanzas::after(Count(u32::MAX));
+        (0..3).for_each(|stanza| sent.push(stanza, 10, now));
+        assert_eq!(acknowledged(&mut sent, 1), Ok(vec![0, 1]));
+        assert_eq!(acknowledged(&mut sent, 1), Ok(vec![]));
+        assert_eq!(acknowledged(&mut sent, 0), Ok(vec![]), "an older acknowledgement");
+        assert_eq!((sent.count(), sent.bytes()), (1, 10));
+        let too_high = TooHigh { handled: Count(3), sent: Count(2) };
+        assert_eq!(acknowledged(&mut sent, 3), Err(too_high));
+        assert_eq!(sent.take_for_resending(), [2]);
+        assert_eq!((sent.last(), sent.count(), sent.bytes()), (Count(1), 0, 0));
+    }
+
+    #[test]
+    fn r3_the_client_is_asked_by_number_or_by_time_and_once() {
+        let now = Instant::now();
+        let patience = Duration::from_secs(60);
+        let mut sent = SentStanzas::after(Count(0));
+        assert_eq!(sent.next_check(patience), None);
+        sent.push(1, 1, now);
+        assert!(!sent.request_if_due(now));
+        assert_eq!(sent.next_check(patience), Some(now + REQUEST_DELAY));
+        assert!(sent.request_if_due(now + REQUEST_DELAY));
+        (0..STANZAS_PER_REQUEST as u32).for_each(|stanza| sent.push(stanza, 1, now));
+        assert!(!sent.request_if_due(now + patience / 2), "one question at a time");
+        assert!(!sent.is_overdue(now + patience, patience));
+        assert!(sent.is_overdue(now + REQUEST_DELAY + patience, patience), "R4");
+        assert_eq!(acknowledged(&mut sent, 1), Ok(vec![1]));
+        assert!(sent.request_if_due(now));
+        acknowledged(&mut sent, 1 + STANZAS_PER_REQUEST as u32).unwrap();
+        sent.push(1, 1, now);
+        acknowledged(&mut sent, 2 + STANZAS_PER_REQUEST as u32).unwrap();
+        assert!(!sent.request_if_due(now + REQUEST_DELAY), "it has acknowledged everything by itself");
+        assert_eq!(sent.next_check(patience), None);
+    }
+}

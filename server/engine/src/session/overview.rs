@@ -1,0 +1,205 @@
+//! Lists all sessions of the cluster, in pages, for operators.
+//!
+//! The route table has the address and the node of each session. The nodes add the details.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tracing::warn;
+
+use althing_cluster::link::error::LinkError;
+use althing_cluster::node_id::NodeId;
+use althing_cluster::routes::{BindIndex, Route, RouteTable, is_session};
+use althing_cluster::task::{DescribeSessions, FindBoshSessions, SessionDetails, TaskReply};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::stream::Framing;
+
+use crate::core::context::NodeContext;
+
+/// How long a node has to describe its sessions.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Which sessions to list.
+#[derive(Debug, Clone, Default)]
+pub struct Selection {
+    /// Only sessions of this account.
+    pub account: Option<BareJid>,
+    /// Only sessions of this domain.
+    pub domain: Option<String>,
+    /// Only sessions after this full JID, in the order of addresses.
+    pub after: Option<String>,
+}
+
+/// A session in the list.
+#[derive(Debug)]
+pub struct SessionEntry {
+    /// The full JID.
+    pub jid: FullJid,
+    /// The node and the priority of the session.
+    pub route: Route,
+    /// Missing if the node has not provided them.
+    pub details: Option<SessionDetails>,
+    /// Whether the client uses BOSH.
+    pub is_bosh: bool,
+}
+
+/// A page of the list.
+#[derive(Debug, Default)]
+pub struct Page {
+    /// The sessions in the order of their addresses.
+    pub sessions: Vec<SessionEntry>,
+    /// Whether more sessions follow.
+    pub more: bool,
+    /// Nodes that have not provided details.
+    pub silent: Vec<NodeId>,
+}
+
+/// Returns the next `most` sessions of a selection. Another thread searches a copy of the route table, so that binds and other
+/// sessions do not wait. Only one page is kept in memory.
+///
+/// # Errors
+/// The search fails if the server is stopping.
+pub async fn page(
+    node: &Arc<NodeContext>,
+    selection: Selection,
+    most: usize,
+) -> Result<Page, tokio::task::JoinError> {
+    let table = node.routes.table();
+    let found = tokio::task::spawn_blocking(move || select(&table, &selection, most.saturating_add(1)));
+    let mut found = found.await?;
+    let more = found.len() > most;
+    found.truncate(most);
+    let mut owned: HashMap<NodeId, Vec<BindIndex>> = HashMap::new();
+    for (_, route) in &found {
+        owned.entry(route.node).or_default().push(route.index);
+    }
+    let asked = owned.into_iter().map(async |(owner, sessions)| {
+        let (find, describe) =
+            (FindBoshSessions { sessions: sessions.clone() }, DescribeSessions { sessions });
+        let (found, described) = tokio::join!(
+            node.links.ask(owner, find.into(), ANSWER_TIMEOUT),
+            node.links.ask(owner, describe.into(), ANSWER_TIMEOUT)
+        );
+        match found {
+            Ok(TaskReply::FindBoshSessions(found)) => (owner, described, found),
+            // A node of an older release has no BOSH.
+            Ok(_) | Err(LinkError::TooOld { .. }) => (owner, described, Vec::new()),
+            Err(error) => (owner, Err(error), Vec::new()),
+        }
+    });
+    let (mut details, mut silent) = (HashMap::new(), Vec::new());
+    let mut by_bosh: HashSet<BindIndex> = HashSet::new();
+    for (member, reply, found) in join_all(asked).await {
+        by_bosh.extend(found);
+        match reply {
+            Ok(TaskReply::DescribeSessions(some)) => {
+                details.extend(some.into_iter().map(|session| (session.owner, session)));
+            }
+            Ok(_) => silent.push(member),
+            Err(error) => {
+                warn!(member = node.links.name(member), %error, "a node does not describe its sessions");
+                silent.push(member);
+            }
+        }
+    }
+    let described = found.into_iter().map(|(jid, route)| {
+        let details = details.remove(&route.index);
+        SessionEntry { is_bosh: by_bosh.contains(&route.index), jid, route, details }
+    });
+    Ok(Page { sessions: described.collect(), more, silent })
+}
+
+/// PURE: the first `most` sessions of a selection.
+fn select(table: &RouteTable, selection: &Selection, most: usize) -> Vec<(FullJid, Route)> {
+    let mut first: BTreeMap<&str, &(FullJid, Route)> = BTreeMap::new();
+    let of_account = selection.account.as_ref().map(|account| table.locate_account(account).iter());
+    let of_all = selection.account.is_none().then(|| table.routes());
+    for found in of_account.into_iter().flatten().chain(of_all.into_iter().flatten()) {
+        let jid = &found.0;
+        let is_wanted = is_session(jid)
+            && selection.after.as_deref().is_none_or(|after| jid.as_str() > after)
+            && selection.domain.as_deref().is_none_or(|domain| jid.domain().as_str() == domain);
+        let is_full = first.len() >= most;
+        if !is_wanted || is_full && first.last_key_value().is_some_and(|(last, _)| jid.as_str() > *last) {
+            continue;
+        }
+        first.insert(jid.as_str(), found);
+        if is_full {
+            first.pop_last();
+        }
+    }
+    first.into_values().cloned().collect()
+}
+
+/// Describes those of the sessions that are on this node.
+#[must_use]
+pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionDetails> {
+    let describe = |index: &BindIndex| {
+        let session = node.sessions.get(*index)?;
+        let is_detached = session.shown().is_detached();
+        let connection = session.connection.filter(|_| !is_detached);
+        Some(SessionDetails {
+            owner: session.index,
+            since: session.since,
+            address: connection.map(|client| client.address.to_canonical().to_string()),
+            is_websocket: connection.is_some_and(|client| client.framing == Framing::WebSocket),
+            is_encrypted: connection.is_some_and(|client| client.is_encrypted),
+            is_detached,
+        })
+    };
+    sessions.iter().filter_map(describe).collect()
+}
+
+/// Keeps those of the sessions that are on this node and use BOSH.
+#[must_use]
+pub fn find_bosh_here(node: &NodeContext, mut sessions: Vec<BindIndex>) -> Vec<BindIndex> {
+    sessions.retain(|index| {
+        let connection = node.sessions.get(*index).and_then(|session| session.connection);
+        connection.is_some_and(|client| client.framing == Framing::Bosh)
+    });
+    sessions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn listed(node: &Arc<NodeContext>, mut selection: Selection, most: usize) -> Vec<String> {
+        let mut all = Vec::new();
+        loop {
+            let page = page(node, selection.clone(), most).await.unwrap();
+            assert!(page.sessions.len() <= most);
+            all.extend(page.sessions.iter().map(|session| session.jid.to_string()));
+            if !page.more {
+                return all;
+            }
+            selection.after = all.last().cloned();
+        }
+    }
+
+    #[tokio::test]
+    async fn pages_have_every_session_once_and_in_order() {
+        let node = Arc::new(crate::testing::context());
+        let mut expected = Vec::new();
+        for user in 0..40 {
+            for resource in ["b", "a"] {
+                expected.push(format!("user{user}@localhost/{resource}"));
+            }
+        }
+        for jid in expected.iter().map(String::as_str).chain(["gateway.localhost/1", "user1@elsewhere/a"]) {
+            node.routes.bind(&FullJid::new(jid).unwrap()).await.unwrap();
+        }
+        expected.sort();
+        let domain = Some("localhost".to_owned());
+        let selection = Selection { domain, ..Selection::default() };
+        for most in [1, 7, 80, 500] {
+            assert_eq!(listed(&node, selection.clone(), most).await, expected, "{most}");
+        }
+        let account = Some(BareJid::new("user1@localhost").unwrap());
+        let selection = Selection { account, ..Selection::default() };
+        assert_eq!(listed(&node, selection, 1).await, ["user1@localhost/a", "user1@localhost/b"]);
+        assert_eq!(listed(&node, Selection::default(), 500).await.len(), 81);
+    }
+}

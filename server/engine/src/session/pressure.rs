@@ -1,0 +1,221 @@
+//! How much data waits for a session. All threads can read these values.
+//!
+//! The mailbox of a session has a limit for stanzas, which actix enforces, and a limit for bytes, which is enforced here.
+//! Besides, fast senders must not fill the outbox of a slow receiver. While more than half of its limit is in use, a client that
+//! sends to this session is read only as fast as the session's own client reads, with a delay of at most [`MAX_SENDER_DELAY`] per stanza.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use althing_base::runtime::wait;
+
+use crate::core::context::Bound;
+
+/// Maximum delay of a sender for one stanza to a congested session. It is limited because a receiver that reads nothing must not
+/// block others for long. `limits.outbox_stall_s` closes such a receiver.
+pub const MAX_SENDER_DELAY: Duration = Duration::from_millis(500);
+
+/// Presence that a session has asked for may use this many times `limits.mailbox_bytes`.
+const PRESENCE_LIMIT_FACTOR: usize = 4;
+
+/// Adds `bytes` to a counter, unless it would exceed `limit`. A single item of any size is accepted if the counter is 0.
+fn enter(counter: &AtomicUsize, bytes: usize, limit: usize) -> bool {
+    let before = counter.fetch_add(bytes, Ordering::Relaxed);
+    let fits = before == 0 || before + bytes <= limit;
+    if !fits {
+        counter.fetch_sub(bytes, Ordering::Relaxed);
+    }
+    fits
+}
+
+/// The amount of data that waits for one session.
+#[derive(Debug)]
+pub struct Pressure {
+    mailbox_bytes: AtomicUsize,
+    shown_bytes: AtomicUsize,
+    mailbox_limit: Bound,
+    outbox_bytes: AtomicUsize,
+    congested: AtomicBool,
+    relieved: Notify,
+    closing: AtomicBool,
+    ending: AtomicBool,
+    displaced: AtomicBool,
+    /// The highest number of a message that did not fit into the mailbox. The session reads it from the store.
+    unread_number: AtomicU64,
+    /// Whether a message for this session arrived while the session was ending.
+    missed_message: AtomicBool,
+}
+
+impl Pressure {
+    /// No data is waiting. The stanzas in the mailbox may have at most `mailbox_limit` bytes.
+    #[must_use]
+    pub fn new(mailbox_limit: impl Into<Bound>) -> Self {
+        Pressure {
+            mailbox_bytes: AtomicUsize::new(0),
+            shown_bytes: AtomicUsize::new(0),
+            mailbox_limit: mailbox_limit.into(),
+            outbox_bytes: AtomicUsize::new(0),
+            congested: AtomicBool::new(false),
+            relieved: Notify::new(),
+            closing: AtomicBool::new(false),
+            ending: AtomicBool::new(false),
+            displaced: AtomicBool::new(false),
+            unread_number: AtomicU64::new(0),
+            missed_message: AtomicBool::new(false),
+        }
+    }
+
+    /// Adds a stanza of `bytes` to the mailbox. Returns `false` and adds nothing if the limit is reached. An empty mailbox
+    /// accepts a single stanza of any size.
+    #[must_use]
+    pub fn enter(&self, bytes: usize) -> bool {
+        enter(&self.mailbox_bytes, bytes, self.mailbox_limit.get())
+    }
+
+    /// The size of the stanzas in the mailbox, in bytes.
+    #[must_use]
+    pub fn mailbox_bytes(&self) -> usize {
+        self.mailbox_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Removes a stanza of `bytes` from the mailbox.
+    pub fn leave(&self, bytes: usize) {
+        self.mailbox_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// As [`Pressure::enter`], for presence that the session has asked for. It has a separate limit, which is [`PRESENCE_LIMIT_FACTOR`] times
+    /// higher.
+    #[must_use]
+    pub fn enter_presence(&self, bytes: usize) -> bool {
+        enter(&self.shown_bytes, bytes, self.mailbox_limit.get().saturating_mul(PRESENCE_LIMIT_FACTOR))
+    }
+
+    /// Removes what [`Pressure::enter_presence`] has added.
+    pub fn leave_presence(&self, bytes: usize) {
+        self.shown_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Records the number of a stored message that does not fit into the mailbox.
+    pub fn add_unread_number(&self, number: u64) {
+        self.unread_number.fetch_max(number, Ordering::AcqRel);
+    }
+
+    /// The highest number of a message that did not fit into the mailbox.
+    #[must_use]
+    pub fn unread_number(&self) -> u64 {
+        self.unread_number.load(Ordering::Acquire)
+    }
+
+    /// Records that a message for the session arrived while it was ending. Other sessions are notified when it has ended.
+    pub fn set_missed_message(&self) {
+        self.missed_message.store(true, Ordering::Release);
+    }
+
+    /// Whether such a message arrived.
+    #[must_use]
+    pub fn has_missed_message(&self) -> bool {
+        self.missed_message.load(Ordering::Acquire)
+    }
+
+    /// Sets the number of bytes that wait to be written to the client.
+    pub fn set_waiting(&self, bytes: usize) {
+        self.outbox_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The number of bytes that wait to be written to the client.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.outbox_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the client of the session reads too slowly.
+    pub fn set_congested(&self, congested: bool) {
+        if self.congested.swap(congested, Ordering::AcqRel) && !congested {
+            self.relieved.notify_waiters();
+        }
+    }
+
+    /// Returns `true` to the first caller only, which then has to close the session.
+    pub fn begin_closing(&self) -> bool {
+        !self.closing.swap(true, Ordering::AcqRel)
+    }
+
+    /// The session has started to end and accepts nothing for its client any more.
+    pub fn set_ending(&self) {
+        self.ending.store(true, Ordering::Release);
+        self.relieved.notify_waiters();
+    }
+
+    /// A new session with the same address has not waited for the end of this one, and will notify the contacts instead.
+    pub fn set_displaced(&self) {
+        self.displaced.store(true, Ordering::Release);
+    }
+
+    /// Whether a new session notifies the contacts instead of this one.
+    #[must_use]
+    pub fn is_displaced(&self) -> bool {
+        self.displaced.load(Ordering::Acquire)
+    }
+
+    /// Whether the session has started to end.
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        self.ending.load(Ordering::Acquire)
+    }
+
+    /// Whether the client of the session reads too slowly.
+    #[must_use]
+    pub fn is_congested(&self) -> bool {
+        self.congested.load(Ordering::Acquire)
+    }
+
+    /// Waits until the client reads fast enough again, or the session starts to end. If a client reads nothing,
+    /// `limits.outbox_stall_s` ends its session.
+    pub async fn relieved(&self) {
+        wait::until(&self.relieved, || !self.is_congested() || self.is_ending()).await;
+    }
+
+    /// Waits until the client reads fast enough again, but at most [`MAX_SENDER_DELAY`].
+    pub async fn brake(&self) {
+        let relieved = wait::until(&self.relieved, || !self.is_congested());
+        // After the timeout, the sender continues anyway.
+        let _ = tokio::time::timeout(MAX_SENDER_DELAY, relieved).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn the_mailbox_is_bounded_in_bytes() {
+        let pressure = Pressure::new(10);
+        assert!(pressure.enter(100), "a single stanza of any size");
+        assert!(!pressure.enter(1));
+        pressure.leave(100);
+        assert!(pressure.enter(6));
+        assert!(pressure.enter(4));
+        assert!(!pressure.enter(1));
+        pressure.leave(4);
+        assert!(pressure.enter(4));
+    }
+
+    #[actix_rt::test]
+    async fn the_brake_is_released_with_the_congestion() {
+        let pressure = Arc::new(Pressure::new(1));
+        pressure.brake().await;
+        pressure.set_congested(true);
+        let held = actix_rt::spawn({
+            let pressure = Arc::clone(&pressure);
+            async move { pressure.brake().await }
+        });
+        tokio::task::yield_now().await;
+        assert!(!held.is_finished());
+        pressure.set_congested(false);
+        held.await.unwrap();
+    }
+}

@@ -1,0 +1,230 @@
+//! Resumption of a stream (XEP-0198 §5): moves the session to the new connection, from this node or another one.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use althing_base::metrics::Resumed;
+use althing_base::runtime::wait;
+use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_cluster::routes::{BindIndex, Route};
+use althing_cluster::task::{StreamTaken, TakeStream, TaskReply};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::stream::ResumeError;
+use althing_proto::stream::management::{Count, TooHigh};
+
+use crate::core::context::NodeContext;
+use crate::routing::deliver;
+use crate::routing::messages::waiting_messages;
+use crate::session::actor::Session;
+use crate::session::ending;
+use crate::session::handle::{ClientConnection, SessionHandle, Work};
+use crate::session::outbox::Outbox;
+use crate::session::stream_management::handover::{
+    Claim, HANDOVER_TIMEOUT, TransferError, TransferredSession, hash, session_of,
+};
+use crate::session::stream_management::stream_records;
+
+/// How long to wait until this node's route table shows that the session has moved.
+const CATCH_UP: Duration = Duration::from_secs(10);
+
+/// How long to wait if another connection resumes the same session at the same time.
+const CONCURRENT_RESUME_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How often the session is looked up if other connections resume it at the same time.
+const ATTEMPTS: u32 = 4;
+
+const UNKNOWN: ResumeError = ResumeError::Unknown { handled: None };
+
+/// Resumes the stream `previd`, for a client that has handled `handled` stanzas. Returns the session, and how many stanzas of the
+/// client are handled.
+///
+/// # Errors
+/// [`ResumeError`] for the client, which can bind a resource instead.
+pub async fn resume(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    (previd, handled): (&str, Count),
+    outbox: &Rc<Outbox>,
+    connection: Option<ClientConnection>,
+) -> Result<(Arc<SessionHandle>, Count), ResumeError> {
+    if node.config().limits.resume_s == 0 {
+        return Err(ResumeError::Unsupported);
+    }
+    if !node.lease.holds() || *node.stopping.borrow() {
+        return Err(ResumeError::Unavailable);
+    }
+    let Some(jid) = session_of(previd, user) else {
+        node.metrics.streams.resumed(Resumed::Failed);
+        return Err(UNKNOWN);
+    };
+    let _place = node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?;
+    let claim = Claim { hash: hash(previd, &jid), handled };
+    let fetched = find(node, &jid, claim).await;
+    node.metrics.streams.resumed(match &fetched {
+        Ok(handed) if handed.from == node.node_id => Resumed::Here,
+        Ok(_) => Resumed::Elsewhere,
+        Err(_) => Resumed::Failed,
+    });
+    let handed = match fetched {
+        Err(UNKNOWN) => {
+            // §5: the answer contains the number of handled stanzas from the store. Then the client can bind a resource.
+            let closed = stream_records::close(node, &jid, &claim.hash).await;
+            // The next messages of the client must arrive after those that the lost node had stored. After the timeout, the
+            // client gets its answer anyway.
+            let _ = timeout(CATCH_UP, node.announced_losses().all(node)).await;
+            return Err(closed.map_or(ResumeError::Unavailable, |handled| ResumeError::Unknown { handled }));
+        }
+        fetched => fetched?,
+    };
+    let handled = handed.handled;
+    debug!(%jid, member = node.links.name(handed.from), "stream resumed");
+    let session = Session::resume(node, jid, handed, outbox, connection);
+    node.sessions.insert(Arc::clone(&session));
+    // A later bind, or the stop of the node, may have looked for this session before it was registered.
+    if let Some(reason) = ending::overtaken(node, &session) {
+        session.end(reason).await;
+        return Ok((session, handled));
+    }
+    // When this returns, the session has loaded its data, or has ended itself with a stream error.
+    let _ = session.advance(Work::default()).await;
+    Ok((session, handled))
+}
+
+/// Fetches the session from its node. If another connection has resumed it in the meantime, the session is fetched from there:
+/// the latest connection gets the stream (§5).
+async fn find(
+    node: &Arc<NodeContext>,
+    jid: &FullJid,
+    claim: Claim,
+) -> Result<TransferredSession, ResumeError> {
+    let mut asked = None;
+    for _ in 0..ATTEMPTS {
+        let other = || node.routes.locate(jid).filter(|route| Some(route.index) != asked);
+        let mut route = other();
+        if route.is_none() && node.routes.barrier().await.is_ok() {
+            // The session may have been bound on another node a moment ago.
+            route = other();
+        }
+        let Some(route) = route else { return Err(UNKNOWN) };
+        asked = Some(route.index);
+        match fetch(node, jid, &route, claim).await {
+            Err(ResumeError::Unknown { .. }) => {}
+            fetched => return fetched,
+        }
+    }
+    Err(UNKNOWN)
+}
+
+async fn fetch(
+    node: &Arc<NodeContext>,
+    jid: &FullJid,
+    route: &Route,
+    claim: Claim,
+) -> Result<TransferredSession, ResumeError> {
+    if route.node == node.node_id {
+        let to = (node.node_id, node.links.incarnation());
+        let handed = hand_over_local(node, jid, route.index, claim, to).await;
+        if handed == Err(TransferError::Unavailable) {
+            tokio::spawn(remove_lost_route(Arc::clone(node), jid.clone(), *route));
+        }
+        return handed.map_err(not_handed);
+    }
+    let task = TakeStream {
+        jid: jid.clone(),
+        owner: route.index,
+        token: Bytes::copy_from_slice(&claim.hash),
+        handled: claim.handled.0,
+    };
+    let bytes = match node.links.ask(route.node, task.into(), HANDOVER_TIMEOUT).await {
+        Ok(TaskReply::TakeStream(StreamTaken::Taken(bytes))) => bytes,
+        Ok(TaskReply::TakeStream(StreamTaken::TooHigh { handled, sent })) => {
+            return Err(ResumeError::TooHigh(TooHigh { handled: Count(handled), sent: Count(sent) }));
+        }
+        Ok(TaskReply::TakeStream(StreamTaken::Unavailable)) => {
+            tokio::spawn(remove_lost_route(Arc::clone(node), jid.clone(), *route));
+            return Err(ResumeError::Unavailable);
+        }
+        Ok(_) => return Err(UNKNOWN),
+        Err(error) => {
+            info!(%jid, member = node.links.name(route.node), %error, "a stream cannot be fetched");
+            tokio::spawn(remove_lost_route(Arc::clone(node), jid.clone(), *route));
+            return Err(UNKNOWN);
+        }
+    };
+    let handed = TransferredSession::decode(&bytes).map_err(|error| {
+        warn!(%jid, member = node.links.name(route.node), %error, "what another node has handed over cannot be read");
+        tokio::spawn(remove_lost_route(Arc::clone(node), jid.clone(), *route));
+        UNKNOWN
+    })?;
+    // Wait until look-ups in this node's route table find the session here.
+    let _ = timeout(CATCH_UP, node.routes.wait_for(handed.index.log_index())).await;
+    Ok(handed)
+}
+
+fn not_handed(why: TransferError) -> ResumeError {
+    match why {
+        TransferError::Unknown | TransferError::Moving => UNKNOWN,
+        TransferError::Unavailable => ResumeError::Unavailable,
+        TransferError::TooHigh(too_high) => ResumeError::TooHigh(too_high),
+    }
+}
+
+/// The session may have been moved to this node although its answer was lost. Then no node has the session, and its route is
+/// removed.
+async fn remove_lost_route(node: Arc<NodeContext>, jid: FullJid, old: Route) {
+    let known = wait::until_routes(&*node.routes, || {
+        node.routes.locate(&jid).is_none_or(|route| route.index != old.index)
+    });
+    // A move that has not arrived by then will not arrive.
+    let _ = timeout(HANDOVER_TIMEOUT, known).await;
+    let Some(route) = node.routes.locate(&jid).filter(|route| route.node == node.node_id) else { return };
+    if route.index != old.index && deliver::wait_for_session(&node, &jid, route.index).await.is_none() {
+        warn!(%jid, "a session was lost on its way from another node");
+        // An error means that the address has another owner.
+        let _ = node.routes.unbind(&jid, route.index).await;
+        // Other sessions of the account get the messages that were pending for this one.
+        waiting_messages::notify_available_now(&node, &jid.to_bare());
+    }
+}
+
+/// Hands a session of this node over to the connection that claims it. If another one does this at the same time, waits until
+/// that has finished.
+async fn hand_over_local(
+    node: &NodeContext,
+    jid: &FullJid,
+    owner: BindIndex,
+    claim: Claim,
+    to: (NodeId, Incarnation),
+) -> Result<TransferredSession, TransferError> {
+    let session = deliver::wait_for_session(node, jid, owner).await.filter(|session| session.jid == *jid);
+    let handed = session.ok_or(TransferError::Unknown)?.hand_over(claim, to).await;
+    if handed == Err(TransferError::Moving) {
+        let _ = timeout(CONCURRENT_RESUME_TIMEOUT, node.sessions.gone(owner)).await;
+    }
+    handed
+}
+
+/// Hands a session of this node over to another node.
+pub async fn hand_over(node: &NodeContext, to: (NodeId, Incarnation), task: &TakeStream) -> StreamTaken {
+    let Ok(hash) = <[u8; 32]>::try_from(&task.token[..]) else { return StreamTaken::Unknown };
+    let claim = Claim { hash, handled: Count(task.handled) };
+    match hand_over_local(node, &task.jid, task.owner, claim, to).await {
+        Ok(handed) => match handed.encode(node.links.spoken_by(to.0)) {
+            Ok(bytes) => StreamTaken::Taken(bytes),
+            Err(error) => {
+                warn!(jid = %task.jid, %error, "a session cannot be sent to another node");
+                StreamTaken::Unknown
+            }
+        },
+        Err(TransferError::Unknown | TransferError::Moving) => StreamTaken::Unknown,
+        Err(TransferError::Unavailable) => StreamTaken::Unavailable,
+        Err(TransferError::TooHigh(TooHigh { handled, sent })) => {
+            StreamTaken::TooHigh { handled: handled.0, sent: sent.0 }
+        }
+    }
+}

@@ -1,0 +1,483 @@
+//! PURE: the state and the decisions of a session. It processes events and returns effects, but performs none.
+
+pub mod archive;
+pub mod carbons;
+pub mod carried;
+pub mod directed;
+pub mod invisible;
+pub mod privacy;
+pub mod reception;
+pub mod remote;
+mod rooms;
+pub mod roster_pushes;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use althing_base::rules::known_presences::{KnownPresences, Lost};
+use althing_base::rules::privacy_rules::Decision;
+use althing_base::rules::published_presence::{Avatar, Contacts, PresenceView};
+use althing_base::rules::{known_presences, published_presence};
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::ns;
+use althing_proto::privacy::Kinds;
+use althing_proto::roster::{RosterItem, Subscription};
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_proto::stream::error::StreamCondition;
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+use althing_storage::ArchivePreferences;
+
+use super::state::roster_pushes::{Next, Pushes};
+use super::stream_management::acknowledgements::AckGuard;
+use crate::core::effect::{Audience, Effect, RosterChanged, SessionChange, UserEvent};
+use carbons::Carbons;
+use directed::Directed;
+pub use directed::{MAX_DIRECTED, MAX_DIRECTED_BYTES};
+use privacy::Privacy;
+pub use privacy::{LoadedPrivacy, SessionsOf, block_item, probe};
+use reception::PendingMessageMode;
+pub use reception::SenderFilter;
+
+/// Maximum number of roster changes that a session remembers. The changes come from several threads in any order, but at nearly
+/// the same time. At the limit, the oldest is removed.
+const MAX_RECENT: usize = 64;
+
+/// The state of one session.
+#[derive(Debug)]
+pub struct SessionState {
+    jid: FullJid,
+    account: BareJid,
+    index: BindIndex,
+    /// The last available presence that was broadcast, as other users got it.
+    presence: Option<Stanza>,
+    /// The roster version that the client has.
+    pushes: Pushes,
+    /// The last presence that the client has broadcast, available or unavailable.
+    said: Option<Stanza>,
+    /// The account's avatar, which is part of the published presence.
+    avatar: Avatar,
+    /// Contacts with a subscription in either direction.
+    contacts: Arc<Contacts>,
+    /// Subscription requests that the user has not answered, as XML.
+    pending: BTreeMap<BareJid, Bytes>,
+    /// The version of the roster that the session has loaded.
+    loaded_version: u64,
+    /// The last changes after this version, in the order of arrival: version and contact.
+    recent: VecDeque<(u64, BareJid)>,
+    /// The receivers of available directed presence.
+    directed: Directed,
+    /// Unavailable presence that is not sent yet.
+    untold: Vec<Effect>,
+    /// The addresses whose available presence was delivered to this session.
+    seen: KnownPresences,
+    /// Whether contacts may still see an earlier session with this address as available.
+    took_over: bool,
+    /// The privacy lists of the user.
+    privacy: Privacy,
+    /// The guard of the client's stanza whose effects are being performed, on a stream with XEP-0198.
+    ack_guard: Option<AckGuard>,
+    /// Set while the session is invisible (XEP-0186). The value says whether it asks for the presence of others.
+    invisible: Option<bool>,
+    /// Whether the client wants carbon copies (XEP-0280), and which messages were copied.
+    carbons: Carbons,
+    /// The archive settings of the account.
+    archive: Option<ArchivePreferences>,
+    /// How the client receives pending messages.
+    reception: PendingMessageMode,
+    /// The chat rooms that the session is in.
+    rooms: rooms::Rooms,
+    /// Receivers, contacts and rooms on other servers.
+    remote: remote::Remote,
+}
+
+impl SessionState {
+    /// A new session that has loaded `version` of its roster.
+    #[must_use]
+    pub fn new(jid: FullJid, index: BindIndex, version: u64, roster: Vec<RosterItem>) -> Self {
+        let account = jid.to_bare();
+        let mut contacts = Contacts::with_capacity(roster.len());
+        let mut pending = BTreeMap::new();
+        for item in roster {
+            if let Some(request) = item.pending_in {
+                pending.insert(item.jid.clone(), Bytes::from(request));
+            }
+            if item.subscription != Subscription::None {
+                contacts.insert(item.jid, item.subscription);
+            }
+        }
+        SessionState {
+            jid,
+            account,
+            index,
+            presence: None,
+            pushes: Pushes::new(version),
+            said: None,
+            avatar: Avatar::default(),
+            contacts: Arc::new(contacts),
+            pending,
+            loaded_version: version,
+            recent: VecDeque::new(),
+            directed: Directed::default(),
+            untold: Vec::new(),
+            seen: KnownPresences::default(),
+            took_over: false,
+            privacy: Privacy::default(),
+            ack_guard: None,
+            invisible: None,
+            carbons: Carbons::default(),
+            archive: None,
+            reception: PendingMessageMode::default(),
+            rooms: rooms::Rooms::default(),
+            remote: remote::Remote::default(),
+        }
+    }
+
+    /// Sets the avatar of the account.
+    #[must_use]
+    pub fn with_avatar(self, avatar: Avatar) -> Self {
+        SessionState { avatar, ..self }
+    }
+
+    /// An available presence of the client in the form for other users, with the avatar (XEP-0153).
+    #[must_use]
+    pub fn advertised(&self, presence: &Stanza) -> Stanza {
+        published_presence::advertise(presence, &self.avatar)
+    }
+
+    /// The session's full JID.
+    #[must_use]
+    pub fn jid(&self) -> &FullJid {
+        &self.jid
+    }
+
+    /// The account.
+    #[must_use]
+    pub fn account(&self) -> &BareJid {
+        &self.account
+    }
+
+    /// The bind that started the session.
+    #[must_use]
+    pub fn index(&self) -> BindIndex {
+        self.index
+    }
+
+    /// The last available presence, while the session is available.
+    #[must_use]
+    pub fn presence(&self) -> Option<&Stanza> {
+        self.presence.as_ref()
+    }
+
+    /// The number of contacts with a subscription.
+    #[must_use]
+    pub fn contact_count(&self) -> usize {
+        self.contacts.len()
+    }
+
+    /// The guard of the client's stanza whose effects are being performed, on a stream with XEP-0198. If something has to be
+    /// committed for the stanza, the guard is cloned. The server does not acknowledge the stanza until the clone is dropped.
+    #[must_use]
+    pub fn ack_guard(&self) -> Option<&AckGuard> {
+        self.ack_guard.as_ref()
+    }
+
+    /// Sets the guard of the current stanza, and returns the previous one.
+    pub fn replace_ack_guard(&mut self, ack_guard: Option<AckGuard>) -> Option<AckGuard> {
+        std::mem::replace(&mut self.ack_guard, ack_guard)
+    }
+
+    /// The user's subscription with a contact.
+    #[must_use]
+    pub fn subscription(&self, contact: &BareJid) -> Subscription {
+        self.contacts.get(contact).copied().unwrap_or_default()
+    }
+
+    /// The accounts whose presence the session asks for when it becomes available: contacts whose presence the user receives, and
+    /// the account itself (RFC 6121 §4.3.1, §4.2.2).
+    pub fn probe_targets(&self) -> impl Iterator<Item = &BareJid> {
+        let contacts = self
+            .contacts
+            .iter()
+            .filter(|(contact, subscription)| subscription.is_to() && self.wants_to_see(contact));
+        contacts.map(|(contact, _)| contact).chain([&self.account])
+    }
+
+    /// Subscription requests that the user has not answered, as XML, except those from blocked users.
+    pub fn pending_requests(&self) -> impl Iterator<Item = &Bytes> {
+        let wanted =
+            self.pending.iter().filter(|(from, _)| self.decide(from, Kinds::OTHER) == Decision::Allow);
+        wanted.map(|(_, request)| request)
+    }
+
+    /// The contacts and their subscriptions.
+    #[must_use]
+    pub fn contacts(&self) -> Arc<Contacts> {
+        Arc::clone(&self.contacts)
+    }
+
+    /// Whether the session can remember all these receivers of directed presence.
+    pub fn may_direct_to<'a>(&self, targets: impl IntoIterator<Item = &'a Jid>) -> bool {
+        self.directed.has_room_for(targets)
+    }
+
+    /// The latest version of the roster that the session knows.
+    #[must_use]
+    pub fn roster_version(&self) -> u64 {
+        self.pushes.known()
+    }
+
+    /// The client was sent `version` of its roster and gets pushes from now on. If it lacks later changes, returns the version
+    /// after which they have to be read.
+    pub fn roster_told(&mut self, version: u64) -> Option<u64> {
+        self.pushes.record_sent(version)
+    }
+
+    /// Applies a change to the state. The session actor does the rest.
+    pub fn apply(&mut self, change: SessionChange) {
+        match change {
+            SessionChange::Presence(presence) => {
+                self.took_over = false;
+                self.presence = Some(presence);
+            }
+            SessionChange::Left(word) => {
+                self.leave(&word);
+                self.forget_remote_presence();
+            }
+            SessionChange::ClientPresence(presence) => self.said = Some(presence),
+            SessionChange::Directed(target) => {
+                self.remote.note_directed(&target);
+                self.directed.insert(target);
+            }
+            SessionChange::Undirected(target) => self.undirect(&target),
+            SessionChange::TookOver => self.took_over = true,
+            SessionChange::AskedForBlocks => self.ask_for_blocks(),
+            SessionChange::Carbons(enabled) => self.set_carbons(enabled),
+            SessionChange::Copied(hash) => self.note_copied(hash),
+            SessionChange::Fetches => self.set_fetches(),
+            SessionChange::GivesReceipts => self.set_gives_receipts(),
+            // Handled by the session actor, which has access to the node.
+            SessionChange::Arrive
+            | SessionChange::Broadcast
+            | SessionChange::Probe
+            | SessionChange::Shutdown
+            | SessionChange::Invisible(_)
+            | SessionChange::Privacy(_)
+            | SessionChange::ReloadPrivacy
+            | SessionChange::PrivacyLoaded(_)
+            | SessionChange::ActiveList(_)
+            | SessionChange::ReloadBlocks
+            | SessionChange::BlocksLoaded(_)
+            | SessionChange::Interested { .. }
+            | SessionChange::MissingPush { .. }
+            | SessionChange::Drain
+            | SessionChange::Receipt(_)
+            | SessionChange::Close(_) => {}
+        }
+    }
+
+    /// The addresses whose available presence was delivered to this session, as hashes of full JIDs.
+    pub fn seen_mut(&mut self) -> &mut KnownPresences {
+        &mut self.seen
+    }
+
+    /// The unavailable presence that the client must get for sessions that were lost with a failed node. `is_back` tells whether
+    /// an address is available again on another node. Then the client gets no unavailable presence, because the new presence may
+    /// already have arrived.
+    #[must_use]
+    pub fn on_lost(&self, lost: &Lost, is_back: impl Fn(&FullJid) -> bool) -> Vec<Effect> {
+        let gone = lost.seen_by(&self.seen).into_iter().filter(|jid| !is_back(jid));
+        gone.map(|jid| Effect::Deliver(known_presences::unavailable(jid, self.account.clone()))).collect()
+    }
+
+    /// Processes an event of the account.
+    pub fn on_event(&mut self, event: UserEvent) -> Vec<Effect> {
+        match event {
+            UserEvent::Roster(change) => self.on_roster_changed(change),
+            UserEvent::Probe { from } => self.answer_probe(&from).into_iter().collect(),
+            UserEvent::Avatar(avatar) => self.on_avatar(avatar),
+            UserEvent::Removed => {
+                let close = SessionChange::Close(StreamCondition::NotAuthorized.into());
+                vec![Effect::Session(close)]
+            }
+            UserEvent::Stanza { stanza, audience } => {
+                let wanted = match audience {
+                    Audience::Available => self.presence.is_some(),
+                    Audience::Interested => self.pushes.is_interested(),
+                };
+                let denied = stanza
+                    .from()
+                    .is_some_and(|from| self.decide(from, Kinds::inbound(stanza.kind())) != Decision::Allow);
+                if wanted && !denied { vec![Effect::Deliver(stanza)] } else { Vec::new() }
+            }
+            UserEvent::Privacy(change) => vec![Effect::Session(SessionChange::Privacy(change))],
+            // Handled by the session actor.
+            UserEvent::Drain | UserEvent::Archive => Vec::new(),
+        }
+    }
+
+    /// The answer to a probe, if the session is available and the user may see its presence: a contact with a subscription, or
+    /// another resource of the account (RFC 6121 §4.3.2).
+    #[must_use]
+    pub fn answer_probe(&self, from: &Jid) -> Option<Effect> {
+        self.visible()?.answer(from).map(Effect::Route)
+    }
+
+    /// The presence to publish, while the session is available and not invisible.
+    #[must_use]
+    pub fn visible(&self) -> Option<PresenceView> {
+        let presence = self.told_presence()?.clone();
+        let visible =
+            PresenceView::new(self.jid.clone(), self.account.clone(), presence, Arc::clone(&self.contacts));
+        Some(visible.within(self.privacy.rules()))
+    }
+
+    /// Publishes a new avatar to all who can see the presence of the session.
+    fn on_avatar(&mut self, avatar: Avatar) -> Vec<Effect> {
+        // Changes of the vCard can arrive from several nodes in any order.
+        if avatar.revision <= self.avatar.revision {
+            return Vec::new();
+        }
+        self.avatar = avatar;
+        let told = self.said.as_ref().zip(self.presence.as_ref());
+        match told.and_then(|(said, shown)| published_presence::changed(said, shown, &self.avatar)) {
+            Some(presence) => {
+                [SessionChange::Presence(presence), SessionChange::Broadcast].map(Effect::Session).into()
+            }
+            None => Vec::new(),
+        }
+    }
+
+    /// Processes a roster change: sends the push, and presence to a contact who may see it now, or unavailable presence to one
+    /// who no longer may (RFC 6121 §3.1.5, §3.2.1).
+    fn on_roster_changed(&mut self, change: RosterChanged) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        if let Some(push) = &change.push {
+            effects.extend(match self.pushes.changed(change.version) {
+                Next::Nothing => None,
+                Next::Push => Some(Effect::Deliver(push.with_to(self.jid.clone()))),
+                Next::Ask(since) => Some(Effect::Session(SessionChange::MissingPush { since })),
+            });
+        }
+        if change.push.is_some() && self.privacy.by_group() {
+            // XEP-0016 §2.2 rule 9: the roster groups of the contact may have changed.
+            effects.push(Effect::Session(SessionChange::ReloadPrivacy));
+        }
+        let overtaken =
+            |(version, contact): &(u64, BareJid)| *contact == change.contact && *version > change.version;
+        if self.recent.iter().any(overtaken) {
+            return effects;
+        }
+        // A new subscription request is not visible in the roster and does not change its version.
+        match &change.pending {
+            Some(request) => self.pending.insert(change.contact.clone(), request.clone()),
+            None => self.pending.remove(&change.contact),
+        };
+        if change.version <= self.loaded_version {
+            // The roster that the session has loaded already contains the change.
+            return effects;
+        }
+        let before = match change.subscription {
+            now if now == self.subscription(&change.contact) => Some(now),
+            Subscription::None => Arc::make_mut(&mut self.contacts).remove(&change.contact),
+            now => Arc::make_mut(&mut self.contacts).insert(change.contact.clone(), now),
+        }
+        .unwrap_or_default();
+        if before != change.subscription || change.push.is_some() {
+            self.recent.push_back((change.version, change.contact.clone()));
+            if self.recent.len() > MAX_RECENT {
+                self.recent.pop_front();
+            }
+        }
+        if let Some(presence) = self.told_presence().filter(|_| self.may_be_seen_by(&change.contact)) {
+            match (before.is_from(), change.subscription.is_from()) {
+                (false, true) => effects.push(Effect::Route(presence.with_to(change.contact))),
+                (true, false) => {
+                    effects.push(Effect::Route(self.unavailable().with_to(change.contact)));
+                }
+                _ => {}
+            }
+        }
+        effects
+    }
+
+    /// Sends the current presence to all who may see it now.
+    #[must_use]
+    pub fn presence_broadcast(&self) -> Option<Effect> {
+        let presence = self.presence.clone()?;
+        Some(match self.invisible {
+            None => self.broadcast(presence),
+            // XEP-0186 §3.1.1 rule 1: only the client itself gets a copy.
+            Some(_) => Effect::Deliver(presence.with_to(self.account.clone())),
+        })
+    }
+
+    /// Asks for the presence of all accounts that the session may see now. Only this session gets the answers.
+    #[must_use]
+    pub fn probes(&self) -> Option<Effect> {
+        // XEP-0186 §3.1.1 rule 3.
+        let asks = self.presence.is_some() && self.invisible != Some(false);
+        asks.then(|| Effect::Probe {
+            from: self.jid.clone(),
+            asker: self.index,
+            targets: self.probe_targets().cloned().collect(),
+            here: Vec::new(),
+        })
+    }
+
+    /// The session becomes unavailable. Prepares the presence `word` for all who have seen it as available: contacts, the
+    /// account's other resources, and the receivers of directed presence (RFC 6121 §4.5.2, §4.6.3).
+    fn leave(&mut self, word: &Stanza) {
+        let (told, directed) = (self.told_presence().is_some(), self.directed.take());
+        if told || self.took_over {
+            let broadcast = self.broadcast(word.clone());
+            self.untold.push(broadcast);
+        }
+        for target in directed {
+            let account = target.to_bare();
+            // Also if the session was not available: the receivers of directed presence have seen it, and no broadcast reaches
+            // them.
+            if !told || !(self.subscription(&account).is_from() || account == self.account) {
+                self.untold.push(Effect::Route(word.with_to(target)));
+            }
+        }
+        // The session gets no more presence updates. When it becomes available again, it asks for the current presence.
+        self.seen.clear();
+        self.took_over = false;
+        self.presence = None;
+    }
+
+    /// Removes and returns the unavailable presence that is not sent yet.
+    pub fn take_untold(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.untold)
+    }
+
+    /// Ends the availability of a session that ends. Returns the unavailable presence that is not sent yet.
+    pub fn shutdown(&mut self) -> Vec<Effect> {
+        self.leave(&self.unavailable());
+        self.take_untold()
+    }
+
+    /// The final presence of the session: the client's own unavailable presence, or one that the server creates.
+    #[must_use]
+    pub fn last_word(&self) -> Stanza {
+        let gone = |said: &&Stanza| said.kind() == Kind::Presence(PresenceType::Unavailable);
+        self.said.as_ref().filter(gone).cloned().unwrap_or_else(|| self.unavailable())
+    }
+
+    /// An unavailable presence that the server creates for the session.
+    #[must_use]
+    pub fn unavailable(&self) -> Stanza {
+        let kind = Kind::Presence(PresenceType::Unavailable);
+        let element = Element::builder("presence", ns::CLIENT)
+            .set(name!("type"), PresenceType::Unavailable.name())
+            .build();
+        Stanza::from_parts(kind, Some(self.jid.clone().into()), None, element)
+    }
+}
+
+#[cfg(test)]
+mod tests;

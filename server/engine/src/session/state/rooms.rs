@@ -1,0 +1,109 @@
+//! The chat rooms that a session is in.
+//!
+//! A client enters a room with directed presence. So the receivers of directed presence include all rooms that the session is in or
+//! is entering, and these get its unavailable presence like any other receiver.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::OnceLock;
+
+use tokio::sync::watch;
+
+use althing_base::rules::room_events;
+use althing_base::rules::room_events::{Attendance, Occupancy, Publication};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::muc;
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
+
+use super::SessionState;
+use crate::core::pipeline::is_of_account;
+
+/// The state of a session in rooms.
+#[derive(Debug, Default)]
+pub(super) struct Rooms {
+    joined: HashMap<BareJid, Occupancy>,
+    /// The number of the session's stanzas that rooms have not handled yet. Created for the first one.
+    unhandled: OnceLock<watch::Sender<usize>>,
+}
+
+impl SessionState {
+    /// The state of the session in `room`, if it is an occupant.
+    #[must_use]
+    pub fn occupancy(&self, room: &BareJid) -> Option<&Occupancy> {
+        self.rooms.joined.get(room)
+    }
+
+    /// Its states in all rooms, for a resumption.
+    #[must_use]
+    pub fn occupancies(&self) -> Vec<Occupancy> {
+        self.rooms.joined.values().cloned().collect()
+    }
+
+    /// Restores these states after a resumption.
+    pub fn restore_occupancies(&mut self, occupancies: Vec<Occupancy>) {
+        let by_room = |state: Occupancy| (state.identity.address.to_bare(), state.moved());
+        self.rooms.joined = occupancies.into_iter().map(by_room).collect();
+    }
+
+    /// The rooms that the session is in or is entering. `is_room` tells rooms from other receivers of directed presence.
+    pub fn rooms(&self, is_room: impl Fn(&Jid) -> bool) -> HashSet<BareJid> {
+        let entering = self.directed.iter().filter(|target| is_room(target)).map(Jid::to_bare);
+        entering.chain(self.rooms.joined.keys().cloned()).collect()
+    }
+
+    /// Whether the session is in `room`.
+    #[must_use]
+    pub fn attendance(&self, room: &BareJid) -> Attendance {
+        if self.rooms.joined.contains_key(room) {
+            Attendance::Joined
+        } else if self.directed.iter().any(|target| is_of_account(target, room)) {
+            Attendance::Joining
+        } else {
+            Attendance::Absent
+        }
+    }
+
+    /// Applies events of a room. Returns the stanzas for the client.
+    pub fn apply_room_events(&mut self, publication: &Publication) -> Vec<Stanza> {
+        let (room, mut state) = match self.rooms.joined.remove_entry(&publication.room) {
+            Some((room, state)) => (room, Some(state)),
+            None => (publication.room.clone(), None),
+        };
+        let stanzas = room_events::apply(&mut state, &self.jid, publication);
+        if publication.events.iter().any(|event| event.receiver() == Some(&self.jid)) {
+            // Forgets nicknames that were refused or given up.
+            for stanza in &stanzas {
+                if let (Kind::Presence(PresenceType::Error | PresenceType::Unavailable), Some(from)) =
+                    (stanza.kind(), stanza.from())
+                {
+                    self.directed.remove(from);
+                }
+            }
+            if let Some(state) = &state {
+                self.directed.insert(state.identity.address.clone().into());
+            }
+        }
+        self.rooms.joined.extend(state.map(|state| (room, state)));
+        stanzas
+    }
+
+    /// Forgets a room whose events the session has missed for good. Returns the presence that informs the client.
+    pub fn abandon_room(&mut self, room: &BareJid) -> Option<Stanza> {
+        let address = self.rooms.joined.remove(room)?.identity.address;
+        self.directed.remove(&address);
+        Some(muc::not_in_room(&address).with_to(self.jid.clone()))
+    }
+
+    /// Counts the session's stanzas that rooms have not handled yet.
+    #[must_use]
+    pub fn room_stanza_counter(&self) -> &watch::Sender<usize> {
+        self.rooms.unhandled.get_or_init(|| watch::Sender::new(0))
+    }
+
+    /// If more than `most` of these stanzas are not handled, returns a future that waits for the end of this.
+    #[must_use]
+    pub fn wait_for_rooms(&self, most: usize) -> Option<impl Future<Output = ()> + use<>> {
+        let mut count = self.rooms.unhandled.get().filter(|count| *count.borrow() > most)?.subscribe();
+        // An error means that the session and all its stanzas are gone.
+        Some(async move { drop(count.wait_for(|count| *count <= most).await) })
+    }
+}

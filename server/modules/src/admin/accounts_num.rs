@@ -1,0 +1,55 @@
+//! Counts the accounts of a domain (XEP-0133 §4.13), or those that are disabled (§4.14).
+
+use althing_engine::core::command::{NextStep, Simple};
+use althing_proto::form::{Answers, Field};
+use althing_proto::stanza::StanzaError;
+use althing_storage::{ListAccounts, ListDisabled};
+
+use super::{Call, Step, failed, result};
+
+/// Number of accounts that are read from the store at a time.
+const ACCOUNTS_PER_PAGE: usize = 1_000;
+
+pub(super) const REGISTERED: Simple = Simple {
+    node: "http://jabber.org/protocol/admin#get-registered-users-num",
+    name: "Get Number of Registered Users",
+    form: None,
+    act: registered,
+};
+
+pub(super) const DISABLED: Simple = Simple {
+    node: "http://jabber.org/protocol/admin#get-disabled-users-num",
+    name: "Get Number of Disabled Users",
+    form: None,
+    act: disabled,
+};
+
+fn registered(call: Call, _: Answers) -> NextStep {
+    let field = Field::text("registeredusersnum").labelled("The number of registered users");
+    Box::pin(count(call, false, field))
+}
+
+fn disabled(call: Call, _: Answers) -> NextStep {
+    let field = Field::text("disabledusersnum").labelled("The number of disabled users");
+    Box::pin(count(call, true, field))
+}
+
+async fn count(call: Call, disabled: bool, field: Field) -> Result<Step, StanzaError> {
+    let (storage, domain) = (&call.node.storage, call.domain.as_str());
+    let (mut count, mut last) = (0, None);
+    loop {
+        let page = if disabled {
+            storage
+                .list(ListDisabled { list: ListAccounts::of(domain, last.as_ref(), ACCOUNTS_PER_PAGE) })
+                .await
+        } else {
+            storage.list(ListAccounts::of(domain, last.as_ref(), ACCOUNTS_PER_PAGE)).await
+        };
+        let page = page.map_err(|error| failed(&error))?;
+        count += page.len();
+        if page.len() < ACCOUNTS_PER_PAGE {
+            return Ok(Step::tell(result().with(field.value(count.to_string()))));
+        }
+        last = page.into_iter().next_back();
+    }
+}

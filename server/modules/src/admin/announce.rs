@@ -1,0 +1,40 @@
+//! Sends a message once to each session of a domain, on all nodes (XEP-0133 §4.23; C10).
+
+use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::routing::nodes::account_events;
+use althing_engine::routing::nodes::account_events::Announced;
+use althing_proto::form::{Answers, Field, Form};
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+
+use super::{Call, Step, form};
+
+pub(super) const COMMAND: Simple = Simple {
+    node: "http://jabber.org/protocol/admin#announce",
+    name: "Send Announcement to Online Users",
+    form: Some(ask),
+    act,
+};
+
+fn ask() -> Form {
+    form(
+        "Making an Announcement",
+        "Fill out this form to make an announcement to all active users of this service.",
+    )
+    .with(Field::lines("announcement").labelled("Announcement").required())
+}
+
+fn act(call: Call, answers: Answers) -> NextStep {
+    Box::pin(async move {
+        let text = answers.text("announcement");
+        let Announced { sessions, silent } = account_events::to_domain(&call.node, &call.domain, &text).await;
+        if sessions == 0 && silent > 0 {
+            return Err(StanzaError::new(StanzaCondition::InternalServerError, "no node has answered"));
+        }
+        tracing::info!(sessions, "announcement sent by an administrator");
+        let step = Step::done().note(NoteKind::Info, format!("sent to {sessions} sessions"));
+        Ok(match silent {
+            0 => step,
+            _ => step.note(NoteKind::Warn, format!("{silent} nodes have not answered")),
+        })
+    })
+}

@@ -1,0 +1,44 @@
+//! Ends one session by its full JID, or all sessions of an account by its bare JID, on any node (XEP-0133 §4.5).
+
+use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::session::ending;
+use althing_engine::session::ending::Ending;
+use althing_proto::form::{Answers, Form};
+
+use super::{Call, MAX_ADDRESSES, Step, accounts_field, form, not_acceptable};
+
+pub(super) const COMMAND: Simple = Simple {
+    node: "http://jabber.org/protocol/admin#end-user-session",
+    name: "End User Session",
+    form: Some(ask),
+    act,
+};
+
+fn ask() -> Form {
+    form("Ending a User Session", "Fill out this form to end a user's session.")
+        .with(accounts_field("The Jabber ID(s) for which to end sessions"))
+}
+
+fn act(call: Call, answers: Answers) -> NextStep {
+    Box::pin(async move {
+        let jids = answers.jids("accountjids");
+        if jids.len() > MAX_ADDRESSES {
+            return Err(not_acceptable(format!("at most {MAX_ADDRESSES} addresses at a time")));
+        }
+        let mut step = Step::done();
+        for jid in jids {
+            let ended = match jid.try_as_full() {
+                Ok(full) => ending::end_session(&call.node, full, Ending::Administrator, None).await,
+                Err(bare) => ending::end_account(&call.node, bare, Ending::Administrator, None).await,
+            };
+            tracing::info!(%jid, sessions = ended.sessions, "sessions ended by an administrator");
+            if ended.unanswered > 0 {
+                let text = format!("{jid}: the nodes of {} sessions did not answer", ended.unanswered);
+                step = step.note(NoteKind::Warn, text);
+            } else if ended.sessions == 0 {
+                step = step.note(NoteKind::Warn, format!("{jid} had no session"));
+            }
+        }
+        Ok(step)
+    })
+}

@@ -1,0 +1,251 @@
+//! XEP-0133: Service Administration. Ad-hoc commands for administrators, to manage accounts and sessions and to send
+//! announcements. All of them act on the whole cluster.
+//!
+//! Some commands of XEP-0133 are missing:
+//!
+//! * lists of servers, because there are no connections to other servers
+//! * messages of the day and welcome messages
+//! * the list of administrators, which is in the configuration
+//! * restart and shutdown, which are tasks of the operator
+
+mod accounts_num;
+mod active_users;
+mod add_user;
+mod announce;
+mod change_user_password;
+mod delete_user;
+mod disable_user;
+mod disabled_users_list;
+mod end_user_session;
+mod online_users_list;
+mod online_users_num;
+mod reenable_user;
+mod registered_users_list;
+mod user_lastlogin;
+mod user_roster;
+mod user_stats;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use althing_cluster::task::{DescribeSession, SessionInfo, TaskReply};
+use althing_engine::core::command::{Call, Command, NoteKind, Step};
+use althing_engine::core::context::NodeContext;
+use althing_proto::form::{Answers, Field, Form};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::ns;
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_proto::xml::Element;
+use althing_proto::xml::writer::write_element;
+use althing_storage::{Account, GetAccount, StorageError};
+
+use super::commands::is_account;
+use super::{Module, Spec};
+
+/// The module.
+pub(super) const MODULE: Admin = Admin;
+
+const SPEC: Spec =
+    Spec { name: "admin", document: "XEP-0133", version: "1.3.1", title: "Service Administration" };
+
+/// The `FORM_TYPE` of all forms of these commands.
+const FORM_TYPE: &str = "http://jabber.org/protocol/admin";
+
+/// The commands, in the order in which they are listed.
+const COMMANDS: &[&dyn Command] = &[
+    &add_user::COMMAND,
+    &delete_user::COMMAND,
+    &disable_user::COMMAND,
+    &reenable_user::COMMAND,
+    &change_user_password::COMMAND,
+    &end_user_session::COMMAND,
+    &user_roster::COMMAND,
+    &user_lastlogin::COMMAND,
+    &user_stats::COMMAND,
+    &accounts_num::REGISTERED,
+    &accounts_num::DISABLED,
+    &registered_users_list::COMMAND,
+    &disabled_users_list::COMMAND,
+    &online_users_num::COMMAND,
+    &online_users_list::COMMAND,
+    &active_users::ACTIVE_NUM,
+    &active_users::IDLE_NUM,
+    &active_users::ACTIVE,
+    &active_users::IDLE,
+    &announce::COMMAND,
+];
+
+/// Maximum number of addresses in one form.
+const MAX_ADDRESSES: usize = 100;
+
+/// Maximum number of users in one list, even if more are requested.
+const MAX_LISTED_RS: usize = 5_000;
+
+/// Size of the tags around a value of a field, in bytes: `<value></value>`.
+const VALUE_BYTES: usize = 15;
+
+/// Timeout for the answer of another node.
+const NODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Admin;
+
+impl Module for Admin {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn commands(&self) -> &'static [&'static dyn Command] {
+        COMMANDS
+    }
+}
+
+/// Creates an empty form for a command.
+fn form(title: &str, instructions: &str) -> Form {
+    Form::ask(title).instruct(instructions).typed(FORM_TYPE)
+}
+
+/// Creates an empty form for the result of a command.
+fn result() -> Form {
+    Form::result().typed(FORM_TYPE)
+}
+
+fn account_field(label: &str) -> Field {
+    Field::jid("accountjid").labelled(label).required()
+}
+
+fn accounts_field(label: &str) -> Field {
+    Field::jids("accountjids").labelled(label).required()
+}
+
+pub(super) fn not_acceptable(text: impl Into<String>) -> StanzaError {
+    StanzaError::new(StanzaCondition::NotAcceptable, text)
+}
+
+/// Returns the accounts in a field. All must be bare JIDs on domains of this server.
+fn accounts(call: &Call, answers: &Answers, var: &str) -> Result<Vec<BareJid>, StanzaError> {
+    let jids = answers.jids(var);
+    if jids.len() > MAX_ADDRESSES {
+        return Err(not_acceptable(format!("at most {MAX_ADDRESSES} addresses at a time")));
+    }
+    let account = |jid: althing_proto::jid::Jid| match is_account(&call.node, &jid) {
+        true => Ok(jid.into_bare()),
+        false => Err(not_acceptable(format!("{jid} is no account of this server"))),
+    };
+    jids.into_iter().map(account).collect()
+}
+
+/// Returns the account in a field for a single account.
+fn account(call: &Call, answers: &Answers, var: &str) -> Result<BareJid, StanzaError> {
+    accounts(call, answers, var)?.pop().ok_or_else(|| not_acceptable("an account is needed"))
+}
+
+pub(super) fn failed(error: &StorageError) -> StanzaError {
+    tracing::warn!(%error, "an administrator's command met the store");
+    StanzaError::new(StanzaCondition::InternalServerError, "the store did not answer: try again")
+}
+
+/// Loads an account. If there is no such account, the error is `item-not-found`.
+async fn known(node: &NodeContext, user: &BareJid) -> Result<Account, StanzaError> {
+    let account =
+        node.storage.ask(GetAccount { user: user.clone() }).await.map_err(|error| failed(&error))?;
+    account.ok_or_else(|| StanzaError::new(StanzaCondition::ItemNotFound, format!("{user} has no account")))
+}
+
+/// Returns the sessions of an account on all nodes, each with the information from its node, or `None` if the node does
+/// not answer.
+async fn sessions(node: &NodeContext, user: &BareJid) -> Vec<(FullJid, Option<SessionInfo>)> {
+    let mut routes = Vec::new();
+    node.routes.visit_account(user, &mut |jid, route| routes.push((jid.clone(), route.node)));
+    let asked = routes.into_iter().map(async |(jid, owner)| {
+        let task = DescribeSession { jid: jid.clone() };
+        match node.links.ask(owner, task.into(), NODE_ANSWER_TIMEOUT).await {
+            Ok(TaskReply::DescribeSession(info)) => (jid, info),
+            _ => (jid, None),
+        }
+    });
+    futures_util::future::join_all(asked).await
+}
+
+/// The field of XEP-0133 for the maximum number of listed items.
+fn max_items() -> Field {
+    let field = Field::list("max_items").labelled("Maximum number of items to show").value("25");
+    let numbers = ["25", "50", "75", "100", "150", "200"];
+    let field = numbers.into_iter().fold(field, |field, number| field.option(Some(number), number));
+    field.option(Some("None"), "none")
+}
+
+/// Returns the maximum size of an answer, in bytes. It is half of `limits.outbox_bytes`, because other stanzas wait for
+/// the client too, and its stream is closed if the limit is exceeded.
+pub(super) fn max_answer_bytes(node: &NodeContext) -> usize {
+    node.config().limits.outbox_bytes / 2
+}
+
+/// Returns the size of a serialized element, in bytes.
+pub(super) fn size_of(element: &Element) -> usize {
+    let mut bytes = Vec::new();
+    write_element(element, ns::CLIENT, &mut bytes);
+    bytes.len()
+}
+
+/// Creates a result with a list of users. The list is shortened if it is longer than requested, or too large for an answer.
+fn listed(node: &NodeContext, answers: &Answers, var: &str, label: &str, users: BTreeSet<String>) -> Step {
+    let (mut left, mut most) = (max_answer_bytes(node), 0);
+    for user in users.iter().take(requested_list_length(answers)) {
+        match left.checked_sub(user.len() + VALUE_BYTES) {
+            Some(rest) => (left, most) = (rest, most + 1),
+            None => break,
+        }
+    }
+    let cut = users.len() > most;
+    let field = Field::jids(var).labelled(label).all(users.into_iter().take(most));
+    let step = Step::tell(result().with(field));
+    if cut { step.note(NoteKind::Info, format!("there are more; these are the first {most}")) } else { step }
+}
+
+fn requested_list_length(answers: &Answers) -> usize {
+    let asked = answers.get("max_items").and_then(|number| number.parse().ok());
+    asked.unwrap_or(MAX_LISTED_RS).min(MAX_LISTED_RS)
+}
+
+/// Returns the bare JIDs of all users of the domain that have a session on any node. A separate thread searches a copy
+/// of the route table, so neither binds nor other sessions wait.
+async fn online(call: &Call) -> Result<BTreeSet<String>, StanzaError> {
+    let (table, domain) = (call.node.routes.table(), call.domain.clone());
+    let walk = move || {
+        let here = table.routes().filter(|(jid, _)| jid.domain() == &*domain);
+        here.map(|(jid, _)| jid.to_bare().to_string()).collect()
+    };
+    let walked = tokio::task::spawn_blocking(walk).await;
+    walked.map_err(|_| StanzaCondition::InternalServerError.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A long list is shortened, because it would otherwise close the stream of the administrator.
+    #[tokio::test]
+    async fn a_list_is_cut_where_the_asker_could_not_be_sent_it() {
+        let node = crate::testing::context();
+        let all = || (0..100).map(|number| format!("{number:02}{}@localhost", "x".repeat(989))).collect();
+        let answers = Answers::default();
+        for (bytes, expected) in [(1 << 20, 100), (65_536, 32)] {
+            node.configure(|config| config.limits.outbox_bytes = bytes);
+            let Step::Done { payload, notes } = listed(&node, &answers, "users", "All", all()) else {
+                panic!("more is asked")
+            };
+            let shown: usize = payload
+                .iter()
+                .flat_map(Element::children)
+                .map(|field| {
+                    field
+                        .children()
+                        .filter(|value| value.name() == "value" && value.text().len() > 100)
+                        .count()
+                })
+                .sum();
+            assert_eq!((shown, notes.is_empty()), (expected, expected == 100));
+            assert!(payload.iter().map(size_of).sum::<usize>() < bytes);
+        }
+    }
+}

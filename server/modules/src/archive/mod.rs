@@ -1,0 +1,205 @@
+//! XEP-0313: Message Archive Management. Answers the queries of users to their archives. Which messages are archived is
+//! decided when they are stored, by `rules/delivery_rules.rs` and the preferences of the user (XEP-0441).
+//!
+//! Pages are in the order of commits, so a client that reads one page after the other misses no message. A page has a limited
+//! number of messages and bytes. A background job reads it, and first waits a moment if the client reads slowly.
+
+pub(super) mod preferences;
+pub(super) mod query;
+pub(super) mod results;
+mod retraction;
+
+use std::sync::Arc;
+
+use futures_util::future::join;
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::effect::Effect;
+use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Verdict, View, refusal};
+use althing_engine::session::state::SessionState;
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+use althing_storage::{ArchiveEnds, GetArchiveEnds, ReadArchive, Storage, StorageError};
+
+use super::roster::storage_failed;
+use super::{Feature, Module, Spec, Stage};
+use query::Query;
+
+/// The module.
+pub(super) const MODULE: Archive = Archive;
+
+const SPEC: Spec = Spec {
+    name: "archive",
+    document: "XEP-0313",
+    version: "1.1.3",
+    title: "Message Archive Management, with XEP-0441 and the tombstones of XEP-0424",
+};
+
+/// §8: supports the fields `before-id`, `after-id` and `ids`, flipped pages and metadata.
+pub(super) const EXTENDED: &str = "urn:xmpp:mam:2#extended";
+/// §8: understands the field `include-groupchat`. It has no effect, because the archives of users contain no groupchat
+/// messages: rooms have their own archives.
+const GROUPCHAT_FIELD: &str = "urn:xmpp:mam:2#groupchat-field";
+/// XEP-0424 §5: replaces retracted messages by tombstones.
+pub(super) const TOMBSTONES: &str = "urn:xmpp:message-retract:1#tombstone";
+
+pub(super) struct Archive;
+
+impl Module for Archive {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn stages(&self) -> &'static [Stage] {
+        &[Stage::Preprocess]
+    }
+
+    fn interests(&self) -> &'static [Interest] {
+        const {
+            let accounts = At::OWN_ACCOUNT.or(At::OTHER_ACCOUNT);
+            &[Interest::iq_get(ns::MAM, accounts), Interest::iq_set(ns::MAM, accounts)]
+        }
+    }
+
+    fn features(&self, view: &View<'_>) -> Vec<Feature> {
+        if !view.node.config().archive.enabled {
+            return Vec::new();
+        }
+        let own =
+            [ns::MAM, EXTENDED, GROUPCHAT_FIELD, TOMBSTONES].map(|var| Feature { var, at: At::OWN_ACCOUNT });
+        own.into_iter().chain([Feature { var: ns::RETRACTION, at: At::SERVER }]).collect()
+    }
+
+    /// XEP-0424: a retracted message is removed from the archives before the retraction is delivered.
+    fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
+        retraction::retract(packet, view)
+    }
+
+    fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        if !view.node.config().archive.enabled {
+            return Outcome::Pass;
+        }
+        if packet.at() != At::OWN_ACCOUNT {
+            return Outcome::refuse(packet, StanzaCondition::Forbidden);
+        }
+        let (Some(payload), Some(session)) = (packet.stanza.payload(), view.session) else {
+            return Outcome::Pass;
+        };
+        match (packet.stanza.kind(), payload.name()) {
+            (Kind::Iq(IqType::Get), "query") => Outcome::reply(packet.stanza.result(Some(query::form()))),
+            (Kind::Iq(IqType::Get), "metadata") => metadata(packet, session, view.node),
+            (Kind::Iq(IqType::Get), "prefs") => preferences::get(packet, session, view.node),
+            (Kind::Iq(IqType::Set), "prefs") => preferences::set(packet, payload, session, view.node),
+            (Kind::Iq(IqType::Set), "query") => match Query::read(payload) {
+                Ok(query) => page(packet, query, session, view.node),
+                Err(error) => Outcome::refuse(packet, error),
+            },
+            _ => {
+                let text = "neither a query nor metadata nor preferences";
+                Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text))
+            }
+        }
+    }
+}
+
+/// §4: sends the requested page, and then the answer.
+fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
+    let (node, packet) = (Arc::clone(node), packet.clone());
+    let (jid, own) = (session.jid().clone(), node.sessions.get(session.index()));
+    Outcome::background(async move {
+        if let Some(own) = own {
+            // A client that asks for page after page gets them only as fast as it reads.
+            let pressure = own.pressure();
+            pressure.brake().await;
+            if pressure.is_congested() {
+                let text = "earlier pages are not read yet";
+                return refusal(&packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
+            }
+        }
+        let (storage, account) = (&node.storage, jid.to_bare());
+        let (page, counted) = join(
+            storage.ask(ReadArchive { user: account.clone(), query: query.archive.clone() }),
+            count(storage, &account, &query),
+        )
+        .await;
+        match page {
+            Ok(Ok(mut page)) => {
+                if query.count.is_some() {
+                    page.count = counted;
+                }
+                let most = results::most_bytes(node.config().limits.outbox_bytes);
+                let (results, fin) = results::of(page, &query, &jid, most);
+                answer(&packet, results, fin)
+            }
+            Ok(Err(_)) => {
+                let text = "no such id is in the archive";
+                refusal(&packet, StanzaError::new(StanzaCondition::ItemNotFound, text))
+            }
+            Err(error) => failed(&packet, &error),
+        }
+    })
+}
+
+/// XEP-0059 §2.6: returns how many messages match the filter of a query. Without a filter, the page contains this number.
+async fn count(storage: &Storage, account: &BareJid, query: &Query) -> Option<u64> {
+    let page = storage.ask(ReadArchive { user: account.clone(), query: query.count.clone()? }).await;
+    page.ok()?.ok()?.count
+}
+
+/// Returns the results and then the answer. All of them are delivered directly to the client, so they stay in this order.
+fn answer(packet: &Packet, results: Vec<Stanza>, fin: Element) -> Effects {
+    let answer = packet.stanza.result(Some(fin));
+    results.into_iter().chain([answer]).map(Effect::Deliver).collect()
+}
+
+fn failed(packet: &Packet, error: &StorageError) -> Effects {
+    match error {
+        StorageError::TooLarge { .. } => {
+            refusal(packet, StanzaError::new(StanzaCondition::NotAcceptable, error.to_string()))
+        }
+        error => storage_failed(packet, error),
+    }
+}
+
+/// §5: answers with the first and the last message of the archive.
+fn metadata(packet: &Packet, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
+    let (storage, account, packet) = (node.storage.clone(), session.account().clone(), packet.clone());
+    Outcome::background(async move {
+        match storage.ask(GetArchiveEnds { user: account.clone() }).await {
+            Ok(ends) => vec![Effect::Route(packet.stanza.result(Some(described(ends.as_ref()))))],
+            Err(error) => storage_failed(&packet, &error),
+        }
+    })
+}
+
+/// The metadata for a client that has just bound a resource (XEP-0386 §3.2). `None` if there are no archives, or if the store does
+/// not answer: the client can still ask.
+pub async fn metadata_at_bind(node: &NodeContext, user: &BareJid) -> Option<Element> {
+    if !node.config().archive.enabled {
+        return None;
+    }
+    match node.storage.ask(GetArchiveEnds { user: user.clone() }).await {
+        Ok(ends) => Some(described(ends.as_ref())),
+        Err(error) => {
+            tracing::warn!(jid = %user, %error, "a bind is answered without the metadata of the archive");
+            None
+        }
+    }
+}
+
+pub(super) fn described(ends: Option<&ArchiveEnds>) -> Element {
+    let ends = ends.into_iter().flat_map(|ends| [("start", ends.first), ("end", ends.last)]);
+    let children = ends.map(|(name, (id, stamp))| {
+        Element::builder(name, ns::MAM)
+            .set(name!("id"), id.to_string())
+            .set(name!("timestamp"), stamp.to_xep0082())
+            .build()
+    });
+    Element::builder("metadata", ns::MAM).append_all(children).build()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! The ad-hoc commands with which users invite (XEP-0401 §5.1, §5.4).
+
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::core::command::{Call, Command, NextStep, Step};
+use althing_engine::core::context::NodeContext;
+use althing_proto::form::{Field, Form};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_storage::InvitationPurpose;
+
+use super::registration::stanza_error;
+use super::{Created, Draft, create, id_of, is_enabled, may_create_accounts};
+use crate::register::new_address;
+
+/// §5.1: invites a contact, who can also create an account if the configuration permits it.
+pub(super) struct Invite;
+
+impl Command for Invite {
+    fn node(&self) -> &'static str {
+        "urn:xmpp:invite#invite"
+    }
+
+    fn name(&self) -> &'static str {
+        "Invite a Contact"
+    }
+
+    fn may(&self, node: &NodeContext, asker: &Jid) -> bool {
+        is_enabled(node)
+            && asker.node().is_some()
+            && node.serves(asker.domain().as_str())
+            && !is_anonymous(&asker.to_bare())
+            && (node.config().invitations.per_user > 0 || node.is_admin(asker))
+    }
+
+    fn next(&self, call: Call) -> NextStep {
+        let purpose = match may_create_accounts(&call.node, Some(&call.asker.to_bare())) {
+            true => InvitationPurpose::ContactOrAccount,
+            false => InvitationPurpose::Contact,
+        };
+        Box::pin(async move { invite(&call.node, draft(&call.asker, purpose)).await })
+    }
+}
+
+/// §5.4: invites somebody to create an account.
+pub(super) struct CreateAccount;
+
+impl Command for CreateAccount {
+    fn node(&self) -> &'static str {
+        "urn:xmpp:invite#create-account"
+    }
+
+    fn name(&self) -> &'static str {
+        "Invite a New User"
+    }
+
+    fn may(&self, node: &NodeContext, asker: &Jid) -> bool {
+        Invite.may(node, asker) && may_create_accounts(node, Some(&asker.to_bare()))
+    }
+
+    fn next(&self, mut call: Call) -> NextStep {
+        let Some(answers) = call.answers.pop() else {
+            let form = Form::ask("Inviting a New User")
+                .with(Field::text("username").labelled("User name (leave it empty to let the person choose)"))
+                .with(Field::flag("roster-subscription", true).labelled("Add the person to my contacts"));
+            return Step::ask(form).ready();
+        };
+        Box::pin(async move {
+            let mut draft = draft(&call.asker, InvitationPurpose::Account);
+            // Administrators manage all domains.
+            if call.node.is_admin(&call.asker) {
+                draft.domain = BareJid::from_parts(None, &call.domain);
+            }
+            draft.user = answers
+                .get("username")
+                .map(|name| new_address(name, draft.domain.domain()))
+                .transpose()
+                .map_err(|text| StanzaError::new(StanzaCondition::JidMalformed, text))?;
+            if answers.has("roster-subscription") && !answers.flag("roster-subscription") {
+                draft.contact = None;
+            }
+            invite(&call.node, draft).await
+        })
+    }
+}
+
+/// An invitation to the domain of `asker`, who becomes a contact.
+fn draft(asker: &Jid, purpose: InvitationPurpose) -> Draft {
+    Draft {
+        purpose,
+        domain: BareJid::from_parts(None, asker.domain()),
+        creator: Some(asker.to_bare()),
+        contact: Some(asker.to_bare()),
+        user: None,
+        groups: Vec::new(),
+        valid_for: None,
+    }
+}
+
+async fn invite(node: &NodeContext, draft: Draft) -> Result<Step, StanzaError> {
+    let Created { invitation, links } = create(node, draft).await.map_err(|error| stanza_error(&error))?;
+    let jid = invitation.creator.as_ref().map(|creator| creator.as_str());
+    tracing::info!(jid, invitation = id_of(&invitation.hash), "invitation created by a user");
+    let mut form = Form::result().typed("urn:xmpp:invite#invitation").titled("Invitation");
+    if let Some(page) = links.page {
+        form = form.with(Field::text("landing-url").labelled("Link to share").value(page));
+    }
+    let uri = Field::text("uri").labelled("Link for XMPP clients").value(links.uri);
+    let expire = Field::text("expire").labelled("Valid until").value(invitation.expires.to_xep0082());
+    Ok(Step::tell(form.with(uri).with(expire)))
+}

@@ -1,0 +1,238 @@
+//! XEP-0401: Ad-hoc Account Invitation Generation. A link lets one person create an account or become a contact.
+//!
+//! | file              | content                                                          |
+//! |-------------------|------------------------------------------------------------------|
+//! | `mod.rs`          | creates, finds and deletes invitations                           |
+//! | `link.rs`         | tokens, and the links that contain them                          |
+//! | `commands.rs`     | the ad-hoc commands with which users invite                      |
+//! | `registration.rs` | creates the account of an invitee (XEP-0445)                     |
+//! | `subscription.rs` | approves the subscription request of an invitee (XEP-0379)       |
+//! | `http.rs`         | answers requests for the page of an invitation, and its form     |
+//! | `page.rs`         | the HTML of this page; `page.css` is its style                   |
+
+mod commands;
+mod http;
+mod link;
+mod page;
+pub(super) mod registration;
+pub(super) mod subscription;
+
+use std::time::Duration;
+
+use althing_engine::core::command::Command;
+use althing_engine::core::context::NodeContext;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use althing_storage::{
+    CreateInvitation, DeleteInvitation, GetInvitation, Invitation, InvitationHash, InvitationPurpose,
+    InvitationRefusal, IsNameReserved, ListInvitations, StorageError,
+};
+
+use super::{Module, Spec};
+pub use http::answer;
+pub use link::{ID_BYTES, Links, Token, id_of};
+pub use registration::Preauth;
+
+/// The module.
+pub(super) const MODULE: Invitations = Invitations;
+
+const SPEC: Spec = Spec {
+    name: "invitations",
+    document: "XEP-0401",
+    version: "0.6.0",
+    title: "Ad-hoc Account Invitation Generation",
+};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How long an invitation is kept after it has expired, so that its page and the operator's list say what became of it.
+const KEPT_AFTER_EXPIRY: Duration = DAY.saturating_mul(30);
+
+pub(super) struct Invitations;
+
+impl Module for Invitations {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn commands(&self) -> &'static [&'static dyn Command] {
+        &[&commands::Invite, &commands::CreateAccount]
+    }
+}
+
+/// Why an invitation was not created or used.
+#[derive(Debug, thiserror::Error)]
+pub enum InvitationError {
+    /// The invitation or the name does not permit it.
+    #[error(transparent)]
+    Refused(#[from] InvitationRefusal),
+    /// The password of the new account is not acceptable.
+    #[error(transparent)]
+    Password(#[from] althing_proto::sasl::PasswordError),
+    /// The invitation is for a new account, and the domain has a source of accounts.
+    #[error("{}", althing_engine::auth::sources::MANAGED_ELSEWHERE)]
+    HasSource,
+    /// The store did not answer.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The system has no random bytes, or the server is stopping.
+    #[error("the server cannot do this now")]
+    Unavailable,
+}
+
+/// The settings of a new invitation. The fields are those of [`Invitation`].
+#[derive(Debug)]
+pub struct Draft {
+    /// Its purpose.
+    pub purpose: InvitationPurpose,
+    /// The domain of the new account.
+    pub domain: BareJid,
+    /// The user who creates it; `None` for the operator.
+    pub creator: Option<BareJid>,
+    /// The user whose contact the invitee becomes.
+    pub contact: Option<BareJid>,
+    /// The address of the new account, unless the invitee chooses it.
+    pub user: Option<BareJid>,
+    /// The shared roster groups of the new account.
+    pub groups: Vec<String>,
+    /// How long it is valid, instead of `invitations.valid_days`.
+    pub valid_for: Option<Duration>,
+}
+
+/// A new invitation. Its links cannot be computed later, because the token is not stored.
+pub struct Created {
+    /// The stored invitation.
+    pub invitation: Invitation,
+    /// Its links.
+    pub links: Links,
+}
+
+/// Whether invitations can be created and used.
+fn is_enabled(node: &NodeContext) -> bool {
+    node.config().invitations.enabled && node.storage.has_invitations()
+}
+
+/// Whether `creator` is the operator or an administrator.
+fn is_privileged(node: &NodeContext, creator: Option<&BareJid>) -> bool {
+    creator.is_none_or(|creator| node.is_admin(creator))
+}
+
+/// Whether the invitations of `creator` can create accounts.
+fn may_create_accounts(node: &NodeContext, creator: Option<&BareJid>) -> bool {
+    node.config().invitations.by_users || is_privileged(node, creator)
+}
+
+/// Creates an invitation.
+///
+/// # Errors
+/// The name is taken, the creator has reached the limit, or the store does not answer.
+pub async fn create(node: &NodeContext, draft: Draft) -> Result<Created, InvitationError> {
+    let Draft { mut purpose, domain, creator, contact, user, groups, valid_for } = draft;
+    if node.config().sources.has(domain.as_str()) {
+        if purpose == InvitationPurpose::Account {
+            return Err(InvitationError::HasSource);
+        }
+        purpose = InvitationPurpose::Contact;
+    }
+    let is_privileged = is_privileged(node, creator.as_ref());
+    if !is_privileged && user.as_ref().is_some_and(|user| node.is_admin(user)) {
+        return Err(InvitationRefusal::NameTaken.into());
+    }
+    let token = Token::new(node.random().ok_or(InvitationError::Unavailable)?);
+    let settings = node.config().invitations.clone();
+    let created = node.now();
+    let invitation = Invitation {
+        hash: token.hash(),
+        purpose,
+        domain,
+        creator,
+        contact,
+        user,
+        groups,
+        created,
+        expires: created.after(valid_for.unwrap_or(DAY * settings.valid_days)),
+        used_by: None,
+    };
+    let limit = (!is_privileged).then_some(settings.per_user);
+    node.storage.run(CreateInvitation { invitation: Box::new(invitation.clone()), limit }).await??;
+    let links = Links::new(&node.config(), &invitation, &token);
+    Ok(Created { invitation, links })
+}
+
+/// Returns an invitation that is open at `now`, with the purpose that the current configuration leaves it.
+async fn find_open(
+    node: &NodeContext,
+    hash: InvitationHash,
+    now: Timestamp,
+) -> Result<Invitation, InvitationError> {
+    if !is_enabled(node) {
+        return Err(InvitationRefusal::Unknown.into());
+    }
+    let found = node.storage.ask(GetInvitation { hash }).await?;
+    let mut invitation =
+        *found.filter(|found| node.serves(found.domain.as_str())).ok_or(InvitationRefusal::Unknown)?;
+    invitation.check_open(now)?;
+    if !may_create_accounts(node, invitation.creator.as_ref())
+        || node.config().sources.has(invitation.domain.as_str())
+    {
+        if invitation.purpose == InvitationPurpose::Account {
+            return Err(InvitationRefusal::Unknown.into());
+        }
+        invitation.purpose = InvitationPurpose::Contact;
+    }
+    Ok(invitation)
+}
+
+/// §6.2: whether an invitation has reserved the name of `user`.
+pub(super) async fn is_reserved(node: &NodeContext, user: &BareJid) -> Result<bool, StorageError> {
+    if !is_enabled(node) {
+        return Ok(false);
+    }
+    node.storage.ask(IsNameReserved { user: user.clone(), now: node.now() }).await
+}
+
+/// Deletes the invitations that have expired [`KEPT_AFTER_EXPIRY`] before `now`.
+///
+/// # Errors
+/// The error of the store. The call can be repeated.
+pub async fn delete_old(node: &NodeContext, now: Timestamp) -> Result<(), StorageError> {
+    let mut after = None;
+    while node.storage.has_invitations() {
+        let page = node.storage.ask(ListInvitations { prefix: Vec::new(), after, limit: u64::MAX }).await?;
+        for old in page.rows.iter().filter(|row| now.since(row.expires) >= KEPT_AFTER_EXPIRY) {
+            node.storage.run(DeleteInvitation { hash: old.hash }).await?;
+        }
+        after = page.rows.last().map(|last| last.hash);
+        if !page.more {
+            break;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn invitations_are_deleted_a_month_after_they_expire() {
+        let node = crate::testing::context();
+        for days in std::iter::repeat_n(1, 150).chain([3]) {
+            let draft = Draft {
+                purpose: InvitationPurpose::Account,
+                domain: BareJid::new("localhost").unwrap(),
+                creator: None,
+                contact: None,
+                user: None,
+                groups: Vec::new(),
+                valid_for: Some(DAY * days),
+            };
+            create(&node, draft).await.unwrap();
+        }
+        for (days, left) in [(30, 151), (32, 1), (34, 0)] {
+            delete_old(&node, node.now().after(DAY * days)).await.unwrap();
+            let all = ListInvitations { prefix: Vec::new(), after: None, limit: u64::MAX };
+            assert_eq!(node.storage.list(all).await.unwrap().len(), left, "after {days} days");
+        }
+    }
+}

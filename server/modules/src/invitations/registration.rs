@@ -1,0 +1,139 @@
+//! XEP-0445: Pre-Authenticated In-Band Registration. Creates the account of an invitee, for a client or for the web form.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use althing_base::metrics::Registration;
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::{CreateError, derive};
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing;
+use althing_proto::jid::{BareJid, DomainRef};
+use althing_proto::sasl::Secret;
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_proto::time::Timestamp;
+use althing_storage::{
+    Account, GetAccount, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal, RegisterInvitee,
+};
+
+use super::{InvitationError, Token, find_open, id_of, is_privileged, is_reserved};
+use crate::groups;
+use crate::roster::changed_effects;
+
+/// An invitation that a client has presented, and that was open then.
+#[derive(Debug, Clone, Copy)]
+pub struct Preauth {
+    pub(super) hash: InvitationHash,
+    pub(super) presented: Timestamp,
+}
+
+/// §4: checks that `token` permits an account on `domain`. This does not use the invitation.
+pub(crate) async fn present(
+    node: &NodeContext,
+    token: &str,
+    domain: &DomainRef,
+) -> Result<Preauth, InvitationError> {
+    let hash = Token::parse(token).ok_or(InvitationRefusal::Unknown)?.hash();
+    let presented = node.now();
+    let invitation = find_open(node, hash, presented).await?;
+    if invitation.purpose == InvitationPurpose::Contact || invitation.domain.as_str() != domain.as_str() {
+        return Err(InvitationRefusal::Unsuitable.into());
+    }
+    Ok(Preauth { hash, presented })
+}
+
+/// Creates the account `user`, and uses the invitation if this succeeds.
+pub(crate) async fn register(
+    node: &Arc<NodeContext>,
+    Preauth { hash, presented }: Preauth,
+    user: &BareJid,
+    password: Secret,
+    peer: IpAddr,
+) -> Result<(), InvitationError> {
+    let invitation = find_open(node, hash, presented).await?;
+    invitation.check_account(user, presented)?;
+    // Before the expensive part, so that one invitation cannot make the server derive keys again and again.
+    if is_taken(node, &invitation, user).await? {
+        return Err(InvitationRefusal::NameTaken.into());
+    }
+    let credentials = derive(node, password).await.map_err(|error| match error {
+        CreateError::Password(error) => InvitationError::Password(error),
+        _ => InvitationError::Unavailable,
+    })?;
+    let account = Account { credentials, created: node.now() };
+    let change =
+        RegisterInvitee { hash, presented, user: user.clone(), account, limits: node.roster_limits() };
+    let node = Arc::clone(node);
+    // The task continues if a browser closes its connection.
+    let task = tokio::spawn(async move { commit(&node, change, &invitation, peer).await });
+    task.await.unwrap_or(Err(InvitationError::Unavailable))
+}
+
+/// Whether the invitee cannot have this name. That of an administrator gives control over all accounts, so only an invitation
+/// that an operator or administrator has created for this name permits it.
+async fn is_taken(
+    node: &NodeContext,
+    invitation: &Invitation,
+    user: &BareJid,
+) -> Result<bool, InvitationError> {
+    let is_prescribed = invitation.user.is_some();
+    let may_be_admin = is_prescribed && is_privileged(node, invitation.creator.as_ref());
+    Ok(is_anonymous(user)
+        || (node.is_admin(user) && !may_be_admin)
+        || node.storage.ask(GetAccount { user: user.clone() }).await?.is_some()
+        || (!is_prescribed && is_reserved(node, user).await?))
+}
+
+/// Stores the account, notifies the inviter (XEP-0401 §5.5), and adds the user to the groups.
+async fn commit(
+    node: &Arc<NodeContext>,
+    change: RegisterInvitee,
+    invitation: &Invitation,
+    peer: IpAddr,
+) -> Result<(), InvitationError> {
+    let user = change.user.clone();
+    let changed = node.storage.run(change).await??;
+    tracing::info!(jid = %user, %peer, invitation = id_of(&invitation.hash), "account registered by invitation");
+    match (&invitation.contact, changed) {
+        (Some(contact), Some(changed)) => {
+            routing::drive(node, changed_effects(contact, &user, &changed)).await
+        }
+        (Some(contact), None) => {
+            tracing::warn!(jid = %contact, "invitee not added to a full roster: limits.roster_items")
+        }
+        (None, _) => {}
+    }
+    for roster_group in &invitation.groups {
+        // The account exists, so the registration has succeeded. `althing group add` completes the rest.
+        if let Err(error) = groups::add_member(node, roster_group, &user, false).await {
+            tracing::warn!(jid = %user, roster_group, %error, "invitee not added to a group");
+        }
+    }
+    Ok(())
+}
+
+/// The value of `althing_registrations_total` for a failed attempt.
+pub(crate) fn counted_as(error: &InvitationError) -> Registration {
+    match error {
+        InvitationError::Refused(InvitationRefusal::NameTaken) => Registration::Conflict,
+        _ => Registration::Refused,
+    }
+}
+
+/// The answer to a client. A failure of the server is only logged.
+pub(crate) fn stanza_error(error: &InvitationError) -> StanzaError {
+    use InvitationRefusal::{Expired, NameTaken, OtherName, RosterFull, TooMany, Unknown, Unsuitable, Used};
+
+    let condition = match error {
+        InvitationError::Refused(Unknown | Expired | Used | Unsuitable) => StanzaCondition::ItemNotFound,
+        InvitationError::Refused(NameTaken) => StanzaCondition::Conflict,
+        InvitationError::Refused(TooMany | RosterFull) => StanzaCondition::ResourceConstraint,
+        InvitationError::Refused(OtherName) | InvitationError::Password(_) => StanzaCondition::NotAcceptable,
+        InvitationError::HasSource => StanzaCondition::NotAllowed,
+        InvitationError::Storage(_) | InvitationError::Unavailable => {
+            tracing::warn!(%error, "an invitation could not be processed");
+            return StanzaError::new(StanzaCondition::InternalServerError, "try again later");
+        }
+    };
+    StanzaError::new(condition, error.to_string())
+}

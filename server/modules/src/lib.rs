@@ -1,0 +1,86 @@
+//! The modules. Each one is a file or folder, implements one specification and has one line in the registry below.
+//! `CONTRIBUTING.md`, "Add a XEP", explains how to add a module.
+
+pub use althing_engine::core::module::{Discovered, Feature, Module, Spec, Stage, is_info};
+pub use archive::metadata_at_bind as archive_metadata;
+pub use archive::preferences::read as read_archive_preferences;
+pub use archive::preferences::written as write_archive_preferences;
+pub use archive::results::archived_id;
+pub use privacy::rules::item as write_privacy_rule;
+pub use privacy::rules::list as read_privacy_list;
+pub use register::{anonymous, before_login, new_address, remove_account};
+pub use roster::groups;
+pub use statistics::{
+    MAX_OVER_NODES as FIGURES_NOT_ADDED, by_node as figures_by_node, of_node as figures_of_node,
+};
+pub use vcard::document as vcard_document;
+
+/// Declares each module with `mod`, and adds it to [`REGISTRY`].
+macro_rules! modules {
+    ($($visibility:vis $name:ident,)*) => {
+        $($visibility mod $name;)*
+
+        /// All modules, in the order in which each stage of the pipeline calls them.
+        pub const REGISTRY: &[&dyn Module] = &[$(&$name::MODULE,)*];
+    };
+}
+
+modules! {
+    // XEP-0490 §5.2: no other module may see what it removes from a message.
+    displayed,
+    // XEP-0016 §2.2 rule 4: privacy lists are applied before all other delivery rules.
+    blocking,
+    reporting,
+    privacy,
+    invisible,
+    presence,
+    roster,
+    session,
+    stanza_id,
+    carbons,
+    archive,
+    offline,
+    offline_retrieval,
+    offline_batch,
+    receipts,
+    push,
+    register,
+    pub invitations,
+    private,
+    pub pubsub,
+    pub rooms,
+    pub upload,
+    pub proxy65,
+    vcard,
+    vcard4,
+    vcard_avatar,
+    last,
+    search,
+    disco,
+    caps,
+    ecaps2,
+    contact,
+    services,
+    multicast,
+    pub commands,
+    admin,
+    devices,
+    statistics,
+    stream_management,
+    client_state,
+    ping,
+    version,
+    time,
+    ip_check,
+}
+
+/// Returns the beginning of a text: at most `most` bytes, and only whole characters.
+fn truncate_to_bytes(text: &str, most: usize) -> &str {
+    let end = (0..=text.len().min(most)).rev().find(|end| text.is_char_boundary(*end));
+    &text[..end.unwrap_or(0)]
+}
+
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;

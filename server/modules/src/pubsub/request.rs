@@ -1,0 +1,384 @@
+//! A request to the nodes of an account or of a service: who sends it, and what all kinds of requests have in common.
+
+use std::sync::Arc;
+
+use tracing::warn;
+
+use althing_base::config::Creators;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::pipeline::{Effects, Packet, View, is_of_account};
+use althing_proto::form::{Form, FormError, FormKind};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::privacy::Kinds;
+use althing_proto::pubsub::{Affiliation, Event, MAX_ITEMS, NodeConfig, SubscriptionState};
+use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
+use althing_proto::xml::Element;
+use althing_proto::xml::build::ElementExt;
+use althing_storage::{
+    CheckPeer, FindSubscriptions, ListPubsubNodes, PubsubNode, PutPubsubNode, StorageError,
+};
+
+use super::access::{Asker, error};
+use super::notify::Audience;
+use super::order::Order;
+use super::store::{self, StoredNode};
+use super::{access, bookmarks, discovery, items, nodes, notify, publish, subscriptions};
+use crate::vcard4;
+
+/// How often a change is tried if others change the same node at the same time.
+pub(super) const ATTEMPTS: usize = 10;
+
+/// Why a request is not fulfilled.
+#[derive(Debug)]
+pub(super) enum Refused {
+    Request(StanzaError),
+    Storage(StorageError),
+}
+
+impl Refused {
+    /// The error for the client.
+    pub(super) fn into_error(self) -> StanzaError {
+        match self {
+            Refused::Request(error) => error,
+            Refused::Storage(StorageError::UnknownUser { .. }) => StanzaCondition::ItemNotFound.into(),
+            Refused::Storage(error) if is_of_client(&error) => {
+                StanzaError::new(StanzaCondition::ResourceConstraint, error.to_string())
+            }
+            Refused::Storage(_) => StanzaCondition::InternalServerError.into(),
+        }
+    }
+}
+
+impl From<StanzaError> for Refused {
+    fn from(error: StanzaError) -> Self {
+        Refused::Request(error)
+    }
+}
+
+impl From<StanzaCondition> for Refused {
+    fn from(condition: StanzaCondition) -> Self {
+        Refused::Request(condition.into())
+    }
+}
+
+impl From<StorageError> for Refused {
+    fn from(error: StorageError) -> Self {
+        Refused::Storage(error)
+    }
+}
+
+/// The result of a request, and what follows from it.
+#[derive(Default)]
+pub(super) struct Answer {
+    pub(super) payload: Option<Element>,
+    pub(super) effects: Effects,
+}
+
+impl From<Element> for Answer {
+    fn from(payload: Element) -> Self {
+        Answer { payload: Some(payload), ..Answer::default() }
+    }
+}
+
+impl From<Effects> for Answer {
+    fn from(effects: Effects) -> Self {
+        Answer { effects, ..Answer::default() }
+    }
+}
+
+/// A request, which has reached the account or service that the nodes belong to.
+pub(crate) struct Request {
+    pub(super) node: Arc<NodeContext>,
+    pub(super) packet: Packet,
+    pub(super) owner: BareJid,
+    pub(super) from: Jid,
+    /// Who sees the owner's presence, if the owner sends the request.
+    pub(super) audience: Option<Audience>,
+}
+
+impl Request {
+    /// The request in `packet`, or one that follows from it.
+    pub(crate) fn new(packet: &Packet, owner: &BareJid, view: &View<'_>) -> Self {
+        Request {
+            node: Arc::clone(view.node),
+            packet: packet.clone(),
+            owner: owner.clone(),
+            from: packet.stanza.from().cloned().unwrap_or_else(|| owner.clone().into()),
+            // A request that only reads announces nothing.
+            audience: match packet.stanza.kind() {
+                Kind::Iq(IqType::Set) | Kind::Message(_) => Audience::of_session(packet, owner, view),
+                _ => None,
+            },
+        }
+    }
+
+    pub(super) async fn answer(&self) -> Result<Answer, Refused> {
+        if matches!(self.packet.stanza.kind(), Kind::Message(_)) {
+            return subscriptions::decide(self).await;
+        }
+        let payload = self.packet.stanza.payload();
+        if payload.is_some_and(|query| query.is_ns(ns::DISCO_INFO) || query.is_ns(ns::DISCO_ITEMS)) {
+            return Ok(discovery::answer(self).await?.into());
+        }
+        let pubsub = payload.filter(|payload| payload.name() == "pubsub");
+        let pubsub = pubsub.ok_or(StanzaCondition::BadRequest)?;
+        // These only add to the element that says what is wanted.
+        let adds = |name| matches!(name, "publish-options" | "options" | "set");
+        let wanted = pubsub.children().find(|child| !adds(child.name()));
+        let wanted = wanted.ok_or(StanzaCondition::BadRequest)?;
+        let is_get = self.packet.stanza.kind() == Kind::Iq(IqType::Get);
+        match (is_get, pubsub.is_ns(ns::PUBSUB_OWNER), wanted.name()) {
+            (true, false, "items") => items::read(self, pubsub, wanted).await,
+            (false, false, "publish") => publish::publish(self, pubsub, wanted).await,
+            (false, false, "retract") => items::retract(self, wanted).await,
+            (false, false, "create") => nodes::create(self, pubsub, wanted).await,
+            (false, false, "subscribe") => subscriptions::subscribe(self, wanted).await,
+            (false, false, "unsubscribe") => subscriptions::unsubscribe(self, wanted).await,
+            (true, false, "subscriptions") => subscriptions::own(self, wanted).await,
+            (true, false, "affiliations") => nodes::own_affiliations(self, wanted).await,
+            (true, _, "default") => Ok(nodes::default_configuration(self, pubsub)),
+            (true, true, "configure") => nodes::configuration(self, wanted).await,
+            (false, true, "configure") => nodes::configure(self, wanted).await,
+            (true, true, "affiliations") => nodes::affiliations(self, wanted).await,
+            (false, true, "affiliations") => nodes::set_affiliations(self, wanted).await,
+            (true, true, "subscriptions") => subscriptions::list(self, wanted).await,
+            (false, true, "subscriptions") => subscriptions::change(self, wanted).await,
+            (false, true, "purge") => items::purge(self, wanted).await,
+            (false, true, "delete") => nodes::delete(self, wanted).await,
+            _ => Err(error(StanzaCondition::FeatureNotImplemented, "unsupported").into()),
+        }
+    }
+
+    /// Whether the nodes belong to a service, and not to an account.
+    pub(super) fn is_for_service(&self) -> bool {
+        self.owner.node().is_none()
+    }
+
+    /// Whether the sender owns the account that the nodes belong to.
+    pub(super) fn is_from_owner(&self) -> bool {
+        is_of_account(&self.from, &self.owner)
+    }
+
+    /// Whether the sender may create nodes.
+    pub(super) fn may_create(&self) -> bool {
+        if !self.is_for_service() {
+            return self.is_from_owner();
+        }
+        let config = self.node.config();
+        let has_account = self.from.node().is_some()
+            && self.node.serves(self.from.domain().as_str())
+            && !is_anonymous(&self.node, &self.from);
+        match config.pubsub.creators {
+            Creators::Users => has_account,
+            Creators::Admins => self.node.is_admin(&self.from),
+        }
+    }
+
+    /// The node with this name in the store.
+    pub(super) fn stored<'a>(&'a self, name: &'a str) -> StoredNode<'a> {
+        StoredNode { context: &self.node, owner: &self.owner, name }
+    }
+
+    /// A node that exists.
+    pub(super) async fn find(&self, name: &str) -> Result<PubsubNode, Refused> {
+        Ok(self.stored(name).find().await?.ok_or(StanzaCondition::ItemNotFound)?)
+    }
+
+    /// The sender as the owner of the node sees this user.
+    pub(super) async fn asker(&self, name: &str, state: &PubsubNode) -> Result<Asker, Refused> {
+        Ok(asker(&self.node, &self.owner, &self.from, (name, state)).await?)
+    }
+
+    /// A node that exists, and the sender as its owner sees this user.
+    pub(super) async fn look(&self, name: &str) -> Result<(Asker, PubsubNode), Refused> {
+        let state = self.find(name).await?;
+        Ok((self.asker(name, &state).await?, state))
+    }
+
+    /// A node that the sender may configure.
+    pub(super) async fn find_own(&self, name: &str) -> Result<PubsubNode, Refused> {
+        let (asker, state) = self.look(name).await?;
+        if !asker.owns(&state) {
+            asker.check_read(&state)?;
+            return Err(StanzaCondition::Forbidden.into());
+        }
+        Ok(state)
+    }
+
+    /// A name for a node or an item that nobody else has.
+    pub(super) fn random_name(&self) -> Result<String, Refused> {
+        let random: [u8; 16] = self.node.random().ok_or(StanzaCondition::InternalServerError)?;
+        Ok(random.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
+    /// The nodes after `after`, sorted by name. There are no more if the list is empty.
+    pub(super) async fn nodes_after(
+        &self,
+        after: Option<String>,
+    ) -> Result<Vec<(String, PubsubNode)>, Refused> {
+        let query = ListPubsubNodes { after, ..ListPubsubNodes::of(&self.owner) };
+        Ok(self.node.storage.ask(query).await?.rows)
+    }
+
+    /// The configuration of a new node. Some XEPs define another one for their nodes, so it can depend on the name.
+    pub(super) fn default_config(&self, name: Option<&str>) -> NodeConfig {
+        if self.is_for_service() { NodeConfig::of_service() } else { account_config(name) }
+    }
+
+    /// Creates a node. Returns `false` if it exists by now.
+    pub(super) async fn create(&self, name: &str, config: NodeConfig) -> Result<bool, Refused> {
+        let creator = self.is_for_service().then(|| self.from.to_bare());
+        let affiliations = creator.iter().map(|user| (user.clone(), Affiliation::Owner)).collect();
+        self.put(name, None, PubsubNode { config, affiliations, creator, ..PubsubNode::default() }).await
+    }
+
+    /// Writes all of a node but its items. Returns `false` if it is not as the sender has `seen` it.
+    pub(super) async fn put(
+        &self,
+        name: &str,
+        seen: Option<u64>,
+        state: PubsubNode,
+    ) -> Result<bool, Refused> {
+        let change = PutPubsubNode {
+            owner: self.owner.clone(),
+            node: name.to_owned(),
+            seen,
+            config: state.config,
+            affiliations: state.affiliations,
+            creator: state.creator,
+            limit: u32::try_from(self.node.config().limits.pubsub_nodes).unwrap_or(u32::MAX),
+            most_items: self.most_items(),
+        };
+        Ok(store::put(&self.node, change).await?)
+    }
+
+    /// Changes a node that the sender may configure, also if others change it at the same time.
+    pub(super) async fn change(
+        &self,
+        name: &str,
+        change: impl Fn(&mut PubsubNode) -> Result<(), Refused>,
+    ) -> Result<PubsubNode, Refused> {
+        for _ in 0..ATTEMPTS {
+            let mut state = self.find_own(name).await?;
+            change(&mut state)?;
+            if self.put(name, Some(state.revision), state.clone()).await? {
+                state.revision += 1;
+                self.stored(name).delete_excess(&state, self.most_items()).await;
+                return Ok(state);
+            }
+        }
+        Err(changes_too_often())
+    }
+
+    /// How many items the server keeps in a node. The configuration of the node can say more, and stays as its owner has chosen
+    /// it: publish options are compared with it (XEP-0060 §7.1.5), also after a change of the limit.
+    pub(super) fn most_items(&self) -> u32 {
+        u32::try_from(self.node.config().limits.pubsub_items).unwrap_or(MAX_ITEMS)
+    }
+
+    /// The configuration `before` with the submitted changes.
+    pub(super) fn configured(&self, before: &NodeConfig, form: Option<&Form>) -> Result<NodeConfig, Refused> {
+        let refuse = |error: FormError| StanzaError::new(StanzaCondition::NotAcceptable, error.to_string());
+        let mut config = form.map_or_else(|| Ok(before.clone()), |form| before.with(form)).map_err(refuse)?;
+        if self.is_for_service() {
+            config = config.for_service().map_err(refuse)?;
+        }
+        if config.options != before.options && !store::is_upgraded(&self.node) {
+            // The older nodes accept and ignore these options. A refusal would stop clients that work with them.
+            warn!(jid = %self.owner, "options of a pubsub node are ignored until all nodes of the cluster are upgraded");
+            config.options = before.options;
+        }
+        Ok(config)
+    }
+
+    /// The configuration as a form, with the choices that there are.
+    pub(super) fn form(&self, config: &NodeConfig, kind: FormKind) -> Element {
+        match self.is_for_service() {
+            true => config.service_form(kind).to_element(),
+            false => config.form(kind).to_element(),
+        }
+    }
+
+    /// The effects that notify all who want it of a change, which has this `position` in the order of the store.
+    pub(super) async fn announce(
+        &self,
+        name: &str,
+        state: &PubsubNode,
+        event: Event,
+        position: Option<u64>,
+    ) -> Result<Effects, Refused> {
+        let receivers = notify::receivers(self, name, state, false).await?;
+        Ok(receivers.notify(
+            &self.node,
+            &event.message(&self.owner, name),
+            Order::of(position, &state.config),
+        ))
+    }
+}
+
+/// Whether the user has logged in without an account (XEP-0175).
+pub(super) fn is_anonymous(node: &NodeContext, user: &Jid) -> bool {
+    node.config().auth.anonymous_hosts.iter().any(|host| host == user.domain().as_str())
+}
+
+pub(super) fn changes_too_often() -> Refused {
+    StanzaError::new(StanzaCondition::ResourceConstraint, "others change the node: try again").into()
+}
+
+/// The name of the node in a request.
+pub(super) fn name_of(element: &Element) -> Result<&str, Refused> {
+    let name = element.attr("node").filter(|name| !name.is_empty());
+    Ok(name.ok_or_else(|| error(StanzaCondition::BadRequest, "nodeid-required"))?)
+}
+
+/// A user as the owner of a node sees this user.
+pub(super) async fn asker(
+    node: &NodeContext,
+    owner: &BareJid,
+    from: &Jid,
+    (name, state): (&str, &PubsubNode),
+) -> Result<Asker, StorageError> {
+    let mut asker = peer(node, owner, from).await?;
+    if !asker.is_owner && state.subscriptions > 0 && access::depends_on_subscription(state) {
+        let (owner, nodes, user) = (owner.clone(), vec![name.to_owned()], asker.account.clone());
+        let own = node.storage.ask(FindSubscriptions { owner, nodes, user }).await?;
+        asker.is_subscribed = own.iter().any(|own| own.state == SubscriptionState::Subscribed);
+    }
+    Ok(asker)
+}
+
+/// A user as the owner of nodes sees this user, without subscriptions.
+pub(super) async fn peer(node: &NodeContext, owner: &BareJid, from: &Jid) -> Result<Asker, StorageError> {
+    let asker = Asker::new(from.to_bare());
+    if owner.node().is_none() {
+        // A service has no presence, and hides no node. The administrators can remove what users have created there.
+        return Ok(Asker { is_owner: node.is_admin(from), sees_presence: true, ..asker });
+    }
+    if is_of_account(from, owner) {
+        return Ok(Asker { is_owner: true, sees_presence: true, ..asker });
+    }
+    let judged = node.storage.ask(CheckPeer { owner: owner.clone(), peer: from.clone() }).await?;
+    let item = judged.item.filter(|item| item.subscription.is_from());
+    let sees_presence = item.is_some() && !judged.denied.meets(Kinds::PRESENCE_OUT);
+    let is_blocked = judged.denied.meets(Kinds::OTHER);
+    let groups = item.map(|item| item.groups).unwrap_or_default();
+    Ok(Asker { sees_presence, is_blocked, groups, ..asker })
+}
+
+/// Whether the client has caused the error, and not the store.
+pub(super) fn is_of_client(error: &StorageError) -> bool {
+    matches!(
+        error,
+        StorageError::UnknownUser { .. } | StorageError::Full { .. } | StorageError::TooLarge { .. }
+    )
+}
+
+/// The configuration of a new node of an account.
+pub(super) fn account_config(name: Option<&str>) -> NodeConfig {
+    match name {
+        // XEP-0402 §3: not all clients say that others must not read them.
+        Some(bookmarks::NODE) => publish::private_node(),
+        _ => name.and_then(vcard4::node_config).unwrap_or_else(NodeConfig::of_account),
+    }
+}

@@ -1,0 +1,155 @@
+//! The changes and queries of the store that a node needs more than one of: long work goes in steps, so that changes of other users
+//! come between them, and while the cluster has a node of an older release, only what that node knows is used.
+
+use tracing::warn;
+
+use althing_engine::core::context::NodeContext;
+use althing_proto::jid::BareJid;
+use althing_proto::pubsub::NodeOptions;
+use althing_proto::time::Timestamp;
+use althing_storage::{
+    ChangeSubscriptions, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions, GetPubsubNode,
+    GetPubsubPosition, ITEMS_PER_STEP, ItemsChanged, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName,
+    PubsubChange, PubsubNode, PutPubsubNode, RetractItems, StorageError, TrimItems,
+};
+
+/// The version of the protocol between nodes that has options, positions and steps.
+const VERSION: u16 = 4;
+
+/// Items that use more bytes than this are not deleted by one change.
+const MAX_BYTES_AT_ONCE: u64 = 4 << 20;
+
+/// Whether all nodes of the cluster know options, positions and steps.
+pub(super) fn is_upgraded(node: &NodeContext) -> bool {
+    node.links.spoken() >= VERSION
+}
+
+/// The position of the last change of any item. What is read afterwards is at least as new.
+pub(super) async fn position(node: &NodeContext) -> Result<Option<u64>, StorageError> {
+    match is_upgraded(node) {
+        true => node.storage.ask(GetPubsubPosition {}).await.map(Some),
+        false => Ok(None),
+    }
+}
+
+/// The options of these nodes, in the same order.
+pub(super) async fn options(
+    node: &NodeContext,
+    nodes: Vec<NodeName>,
+) -> Result<Vec<NodeOptions>, StorageError> {
+    match is_upgraded(node) && !nodes.is_empty() {
+        true => node.storage.ask(GetNodeOptions { nodes }).await,
+        false => Ok(vec![NodeOptions::default(); nodes.len()]),
+    }
+}
+
+/// Creates or configures a node. Returns `false` if it is not as the caller has seen it.
+pub(super) async fn put(node: &NodeContext, change: PutPubsubNode) -> Result<bool, StorageError> {
+    match is_upgraded(node) {
+        true => node.storage.run(ConfigureNode { options: change.config.options, node: change }).await,
+        false => node.storage.run(change).await,
+    }
+}
+
+/// Makes a change of items, which gets a position if possible.
+pub(super) async fn change(node: &NodeContext, change: PubsubChange) -> Result<ItemsChanged, StorageError> {
+    Box::pin(node.storage.change_items(change, is_upgraded(node))).await
+}
+
+/// A pubsub node in the store.
+#[derive(Clone, Copy)]
+pub(super) struct StoredNode<'a> {
+    pub(super) context: &'a NodeContext,
+    pub(super) owner: &'a BareJid,
+    pub(super) name: &'a str,
+}
+
+impl StoredNode<'_> {
+    /// The node with its options, if it exists.
+    pub(super) async fn find(self) -> Result<Option<PubsubNode>, StorageError> {
+        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        if !is_upgraded(self.context) {
+            return self.context.storage.ask(GetPubsubNode { owner, node }).await;
+        }
+        let found = self.context.storage.ask(GetConfiguredNode { owner, node }).await?;
+        Ok(found.map(|(mut state, options)| {
+            state.config.options = options;
+            state
+        }))
+    }
+
+    /// Deletes the oldest items until `keep` are left; with `now`, only expired ones. Beside older nodes it does nothing, and the
+    /// change that follows deletes all at once.
+    pub(super) async fn trim(
+        self,
+        state: &PubsubNode,
+        keep: u32,
+        now: Option<Timestamp>,
+    ) -> Result<(), StorageError> {
+        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        let step = TrimItems { owner, node, seen: state.revision, keep, now };
+        // Counted, so that the work ends although others go on publishing.
+        let mut left = state.items.saturating_sub(keep);
+        while left > 0 && is_upgraded(self.context) {
+            match self.context.storage.run(step.clone()).await? {
+                0 => break,
+                deleted => left = left.saturating_sub(deleted),
+            }
+        }
+        Ok(())
+    }
+
+    /// After a publication or a new configuration: deletes the items that are still beyond the limit, which is `most` at most.
+    pub(super) async fn delete_excess(self, state: &PubsubNode, most: u32) {
+        if let Err(error) = self.trim(state, state.config.max_items.min(most), None).await {
+            warn!(jid = %self.owner, %error, "a pubsub node keeps too many items until its next publication");
+        }
+    }
+
+    /// Deletes the items if they are too many for one change.
+    async fn delete_many_items(self, state: &PubsubNode) -> Result<(), StorageError> {
+        match state.items > ITEMS_PER_STEP || state.bytes > MAX_BYTES_AT_ONCE {
+            true => self.trim(state, 0, None).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Ends the subscriptions if they are too many for one change.
+    pub(super) async fn end_many_subscriptions(self, state: &PubsubNode) -> Result<(), StorageError> {
+        if state.subscriptions as usize <= MAX_CHANGED_SUBSCRIPTIONS {
+            return Ok(());
+        }
+        let all = self.context.storage.list(ListSubscriptions::of(self.owner, self.name)).await?;
+        for some in all.chunks(MAX_CHANGED_SUBSCRIPTIONS) {
+            let step = ChangeSubscriptions {
+                owner: self.owner.clone(),
+                node: self.name.to_owned(),
+                seen: state.revision,
+                changes: some.iter().map(|(jid, _)| (jid.clone(), None)).collect(),
+                limit: u32::MAX,
+                bytes: u64::MAX,
+            };
+            if !self.context.storage.run(step).await? {
+                // The node was configured meanwhile. Its deletion ends the rest.
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes all items.
+    pub(super) async fn purge(self, state: &PubsubNode) -> Result<ItemsChanged, StorageError> {
+        self.delete_many_items(state).await?;
+        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        change(self.context, PubsubChange::Retract(RetractItems { owner, node, ids: None, publisher: None }))
+            .await
+    }
+
+    /// Deletes the node with its items and subscriptions.
+    pub(super) async fn delete(self, state: &PubsubNode) -> Result<ItemsChanged, StorageError> {
+        self.delete_many_items(state).await?;
+        self.end_many_subscriptions(state).await?;
+        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        change(self.context, PubsubChange::Delete(DeletePubsubNode { owner, node })).await
+    }
+}

@@ -1,0 +1,301 @@
+//! XEP-0357: Push Notifications. A client registers a push service through which the user's device can be reached
+//! without a connection. The server notifies this service of new messages (`notify.rs`).
+//!
+//! A registration is a row of the user's private data. Its key contains the service and the node there, and its value
+//! contains the resource that has registered. For an absent user, all services are notified. For a session that waits
+//! to be resumed, only those of its resource are notified. If another device gets the message, those of resources
+//! without a session are notified.
+
+mod known;
+mod notify;
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use althing_base::config::Config;
+use althing_cluster::wire;
+use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::effect::Effect;
+use althing_engine::core::module::WaitingMessage;
+use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
+use althing_proto::form::{Form, FormKind};
+use althing_proto::jid::BareJid;
+use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
+use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::{Element, name, writer};
+use althing_proto::{jid, ns};
+use althing_storage::{DeletePrivate, ListPrivate, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError};
+
+use super::roster::storage_failed;
+use super::{Feature, Module, Spec};
+use notify::Pushes;
+
+const PUSH: &str = "urn:xmpp:push:0";
+const PUBLISH_OPTIONS: &str = "http://jabber.org/protocol/pubsub#publish-options";
+
+/// Maximum number of registrations of an account that are read. `push.registrations` cannot be larger.
+const MOST: usize = 100;
+
+/// Maximum size of the publish options, in bytes. Each notification contains them.
+const MAX_OPTIONS: usize = 4 * 1024;
+
+/// The module.
+pub(super) const MODULE: Push = Push;
+
+const SPEC: Spec = Spec { name: "push", document: "XEP-0357", version: "0.4.1", title: "Push Notifications" };
+
+pub(super) struct Push;
+
+impl Module for Push {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn interests(&self) -> &'static [Interest] {
+        const { &[Interest::iq_set(PUSH, At::OWN_ACCOUNT.or(At::OTHER_ACCOUNT))] }
+    }
+
+    fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(Pushes::default());
+        Ok(())
+    }
+
+    fn on_waiting(&self, node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
+        notify::notify(node, waiting);
+    }
+
+    fn on_delivered(&self, node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
+        notify::notify_absent(node, account, message);
+    }
+
+    /// §5.1: the account announces the feature.
+    fn features(&self, view: &View<'_>) -> Vec<Feature> {
+        match view.node.config().push.enabled {
+            true => vec![Feature { var: PUSH, at: At::OWN_ACCOUNT }],
+            false => Vec::new(),
+        }
+    }
+
+    fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        if !view.node.config().push.enabled {
+            return Outcome::Pass;
+        }
+        let Some(owner) = packet.account().filter(|account| packet.is_from_account(account)) else {
+            return Outcome::refuse(packet, StanzaCondition::Forbidden);
+        };
+        let Some(payload) = packet.stanza.payload() else {
+            return Outcome::refuse(packet, StanzaCondition::BadRequest);
+        };
+        match decide(payload) {
+            Ok(Asked::Enable { to, .. }) if is_somebody_else(view.node, &to, owner) => {
+                let text = format!("{} is another user's address, and no push service", to.jid);
+                Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text))
+            }
+            Ok(Asked::Enable { to, options }) if is_reachable(view.node, &to, owner) => {
+                enable(packet, owner.clone(), &to, options, view)
+            }
+            Ok(Asked::Enable { to, .. }) => {
+                let text = format!(
+                    "{} is no component here, and no server that this account may reach",
+                    to.jid.domain()
+                );
+                Outcome::refuse(packet, StanzaError::new(StanzaCondition::RemoteServerNotFound, text))
+            }
+            Ok(Asked::Disable { service, node }) => disable(packet, owner.clone(), service, node, view),
+            Err(error) => Outcome::refuse(packet, error),
+        }
+    }
+}
+
+/// The address of a push service, and the node there.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct PushService {
+    jid: jid::Jid,
+    node: Option<String>,
+}
+
+/// Separates the address from the node in a key. Addresses never contain it, so the key of one service never begins
+/// with the address of another.
+const SEPARATOR: char = '\u{0}';
+
+impl PushService {
+    fn key(&self) -> String {
+        let node = self.node.as_deref().unwrap_or_default();
+        format!("{}{SEPARATOR}{node}", self.jid)
+    }
+
+    fn of_key(key: &str) -> Option<PushService> {
+        let (jid, node) = key.split_once(SEPARATOR)?;
+        Some(PushService {
+            jid: jid::parse(jid).ok()?,
+            node: Some(node.to_owned()).filter(|node| !node.is_empty()),
+        })
+    }
+}
+
+/// The value of a stored registration. The fields must not change, because later releases read them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Registration {
+    /// The resource that has registered.
+    resource: Option<String>,
+    /// The publish options (§6) as XML. Empty if there are none.
+    options: Vec<u8>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Asked {
+    /// Registers a service (§6).
+    Enable { to: PushService, options: Vec<u8> },
+    /// Removes registrations (§7).
+    Disable { service: jid::Jid, node: Option<String> },
+}
+
+fn decide(payload: &Element) -> Result<Asked, StanzaError> {
+    let refuse = |condition, text: &str| Err(StanzaError::new(condition, text.to_owned()));
+    let Some(service) = payload.attr("jid") else {
+        return refuse(StanzaCondition::BadRequest, "the jid of the push service is missing");
+    };
+    let Ok(service) = jid::parse(service) else {
+        return refuse(StanzaCondition::JidMalformed, "the jid of the push service is none");
+    };
+    let node = payload.attr("node").map(str::to_owned).filter(|node| !node.is_empty());
+    match payload.name() {
+        "disable" => Ok(Asked::Disable { service, node }),
+        "enable" => {
+            let mut options = Vec::new();
+            if let Some(form) = payload.get_child("x", ns::DATA_FORMS) {
+                // Some libraries send the type `form`, or none. The service expects a submitted form (XEP-0060 §7.1.5).
+                let mut form = form.clone();
+                if matches!(form.attr("type"), None | Some("form")) {
+                    form.set(name!("type"), FormKind::Submit.name());
+                }
+                let parsed = Form::parse(&form).ok().filter(|form| form.kind == FormKind::Submit);
+                if parsed.as_ref().and_then(Form::form_type) != Some(PUBLISH_OPTIONS) {
+                    return refuse(StanzaCondition::BadRequest, "the form has no publish options");
+                }
+                writer::write_element(&form, ns::CLIENT, &mut options);
+                if options.len() > MAX_OPTIONS {
+                    return refuse(StanzaCondition::NotAcceptable, "the publish options are too long");
+                }
+            }
+            Ok(Asked::Enable { to: PushService { jid: service, node }, options })
+        }
+        _ => refuse(StanzaCondition::BadRequest, "it is to be enabled or disabled"),
+    }
+}
+
+/// Whether the address is another account of this server. Such an address is refused: for each message to one user, the
+/// server would send a stanza to the other.
+fn is_somebody_else(node: &NodeContext, to: &PushService, owner: &BareJid) -> bool {
+    node.serves(to.jid.domain().as_str()) && to.jid.node().is_some() && to.jid.to_bare() != *owner
+}
+
+/// Whether the service can be reached: on a domain of this server, on a component, or on another server that is permitted.
+/// Anonymous users do not federate.
+fn is_reachable(node: &NodeContext, to: &PushService, owner: &BareJid) -> bool {
+    let (domain, config) = (to.jid.domain(), node.config());
+    let is_anonymous = config.auth.anonymous_hosts.iter().any(|host| host == owner.domain().as_str());
+    node.serves(domain.as_str())
+        || node.is_remote(&to.jid) && config.federation.permits(domain.as_str()) && !is_anonymous
+        || config.components.external.iter().any(|external| external.domain == domain.as_str())
+        || node.components().domain(node.routes.as_ref(), domain).is_some()
+}
+
+/// §6: stores a registration. It replaces an earlier one for the same service and node.
+fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, view: &View<'_>) -> Outcome {
+    let resource =
+        packet.stanza.from().and_then(|from| from.resource()).map(|resource| resource.as_str().to_owned());
+    let Ok(row) = wire::encode(&Registration { resource, options }) else {
+        return Outcome::refuse(packet, StanzaCondition::NotAcceptable);
+    };
+    let rows = u32::try_from(view.node.config().push.registrations).unwrap_or(u32::MAX);
+    let bound = RowQuota { rows, bytes: u64::from(rows) * 16 * 1024 };
+    let (node, key, packet) = (Arc::clone(view.node), to.key(), packet.clone());
+    Outcome::background(async move {
+        match node
+            .storage
+            .run(PutPrivateWithQuota {
+                row: PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row.to_vec() },
+                bound,
+            })
+            .await
+        {
+            Ok(()) => {
+                node.state::<Pushes>().known.forget(&owner);
+                vec![Effect::Route(packet.stanza.result(None))]
+            }
+            Err(error @ (StorageError::Full { .. } | StorageError::TooLarge { .. })) => {
+                refusal(&packet, StanzaError::new(StanzaCondition::ResourceConstraint, error.to_string()))
+            }
+            Err(error) => storage_failed(&packet, &error),
+        }
+    })
+}
+
+/// §7: removes the registration for one node of a service, or all registrations for this service. It is not an error if
+/// there are none.
+fn disable(
+    packet: &Packet,
+    owner: BareJid,
+    service: jid::Jid,
+    node: Option<String>,
+    view: &View<'_>,
+) -> Outcome {
+    let (storage, packet) = (view.node.storage.clone(), packet.clone());
+    Outcome::background(async move {
+        let disabled = async {
+            let rows = storage.list(ListPrivate::of(&owner, PUSH, MOST)).await?;
+            for (key, _) in rows {
+                let Some(registered) = PushService::of_key(&key) else { continue };
+                if registered.jid == service && (node.is_none() || registered.node == node) {
+                    let (user, namespace) = (owner.clone(), PUSH.to_owned());
+                    storage.run(DeletePrivate { user, namespace, key }).await?;
+                }
+            }
+            Ok(())
+        };
+        match disabled.await {
+            Ok(()) => vec![Effect::Route(packet.stanza.result(None))],
+            Err(error) => storage_failed(&packet, &error),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn asked(xml: &str) -> Result<Asked, StanzaCondition> {
+        decide(&xml.parse().unwrap()).map_err(|error| error.condition)
+    }
+
+    #[test]
+    fn what_is_asked_is_told_apart() {
+        let service = |node: Option<&str>| PushService {
+            jid: jid::parse("p.d").unwrap(),
+            node: node.map(str::to_owned),
+        };
+        let enable = |node| Ok(Asked::Enable { to: service(node), options: Vec::new() });
+        assert_eq!(asked("<enable xmlns='urn:xmpp:push:0' jid='p.d' node='n'/>"), enable(Some("n")));
+        assert_eq!(asked("<enable xmlns='urn:xmpp:push:0' jid='p.d'/>"), enable(None));
+        let disable = Asked::Disable { service: jid::parse("p.d").unwrap(), node: None };
+        assert_eq!(asked("<disable xmlns='urn:xmpp:push:0' jid='p.d'/>"), Ok(disable));
+        assert_eq!(asked("<enable xmlns='urn:xmpp:push:0'/>"), Err(StanzaCondition::BadRequest));
+        assert_eq!(asked("<enable xmlns='urn:xmpp:push:0' jid='@'/>"), Err(StanzaCondition::JidMalformed));
+        assert_eq!(asked("<ask xmlns='urn:xmpp:push:0' jid='p.d'/>"), Err(StanzaCondition::BadRequest));
+        let form = |form_type: &str, value: &str| {
+            format!(
+                "<enable xmlns='urn:xmpp:push:0' jid='p.d'><x xmlns='jabber:x:data' type='submit'><field \
+                 var='FORM_TYPE'><value>{form_type}</value></field><field var='secret'><value>{value}</value></field></x></enable>"
+            )
+        };
+        let Ok(Asked::Enable { options, .. }) = asked(&form(PUBLISH_OPTIONS, "s")) else { panic!("refused") };
+        assert!(String::from_utf8(options).unwrap().contains("<value>s</value>"));
+        assert_eq!(asked(&form("other", "s")), Err(StanzaCondition::BadRequest));
+        assert_eq!(asked(&form(PUBLISH_OPTIONS, &"s".repeat(5_000))), Err(StanzaCondition::NotAcceptable));
+        for service in [service(None), service(Some("n"))] {
+            assert_eq!(PushService::of_key(&service.key()), Some(service));
+        }
+    }
+}

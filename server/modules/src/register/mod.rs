@@ -1,0 +1,324 @@
+//! XEP-0077: In-Band Registration. Creating accounts is off by default, and has a rate limit for each network address.
+//!
+//! | file         | content                                                             |
+//! |--------------|---------------------------------------------------------------------|
+//! | `mod.rs`     | creates accounts, before login (§3.1)                               |
+//! | `owner.rs`   | shows or removes the user's own account, or changes its password    |
+//! | `removal.rs` | removes an account, for its owner or an operator                    |
+
+pub mod anonymous;
+mod owner;
+mod removal;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use althing_base::config::{Config, Registration as Settings};
+use althing_base::metrics::Registration;
+use althing_base::runtime::rate_limit::RateLimit;
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::sources::MANAGED_ELSEWHERE;
+use althing_engine::auth::{CreateError, create_account};
+use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::module::Apply;
+use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
+use althing_proto::form::{Form, FormKind};
+use althing_proto::jid::{BareJid, DomainPart, DomainRef, NodePart, escaping};
+use althing_proto::ns;
+use althing_proto::sasl::Secret;
+use althing_proto::stanza::{IqType, Kind, ParseError, Stanza, StanzaCondition, StanzaError};
+use althing_proto::xml::Element;
+
+use super::invitations::{self, Preauth, registration as invited};
+use super::{Feature, Module, Spec};
+pub use removal::remove_account;
+
+/// The module.
+pub(super) const MODULE: Register = Register;
+
+const SPEC: Spec =
+    Spec { name: "register", document: "XEP-0077", version: "2.4", title: "In-Band Registration" };
+
+pub(super) struct Register;
+
+impl Module for Register {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn on_session_end(&self, node: &Arc<NodeContext>, user: &BareJid) {
+        anonymous::remove_if_ended(node, user.clone());
+    }
+
+    fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(Limiter::new(&config.registration));
+        Ok(())
+    }
+
+    fn reload(&self, config: &Config) -> anyhow::Result<Apply> {
+        let settings = config.registration.clone();
+        Ok(Box::new(move |node| node.state::<Limiter>().set(&settings)))
+    }
+
+    fn interests(&self) -> &'static [Interest] {
+        const {
+            let at = At::SERVER.or(At::OWN_ACCOUNT);
+            &[Interest::iq_get(ns::REGISTER, at), Interest::iq_set(ns::REGISTER, at)]
+        }
+    }
+
+    fn features(&self, view: &View<'_>) -> Vec<Feature> {
+        let features = [ns::REGISTER, ns::JID_ESCAPING].map(|var| Feature { var, at: At::SERVER });
+        if is_offered(&view.node.config().registration) { features.to_vec() } else { Vec::new() }
+    }
+
+    fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        match view.session.filter(|_| is_offered(&view.node.config().registration)) {
+            Some(session) => owner::process(packet, session.account(), view.node),
+            None => Outcome::Pass,
+        }
+    }
+}
+
+/// Whether clients can use at least one part of this module.
+fn is_offered(settings: &Settings) -> bool {
+    settings.enabled || settings.password_change || settings.removal
+}
+
+/// Rate limit for password changes of one account: at once, and in an hour. Computing the keys takes milliseconds of CPU time.
+const PASSWORDS: (u32, u32) = (5, 20);
+
+/// Rate limits for registrations and password changes.
+pub(super) struct Limiter {
+    limit: Mutex<RateLimit>,
+    passwords: Mutex<RateLimit<BareJid>>,
+    unlimited_on_loopback: AtomicBool,
+}
+
+impl Limiter {
+    /// Creates the limits from the settings in `[registration]`.
+    #[must_use]
+    pub(super) fn new(settings: &Settings) -> Self {
+        Limiter {
+            limit: Mutex::new(RateLimit::new(settings.per_ip_burst, settings.per_ip_per_hour)),
+            passwords: Mutex::new(RateLimit::new(PASSWORDS.0, PASSWORDS.1)),
+            unlimited_on_loopback: AtomicBool::new(settings.unlimited_on_loopback),
+        }
+    }
+
+    /// Applies changed settings, also to network addresses that are already known.
+    pub(super) fn set(&self, settings: &Settings) {
+        self.limit.lock().set(settings.per_ip_burst, settings.per_ip_per_hour);
+        self.unlimited_on_loopback.store(settings.unlimited_on_loopback, Ordering::Relaxed);
+    }
+
+    fn admit_password(&self, node: &NodeContext, account: &BareJid) -> bool {
+        self.passwords.lock().admit_as(account.clone(), node.now())
+    }
+
+    fn admit(&self, node: &NodeContext, peer: IpAddr) -> bool {
+        self.is_unlimited(peer) || self.limit.lock().admit(peer, node.now())
+    }
+
+    fn is_unlimited(&self, peer: IpAddr) -> bool {
+        self.unlimited_on_loopback.load(Ordering::Relaxed) && peer.to_canonical().is_loopback()
+    }
+}
+
+/// Answers an IQ that a client has sent to `domain` before login (§3.1). The stream machine passes on only requests,
+/// and only while registration or invitations are enabled. The answer has no addresses, because the client has none yet.
+/// `preauth` is the invitation that the client has presented on this connection (XEP-0445).
+pub async fn before_login(
+    node: &Arc<NodeContext>,
+    element: Element,
+    domain: Option<DomainPart>,
+    peer: IpAddr,
+    preauth: &mut Option<Box<Preauth>>,
+) -> Element {
+    let answer = match Stanza::parse(element) {
+        Ok(stanza) => {
+            let answer = answer(node, &stanza, domain, peer, preauth).await;
+            answer.unwrap_or_else(|| stanza.result(None))
+        }
+        Err(ParseError::Answer(answer, _)) => *answer,
+        Err(_) => return Element::bare("iq", ns::CLIENT),
+    };
+    answer.element().clone()
+}
+
+async fn answer(
+    node: &Arc<NodeContext>,
+    stanza: &Stanza,
+    domain: Option<DomainPart>,
+    peer: IpAddr,
+    preauth: &mut Option<Box<Preauth>>,
+) -> Option<Stanza> {
+    let (Some(query), Some(domain)) = (stanza.payload(), domain) else {
+        return stanza.error(StanzaCondition::NotAuthorized);
+    };
+    if node.config().sources.has(domain.as_str()) {
+        node.metrics.registration(Registration::Refused);
+        return stanza.error(StanzaError::new(StanzaCondition::NotAllowed, MANAGED_ELSEWHERE));
+    }
+    let is_get = stanza.kind() == Kind::Iq(IqType::Get);
+    if query.is("preauth", ns::PARS) && !is_get {
+        return match invited::present(node, query.attr("token").unwrap_or_default(), &domain).await {
+            Ok(presented) => {
+                *preauth = Some(Box::new(presented));
+                Some(stanza.result(None))
+            }
+            Err(error) => {
+                node.metrics.registration(Registration::Refused);
+                stanza.error(invited::stanza_error(&error))
+            }
+        };
+    }
+    if !query.is("query", ns::REGISTER) {
+        return stanza.error(StanzaCondition::NotAuthorized);
+    }
+    if preauth.is_none() && !node.config().registration.enabled {
+        node.metrics.registration(Registration::Refused);
+        let text = "an account on this server needs an invitation";
+        return stanza.error(StanzaError::new(StanzaCondition::NotAllowed, text));
+    }
+    if is_get {
+        return Some(stanza.result(Some(form())));
+    }
+    let (answer, counted) = match register(node, query, &domain, peer, preauth.as_deref().copied()).await {
+        Ok(()) => (Some(stanza.result(None)), Registration::Created),
+        Err((error, counted)) => {
+            node.metrics.stanza_error(error.condition);
+            (stanza.error(error), counted)
+        }
+    };
+    node.metrics.registration(counted);
+    answer
+}
+
+/// §3.1.1: returns the required fields.
+fn form() -> Element {
+    Element::builder("query", ns::REGISTER)
+        .append(Element::builder("instructions", ns::REGISTER).append("Choose a user name and a password."))
+        .append(Element::bare("username", ns::REGISTER))
+        .append(Element::bare("password", ns::REGISTER))
+        .build()
+}
+
+/// Returns the address of a new account with this user name.
+///
+/// # Errors
+/// The reason why no account can have the name.
+pub fn new_address(name: &str, domain: &DomainRef) -> Result<BareJid, &'static str> {
+    let local = NodePart::new(name).map_err(|_| "no user can have that name")?;
+    if !escaping::may_be_registered(local.as_str()) {
+        return Err("no name begins or ends with a space");
+    }
+    Ok(BareJid::from_parts(Some(&local), domain))
+}
+
+async fn register(
+    node: &Arc<NodeContext>,
+    query: &Element,
+    domain: &DomainRef,
+    peer: IpAddr,
+    preauth: Option<Preauth>,
+) -> Result<(), (StanzaError, Registration)> {
+    let refused = |condition, text: &str| (StanzaError::new(condition, text), Registration::Refused);
+    // §4: a form takes precedence over the plain fields.
+    let form = Form::find(query)
+        .map_err(|error| refused(StanzaCondition::BadRequest, &error.to_string()))?
+        .filter(|form| form.kind == FormKind::Submit);
+    let field = |name| {
+        let text = match &form {
+            Some(form) => form.value(name).map(str::to_owned),
+            None => query.get_child(name, ns::REGISTER).map(Element::text),
+        };
+        text.filter(|text| !text.is_empty())
+    };
+    if query.has_child("remove", ns::REGISTER) {
+        // §3.2: only the owner can remove an account, after login.
+        return Err(refused(StanzaCondition::UnexpectedRequest, "log in first"));
+    }
+    let (Some(username), Some(password)) = (field("username"), field("password")) else {
+        return Err(refused(StanzaCondition::NotAcceptable, "username and password are needed"));
+    };
+    let user = new_address(&username, domain).map_err(|text| refused(StanzaCondition::JidMalformed, text))?;
+    if let Some(preauth) = preauth {
+        // The rate limit does not apply: a family that is invited has one network address.
+        let registered = invited::register(node, preauth, &user, Secret::new(password), peer).await;
+        return registered.map_err(|error| (invited::stanza_error(&error), invited::counted_as(&error)));
+    }
+    if !node.state::<Limiter>().admit(node, peer) {
+        let text = "too many registrations from this address: wait";
+        let error = StanzaError::new(StanzaCondition::ResourceConstraint, text);
+        return Err((error, Registration::RateLimited));
+    }
+    if node.is_admin(&user) || is_anonymous(&user) {
+        // An account with the name of an administrator would have administrator rights. This check comes after the rate limit,
+        // and the error is the same as for any existing account. So nobody can find out the names of administrators by trying.
+        return Err((StanzaCondition::Conflict.into(), Registration::Conflict));
+    }
+    let created = match invitations::is_reserved(node, &user).await {
+        Ok(false) => create_account(node, &user, Secret::new(password)).await,
+        Ok(true) => Err(CreateError::Exists),
+        Err(error) => Err(error.into()),
+    };
+    match created {
+        Ok(()) => {
+            tracing::info!(jid = %user, %peer, "account registered in band");
+            Ok(())
+        }
+        Err(CreateError::Exists) => Err((StanzaCondition::Conflict.into(), Registration::Conflict)),
+        Err(error @ CreateError::HasSource) => Err(refused(StanzaCondition::NotAllowed, &error.to_string())),
+        Err(error @ CreateError::Password(_)) => {
+            Err(refused(StanzaCondition::NotAcceptable, &error.to_string()))
+        }
+        Err(error @ (CreateError::Storage(_) | CreateError::Unavailable)) => {
+            tracing::warn!(%error, "an account could not be made");
+            Err(refused(StanzaCondition::InternalServerError, "try again later"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use althing_storage::GetAccount;
+
+    use super::*;
+
+    async fn asked(node: &Arc<NodeContext>, username: &str) -> Option<StanzaCondition> {
+        let xml = format!(
+            "<iq xmlns='jabber:client' type='set' id='r'><query xmlns='jabber:iq:register'>\
+             <username>{username}</username><password>secret</password></query></iq>"
+        );
+        let domain = DomainPart::new("localhost").unwrap().into_owned();
+        let peer = Ipv4Addr::LOCALHOST.into();
+        let answer = before_login(node, xml.parse().unwrap(), Some(domain), peer, &mut None).await;
+        Stanza::parse(answer).unwrap().error_condition()
+    }
+
+    /// This also holds if the account of the administrator does not exist. Its name gives control over all other accounts.
+    #[tokio::test]
+    async fn nobody_registers_as_an_administrator() {
+        let node = crate::testing::context();
+        node.configure(|config| {
+            config.registration.enabled = true;
+            config.registration.unlimited_on_loopback = true;
+            config.auth.scram_iterations = 4096;
+            config.xmpp.admins = vec!["root@localhost".to_owned()];
+        });
+        node.state::<Limiter>().set(&node.config().registration);
+        let node = Arc::new(node);
+        for name in ["root", "Root", "ROOT"] {
+            assert_eq!(asked(&node, name).await, Some(StanzaCondition::Conflict), "{name}");
+        }
+        let root = BareJid::new("root@localhost").unwrap();
+        assert_eq!(node.storage.ask(GetAccount { user: root.clone() }).await.unwrap(), None);
+        assert_eq!(asked(&node, "rooty").await, None);
+    }
+}

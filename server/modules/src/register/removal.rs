@@ -1,0 +1,178 @@
+//! Removes an account (XEP-0077 §3.2), for its owner or for an operator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::effect::{Effect, UserEvent};
+use althing_engine::routing;
+use althing_proto::jid::BareJid;
+use althing_storage::{GetAccount, LoadRoster, StorageError};
+
+use crate::groups;
+use crate::pubsub::remove_user;
+use crate::rooms;
+use crate::roster::subscription_stanza;
+
+/// Timeout for notifying the contacts. The store ends all subscriptions together with the account anyway. The clients
+/// of contacts that were not notified see this at the next login, or with the next change of the roster.
+const NOTIFY_CONTACTS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Removes an account for an operator or administrator. First its sessions end on all nodes. Then its contacts are notified that
+/// the subscriptions have ended, and the account is deleted with all its data. Returns `false` if there is no such account.
+///
+/// The removal continues if the caller stops waiting for it.
+///
+/// # Errors
+/// [`StorageError`]. The account then still exists, or its state is unknown.
+pub async fn remove_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
+    let (node, user) = (Arc::clone(node), user.clone());
+    let removal = tokio::spawn(async move {
+        routing::drive(&node, vec![sessions_end(&user)]).await;
+        let removed = remove(&node, &user).await;
+        if matches!(removed, Ok(true)) {
+            // End the sessions again. Clients reconnect automatically, and could do so until now.
+            routing::drive(&node, vec![sessions_end(&user)]).await;
+        }
+        removed
+    });
+    removal.await.unwrap_or(Err(StorageError::Closed))
+}
+
+/// Returns the effect that ends the sessions of a removed account.
+pub(super) fn sessions_end(user: &BareJid) -> Effect {
+    Effect::Notify { account: user.clone(), event: UserEvent::Removed }
+}
+
+/// Notifies the contacts, removes the user from the pubsub services, and then deletes the account. Its sessions continue, see [`sessions_end`]. Returns `false` if
+/// there is no such account.
+///
+/// Both steps end the subscriptions in the rosters of the contacts. The stanzas come first, because only they notify connected
+/// clients. The store then does the rest: for contacts that block the account, that were not reached in time, or that
+/// were not notified because this process has ended. So the next user of the name gets no old subscriptions.
+pub(super) async fn remove(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
+    if node.storage.ask(GetAccount { user: user.clone() }).await?.is_none() {
+        return Ok(false);
+    }
+    if let Err(error) = Box::pin(groups::leave_all(node, user)).await {
+        tracing::warn!(jid = %user, %error, "not all members of a removed user's groups could be told");
+    }
+    let mut items = node.storage.ask(LoadRoster { owner: user.clone() }).await?.items;
+    // Connected contacts come first, because the others have no client to notify.
+    items.sort_by_cached_key(|item| !is_here(node, &item.jid));
+    let told = items.iter().flat_map(|item| {
+        item.cancellations().map(|kind| Effect::Route(subscription_stanza(kind, user, &item.jid)))
+    });
+    if timeout(NOTIFY_CONTACTS_TIMEOUT, routing::drive(node, told.collect())).await.is_err() {
+        tracing::warn!(jid = %user, "not all contacts of a removed account could be told in time");
+    }
+    match remove_user(node, user).await {
+        Ok(notifications) => routing::drive(node, notifications).await,
+        Err(error) => tracing::warn!(jid = %user, %error, "a removed user may be left in pubsub nodes"),
+    }
+    let rooms = rooms::rooms_of(node, user).await;
+    let deleted = node.storage.delete_account(user, node.now()).await;
+    rooms::refresh(node, &rooms).await;
+    match deleted {
+        // The result of the deletion is unknown, so check whether the account still exists.
+        Err(StorageError::Unknown) => match node.storage.ask(GetAccount { user: user.clone() }).await? {
+            Some(_) => Err(StorageError::Unknown),
+            None => Ok(true),
+        },
+        other => other,
+    }
+}
+
+/// Whether a contact has a session, or is on another domain. Such contacts can only be reached with stanzas.
+fn is_here(node: &NodeContext, contact: &BareJid) -> bool {
+    let mut found = !node.serves(contact.domain().as_str());
+    node.routes.visit_account(contact, &mut |_, _| found = true);
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use SubscriptionKind::{Subscribe, Subscribed};
+    use futures_util::FutureExt;
+
+    use althing_proto::roster::{Direction, RosterChange, Subscription, SubscriptionEvent, SubscriptionKind};
+    use althing_storage::{ChangeRoster, GetRosterItem, RosterLimits};
+
+    use super::*;
+
+    const CONTACTS: usize = 1_000;
+
+    fn contact(number: usize) -> BareJid {
+        BareJid::new(&format!("c{number}@localhost")).unwrap()
+    }
+
+    async fn subscribe(node: &NodeContext, owner: &BareJid, contact: &BareJid) {
+        for (direction, kind) in [
+            (Direction::Outbound, Subscribe),
+            (Direction::Inbound, Subscribed),
+            (Direction::Inbound, Subscribe),
+            (Direction::Outbound, Subscribed),
+        ] {
+            let change = RosterChange::Subscription(SubscriptionEvent { direction, kind, request: None });
+            node.storage
+                .run(ChangeRoster {
+                    owner: owner.clone(),
+                    contact: contact.clone(),
+                    change,
+                    limits: RosterLimits::default(),
+                })
+                .await
+                .unwrap()
+                .unwrap();
+        }
+    }
+
+    /// Creates a node on which Alice and 1,000 contacts see each other's presence.
+    async fn popular() -> (Arc<NodeContext>, BareJid) {
+        let (node, alice) = (Arc::new(crate::testing::context()), BareJid::new("alice@localhost").unwrap());
+        node.has_account(&alice).await;
+        for contact in (0..CONTACTS).map(contact) {
+            node.has_account(&contact).await;
+            subscribe(&node, &alice, &contact).await;
+            subscribe(&node, &contact, &alice).await;
+        }
+        (node, alice)
+    }
+
+    async fn subscription(node: &NodeContext, owner: &BareJid, contact: &BareJid) -> Subscription {
+        node.storage
+            .ask(GetRosterItem { owner: owner.clone(), contact: contact.clone() })
+            .await
+            .unwrap()
+            .unwrap()
+            .subscription
+    }
+
+    /// Otherwise, the contacts would continue to send their presence to the next user of the name.
+    #[tokio::test]
+    async fn no_contact_stays_subscribed_however_many_there_are() {
+        let (node, alice) = popular().await;
+        assert_eq!(subscription(&node, &contact(CONTACTS - 1), &alice).await, Subscription::Both);
+        assert_eq!(remove_account(&node, &alice).await, Ok(true));
+        for contact in (0..CONTACTS).map(contact) {
+            assert_eq!(subscription(&node, &contact, &alice).await, Subscription::None, "{contact}");
+        }
+        assert_eq!(remove_account(&node, &alice).await, Ok(false));
+    }
+
+    #[tokio::test]
+    async fn a_removal_goes_on_when_nobody_waits_for_it() {
+        let (node, alice) = popular().await;
+        assert_eq!(remove_account(&node, &alice).now_or_never(), None, "nothing is cut off");
+        timeout(Duration::from_secs(60), async {
+            while node.storage.ask(GetAccount { user: alice.clone() }).await.unwrap().is_some() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await
+        .unwrap();
+        assert_eq!(subscription(&node, &contact(CONTACTS - 1), &alice).await, Subscription::None);
+    }
+}

@@ -1,0 +1,402 @@
+//! XEP-0377: Blocking Command Reports. A user who blocks somebody can report the reason. The `blocking` module passes
+//! these reports to this module.
+//!
+//! The *readers* of the reports are the accounts of this server in `contact.abuse`, or those in `xmpp.admins` if there
+//! are none. Each reader gets a message, which clients show at once. The report is also stored in the private data of
+//! the reader, and a command shows it. Nobody else gets reports, neither the server of the reported user nor third
+//! parties. So the options of §5 have no effect.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use minidom::Element;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use althing_base::config::Config;
+use althing_base::metrics;
+use althing_base::runtime::rate_limit::RateLimit;
+use althing_cluster::wire;
+use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Step};
+use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::effect::Effect;
+use althing_engine::core::pipeline::{At, Effects, View};
+use althing_proto::form::{Answers, Field, Form};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::time::Timestamp;
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::name;
+use althing_proto::{jid, ns};
+use althing_storage::{DeletePrivate, ListPrivate, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError};
+
+use super::{Feature, Module, Spec, truncate_to_bytes};
+
+/// The module.
+pub(super) const MODULE: Reporting = Reporting;
+
+const SPEC: Spec =
+    Spec { name: "reporting", document: "XEP-0377", version: "0.4.1", title: "Blocking Command Reports" };
+
+const SPAM: &str = "urn:xmpp:reporting:spam";
+const ABUSE: &str = "urn:xmpp:reporting:abuse";
+
+/// Rate limit for the reports of one account: at once, and in an hour. Further reports are counted in the metrics, but
+/// not delivered.
+const REPORT_RATE: (u32, u32) = (20, 60);
+
+/// Maximum length of the text and of the reason, in bytes. The rest is cut off.
+const MAX_TEXT: usize = 2_000;
+
+/// Maximum number of stanzas in a report. Further ones are ignored.
+const MAX_STANZAS: usize = 20;
+
+/// Limit for the stored reports of one reader. When it is reached, the reader gets only the messages.
+const STORED_REPORTS_LIMIT: RowQuota = RowQuota { rows: 1_000, bytes: 4 * 1024 * 1024 };
+
+/// Maximum number of reports that the command shows at once.
+const SHOWN: usize = 50;
+
+/// Maximum number of readers.
+const MOST_READERS: usize = 10;
+
+pub(super) struct Reporting;
+
+impl Module for Reporting {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(Reports::default());
+        Ok(())
+    }
+
+    fn features(&self, _: &View<'_>) -> Vec<Feature> {
+        vec![Feature { var: ns::REPORTING, at: At::SERVER }]
+    }
+
+    fn commands(&self) -> &'static [&'static dyn Command] {
+        &[&ListReports]
+    }
+}
+
+/// Rate limit for reports, by account.
+pub(super) struct Reports(Mutex<RateLimit<BareJid>>);
+
+impl Default for Reports {
+    fn default() -> Self {
+        Reports(Mutex::new(RateLimit::new(REPORT_RATE.0, REPORT_RATE.1)))
+    }
+}
+
+/// A report. The fields must not change, because later releases read stored reports. A new format needs another type,
+/// and another namespace of private data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The reported address.
+    about: String,
+    /// The URN of the reason (§4).
+    reason: String,
+    /// The text that the user has written.
+    text: String,
+    /// The reported stanzas: `by` and `id` of their stanza-ids (XEP-0359).
+    stanzas: Vec<(String, String)>,
+}
+
+/// A stored report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredReport {
+    at: Timestamp,
+    from: String,
+    report: Report,
+}
+
+/// Reads the report about `about` in an item of a blocking command (§6). Returns `None` if there is no report, and an
+/// error if it has no reason. The user is blocked in any case.
+pub(super) fn read(item: &Element, about: &Jid) -> Option<Result<Report, ()>> {
+    let report = item.get_child("report", ns::REPORTING)?;
+    let Some(reason) = report.attr("reason").filter(|reason| !reason.trim().is_empty()) else {
+        return Some(Err(()));
+    };
+    let stanzas = report.children().filter(|child| child.is("stanza-id", ns::STANZA_ID));
+    let short = |text: &str| truncate_to_bytes(text, MAX_TEXT).to_owned();
+    let named = stanzas.filter_map(|stanza| Some((short(stanza.attr("by")?), short(stanza.attr("id")?))));
+    let text = report.get_child("text", ns::REPORTING).map(Element::text).unwrap_or_default();
+    Some(Ok(Report {
+        about: about.to_string(),
+        reason: short(reason.trim()),
+        text: short(text.trim()),
+        stanzas: named.take(MAX_STANZAS).collect(),
+    }))
+}
+
+/// Stores the reports of `from` after the users were blocked, and returns the messages to the readers.
+pub(super) async fn take(
+    node: &Arc<NodeContext>,
+    from: &BareJid,
+    reports: Vec<Result<Report, ()>>,
+) -> Effects {
+    let readers = readers(node);
+    let mut effects = Vec::new();
+    for report in reports {
+        let own = |report: &Report| jid::parse(&report.about).is_ok_and(|about| about.to_bare() == *from);
+        let Some(report) = report.ok().filter(|report| !own(report)) else {
+            node.metrics.report(metrics::Report::Malformed);
+            continue;
+        };
+        if !node.state::<Reports>().0.lock().admit_as(from.clone(), node.now()) {
+            node.metrics.report(metrics::Report::RateLimited);
+            continue;
+        }
+        node.metrics.report(match report.reason.as_str() {
+            SPAM => metrics::Report::Spam,
+            ABUSE => metrics::Report::Abuse,
+            _ => metrics::Report::Other,
+        });
+        tracing::info!(%from, jid = %report.about, reason = %report.reason, "abuse reported");
+        let kept = StoredReport { at: node.now(), from: from.to_string(), report };
+        for reader in &readers {
+            store(node, reader, &kept).await;
+            effects.push(Effect::Route(message(&kept, from, reader)));
+        }
+    }
+    effects
+}
+
+/// Returns the accounts that get reports.
+fn readers(node: &NodeContext) -> BTreeSet<BareJid> {
+    let config = node.config();
+    let address = |uri: &String| jid::parse(uri.strip_prefix("xmpp:")?.split('?').next()?).ok();
+    let account = |jid: &Jid| jid.node().is_some() && node.serves(jid.domain().as_str());
+    let named: BTreeSet<BareJid> =
+        config.contact.abuse.iter().filter_map(address).filter(account).map(Jid::into_bare).collect();
+    if !named.is_empty() {
+        return named.into_iter().take(MOST_READERS).collect();
+    }
+    let admins = config.xmpp.admins.iter().filter_map(|admin| jid::parse(admin).ok());
+    admins.map(Jid::into_bare).take(MOST_READERS).collect()
+}
+
+async fn store(node: &NodeContext, reader: &BareJid, report: &StoredReport) {
+    let Some(random) = node.random::<4>().map(u32::from_be_bytes) else { return };
+    // The keys are in the order of time. The random part distinguishes reports of the same millisecond.
+    let key = format!("{:015}-{random:08x}", report.at.as_millis());
+    // Encoding cannot fail for this type.
+    let value = wire::encode(report).unwrap_or_default();
+    match node
+        .storage
+        .run(PutPrivateWithQuota {
+            row: PutPrivate {
+                user: reader.clone(),
+                namespace: ns::REPORTING.to_owned(),
+                key: key.clone(),
+                value,
+            },
+            bound: STORED_REPORTS_LIMIT,
+        })
+        .await
+    {
+        Ok(()) | Err(StorageError::UnknownUser { .. }) => {}
+        Err(error) => {
+            node.metrics.report(metrics::Report::NotKept);
+            tracing::warn!(jid = %reader, %error, "a report of abuse was not kept");
+        }
+    }
+}
+
+/// Creates the message to a reader. It contains the report as text, and as an element of the blocking command.
+fn message(kept: &StoredReport, from: &BareJid, reader: &BareJid) -> Stanza {
+    let report = &kept.report;
+    let mut words = format!("{} reports {}: {}", kept.from, report.about, short(&report.reason));
+    if !report.text.is_empty() {
+        words.push_str("\n\n");
+        words.push_str(&report.text);
+    }
+    let stanzas = report.stanzas.iter().map(|(by, id)| {
+        Element::builder("stanza-id", ns::STANZA_ID).set(name!("by"), by).set(name!("id"), id).build()
+    });
+    let text = Some(&report.text).filter(|text| !text.is_empty());
+    let text = text.map(|text| Element::builder("text", ns::REPORTING).append(text.as_str()).build());
+    let payload = Element::builder("report", ns::REPORTING)
+        .set(name!("reason"), &report.reason)
+        .append_all(stanzas.chain(text))
+        .build();
+    let item = Element::builder("item", ns::BLOCKING).set(name!("jid"), &report.about).append(payload);
+    let message = Element::builder("message", ns::CLIENT)
+        .append(Element::builder("subject", ns::CLIENT).append("Report of abuse"))
+        .append(Element::builder("body", ns::CLIENT).append(words))
+        .append(item)
+        .build();
+    let server = Jid::from_parts(None, from.domain(), None);
+    Stanza::from_parts(Kind::Message(MessageType::Normal), Some(server), Some(reader.clone().into()), message)
+}
+
+/// Returns a short name for the known reasons, and the URN for others.
+fn short(reason: &str) -> &str {
+    match reason {
+        SPAM => "spam",
+        ABUSE => "abuse",
+        other => other,
+    }
+}
+
+/// The command that shows the stored reports to a reader, oldest first.
+struct ListReports;
+
+impl Command for ListReports {
+    fn node(&self) -> &'static str {
+        "urn:althing:commands:reports"
+    }
+
+    fn name(&self) -> &'static str {
+        "Read Reports of Abuse"
+    }
+
+    fn may(&self, node: &NodeContext, asker: &Jid) -> bool {
+        readers(node).contains(&asker.to_bare())
+    }
+
+    fn next(&self, mut call: Call) -> NextStep {
+        let Some(answers) = call.answers.pop() else {
+            let form = Form::ask("Reports of Abuse")
+                .instruct("What users have reported while they blocked somebody.");
+            return Step::ask(
+                form.with(
+                    Field::flag("forget", false).labelled("Forget those that are shown, once they were"),
+                ),
+            )
+            .ready();
+        };
+        Box::pin(list(call, answers))
+    }
+}
+
+async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanza::StanzaError> {
+    let (storage, reader) = (&call.node.storage, call.asker.to_bare());
+    let failed = |error: StorageError| crate::admin::failed(&error);
+    let mut rows = storage.list(ListPrivate::of(&reader, ns::REPORTING, SHOWN + 1)).await.map_err(failed)?;
+    let more = rows.len() > SHOWN;
+    rows.truncate(SHOWN);
+    let column = |var: &str, label: &str| Field::text(var).labelled(label);
+    let mut table = Form::result()
+        .titled("Reports of Abuse")
+        .column(column("at", "At"))
+        .column(column("from", "By"))
+        .column(column("about", "About"))
+        .column(column("reason", "Reason"))
+        .column(column("text", "Text"));
+    for (key, value) in rows {
+        if let Ok(StoredReport { at, from, report }) = wire::decode::<StoredReport>(&value) {
+            let reason = short(&report.reason).to_owned();
+            table = table.row([at.to_xep0082(), from, report.about, reason, report.text]);
+        }
+        if answers.flag("forget") {
+            storage
+                .run(DeletePrivate {
+                    user: reader.clone(),
+                    namespace: ns::REPORTING.to_owned(),
+                    key: key.clone(),
+                })
+                .await
+                .map_err(failed)?;
+        }
+    }
+    let step = Step::tell(table);
+    Ok(if more {
+        step.note(NoteKind::Info, format!("there are more; these are the oldest {SHOWN}"))
+    } else {
+        step
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(xml: &str) -> Option<Result<Report, ()>> {
+        let item = format!("<item xmlns='urn:xmpp:blocking' jid='m@x.example'>{xml}</item>");
+        read(&item.parse().unwrap(), &Jid::new("m@x.example").unwrap())
+    }
+
+    #[test]
+    fn a_report_has_a_reason_and_bounds() {
+        assert_eq!(report(""), None);
+        assert_eq!(report("<report xmlns='urn:xmpp:reporting:0' reason='x'/>"), None);
+        assert_eq!(report("<report xmlns='urn:xmpp:reporting:1'/>"), Some(Err(())));
+        let stanzas = "<stanza-id xmlns='urn:xmpp:sid:0' by='m@x.example' id='1'/>".repeat(30);
+        let text = "ü".repeat(3_000);
+        let full = report(&format!(
+            "<report xmlns='urn:xmpp:reporting:1' reason='{SPAM}'>{stanzas}<text xml:lang='en'> {text}</text>\
+             <report-origin/></report>"
+        ));
+        let full = full.unwrap().unwrap();
+        assert_eq!((full.reason.as_str(), full.about.as_str()), (SPAM, "m@x.example"));
+        assert_eq!((full.text.len(), full.stanzas.len()), (MAX_TEXT, MAX_STANZAS));
+    }
+
+    async fn told(node: &Arc<NodeContext>, from: &BareJid, about: &str) -> usize {
+        let item = format!(
+            "<item xmlns='urn:xmpp:blocking' jid='{about}'>\
+             <report xmlns='urn:xmpp:reporting:1' reason='{SPAM}'/></item>"
+        );
+        let report = read(&item.parse().unwrap(), &Jid::new(about).unwrap());
+        take(node, from, report.into_iter().collect()).await.len()
+    }
+
+    #[actix_rt::test]
+    async fn reports_reach_those_who_look_after_the_service_and_nobody_floods_them() {
+        let node = crate::testing::context();
+        node.configure(|config| {
+            config.xmpp.admins = vec!["root@localhost".to_owned()];
+            config.contact.abuse = vec![
+                "mailto:a@b".to_owned(),
+                "xmpp:abuse@localhost?message".to_owned(),
+                "xmpp:x@y".to_owned(),
+            ];
+        });
+        let node = Arc::new(node);
+        let jid = |text: &str| BareJid::new(text).unwrap();
+        assert_eq!(readers(&node), BTreeSet::from([jid("abuse@localhost")]));
+        node.has_account(&jid("abuse@localhost")).await;
+        let alice = jid("alice@localhost");
+        assert_eq!(told(&node, &alice, "alice@localhost/x").await, 0, "nobody reports herself");
+        for number in 0..REPORT_RATE.0 {
+            assert_eq!(told(&node, &alice, "m@x.example").await, 1, "{number}");
+        }
+        assert_eq!(told(&node, &alice, "m@x.example").await, 0, "too often");
+        assert_eq!(told(&node, &jid("bob@localhost"), "m@x.example").await, 1);
+        let rows = node
+            .storage
+            .list(ListPrivate {
+                user: jid("abuse@localhost"),
+                namespace: ns::REPORTING.to_owned(),
+                after: None,
+                limit: 100,
+            })
+            .await
+            .unwrap();
+        assert_eq!(rows.len(), 21);
+        let kept = rows.iter().map(|(_, row)| wire::decode::<StoredReport>(row).unwrap());
+        let of_bob: Vec<_> = kept.filter(|kept| kept.from == "bob@localhost").collect();
+        assert_eq!(of_bob.len(), 1);
+        assert_eq!(of_bob[0].report.about, "m@x.example");
+        node.configure(|config| config.contact.abuse.clear());
+        assert_eq!(readers(&node), BTreeSet::from([jid("root@localhost")]));
+    }
+
+    /// Later releases read stored reports, so their format must not change.
+    #[test]
+    fn golden_bytes() {
+        let report = Report {
+            about: "b".into(),
+            reason: "c".into(),
+            text: "d".into(),
+            stanzas: vec![("e".into(), "f".into())],
+        };
+        let kept = StoredReport { at: Timestamp::from_millis(7), from: "a".into(), report };
+        let bytes = wire::encode(&kept).unwrap();
+        assert_eq!(bytes, b"\x07\x01a\x01b\x01c\x01d\x01\x01e\x01f");
+        assert_eq!(wire::decode::<StoredReport>(&bytes).unwrap(), kept);
+    }
+}

@@ -1,0 +1,467 @@
+//! Runs one room on this node.
+//!
+//! The room works in steps: it decides about all waiting requests in memory, commits the result, and only then publishes its events
+//! and answers. If a commit fails or its result is unknown, the room is read from the store again, exactly as if another node had
+//! taken it over.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{debug, warn};
+
+use althing_base::config::Creators;
+use althing_base::rules::room_events::Publication;
+use althing_cluster::routes::{BindIndex, NodeState};
+use althing_cluster::wire;
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::effect::Effect;
+use althing_engine::routing::rooms::host_of;
+use althing_engine::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, Refusals, Request};
+use althing_engine::routing::servers::sending;
+use althing_engine::routing::{drive, spawn_effects};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_storage::{GetRoomHead, RoomRequestId, StorageError};
+
+use super::foreign::Delivery;
+use super::other_servers::Outboxes;
+use super::publisher::Publisher;
+use super::room::{Facts, Found, Incoming, Room, Sender, Step};
+use super::stored::{self, Interruption};
+use super::{mentions, private_copies, search};
+
+/// The first version of the protocol between nodes whose rooms commit private messages.
+const PRIVATE_EVENTS_VERSION: u16 = 4;
+/// Interval at which a room compares its occupants with the route table, and deletes expired events.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause before a room is read again after a failure of the store, and before undelivered events are announced again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a room waits until its invitations are stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// After a broadcast, a large room pauses this long for each occupant. Under load its steps then get larger, instead of following
+/// each other faster than the sessions can process them.
+const PAUSE_PER_OCCUPANT: Duration = Duration::from_micros(4);
+/// Shorter pauses are left out.
+const MIN_PAUSE: Duration = Duration::from_millis(2);
+
+/// A batch of requests, and how far it is handled.
+pub(super) struct Envelope {
+    batch: Batch,
+    reply: oneshot::Sender<Refusals>,
+    /// After this time, a sender on another node has sent the batch again, or has returned errors for it.
+    deadline: Instant,
+    /// How often this node had lost its lease. Its own sessions end with another loss.
+    losses: u64,
+    /// The number of requests whose step is complete.
+    completed: usize,
+    /// The same including the current step.
+    decided: usize,
+    refusals: Refusals,
+}
+
+impl Envelope {
+    pub(super) fn new(node: &NodeContext, batch: Batch, reply: oneshot::Sender<Refusals>) -> Self {
+        let (deadline, losses) = (Instant::now() + ATTEMPT_TIMEOUT, node.lease.losses());
+        Envelope { batch, reply, deadline, losses, completed: 0, decided: 0, refusals: Refusals::new() }
+    }
+
+    /// Whether the sender still waits. The clients of a node that is down repeat their stanzas themselves.
+    fn is_wanted(&self, node: &NodeContext) -> bool {
+        let is_up = node.routes.node_state(self.batch.node) == Some(NodeState::Up(self.batch.incarnation));
+        !self.reply.is_closed()
+            && Instant::now() < self.deadline
+            && self.losses == node.lease.losses()
+            && (is_up || self.batch.node == node.node_id)
+    }
+}
+
+struct Actor<'a> {
+    node: &'a Arc<NodeContext>,
+    jid: &'a BareJid,
+    mailbox: mpsc::Receiver<Envelope>,
+    envelopes: VecDeque<Envelope>,
+    /// The reason why the store has refused the last step. The room repeats the step without the requests that it concerns.
+    refusal: Option<StorageError>,
+    /// The number of occupants that the metrics include.
+    counted: usize,
+    /// The members that the occupants knew when the room was interrupted. The deletion of an account removes its row without the room.
+    former_members: BTreeSet<BareJid>,
+    outboxes: Outboxes,
+}
+
+/// Runs the room `jid` until it has nothing to do, or until it belongs to another node.
+pub(super) async fn run(node: &Arc<NodeContext>, jid: &BareJid, mailbox: mpsc::Receiver<Envelope>) {
+    let mut actor = Actor {
+        node,
+        jid,
+        mailbox,
+        envelopes: VecDeque::new(),
+        refusal: None,
+        counted: 0,
+        former_members: BTreeSet::new(),
+        outboxes: Outboxes::new(node, jid),
+    };
+    while let Err(interruption) = Box::pin(actor.serve()).await {
+        debug!(%jid, reason = %interruption, "a room is interrupted");
+        match interruption {
+            Interruption::Moved | Interruption::Store(StorageError::Closed) => return,
+            Interruption::Outdated => {}
+            Interruption::Store(error) => {
+                actor.refusal = Some(error);
+                sleep(RETRY_DELAY).await;
+            }
+            Interruption::Damaged(error) => {
+                warn!(%jid, %error, "a room cannot be read: run the same release on all nodes, or restore a backup");
+                sleep(UPKEEP_INTERVAL).await;
+                return;
+            }
+        }
+    }
+}
+
+impl Actor<'_> {
+    /// Reads the room, and handles requests until it has nothing to do.
+    async fn serve(&mut self) -> Result<(), Interruption> {
+        self.check_host().await?;
+        let node_changes = self.node.routes.losses();
+        let (mut room, publisher) = self.take_over().await?;
+        let result = self.run_steps(&mut room, publisher, node_changes).await;
+        self.former_members.extend(room.known_members().filter(|_| result.is_err()).cloned());
+        result
+    }
+
+    /// `node_changes` is the number of lost nodes before the room was read.
+    async fn run_steps(
+        &mut self,
+        room: &mut Room,
+        mut publisher: Publisher,
+        mut node_changes: u64,
+    ) -> Result<(), Interruption> {
+        let mut is_taken_over = room.occupant_count() > 0;
+        let interval = UPKEEP_INTERVAL.min(Duration::from_secs(self.node.config().rooms.remote_ping_s));
+        let mut next_upkeep = Instant::now() + interval;
+        loop {
+            self.check_host().await?;
+            room.begin_step(self.facts());
+            if node_changes != self.node.routes.losses() {
+                // Another node may have had the room in between.
+                node_changes = self.node.routes.losses();
+                self.check_revision(room).await?;
+                next_upkeep = Instant::now();
+            }
+            let is_upkeep = Instant::now() >= next_upkeep;
+            if is_upkeep {
+                next_upkeep = Instant::now() + interval;
+                self.check_occupants(room, &mut publisher);
+                room.check_remote_clients();
+            }
+            self.decide(room).await?;
+            self.complete_step(room, &mut publisher).await?;
+            if is_upkeep && std::mem::take(&mut is_taken_over) {
+                // A session that the previous node has let in can have learned this only after the first events of this node.
+                publisher
+                    .publish(self.node, Publication { is_repeated: true, ..room.unnumbered(Vec::new()) });
+            }
+            if room.has_work() || !self.envelopes.is_empty() || !self.mailbox.is_empty() {
+                tokio::task::yield_now().await;
+                continue;
+            }
+            if !room.is_active() && (is_upkeep || room.revision().is_none()) {
+                return Ok(());
+            }
+            let wake = if publisher.has_failed() { Instant::now() + RETRY_DELAY } else { next_upkeep };
+            self.envelopes.extend(timeout_at(wake, self.mailbox.recv()).await.ok().flatten());
+        }
+    }
+
+    /// Reads the room and raises its revision, so that no earlier commit can succeed any more. Then publishes the last events again.
+    async fn take_over(&mut self) -> Result<(Room, Publisher), Interruption> {
+        let rows = stored::load(self.node, self.jid).await?;
+        let last = rows.events.last().cloned();
+        let mut room = Room::new(self.jid.clone(), rows, self.facts());
+        if let Some(claim) = room.claim() {
+            // The store can be ahead of the route table, which would lack the latest occupants, or the room's new node.
+            self.update_routes().await?;
+            self.check_host().await?;
+            stored::commit(self.node, claim, None).await?;
+            self.node.metrics.rooms.loads.inc();
+        }
+        for user in self.former_members.iter().filter(|user| self.node.serves(user.domain().as_str())) {
+            // Others are missing because the step that has added them was not committed.
+            if !room.has_affiliation(user) && !search::has_account(self.node, user).await? {
+                room.announce_deleted_member(user.clone());
+            }
+        }
+        self.outboxes.take_over(&mut room).await?;
+        let mut publisher = Publisher::new(self.node, &room);
+        self.check_occupants(&mut room, &mut publisher);
+        publisher.publish(
+            self.node,
+            last.map_or_else(|| room.announce_position(), |last| last.repeated(self.jid)),
+        );
+        Ok((room, publisher))
+    }
+
+    /// Waits while the node is suspended, and fails if the room is not its own any more.
+    async fn check_host(&self) -> Result<(), Interruption> {
+        let serves = self.node.lease.holds() || self.node.lease.serving().await;
+        if serves && host_of(self.node, self.jid) == self.node.node_id {
+            Ok(())
+        } else {
+            Err(Interruption::Moved)
+        }
+    }
+
+    /// Waits until the route table has all committed changes.
+    async fn update_routes(&self) -> Result<(), StorageError> {
+        self.node.routes.barrier().await.map_err(|error| StorageError::Unavailable { why: error.to_string() })
+    }
+
+    async fn check_revision(&self, room: &Room) -> Result<(), Interruption> {
+        let head = self.node.storage.ask(GetRoomHead { room: self.jid.clone() }).await?;
+        if head.map(|head| head.revision) == room.revision() { Ok(()) } else { Err(Interruption::Outdated) }
+    }
+
+    fn facts(&self) -> Facts {
+        let config = Arc::clone(&self.node.config());
+        let lacks_space = matches!(
+            self.refusal,
+            Some(StorageError::NoRoom { .. } | StorageError::NoRoomInGroup | StorageError::DatabaseFull)
+        );
+        Facts {
+            now: self.node.now(),
+            random: self.node.random(),
+            is_node_full: self.node.metrics.rooms.occupied.get() >= config.rooms.per_node as i64,
+            is_node_half_full: self.node.metrics.rooms.occupied.get()
+                >= config.rooms.per_node.div_ceil(2) as i64,
+            is_disk_full: lacks_space || self.node.storage.engine.is_full(),
+            is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
+            has_older_node: self.node.links.spoken() < PRIVATE_EVENTS_VERSION,
+            config,
+        }
+    }
+
+    /// Removes the occupants whose sessions have ended. A session with another bind index is asked, because it may be the same one
+    /// after a resumption, or a new one.
+    fn check_occupants(&self, room: &mut Room, publisher: &mut Publisher) {
+        let mut nodes = BTreeSet::new();
+        room.check_sessions(|jid| {
+            let route = self.node.routes.locate(jid.try_as_full().ok()?)?;
+            nodes.insert(route.node);
+            Some(route.index)
+        });
+        publisher.set_nodes(nodes);
+    }
+
+    /// Lets the room decide about waiting requests until its step is full.
+    async fn decide(&mut self, room: &mut Room) -> Result<(), Interruption> {
+        self.envelopes.extend(std::iter::from_fn(|| self.mailbox.try_recv().ok()));
+        self.envelopes.retain(|envelope| envelope.is_wanted(self.node));
+        self.envelopes.iter_mut().for_each(|envelope| envelope.decided = envelope.completed);
+        room.continue_work();
+        for at in 0..self.envelopes.len() {
+            while let Envelope { batch, decided, .. } = &self.envelopes[at]
+                && let Some((number, request)) = batch.requests.get(*decided)
+            {
+                let needs_commit = matches!(request, Request::Stanza { stanza, .. } if stanza.stanza().is_some_and(|it| room.needs_commit_before(it)));
+                if room.is_step_full() || needs_commit {
+                    return Ok(());
+                }
+                let id = RoomRequestId { node: batch.node, started: batch.started, number: *number };
+                let refusal = self.handle(room, id, request).await?;
+                let envelope = &mut self.envelopes[at];
+                envelope.decided += 1;
+                envelope.refusals.extend(refusal.map(|reason| (id.number, reason)));
+                room.continue_work();
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles one request. Returns the reason if it is that of an operator and is refused.
+    async fn handle(
+        &self,
+        room: &mut Room,
+        id: RoomRequestId,
+        request: &Request,
+    ) -> Result<Option<String>, Interruption> {
+        let is_repeated = !room.record_request(id);
+        match request {
+            Request::Stanza { stanza: shared, session, fingerprint } => {
+                let Some(stanza) = shared.stanza() else { return Ok(None) };
+                let Some(jid) = stanza.from() else { return Ok(None) };
+                if self.is_outdated_presence(room, jid, *session, stanza) {
+                    return Ok(None);
+                }
+                let mut incoming = Incoming {
+                    stanza,
+                    sender: self.sender(jid, *session),
+                    bytes: shared.xml().len(),
+                    request: id,
+                    fingerprint: *fingerprint,
+                    is_repeated,
+                    found: Found::default(),
+                };
+                incoming.found = search::find(self.node, self.jid, room, &incoming).await?;
+                room.receive(&incoming);
+            }
+            Request::Attendance { jid, session, attendance } => {
+                // The answer has to go to the node to which the session has just moved.
+                if self.current_session(jid) < Some(*session) {
+                    self.update_routes().await?;
+                }
+                room.record_attendance(jid, *session, *attendance)
+            }
+            Request::Operator(_) if is_repeated => {}
+            Request::Operator(change) => {
+                let Ok(change) = wire::decode(change) else {
+                    return Ok(Some(
+                        "the node of the room runs a release that does not know this change".to_owned(),
+                    ));
+                };
+                return Ok(room
+                    .apply_change(change)
+                    .err()
+                    .map(|error| error.text.clone().unwrap_or(error.to_string())));
+            }
+            Request::DomainLost(domain) if !is_repeated => room.remove_domain(domain),
+            Request::DomainLost(_) => {}
+            Request::Refresh => {
+                self.check_revision(room).await?;
+                if let Some(expiry) = room.overdue_expiry() {
+                    room.expire_messages(
+                        stored::last_message_before(self.node, self.jid, expiry).await?,
+                        expiry,
+                    );
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether this is presence of an ended session, whose successor has entered the room already.
+    fn is_outdated_presence(
+        &self,
+        room: &Room,
+        jid: &Jid,
+        session: Option<BindIndex>,
+        stanza: &Stanza,
+    ) -> bool {
+        match (stanza.kind(), session) {
+            (Kind::Presence(_), Some(_)) => session < room.session_of(jid),
+            (Kind::Presence(PresenceType::Unavailable), None) => {
+                self.current_session(jid).is_some_and(|current| room.session_of(jid) == Some(current))
+            }
+            _ => false,
+        }
+    }
+
+    /// The session that has this address in the route table.
+    fn current_session(&self, jid: &Jid) -> Option<BindIndex> {
+        Some(self.node.routes.locate(jid.try_as_full().ok()?)?.index)
+    }
+
+    fn sender(&self, jid: &Jid, session: Option<BindIndex>) -> Sender {
+        let (config, user, is_operator) = (self.node.config(), jid.to_bare(), self.node.is_admin(jid));
+        let is_of_host = config.rooms_host(self.jid.domain().as_str()) == Some(jid.domain().as_str());
+        let may_create = config.rooms.creators == Creators::Users && is_of_host && !is_anonymous(&user);
+        Sender { jid: jid.clone(), user, session, is_operator, may_create: may_create || is_operator }
+    }
+
+    /// Commits the step, sends its results, and answers the batches that are complete.
+    async fn complete_step(
+        &mut self,
+        room: &mut Room,
+        publisher: &mut Publisher,
+    ) -> Result<(), Interruption> {
+        let node = self.node;
+        private_copies::store(node, self.jid, room).await?;
+        let Step { commit, tombstone, publication, routed, reads, messages, mentions } =
+            room.finish_step()?;
+        let mut foreign = publisher.apply_for_foreign(node, &publication);
+        if let Some(commit) = commit {
+            foreign = self.outboxes.commit(room, commit, tombstone, foreign).await?;
+        }
+        self.refusal = None;
+        self.former_members.clear();
+        self.count_occupants(room.occupant_count());
+        node.metrics.rooms.messages.inc_by(messages);
+        let is_broadcast = publication.is_for_all();
+        if publisher.has_failed() {
+            publisher.announce_again(node, &publication);
+        }
+        publisher.publish(node, publication);
+        self.route(copies(&foreign).into_iter().chain(routed)).await;
+        if foreign.iter().any(|delivery| delivery.is_oversized) {
+            // Otherwise the rows of the next step could overtake these stanzas.
+            let _ = timeout(STORE_TIMEOUT, sending::flush_sender(node, &self.jid.clone().into())).await;
+        }
+        self.route(mentions::notify(node, mentions).await.into_iter()).await;
+        for answer in join_all(reads.into_iter().map(|read| stored::answer(node, self.jid, read))).await {
+            let publication = room.unnumbered(answer.into_iter().collect());
+            let foreign = publisher.apply_for_foreign(node, &publication);
+            publisher.publish(node, publication);
+            self.route(copies(&foreign).into_iter()).await;
+        }
+        for mut envelope in std::mem::take(&mut self.envelopes) {
+            envelope.completed = envelope.decided;
+            if envelope.completed < envelope.batch.requests.len() {
+                self.envelopes.push_back(envelope);
+            } else {
+                // A sender that has stopped waiting sends the batch again.
+                let _ = envelope.reply.send(envelope.refusals);
+            }
+        }
+        let pause = PAUSE_PER_OCCUPANT.saturating_mul(u32::try_from(self.counted).unwrap_or(u32::MAX));
+        if is_broadcast && pause >= MIN_PAUSE {
+            sleep(pause).await;
+        }
+        Ok(())
+    }
+
+    /// Routes stanzas in order, and waits until the messages among them are stored, since their senders are acknowledged next.
+    async fn route(&self, stanzas: impl Iterator<Item = Stanza>) {
+        let mut messages = Vec::new();
+        for stanza in stanzas {
+            let effects = vec![Effect::Route(stanza.clone())];
+            match stanza.kind() {
+                // The server reads the answer from the store. The room need not wait for that.
+                Kind::Iq(_) if stanza.to().is_some_and(Jid::is_bare) => spawn_effects(self.node, effects),
+                Kind::Iq(_) | Kind::Presence(_) => drive(self.node, effects).await,
+                Kind::Message(_) => {
+                    drive(self.node, effects).await;
+                    messages.push(stanza);
+                }
+            }
+        }
+        // The wait also covers the notification of the receiver's node, which may not answer.
+        let deadline = Instant::now() + STORE_TIMEOUT;
+        for message in messages {
+            let _ =
+                timeout_at(deadline, self.node.routing().in_flight.wait_until_clear(message.from(), None))
+                    .await;
+        }
+    }
+
+    fn count_occupants(&mut self, count: usize) {
+        let (metrics, before) = (&self.node.metrics.rooms, std::mem::replace(&mut self.counted, count));
+        metrics.occupants.add(count as i64 - before as i64);
+        metrics.occupied.add(i64::from(count > 0) - i64::from(before > 0));
+    }
+}
+
+/// A stanza for each receiver.
+fn copies(deliveries: &[Delivery]) -> Vec<Stanza> {
+    deliveries.iter().flat_map(|it| it.to.iter().filter_map(|to| it.stanza.copy_for(to))).collect()
+}
+
+impl Drop for Actor<'_> {
+    fn drop(&mut self) {
+        self.count_occupants(0);
+    }
+}

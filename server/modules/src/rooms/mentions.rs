@@ -1,0 +1,83 @@
+//! Notifies absent members that a message mentions: those of this server by their push services (XEP-0357), others by a message
+//! (XEP-0452). `room/mentions.rs` finds them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::module::WaitingMessage;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::privacy::Kinds;
+use althing_proto::stanza::Stanza;
+use althing_storage::CheckPeer;
+
+use super::room::Mention;
+
+/// The rooms of a node notify a user once in this time.
+const NOTIFICATION_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum number of users that the rooms of a node notify in this time.
+const MAX_NOTIFIED_USERS: usize = 10_000;
+
+/// The users that were notified recently, each with the time.
+#[derive(Default)]
+pub(super) struct NotifiedUsers(Mutex<HashMap<BareJid, Instant>>);
+
+impl NotifiedUsers {
+    fn is_recent(&self, user: &BareJid) -> bool {
+        self.0.lock().get(user).is_some_and(|at| at.elapsed() < NOTIFICATION_INTERVAL)
+    }
+
+    /// Returns whether the user may be notified now.
+    fn admit(&self, user: &BareJid) -> bool {
+        if self.is_recent(user) {
+            return false;
+        }
+        let mut users = self.0.lock();
+        if users.len() >= MAX_NOTIFIED_USERS {
+            users.retain(|_, at| at.elapsed() < NOTIFICATION_INTERVAL);
+        }
+        let has_room = users.len() < MAX_NOTIFIED_USERS;
+        users.extend(has_room.then(|| (user.clone(), Instant::now())));
+        has_room
+    }
+}
+
+/// Notifies the members of this server. Returns the messages for those of other servers, which the caller routes.
+pub(super) async fn notify(node: &Arc<NodeContext>, mentions: Vec<Mention>) -> Vec<Stanza> {
+    let mut messages = Vec::new();
+    if mentions.is_empty() {
+        return messages;
+    }
+    let wanted = join_all(mentions.iter().map(|mention| is_wanted(node, mention))).await;
+    for (Mention { member, message, .. }, is_wanted) in mentions.into_iter().zip(wanted) {
+        let is_sent = is_wanted && node.state::<NotifiedUsers>().admit(&member);
+        node.metrics.rooms.mentions.with_label_values(&[if is_sent { "notified" } else { "skipped" }]).inc();
+        if is_sent && node.serves(member.domain().as_str()) {
+            WaitingMessage { account: &member, resource: None, message: Some(&message) }.announce(node);
+        } else if is_sent {
+            messages.push(message);
+        }
+    }
+    messages
+}
+
+/// Whether the member blocks neither the author nor the room. A blocked author must not use up the member's notification.
+async fn is_wanted(node: &NodeContext, Mention { member, author, message }: &Mention) -> bool {
+    if node.state::<NotifiedUsers>().is_recent(member) {
+        return false;
+    }
+    if !node.serves(member.domain().as_str()) {
+        return node.is_remote(&member.clone().into());
+    }
+    let accepts = |peer: Jid| async move {
+        let policy = node.storage.ask(CheckPeer { owner: member.clone(), peer }).await;
+        policy.is_ok_and(|policy| !policy.denied.meets(Kinds::inbound(message.kind())))
+    };
+    let occupant = message.from().unwrap_or(author).clone();
+    join(accepts(author.clone()), accepts(occupant)).await == (true, true)
+}

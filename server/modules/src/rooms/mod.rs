@@ -1,0 +1,215 @@
+//! XEP-0045: Multi-User Chat, with the extensions that clients expect of a room. `docs/rooms.md` explains how a room survives its node.
+//!
+//! | file | content |
+//! |---|---|
+//! | `mod.rs` | the service: its description, and the list of public rooms |
+//! | `host.rs` | the rooms that this node runs |
+//! | `actor.rs` | runs one room: takes requests, commits their effects, then publishes them |
+//! | `stored.rs` | reads a room, its archive and its vCard from the store, and commits its steps |
+//! | `search.rs` | looks up the message that a stanza retracts, and the users that it invites |
+//! | `private_copies.rs` | stores private messages in the accounts of their receivers |
+//! | `publisher.rs` | sends the events of a room to the nodes of its occupants |
+//! | `foreign.rs` | PURE: turns them into stanzas for users of other servers and of components |
+//! | `other_servers.rs` | commits those stanzas to the outboxes, and tells rooms of lost servers |
+//! | `mentions.rs` | notifies absent members that a message mentions |
+//! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
+//! | `options.rs` | PURE: the configuration of a room, and its form |
+//! | `operator.rs` | lists, inspects and changes rooms for operators |
+//! | `commands.rs` | the same as ad-hoc commands |
+
+mod actor;
+mod commands;
+mod foreign;
+mod host;
+mod mentions;
+pub mod operator;
+mod options;
+mod other_servers;
+mod private_copies;
+mod publisher;
+mod room;
+mod search;
+mod stored;
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
+
+use althing_base::config::Config;
+use althing_engine::core::command::Command;
+use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::effect::Effect;
+use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};
+use althing_engine::routing::rooms::listeners::RoomListeners;
+use althing_engine::routing::rooms::requests;
+use althing_engine::routing::rooms::requests::{LocalRooms, Request, RoomQueues};
+use althing_engine::routing::rooms::{ClientRates, is_room};
+use althing_engine::routing::servers::reachability::RoomReachability;
+use althing_engine::session::state::SessionState;
+use althing_proto::disco::{Identity, Info, Item};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::rsm::{self, PageRequest};
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_proto::xml::Element;
+use althing_storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms};
+
+use super::roster::storage_failed;
+use super::{Module, Spec};
+
+pub use host::{submit, supervise};
+pub use room::ImportedRoom;
+
+/// The module.
+pub(super) const MODULE: Rooms = Rooms;
+
+const SPEC: Spec = Spec {
+    name: "rooms",
+    document: "XEP-0045",
+    version: "1.35.5",
+    title: "Multi-User Chat, with XEP-0313, XEP-0317, XEP-0410, XEP-0421, XEP-0424, XEP-0425 and XEP-0486 in rooms",
+};
+
+const SERVICE_NAME: &str = "Chat rooms";
+
+/// How many rooms are refreshed at the same time.
+const CONCURRENT_REFRESHES: usize = 32;
+
+pub(super) struct Rooms;
+
+impl Module for Rooms {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn interests(&self) -> &'static [Interest] {
+        const {
+            &[
+                Interest::iq_get(ns::DISCO_INFO, At::ROOM_SERVICE),
+                Interest::iq_get(ns::DISCO_ITEMS, At::ROOM_SERVICE),
+                Interest::iq_get(ns::PING, At::ROOM_SERVICE),
+            ]
+        }
+    }
+
+    fn start(&self, _: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(RoomQueues::default());
+        state.add(RoomListeners::default());
+        state.add(ClientRates::default());
+        state.add(host::RunningRooms::default());
+        state.add(other_servers::RemoteDomains::default());
+        state.add(mentions::NotifiedUsers::default());
+        state.add(LocalRooms(submit));
+        state.add(RoomReachability(other_servers::report_reachability));
+        Ok(())
+    }
+
+    fn commands(&self) -> &'static [&'static dyn Command] {
+        commands::COMMANDS
+    }
+
+    /// §6.1.
+    fn items(&self, packet: &Packet, view: &View<'_>) -> Vec<Item> {
+        let host = packet.stanza.to().filter(|_| packet.pass == Pass::Server);
+        let service = host.and_then(|host| view.node.config().rooms_service(host.domain().as_str()));
+        let service = service.and_then(|service| BareJid::new(&service).ok());
+        service.map(|service| Item::entity(service, Some(SERVICE_NAME))).into_iter().collect()
+    }
+
+    fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        let (Some(query), Some(service)) = (packet.stanza.payload(), packet.stanza.to()) else {
+            return Outcome::Pass;
+        };
+        if query.attr("node").is_some() {
+            Outcome::refuse(packet, StanzaCondition::ItemNotFound)
+        } else if query.has_ns(ns::DISCO_ITEMS) {
+            match read_page_request(query, service) {
+                Ok(question) => list_rooms(packet, question, view.node),
+                Err(error) => Outcome::refuse(packet, error),
+            }
+        } else {
+            Outcome::reply(packet.stanza.result(query.has_ns(ns::DISCO_INFO).then(describe_service)))
+        }
+    }
+}
+
+/// §6.2.
+fn describe_service() -> Element {
+    let features = [
+        ns::DISCO_INFO,
+        ns::DISCO_ITEMS,
+        ns::PING,
+        ns::RSM,
+        ns::MUC,
+        ns::MUC_STABLE_ID,
+        ns::OCCUPANT_ID,
+        ns::VCARD,
+    ];
+    let identities = vec![Identity::new("conference", "text").named(SERVICE_NAME)];
+    Info { identities, features: features.map(str::to_owned).into(), forms: Vec::new() }.to_element(None)
+}
+
+fn read_page_request(query: &Element, service: &Jid) -> Result<ListPublicRooms, StanzaError> {
+    let page = PageRequest::find(query).map_err(room::bad_request)?;
+    if page.index.is_some() {
+        // XEP-0059 §2.6.
+        return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, "pages are not numbered"));
+    }
+    let backwards = page.before.is_some();
+    let from = page.before.or(page.after).filter(|room| !room.is_empty());
+    let from = from.map(|room| BareJid::new(&room)).transpose().map_err(|_| StanzaCondition::ItemNotFound)?;
+    let service = service.domain().as_str().to_owned();
+    Ok(ListPublicRooms { service, from, backwards, limit: page.max.unwrap_or(u32::MAX) })
+}
+
+/// §6.3.
+fn list_rooms(packet: &Packet, question: ListPublicRooms, node: &NodeContext) -> Outcome {
+    let (storage, packet) = (node.storage.clone(), packet.clone());
+    Outcome::background(async move {
+        let PublicRooms { rooms, count } = match storage.ask(question).await {
+            Ok(page) => page,
+            Err(error) => return storage_failed(&packet, &error),
+        };
+        let items: Vec<_> = rooms.iter().map(|(room, name)| Item::entity(room.clone(), Some(name))).collect();
+        let mut list = Item::list(None, &items);
+        let is_paged = packet.stanza.payload().is_some_and(|query| query.has_child("set", ns::RSM));
+        if is_paged || count != Some(items.len() as u64) {
+            let ends = items.first().zip(items.last());
+            list.append_child(rsm::page(
+                ends.map(|(first, last)| (first.jid.as_str(), last.jid.as_str())),
+                count,
+            ));
+        }
+        vec![Effect::Route(packet.stanza.result(Some(list)))]
+    })
+}
+
+/// Refuses presence to `to` if it is for a further room, and the session is in `rooms.joined_per_session` rooms already.
+pub(super) fn check_joined_limit(
+    node: &NodeContext,
+    session: &SessionState,
+    to: &Jid,
+) -> Result<(), StanzaError> {
+    if !is_room(node, to) || session.occupancy(&to.to_bare()).is_some() {
+        return Ok(());
+    }
+    let (rooms, limit) = (session.rooms(|jid| is_room(node, jid)), node.config().rooms.joined_per_session);
+    if rooms.len() < limit || rooms.contains(&to.to_bare()) {
+        return Ok(());
+    }
+    let text = format!("a client can be in {limit} rooms at most: leave another one first");
+    Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
+}
+
+/// The rooms that the deletion of this account changes in the store.
+pub(super) async fn rooms_of(node: &NodeContext, user: &BareJid) -> Vec<BareJid> {
+    // Without the list, each room notices the change at its next commit.
+    node.storage.list(ListRoomsOfUser { user: user.clone(), after: None }).await.unwrap_or_default()
+}
+
+/// Makes these rooms notice a change of their rows.
+pub(super) async fn refresh(node: &Arc<NodeContext>, rooms: &[BareJid]) {
+    // A room that does not answer reads its rows again anyway.
+    let refresh_one = |room| async move { drop(requests::ask(node, room, Request::Refresh).await) };
+    stream::iter(rooms).for_each_concurrent(CONCURRENT_REFRESHES, refresh_one).await;
+}

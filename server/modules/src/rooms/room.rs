@@ -1,0 +1,649 @@
+//! PURE: the state of a room, and its steps. A step collects the results of several requests: changes of rows, events for the
+//! occupants, and stanzas for others. Sections refer to XEP-0045.
+//!
+//! | file | content |
+//! |---|---|
+//! | `occupants.rs` | the occupants, and the presence that the room sends for them |
+//! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
+//! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
+//! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
+//! | `corrections.rs` | which messages are versions of the same one (XEP-0308) |
+//! | `private.rs` | private messages (§7.5) |
+//! | `invitations.rs` | invitations and their refusals (§7.8.2) |
+//! | `forwarding.rs` | requests to occupants, their answers, and errors (§17.4) |
+//! | `rights.rs` | roles and affiliations (§8 to §10) |
+//! | `applications.rs` | requests for voice and registration (§7.10, §7.13) |
+//! | `lifecycle.rs` | creation, configuration and destruction (§10) |
+//! | `queries.rs` | requests to the room: service discovery, archive, vCard |
+//! | `remote.rs` | occupants on other servers: limits, pings and errors (§18.1.2) |
+//! | `mentions.rs` | the absent members that a message mentions (XEP-0372) |
+//! | `import.rs` | the rows of a room from another server |
+//! | `journal.rs` | the stored events of the last minutes |
+
+mod applications;
+mod corrections;
+mod forwarding;
+mod import;
+mod invitations;
+mod journal;
+mod lifecycle;
+mod mentions;
+mod messages;
+mod occupants;
+mod presence;
+mod private;
+mod queries;
+mod remote;
+mod retraction;
+mod rights;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use althing_base::config::Config;
+use althing_base::rules::room_events::{Event, Notice, Publication, StoredEvents};
+use althing_base::rules::shared_stanza::SharedStanza;
+use althing_cluster::routes::BindIndex;
+use althing_cluster::wire;
+use althing_engine::routing::rooms::rates::{Cost, Rates};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::{Element, name};
+use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequestId, RoomTombstone};
+
+use super::stored::Interruption;
+pub(super) use corrections::{Version, versions_of};
+pub use import::ImportedRoom;
+pub(super) use invitations::invitees;
+use journal::Journal;
+use lifecycle::Phase;
+pub(super) use lifecycle::Settings;
+pub(super) use mentions::Mention;
+pub(super) use messages::{EXPIRY_SLACK, MAX_HISTORY_BYTES};
+use occupants::{Occupant, Review};
+pub(super) use private::PrivateCopy;
+pub(super) use queries::{Read, Wanted};
+pub(super) use remote::MAX_OUTBOX_EVENT_BYTES;
+use remote::{OutboxLoad, RemoteClients};
+pub(super) use retraction::{Retracted, retracted_id, tombstone_of};
+pub use rights::{Hat, Member};
+
+/// A step takes no further request when it has this many bytes of stored events, bytes of all events, changed rows, reads or
+/// mentions.
+const STEP_STORED_BYTES: usize = 48 << 10;
+const STEP_BYTES: usize = 512 << 10;
+const STEP_ROWS: usize = 256;
+const STEP_READS: usize = 16;
+const STEP_MENTIONS: usize = 16;
+/// Maximum size of one answer in bytes. With the rest of its step, it has to fit into a task for another node.
+const MAX_ANSWER_BYTES: usize = 2 << 20;
+/// Maximum size in bytes of an id that the room copies into other stanzas.
+const MAX_ID_BYTES: usize = 1_024;
+/// Maximum number of nodes whose last request is remembered.
+const MAX_REQUESTING_NODES: usize = 256;
+
+/// The result of a request: the error is for its sender.
+type Handled<T = ()> = Result<T, StanzaError>;
+
+/// The facts outside the room that a step depends on.
+pub(super) struct Facts {
+    pub(super) now: Timestamp,
+    pub(super) config: Arc<Config>,
+    /// The secret for a new room; `None` if the system provides no random numbers.
+    pub(super) random: Option<[u8; 32]>,
+    /// Whether `rooms.per_node` is reached.
+    pub(super) is_node_full: bool,
+    /// Whether half of it is. The rest is kept for users of this server.
+    pub(super) is_node_half_full: bool,
+    pub(super) is_disk_full: bool,
+    /// Whether the store has refused the creation of the room because of `rooms.created_per_user`.
+    pub(super) is_creator_at_limit: bool,
+    /// Whether the cluster has a node of 0.2.0. Its commits count a private message as handled before it is forwarded.
+    pub(super) has_older_node: bool,
+}
+
+/// The sender of a stanza.
+pub(super) struct Sender {
+    pub(super) jid: Jid,
+    pub(super) user: BareJid,
+    /// Its session, if it is a client of this server.
+    pub(super) session: Option<BindIndex>,
+    /// Whether it is one of `xmpp.admins`, who can do in every room what an owner can.
+    pub(super) is_operator: bool,
+    pub(super) may_create: bool,
+}
+
+/// A stanza to the room or to an occupant.
+pub(super) struct Incoming<'a> {
+    pub(super) stanza: &'a Stanza,
+    pub(super) sender: Sender,
+    pub(super) bytes: usize,
+    /// Stays the same if the sender's node repeats the stanza.
+    pub(super) request: RoomRequestId,
+    /// Stays the same if the client sends the message again.
+    pub(super) fingerprint: Option<StanzaId>,
+    /// Whether the room has committed the effects of the stanza before. Its answers may be lost.
+    pub(super) is_repeated: bool,
+    pub(super) found: Found,
+}
+
+/// Facts from the store and the route table about the messages and users that a stanza names.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The stored message with the [`retracted_id`] of the stanza.
+    pub(super) retracted: Option<Retracted>,
+    /// For each of its [`invitees`], the address that gets the invitation, or the reason why none does.
+    pub(super) invitees: HashMap<Jid, Result<Jid, StanzaCondition>>,
+}
+
+impl Incoming<'_> {
+    /// The nickname in the address of the stanza.
+    fn nick(&self) -> Option<&str> {
+        self.stanza.to()?.resource().map(|nick| nick.as_str())
+    }
+}
+
+/// A room as the store has it.
+#[derive(Default)]
+pub(super) struct Rows {
+    pub(super) head: Option<RoomHead>,
+    pub(super) settings: Option<Settings>,
+    pub(super) members: Vec<Member>,
+    pub(super) occupants: Vec<Occupant>,
+    pub(super) events: Vec<StoredEvents>,
+    /// The messages for the history, and the last one.
+    pub(super) messages: Vec<RoomMessage>,
+    pub(super) tombstone: Option<RoomTombstone>,
+}
+
+/// The results of a step. Nothing else may happen before the commit has succeeded.
+pub(super) struct Step {
+    pub(super) commit: Option<CommitRoom>,
+    /// The tombstone to commit with it, if the step has destroyed the room.
+    pub(super) tombstone: Option<RoomTombstone>,
+    pub(super) publication: Publication,
+    /// Stanzas for the router.
+    pub(super) routed: Vec<Stanza>,
+    /// Requests to answer from the store.
+    pub(super) reads: Vec<Read>,
+    /// The number of messages to all occupants.
+    pub(super) messages: u64,
+    pub(super) mentions: Vec<Mention>,
+}
+
+/// The results of the current step so far.
+#[derive(Default)]
+struct Draft {
+    changes: Vec<RoomChange>,
+    has_new_settings: bool,
+    has_new_tombstone: bool,
+    /// Whether the events are stored even if no other row changes.
+    has_private_messages: bool,
+    private_copies: Vec<PrivateCopy>,
+    changed_members: BTreeSet<BareJid>,
+    changed_occupants: BTreeSet<String>,
+    events: Vec<Event>,
+    bytes: usize,
+    stored_bytes: usize,
+    fingerprints: Vec<(StanzaId, BindIndex)>,
+    routed: Vec<Stanza>,
+    reads: Vec<Read>,
+    messages: u64,
+    mentions: Vec<Mention>,
+    outbox_load: OutboxLoad,
+}
+
+/// A room. It may not exist yet, or not any more.
+pub(super) struct Room {
+    jid: BareJid,
+    facts: Facts,
+    head: RoomHead,
+    /// Whether the store has the head.
+    is_stored: bool,
+    settings: Settings,
+    /// The name that the store has in its list of public rooms.
+    listing: Option<String>,
+    /// The tombstone of the destroyed room with this address.
+    tombstone: Option<RoomTombstone>,
+    members: BTreeMap<BareJid, Member>,
+    /// The owner of each reserved nickname.
+    reserved: HashMap<String, BareJid>,
+    /// The occupants by nickname.
+    occupants: BTreeMap<String, Occupant>,
+    /// The nickname of each client.
+    nicks: HashMap<Jid, String>,
+    remote: RemoteClients,
+    /// The nicknames of the occupants that the others see.
+    shown: BTreeSet<String>,
+    /// Occupants to examine before the next request. There can be more than fit into a step.
+    reviews: VecDeque<Review>,
+    /// Whether the room may have become small enough to show occupants that it has hidden.
+    may_show_more: bool,
+    history: VecDeque<RoomMessage>,
+    /// The tombstones of retracted messages that are still to be stored. There can be more than fit into a step.
+    retracted: VecDeque<RoomMessage>,
+    /// The tags of the latest forwarded requests that are answered.
+    answered: VecDeque<StanzaId>,
+    /// The time of the last stored message.
+    last_stamp: Option<Timestamp>,
+    journal: Journal,
+    /// See [`Publication::required`].
+    required: u64,
+    rates: Rates<BareJid>,
+    draft: Draft,
+}
+
+impl Room {
+    pub(super) fn new(jid: BareJid, rows: Rows, facts: Facts) -> Self {
+        let is_stored = rows.head.is_some();
+        let head = rows.head.unwrap_or_else(|| first_head(facts.now));
+        let mut room = Room {
+            jid,
+            facts,
+            is_stored,
+            settings: rows.settings.unwrap_or_default(),
+            listing: None,
+            tombstone: rows.tombstone,
+            members: BTreeMap::new(),
+            reserved: HashMap::new(),
+            occupants: BTreeMap::new(),
+            nicks: HashMap::new(),
+            remote: RemoteClients::default(),
+            shown: BTreeSet::new(),
+            reviews: VecDeque::new(),
+            may_show_more: false,
+            history: VecDeque::new(),
+            retracted: VecDeque::new(),
+            answered: VecDeque::new(),
+            last_stamp: rows.messages.last().map(|message| message.archived.stamp),
+            journal: Journal::default(),
+            required: head.last_events,
+            head,
+            rates: Rates::default(),
+            draft: Draft::default(),
+        };
+        rows.members.into_iter().for_each(|member| room.put_member(member));
+        rows.occupants.into_iter().for_each(|occupant| room.put_occupant(occupant));
+        rows.messages.into_iter().for_each(|message| room.add_to_history(message));
+        rows.events.iter().for_each(|events| room.journal.add(events));
+        room.draft = Draft::default();
+        room.listing = room.public_name();
+        // The previous node may have ended in the middle of a review.
+        room.review_all();
+        room.review_registrations();
+        room
+    }
+
+    /// The commit that only raises the revision; `None` if the store does not know the room.
+    pub(super) fn claim(&mut self) -> Option<CommitRoom> {
+        let based_on = Some(self.revision()?);
+        self.head.revision += 1;
+        Some(CommitRoom {
+            room: self.jid.clone(),
+            based_on,
+            head: Some(self.head.clone()),
+            changes: Vec::new(),
+        })
+    }
+
+    /// The revision that the store should have.
+    pub(super) fn revision(&self) -> Option<u64> {
+        self.is_stored.then_some(self.head.revision)
+    }
+
+    pub(super) fn begin_step(&mut self, facts: Facts) {
+        self.facts = facts;
+        self.tombstone.take_if(|tombstone| tombstone.until <= self.facts.now);
+        self.unlock_if_overdue();
+    }
+
+    /// Records the number of a request. Returns `false` if the room has seen it before.
+    pub(super) fn record_request(&mut self, id: RoomRequestId) -> bool {
+        let known = &mut self.head.requests;
+        if known
+            .iter()
+            .any(|last| last.node == id.node && last.started == id.started && last.number >= id.number)
+        {
+            return false;
+        }
+        known.retain(|last| last.node != id.node);
+        known.insert(0, id);
+        known.truncate(MAX_REQUESTING_NODES);
+        true
+    }
+
+    /// Handles a stanza.
+    pub(super) fn receive(&mut self, incoming: &Incoming<'_>) {
+        if self.observe_remote(incoming) {
+            return;
+        }
+        if let Err(error) = self.limit_remote_rate(incoming) {
+            return self.refuse(incoming.stanza, error);
+        }
+        let handled = match (incoming.stanza.kind(), incoming.nick()) {
+            (Kind::Presence(PresenceType::Available), _) => self.receive_presence(incoming),
+            // Invitations, forwarded requests and the answers to queries are not committed, so these are handled again.
+            (Kind::Presence(_) | Kind::Message(MessageType::Groupchat), _) if incoming.is_repeated => Ok(()),
+            (Kind::Presence(PresenceType::Unavailable), _) => return self.exit(incoming),
+            (Kind::Presence(PresenceType::Error) | Kind::Message(MessageType::Error), _) => {
+                return self.receive_error(incoming);
+            }
+            // Probes and subscriptions neither enter nor leave a room (§17.3).
+            (Kind::Presence(_), _) => Ok(()),
+            (Kind::Message(_), Some(_)) if incoming.is_repeated && !self.facts.has_older_node => Ok(()),
+            (Kind::Iq(IqType::Result | IqType::Error), _) => return self.forward_answer(incoming),
+            (Kind::Iq(_), Some(nick)) => self.forward_request(incoming, nick),
+            _ if !self.exists_for(&incoming.sender) => Err(self.absence()),
+            (Kind::Iq(_), None) => self.receive_request(incoming),
+            (Kind::Message(_), Some(nick)) => self.forward_private_message(incoming, nick),
+            (Kind::Message(MessageType::Groupchat), None) => self.receive_groupchat(incoming),
+            (Kind::Message(_), None) if incoming.stanza.element().has_child("x", ns::DATA_FORMS) => {
+                self.receive_form(incoming)
+            }
+            (Kind::Message(_), None) => self.forward_invitations(incoming),
+        };
+        if let Err(error) = handled {
+            self.refuse(incoming.stanza, error);
+        }
+    }
+
+    fn refuse(&mut self, request: &Stanza, error: StanzaError) {
+        let Some(answer) = request.error(error) else { return };
+        let mut element = answer.element().clone();
+        // Tells clients that the room has refused the stanza, and not an occupant or a server on the way (XEP-0410 §3.2).
+        for error in element.children_mut() {
+            error.set(name!("by"), self.jid.as_str());
+            // RFC 6120 §8.3.3.5.
+            if let Some((gone, uri)) =
+                error.get_child_mut("gone", ns::STANZA_ERRORS).zip(self.alternative_uri())
+            {
+                gone.append_text_node(uri);
+            }
+        }
+        if matches!(answer.kind(), Kind::Presence(_)) {
+            element.append_child(Element::bare("x", ns::MUC));
+        }
+        self.answer(request, Stanza::from_parts(answer.kind(), answer.from().cloned(), None, element));
+    }
+
+    /// Sends an answer. It is committed with the step, unless the request can simply be handled again.
+    fn answer(&mut self, request: &Stanza, answer: Stanza) {
+        let answer = SharedStanza::from(answer);
+        if answer.xml().len() > MAX_ANSWER_BYTES {
+            return self.refuse(
+                request,
+                StanzaError::new(StanzaCondition::ResourceConstraint, "the answer is too large"),
+            );
+        }
+        let Some(to) = request.from().cloned() else { return };
+        let is_stored = request.kind() != Kind::Iq(IqType::Get);
+        self.emit(Event::Direct { to, notice: Notice::Stanzas(vec![answer]), is_stored });
+    }
+
+    /// Sends a notice that is not committed.
+    fn notify(&mut self, to: &Jid, notice: Notice) {
+        self.emit(Event::Direct { to: to.clone(), notice, is_stored: false });
+    }
+
+    fn broadcast(&mut self, stanza: impl Into<SharedStanza>) {
+        if !self.occupants.is_empty() {
+            self.emit(Event::Broadcast { stanza: stanza.into(), for_moderators: None, except: Vec::new() });
+        }
+    }
+
+    fn emit(&mut self, event: Event) {
+        let bytes = event.bytes() + event.receiver().map_or(0, |to| to.as_str().len());
+        self.draft.bytes += bytes;
+        self.draft.stored_bytes += if event.is_stored() { bytes } else { 0 };
+        self.count_outbox_load(&event);
+        self.draft.events.push(event);
+    }
+
+    /// Counts a stanza against `rooms.messages_per_minute`.
+    fn limit_rate(&mut self, incoming: &Incoming<'_>) -> Handled {
+        let (limits, cost) = (&self.facts.config.rooms, Cost::of(incoming.stanza, incoming.bytes));
+        if self.rates.admit(incoming.sender.user.clone(), cost, limits, self.facts.now) {
+            return Ok(());
+        }
+        let limit = cost.traffic.per_minute(limits);
+        let text = format!(
+            "you are sending too fast: this room accepts {limit} such stanzas a minute from each user"
+        );
+        Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
+    }
+
+    /// Whether the store is to be searched for a stanza. All others wait meanwhile, so strangers cause no search, and occupants
+    /// only within their rate.
+    pub(super) fn deserves_search(&self, incoming: &Incoming<'_>) -> bool {
+        let Incoming { stanza, sender, bytes, .. } = incoming;
+        let (limits, now) = (&self.facts.config.rooms, self.facts.now);
+        self.is_moderator(sender)
+            || matches!(stanza.kind(), Kind::Message(_))
+                && self.nicks.contains_key(&sender.jid)
+                && self.rates.has_credit(sender.user.clone(), Cost::of(stanza, *bytes), limits, now)
+    }
+
+    fn check_disk(&self) -> Handled {
+        require(
+            !self.facts.is_disk_full,
+            StanzaCondition::ResourceConstraint,
+            "the server has no free disk space",
+        )
+    }
+
+    /// A message of the room itself.
+    fn own_message(&self, kind: MessageType, children: impl IntoIterator<Item = Element>) -> Stanza {
+        let mut element = Element::builder("message", ns::CLIENT).append_all(children).build();
+        if kind != MessageType::Normal {
+            element.set(name!("type"), kind.name());
+        }
+        Stanza::from_parts(Kind::Message(kind), Some(self.jid.clone().into()), None, element)
+    }
+
+    /// Whether further requests have to wait for the next step.
+    pub(super) fn is_step_full(&self) -> bool {
+        let draft = &self.draft;
+        draft.stored_bytes >= STEP_STORED_BYTES
+            || draft.bytes >= STEP_BYTES
+            || draft.changes.len() + draft.changed_members.len() + draft.changed_occupants.len() >= STEP_ROWS
+            || draft.reads.len() >= STEP_READS
+            || draft.mentions.len() >= STEP_MENTIONS
+            || draft.outbox_load.is_full()
+    }
+
+    /// Does the work that earlier requests have left, until it is done or the step is full.
+    pub(super) fn continue_work(&mut self) {
+        while !self.is_step_full() {
+            if let Some(tombstone) = self.retracted.pop_front() {
+                self.store_tombstone(tombstone);
+                continue;
+            }
+            match self.reviews.pop_front() {
+                Some(review) => self.review(review),
+                None if self.may_show_more => self.review_hidden(),
+                None if self.is_abandoned() => self.delete_next_row(),
+                None => return,
+            }
+        }
+    }
+
+    /// Whether another step is necessary, even without a request.
+    pub(super) fn has_work(&self) -> bool {
+        !self.reviews.is_empty()
+            || !self.retracted.is_empty()
+            || self.may_show_more
+            || self.is_abandoned()
+            || self.head.deleted_messages < self.head.messages.start
+            || self.journal.is_expired(self.facts.now, self.settings.phase != Phase::Absent)
+    }
+
+    /// Whether the room has to keep running.
+    pub(super) fn is_active(&self) -> bool {
+        !self.occupants.is_empty() || !self.journal.is_empty() || self.has_work()
+    }
+
+    /// Ends the step. From here on, the state is valid only if the commit succeeds.
+    pub(super) fn finish_step(&mut self) -> Result<Step, Interruption> {
+        let mut draft = std::mem::take(&mut self.draft);
+        let mut changes = self.encode_changes(&mut draft)?;
+        let mut publication = self.unnumbered(draft.events);
+        if publication.is_for_all() || draft.has_private_messages || !changes.is_empty() {
+            changes.extend(self.store_events(&mut publication, draft.fingerprints)?);
+        } else {
+            // A step that has changed nothing needs no commit: another node would give the same answers.
+            for event in &mut publication.events {
+                if let Event::Direct { is_stored, .. } = event {
+                    *is_stored = false;
+                }
+            }
+        }
+        changes.extend(self.delete_old_messages());
+        self.journal.expire(
+            self.facts.now,
+            self.settings.phase != Phase::Absent,
+            &mut self.head,
+            &mut changes,
+        );
+        let is_changed = !changes.is_empty() || self.head.is_active != self.is_active();
+        let commit = is_changed.then(|| self.commit(changes));
+        let tombstone = self.tombstone.as_ref().filter(|_| draft.has_new_tombstone).cloned();
+        Ok(Step {
+            commit,
+            tombstone,
+            publication,
+            routed: draft.routed,
+            reads: draft.reads,
+            messages: draft.messages,
+            mentions: draft.mentions,
+        })
+    }
+
+    fn encode_changes(&mut self, draft: &mut Draft) -> Result<Vec<RoomChange>, Interruption> {
+        let mut changes = std::mem::take(&mut draft.changes);
+        if draft.has_new_settings {
+            let settings = (self.settings.phase != Phase::Absent).then(|| serde_json::to_vec(&self.settings));
+            changes.push(RoomChange::Settings(settings.transpose()?.map(Into::into)));
+            // Even the deletion of a row that does not exist would slow down each walk through the list.
+            if self.listing != self.public_name() {
+                self.listing = self.public_name();
+                changes.push(RoomChange::Listing(self.listing.clone()));
+            }
+        }
+        for user in std::mem::take(&mut draft.changed_members) {
+            let member = self.members.get(&user);
+            let value = member.map(wire::encode).transpose()?.map(Into::into);
+            changes.push(RoomChange::Affiliation {
+                user,
+                value,
+                outlasts_account: member.is_some_and(Member::is_banned),
+            });
+        }
+        for nick in std::mem::take(&mut draft.changed_occupants) {
+            let value = self.occupants.get(&nick).map(wire::encode).transpose()?.map(Into::into);
+            changes.push(RoomChange::Occupant(nick, value));
+        }
+        Ok(changes)
+    }
+
+    /// Gives the publication the next number, if it has events to store.
+    fn store_events(
+        &mut self,
+        publication: &mut Publication,
+        fingerprints: Vec<(StanzaId, BindIndex)>,
+    ) -> Result<Option<RoomChange>, Interruption> {
+        let events: Vec<_> = publication.events.iter().filter(|event| event.is_stored()).cloned().collect();
+        if events.is_empty() {
+            return Ok(None);
+        }
+        self.head.last_events += 1;
+        publication.number = self.head.last_events;
+        if publication.is_for_all() {
+            self.required = publication.number;
+        }
+        let stored = StoredEvents { number: publication.number, stamp: self.facts.now, events, fingerprints };
+        self.journal.add(&stored);
+        Ok(Some(RoomChange::Events(stored.number, Some(wire::encode(&stored)?.into()))))
+    }
+
+    fn commit(&mut self, changes: Vec<RoomChange>) -> CommitRoom {
+        let based_on = self.revision();
+        self.head.revision += 1;
+        self.head.occupants = u32::try_from(self.occupants.len()).unwrap_or(u32::MAX);
+        self.head.is_active = self.is_active();
+        self.is_stored = self.head.is_active || self.settings.phase != Phase::Absent;
+        CommitRoom {
+            room: self.jid.clone(),
+            based_on,
+            head: self.is_stored.then(|| self.head.clone()),
+            changes,
+        }
+    }
+
+    /// A publication of events that are not stored.
+    pub(super) fn unnumbered(&self, events: Vec<Event>) -> Publication {
+        Publication { required: self.required, is_repeated: false, events, ..self.announce_position() }
+    }
+
+    /// A publication that only tells all occupants the last number.
+    pub(super) fn announce_position(&self) -> Publication {
+        Publication::position(&self.jid, self.head.last_events)
+    }
+}
+
+/// The head of a new room. Its numbers are above those of any earlier room with its address.
+fn first_head(now: Timestamp) -> RoomHead {
+    let first = now.as_millis() * 1_000;
+    RoomHead { revision: first, last_events: first, expired_events: first, ..RoomHead::default() }
+}
+
+/// Refuses a request unless `is_met`.
+fn require(is_met: bool, condition: StanzaCondition, text: &str) -> Handled {
+    if is_met { Ok(()) } else { Err(StanzaError::new(condition, text)) }
+}
+
+/// Refuses something that has more than `limit` bytes.
+fn limit_size(what: &str, bytes: usize, limit: usize) -> Handled {
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(StanzaError::new(StanzaCondition::PolicyViolation, format!("{what} has at most {limit} bytes")))
+}
+
+pub(super) fn bad_request(text: impl ToString) -> StanzaError {
+    StanzaError::new(StanzaCondition::BadRequest, text.to_string())
+}
+
+fn not_found() -> StanzaError {
+    StanzaError::new(StanzaCondition::ItemNotFound, "the room does not exist")
+}
+
+fn text_element(name: &str, namespace: &str, text: &str) -> Element {
+    Element::builder(name, namespace).append(text).build()
+}
+
+/// A copy of a stanza's element without its addresses, and with only those children that `is_kept` accepts.
+fn filtered(stanza: &Stanza, is_kept: impl Fn(&Element) -> bool) -> Element {
+    let mut element = Element::bare(stanza.element().name(), ns::CLIENT);
+    element.attrs_mut().clone_from(stanza.element().attrs());
+    element.unset(name!("from"));
+    element.unset(name!("to"));
+    for child in stanza.element().children().filter(|child| is_kept(child)) {
+        element.append_child(child.clone());
+    }
+    element
+}
+
+/// The time at which the room has received a message (XEP-0203).
+fn delay(room: &BareJid, stamp: Timestamp) -> Element {
+    Element::builder("delay", ns::DELAY)
+        .set(name!("from"), room.as_str())
+        .set(name!("stamp"), stamp.to_xep0082())
+        .build()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! PURE: makes the rows of a room from the data of another server.
+
+use std::collections::BTreeMap;
+
+use althing_cluster::wire;
+use althing_proto::form::{Field, Form};
+use althing_proto::jid::BareJid;
+use althing_proto::muc::Affiliation;
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use althing_proto::vcard::Photo;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::{Element, name};
+use althing_storage::{MAX_DOCUMENT_BYTES, RoomChange, RoomData};
+
+use super::lifecycle::{Phase, Settings};
+use super::messages::{MAX_SUBJECT_BYTES, Subject};
+use super::occupants::occupant_id;
+use super::{Member, filtered};
+use crate::pubsub::import::UnusedOption;
+use crate::rooms::options::PREFIX;
+
+/// Number of affiliations in one entry of an import.
+const MEMBERS_PER_ENTRY: usize = 50;
+
+/// A persistent room. Errors are texts for the operator.
+pub struct ImportedRoom {
+    jid: BareJid,
+    settings: Settings,
+    members: BTreeMap<BareJid, Member>,
+    vcard: Option<Vec<u8>>,
+}
+
+impl ImportedRoom {
+    /// A room with these options, and those of them that have no effect. `secret` is random.
+    pub fn new(jid: BareJid, mut fields: Vec<Field>, secret: [u8; 32]) -> (Self, Vec<UnusedOption>) {
+        let (mut settings, mut unused) = (Settings::default(), Vec::new());
+        let known = settings.options.form();
+        // The flag for the password is valid only after the password.
+        fields.sort_by_key(|field| field.var != Some(format!("{PREFIX}roomsecret")));
+        for field in fields {
+            let Some(var) = field.var.clone().filter(|var| known.field(var).is_some()) else {
+                unused.extend(UnusedOption::unknown(&field));
+                continue;
+            };
+            match settings.options.changed_by(&Form::submit().with(field)) {
+                Ok(options) => settings.options = options,
+                Err(_) => {
+                    // A room that was closed must not be open.
+                    settings.options.is_members_only |=
+                        ["roomsecret", "passwordprotectedroom", "membersonly"]
+                            .iter()
+                            .any(|name| var.ends_with(name));
+                    unused.push(UnusedOption::Invalid(var));
+                }
+            }
+        }
+        (settings.phase, settings.secret, settings.options.is_persistent) = (Phase::Open, secret, true);
+        (ImportedRoom { jid, settings, members: BTreeMap::new(), vcard: None }, unused)
+    }
+
+    /// Whether the room keeps more messages than its history.
+    pub fn is_archived(&self) -> bool {
+        self.settings.options.is_archived
+    }
+
+    /// Adds an affiliation. Returns the number of all.
+    pub fn affiliate(
+        &mut self,
+        user: BareJid,
+        affiliation: Affiliation,
+        nick: Option<&str>,
+    ) -> Result<usize, &'static str> {
+        let address =
+            nick.filter(|nick| !nick.is_empty()).map(|nick| self.jid.with_resource_str(nick)).transpose();
+        let nick =
+            address.as_ref().ok().and_then(|address| Some(address.as_ref()?.resource().as_str().to_owned()));
+        if affiliation != Affiliation::None {
+            self.members.insert(user.clone(), Member { nick, ..Member::new(user, affiliation) });
+        }
+        address.map(|_| self.members.len()).map_err(|_| "the reserved nickname is not valid, and is left out")
+    }
+
+    /// Sets the subject. Without a valid nickname, its author has the name of the room.
+    pub fn set_subject(
+        &mut self,
+        text: String,
+        nick: Option<&str>,
+        stamp: Timestamp,
+    ) -> Result<(), &'static str> {
+        if text.len() > MAX_SUBJECT_BYTES {
+            return Err("the subject is too long");
+        }
+        let mut nicks = nick.into_iter().chain(self.jid.node().map(|node| node.as_str()));
+        let address = nicks.find_map(|nick| self.jid.with_resource_str(nick).ok());
+        let address = address.ok_or("the author of the subject has no valid nickname")?;
+        let subject = Subject { text, address, user: self.jid.clone(), stamp };
+        self.settings.subject = Some(subject).filter(|subject| !subject.text.is_empty());
+        Ok(())
+    }
+
+    pub fn set_vcard(&mut self, vcard: Element) -> Result<(), &'static str> {
+        let avatar = Photo::find(&vcard).map(|photo| photo.hash());
+        // The row has the request by which an owner has set the vCard.
+        let request = Element::builder("iq", ns::CLIENT).set(name!("type"), "set").set(name!("id"), "import");
+        let xml = Stanza::from_parts(Kind::Iq(IqType::Set), None, None, request.append(vcard).build())
+            .to_standalone();
+        if xml.len() > MAX_DOCUMENT_BYTES {
+            return Err("the vCard is larger than 1 MiB");
+        }
+        (self.vcard, self.settings.avatar) = (Some(xml), avatar);
+        Ok(())
+    }
+
+    /// Whether somebody other than a banned user has an affiliation. Otherwise the room would be deleted as abandoned.
+    pub fn has_members(&self) -> bool {
+        !self.members.values().all(Member::is_banned)
+    }
+
+    /// All data but the messages.
+    pub fn rows(&self, now: Timestamp, recreates: bool) -> anyhow::Result<Vec<RoomData>> {
+        // Bans come first, and one owner with the settings: the room can be entered from then on.
+        let mut members: Vec<&Member> = self.members.values().collect();
+        members.sort_by_key(|member| member.affiliation);
+        members.rotate_right(usize::from(!self.members.is_empty()));
+        let row = |member: &Member| {
+            let (user, value) = (member.user.clone(), Some(wire::encode(member)?.into()));
+            Ok(RoomChange::Affiliation { user, value, outlasts_account: member.is_banned() })
+        };
+        let mut members = members.into_iter().map(row).collect::<anyhow::Result<Vec<_>>>()?.into_iter();
+        let mut changes = vec![RoomChange::Settings(Some(serde_json::to_vec(&self.settings)?.into()))];
+        let options = &self.settings.options;
+        if options.is_public {
+            let local = self.jid.node().map_or("", |node| node.as_str());
+            changes.push(RoomChange::Listing(Some(
+                if options.name.is_empty() { local } else { &options.name }.to_owned(),
+            )));
+        }
+        changes.extend(members.by_ref().take(MEMBERS_PER_ENTRY));
+        let mut data = vec![RoomData::Room { head: super::first_head(now), changes, recreates }];
+        while members.len() > 0 {
+            data.push(RoomData::Rows {
+                changes: members.by_ref().take(MEMBERS_PER_ENTRY).collect(),
+                is_last: false,
+            });
+        }
+        let changes =
+            self.vcard.clone().map(|vcard| RoomChange::Vcard(Some(vcard.into()))).into_iter().collect();
+        data.push(RoomData::Rows { changes, is_last: true });
+        Ok(data)
+    }
+
+    /// A message for the archive. `stanza_id` is the element with the id that it had, which is [`StanzaId::named`] `id`.
+    pub fn message(
+        &self,
+        message: &Stanza,
+        (id, stanza_id): (StanzaId, Element),
+        stamp: Timestamp,
+        author: Option<BareJid>,
+    ) -> RoomData {
+        // Only those who may see the real address get it, when they read the archive (XEP-0313 §6.1.2).
+        let item =
+            message.element().get_child("x", ns::MUC_USER).and_then(|x| x.get_child("item", ns::MUC_USER));
+        let named = item.and_then(|item| althing_proto::jid::parse(item.attr("jid")?).ok());
+        let author = author.or(named.map(|jid| jid.into_bare()));
+        let mut element = filtered(message, |child| {
+            let names_sender =
+                child.name() == "addresses" && child.children().any(|it| it.attr("type") == Some("ofrom"));
+            !(child.has_ns(ns::MUC_USER) || names_sender || child.has_ns(ns::OCCUPANT_ID) && author.is_some())
+        });
+        element.set(name!("type"), MessageType::Groupchat.name());
+        if let Some(author) = &author {
+            element.append_child(occupant_id(&self.settings.secret, author));
+        }
+        element.append_child(stanza_id);
+        let is_history =
+            element.has_child("body", ns::CLIENT) || element.has_child("retract", ns::RETRACTION);
+        let nick = message.from().filter(|from| from.to_bare() == self.jid).and_then(|from| from.resource());
+        let from = nick.map_or_else(|| self.jid.clone().into(), |nick| self.jid.with_resource(nick).into());
+        let xml = Stanza::from_parts(Kind::Message(MessageType::Groupchat), Some(from), None, element)
+            .to_standalone();
+        let nick = nick.map(|nick| nick.as_str().to_owned()).unwrap_or_default();
+        RoomData::Message { id, stamp, xml: xml.into(), author, nick, is_history }
+    }
+}

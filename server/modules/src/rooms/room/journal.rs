@@ -1,0 +1,96 @@
+//! PURE: an index of the stored events of a room. They are kept for a short time, for sessions that have missed them.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use althing_base::rules::room_events::{Event, StoredEvents};
+use althing_cluster::routes::BindIndex;
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::time::Timestamp;
+use althing_storage::{RoomChange, RoomHead};
+
+use super::STEP_ROWS;
+
+/// How long events are kept. A client that repeats a message later than this is not recognized.
+const RETENTION: Duration = Duration::from_secs(5 * 60);
+/// The same for a room that does not exist any more.
+const RETENTION_AFTER_END: Duration = Duration::from_secs(5);
+/// Older events are deleted earlier if all together have more bytes.
+const MAX_BYTES: usize = 8 << 20;
+
+#[derive(Default)]
+pub(super) struct Journal {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    /// The session that has sent each recent message.
+    senders: HashMap<StanzaId, BindIndex>,
+}
+
+struct Entry {
+    number: u64,
+    stamp: Timestamp,
+    bytes: usize,
+    has_broadcast: bool,
+    fingerprints: Vec<StanzaId>,
+}
+
+impl Entry {
+    fn is_expired(&self, now: Timestamp, exists: bool) -> bool {
+        now.since(self.stamp) >= if exists { RETENTION } else { RETENTION_AFTER_END }
+    }
+}
+
+impl Journal {
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub(super) fn add(&mut self, stored: &StoredEvents) {
+        let bytes = stored.events.iter().map(Event::bytes).sum();
+        self.bytes += bytes;
+        self.senders.extend(stored.fingerprints.iter().copied());
+        self.entries.push_back(Entry {
+            number: stored.number,
+            stamp: stored.stamp,
+            bytes,
+            has_broadcast: stored.events.iter().any(|event| event.receiver().is_none()),
+            fingerprints: stored.fingerprints.iter().map(|(fingerprint, _)| *fingerprint).collect(),
+        });
+    }
+
+    /// The session that has sent the message with this fingerprint.
+    pub(super) fn sender_of(&self, fingerprint: StanzaId) -> Option<BindIndex> {
+        self.senders.get(&fingerprint).copied()
+    }
+
+    /// Whether there are events, and all have expired.
+    pub(super) fn is_expired(&self, now: Timestamp, exists: bool) -> bool {
+        self.entries.back().is_some_and(|entry| entry.is_expired(now, exists))
+    }
+
+    /// Adds the deletion of expired events to `changes`. It causes a commit of its own only when all have expired.
+    pub(super) fn expire(
+        &mut self,
+        now: Timestamp,
+        exists: bool,
+        head: &mut RoomHead,
+        changes: &mut Vec<RoomChange>,
+    ) {
+        let is_expired = |entry: &Entry| entry.is_expired(now, exists);
+        if changes.is_empty() && !self.is_expired(now, exists) {
+            return;
+        }
+        for _ in 0..STEP_ROWS {
+            let is_due = self.entries.front().is_some_and(is_expired) || self.bytes > MAX_BYTES;
+            let Some(entry) = is_due.then(|| self.entries.pop_front()).flatten() else { return };
+            self.bytes -= entry.bytes;
+            for fingerprint in &entry.fingerprints {
+                self.senders.remove(fingerprint);
+            }
+            if entry.has_broadcast {
+                head.expired_events = entry.number;
+            }
+            changes.push(RoomChange::Events(entry.number, None));
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! PURE: the creation (§10.1), configuration (§10.2) and destruction (§10.9) of a room, by its owners or by an operator.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use althing_proto::form::{Field, FieldKind, Form, FormKind};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::muc::{self, Affiliation, Role, Status};
+use althing_proto::ns;
+use althing_proto::stanza::{MessageType, StanzaCondition, StanzaError};
+use althing_proto::time::Timestamp;
+use althing_proto::xml::{Element, name};
+use althing_storage::{RoomChange, RoomTombstone};
+
+use super::applications::form_in;
+use super::messages::Subject;
+use super::occupants::Cause;
+use super::rights::{AffiliationChange, Member, check_reason, reason_in};
+use super::{Handled, Room, Sender, bad_request, not_found, require, text_element};
+use crate::rooms::operator::{Change, RoomOption};
+use crate::rooms::options::{FORM_TYPE, Options, PREFIX};
+
+/// A new room that its owner has not configured opens with the default configuration after this time (§10.1.1).
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+
+/// The part of a room that rarely changes. It is stored as JSON, so fields can be added.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Settings {
+    pub(super) phase: Phase,
+    pub(crate) options: Options,
+    pub(crate) subject: Option<Subject>,
+    /// The hash of the photo in the vCard (XEP-0486).
+    pub(super) avatar: Option<String>,
+    /// The user for whom the room counts against `rooms.created_per_user`.
+    creator: Option<BareJid>,
+    /// The ids of messages and occupants are derived from it.
+    pub(super) secret: [u8; 32],
+}
+
+impl Settings {
+    /// Whether the room exists and is not being destroyed.
+    pub(crate) fn is_in_use(&self) -> bool {
+        matches!(self.phase, Phase::Locked(_) | Phase::Open)
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    /// The room does not exist.
+    #[default]
+    Absent,
+    /// It was created at this time, and waits for its configuration.
+    Locked(Timestamp),
+    Open,
+    /// Its occupants and rows are being removed.
+    Destroyed(Destruction),
+}
+
+/// The information for the occupants of a destroyed room.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Destruction {
+    alternative: Option<BareJid>,
+    /// The password of the alternative.
+    password: Option<String>,
+    reason: Option<String>,
+}
+
+impl Phase {
+    /// The `<destroy/>` element for the occupants of a destroyed room.
+    pub(super) fn destruction(&self) -> Option<Element> {
+        let Phase::Destroyed(Destruction { alternative, password, reason }) = self else { return None };
+        let child =
+            |name, text: &Option<String>| text.as_deref().map(|text| text_element(name, ns::MUC_USER, text));
+        let element = Element::builder("destroy", ns::MUC_USER)
+            .attr(name!("jid").to_owned(), alternative.as_ref().map(|room| room.as_str()))
+            .append_all(child("reason", reason))
+            .append_all(child("password", password));
+        Some(element.build())
+    }
+}
+
+/// The configuration after an operator has set these options.
+fn with_options(current: &Options, options: Vec<RoomOption>) -> Handled<Options> {
+    let (form, mut submission) = (current.form(), Form::submit().typed(FORM_TYPE));
+    for RoomOption { name, value } in options {
+        let var = format!("{PREFIX}{name}");
+        let Some(field) = form.field(&var) else {
+            let names: Vec<_> =
+                form.fields.iter().filter_map(|field| field.var.as_ref()?.strip_prefix(PREFIX)).collect();
+            return Err(bad_request(format!("rooms have no option {name:?}: use {}", names.join(", "))));
+        };
+        let values =
+            if field.kind == Some(FieldKind::ListMulti) { value.split(',').collect() } else { vec![&*value] };
+        submission = submission.with(Field::text(var).all(values));
+    }
+    current.changed_by(&submission)
+}
+
+/// A part of an XMPP URI (RFC 5122 §2.2).
+fn percent_encoded(text: &str) -> String {
+    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encoded).collect()
+}
+
+impl Room {
+    /// The error for a sender for whom the room does not exist.
+    pub(super) fn absence(&self) -> StanzaError {
+        let Some(tombstone) = &self.tombstone else { return not_found() };
+        StanzaError::new(
+            StanzaCondition::Gone,
+            tombstone.reason.as_deref().unwrap_or("the room was destroyed"),
+        )
+    }
+
+    /// The room that replaces this destroyed one, as a URI (§16.7.1).
+    pub(super) fn alternative_uri(&self) -> Option<String> {
+        let room = self.tombstone.as_ref()?.alternative.as_ref()?;
+        let node = room.node().map(|node| percent_encoded(node.as_str()) + "@").unwrap_or_default();
+        Some(format!("xmpp:{node}{}?join", percent_encoded(room.domain().as_str())))
+    }
+
+    /// The name in the list of public rooms, if the room belongs there.
+    pub(super) fn public_name(&self) -> Option<String> {
+        (self.settings.phase == Phase::Open && self.settings.options.is_public)
+            .then(|| self.name().to_owned())
+    }
+
+    /// Whether the room exists for a sender. A locked one does only for its owners (§7.2.10).
+    pub(super) fn exists_for(&self, sender: &Sender) -> bool {
+        match self.settings.phase {
+            Phase::Open => true,
+            Phase::Locked(_) => self.authority(sender) == Affiliation::Owner,
+            Phase::Absent | Phase::Destroyed(_) => false,
+        }
+    }
+
+    /// The name for lists of rooms.
+    pub(super) fn name(&self) -> &str {
+        match self.settings.options.name.as_str() {
+            "" => self.jid.node().map_or("", |node| node.as_str()),
+            name => name,
+        }
+    }
+
+    pub(super) fn create(&mut self, owner: &BareJid, is_limited: bool) -> Handled {
+        self.check_disk()?;
+        let limit = self.facts.config.rooms.created_per_user;
+        if is_limited && self.facts.is_creator_at_limit {
+            let text = format!("you have created {limit} rooms: destroy one of them first");
+            return Err(StanzaError::new(StanzaCondition::NotAllowed, text));
+        }
+        let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
+        let (phase, creator) = (Phase::Locked(self.facts.now), Some(owner.clone()));
+        self.settings = Settings { phase, creator, secret, ..Settings::default() };
+        self.tombstone = None;
+        self.draft.has_new_settings = true;
+        self.draft
+            .changes
+            .push(RoomChange::Created { by: owner.clone(), limit: is_limited.then_some(limit) });
+        self.put_member(Member::new(owner.clone(), Affiliation::Owner));
+        Ok(())
+    }
+
+    pub(super) fn unlock_if_overdue(&mut self) {
+        if matches!(self.settings.phase, Phase::Locked(since) if self.facts.now.since(since) >= LOCK_TIMEOUT)
+        {
+            self.configure(self.settings.options.clone());
+        }
+    }
+
+    /// §10.1.3: destroys a room that its owner leaves before it is configured.
+    pub(super) fn cancel_creation_if_empty(&mut self) {
+        if self.occupants.is_empty() && matches!(self.settings.phase, Phase::Locked(_)) {
+            self.destroy(Destruction::default());
+        }
+    }
+
+    pub(super) fn check_owner(&self, sender: &Sender) -> Handled {
+        require(
+            self.authority(sender) == Affiliation::Owner,
+            StanzaCondition::Forbidden,
+            "only owners of the room can do this",
+        )
+    }
+
+    /// Handles an owner's request to configure or destroy the room.
+    pub(super) fn receive_owner_request(&mut self, sender: &Sender, query: &Element) -> Handled {
+        if let Some(request) = query.get_child("destroy", ns::MUC_OWNER) {
+            let alternative = request.attr("jid").filter(|jid| !jid.is_empty()).map(Jid::new).transpose();
+            let destruction = Destruction {
+                alternative: alternative.map_err(|_| StanzaCondition::JidMalformed)?.map(Jid::into_bare),
+                password: check_reason(request.get_child("password", ns::MUC_OWNER).map(Element::text))?,
+                reason: reason_in(request)?,
+            };
+            self.destroy_on_request(destruction, Some(&sender.user));
+            return Ok(());
+        }
+        let form = form_in(query)?;
+        match (form.kind, &self.settings.phase) {
+            // §10.1.3.
+            (FormKind::Cancel, Phase::Locked(_)) => self.destroy(Destruction::default()),
+            (FormKind::Cancel, _) => {}
+            _ => self.configure(self.settings.options.changed_by(&form)?),
+        }
+        Ok(())
+    }
+
+    /// Opens the room with this configuration, and notifies the occupants of a change (§10.2.1).
+    fn configure(&mut self, options: Options) {
+        let was_logged = self.is_logged();
+        let was_open = std::mem::replace(&mut self.settings.phase, Phase::Open) == Phase::Open;
+        let old = std::mem::replace(&mut self.settings.options, options);
+        self.draft.has_new_settings = true;
+        if old == self.settings.options {
+            return;
+        }
+        let mut codes = vec![Status::Reconfigured];
+        if was_logged != self.is_logged() {
+            codes.push(if was_logged { Status::NotLogged } else { Status::Logged });
+        }
+        if old.is_non_anonymous != self.settings.options.is_non_anonymous {
+            codes.push(if old.is_non_anonymous { Status::NowSemiAnonymous } else { Status::NowNonAnonymous });
+        }
+        if was_open {
+            self.announce_change(&codes);
+        }
+        self.limit_archive();
+        self.review_all();
+        self.review_registrations();
+    }
+
+    pub(super) fn announce_change(&mut self, codes: &[Status]) {
+        self.broadcast(self.own_message(MessageType::Groupchat, [muc::user_element([], codes)]));
+    }
+
+    /// Destroys the room, and leaves a tombstone if it was open. Otherwise the first client that was offline and has a bookmark
+    /// would create the room again, and its user would own it.
+    fn destroy_on_request(&mut self, destruction: Destruction, destroyer: Option<&BareJid>) {
+        let (now, days) = (self.facts.now, self.facts.config.rooms.tombstone_days);
+        if self.settings.phase == Phase::Open && days > 0 {
+            self.tombstone = Some(RoomTombstone {
+                since: now,
+                until: now.after(DAY * days),
+                creator: self.settings.creator.clone(),
+                destroyer: destroyer.cloned(),
+                alternative: destruction.alternative.clone(),
+                reason: destruction.reason.clone(),
+            });
+            self.draft.has_new_tombstone = true;
+        }
+        self.destroy(destruction);
+    }
+
+    fn destroy(&mut self, destruction: Destruction) {
+        self.settings.phase = Phase::Destroyed(destruction);
+        self.draft.has_new_settings = true;
+        self.review_all();
+    }
+
+    /// Whether the rows of the room are to be deleted. A persistent room ends with the last account of its members.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.occupants.is_empty()
+            && match self.settings.phase {
+                Phase::Absent => false,
+                Phase::Locked(_) | Phase::Destroyed(_) => true,
+                Phase::Open => {
+                    !self.settings.options.is_persistent || self.members.values().all(Member::is_banned)
+                }
+            }
+    }
+
+    /// Deletes an affiliation of an abandoned room, or else the rest.
+    pub(super) fn delete_next_row(&mut self) {
+        self.destroy(Destruction::default());
+        if let Some(user) = self.members.keys().next().cloned() {
+            self.take_member(&user);
+            return;
+        }
+        let creator = std::mem::take(&mut self.settings).creator;
+        self.draft.changes.extend(creator.map(RoomChange::Destroyed));
+        self.draft.changes.push(RoomChange::Vcard(None));
+        self.remove_messages_before(self.head.messages.end);
+    }
+
+    /// Makes the change of an operator.
+    pub(crate) fn apply_change(&mut self, change: Change) -> Handled {
+        let exists = self.settings.phase != Phase::Absent;
+        match change {
+            Change::Create { owner, options } => {
+                require(!exists, StanzaCondition::Conflict, "the room exists already")?;
+                let options = with_options(&Options { is_persistent: true, ..Options::default() }, options)?;
+                require(
+                    options.is_persistent,
+                    StanzaCondition::NotAcceptable,
+                    "a room without occupants has to be persistent",
+                )?;
+                self.create(&owner, false)?;
+                self.configure(options);
+            }
+            _ if !self.settings.is_in_use() => return Err(not_found()),
+            Change::Configure(options) => self.configure(with_options(&self.settings.options, options)?),
+            Change::Affiliate { user, affiliation, reason } => {
+                let change =
+                    AffiliationChange { user, affiliation, nick: None, reason: check_reason(reason)? };
+                self.change_affiliations(&[change], None)?;
+            }
+            Change::SetHats { user, hats } => self.set_hats(&user, hats)?,
+            Change::Kick { nick, reason } => {
+                self.occupant_named(&nick)?;
+                let reason = check_reason(reason)?;
+                self.set_role(
+                    &nick,
+                    Role::None,
+                    &Cause { reason: reason.as_deref(), ..Cause::default().with(Status::Kicked) },
+                );
+            }
+            Change::Destroy { alternative, reason } => {
+                let reason = check_reason(reason)?;
+                self.destroy_on_request(Destruction { alternative, password: None, reason }, None);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,432 @@
+//! PURE: the occupants of a room, and the presence that the room sends for them.
+//!
+//! An occupant is a nickname. Several clients of one user can share it (§7.2.8); the others see the presence that was sent last.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use althing_base::rules::own_xml;
+use althing_base::rules::room_events::{Attendance, Event, Notice, Occupancy, OccupantIdentity};
+use althing_base::rules::shared_stanza::SharedStanza;
+use althing_cluster::routes::BindIndex;
+use althing_proto::jid::{BareJid, FullJid, Jid};
+use althing_proto::muc::{self, Affiliation, Role, Status};
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::{Element, name};
+
+use super::lifecycle::Phase;
+use super::rights::Member;
+use super::{MAX_ANSWER_BYTES, Room, STEP_STORED_BYTES, text_element};
+
+/// An occupant. The store has it in this form, so the fields never change.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Occupant {
+    pub(super) address: FullJid,
+    pub(super) user: BareJid,
+    pub(crate) role: Role,
+    /// Whether the others get its presence.
+    pub(super) is_shown: bool,
+    /// Its clients. The last one has sent presence last.
+    pub(super) devices: Vec<Device>,
+    /// Its presence for new occupants, without and with the real address.
+    #[serde(skip)]
+    rendered: [OnceLock<SharedStanza>; 2],
+}
+
+/// A client of an occupant.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Device {
+    pub(super) jid: Jid,
+    /// Its session, if it is a client of this server. A resumption changes it only in memory.
+    pub(super) session: Option<BindIndex>,
+    /// Its presence as a standalone XML document, without the elements that only the room may add.
+    pub(super) presence: Bytes,
+}
+
+impl Occupant {
+    pub(super) fn new(address: FullJid, user: BareJid, role: Role) -> Self {
+        Occupant { address, user, role, is_shown: false, devices: Vec::new(), rendered: Default::default() }
+    }
+
+    pub(crate) fn nick(&self) -> &str {
+        self.address.resource().as_str()
+    }
+
+    /// The real addresses of its clients.
+    pub(crate) fn clients(&self) -> impl DoubleEndedIterator<Item = &Jid> {
+        self.devices.iter().map(|device| &device.jid)
+    }
+
+    pub(super) fn identity(&self) -> OccupantIdentity {
+        OccupantIdentity { address: self.address.clone(), is_moderator: self.role == Role::Moderator }
+    }
+
+    /// Removes a client. Returns the same occupant with only this client.
+    pub(super) fn split_off(&mut self, jid: &Jid) -> Occupant {
+        let devices = self.devices.extract_if(.., |device| device.jid == *jid).collect();
+        Occupant { devices, ..Occupant::new(self.address.clone(), self.user.clone(), self.role) }
+    }
+}
+
+/// The reason for a presence of an occupant.
+#[derive(Default, Clone)]
+pub(super) struct Cause<'a> {
+    pub(super) codes: Vec<Status>,
+    /// The nickname of the moderator who has caused it.
+    pub(super) actor: Option<&'a str>,
+    pub(super) reason: Option<&'a str>,
+    /// §7.6.
+    pub(super) new_nick: Option<&'a str>,
+    /// The client's own unavailable presence, with its last words.
+    pub(super) exit: Option<&'a Element>,
+    /// The id of the client's presence, which its own copy repeats.
+    pub(super) id: Option<&'a str>,
+}
+
+impl Cause<'_> {
+    pub(super) fn with(&self, code: Status) -> Self {
+        Cause { codes: [self.codes.as_slice(), &[code]].concat(), ..self.clone() }
+    }
+}
+
+/// An occupant or client to examine.
+pub(super) enum Review {
+    /// The settings may not permit the occupant with this nickname any more, or show it differently.
+    Occupant(String),
+    /// The session of this client has ended.
+    Ended(Jid),
+    /// Another session may have the address of this client.
+    Replaced(Jid),
+    /// This client has become a moderator, and gets the real addresses of the others.
+    Promoted(Jid),
+    /// The room is members-only, and no admin may have approved the registration of this user.
+    Registration(BareJid),
+    /// The account of this member was deleted.
+    Deleted(BareJid),
+    /// All users of this other server have to leave.
+    Domain(String),
+    /// The announcement of this affiliation did not fit into the step of its request.
+    Affiliation(BareJid),
+    /// This change of a role did not fit into the step of its request.
+    Role { nick: String, role: Role, codes: Vec<Status>, actor: Option<String>, reason: Option<String> },
+}
+
+impl Room {
+    pub(crate) fn occupant_count(&self) -> usize {
+        self.occupants.len()
+    }
+
+    pub(super) fn occupant_of(&self, client: &Jid) -> Option<&Occupant> {
+        self.occupants.get(self.nicks.get(client)?)
+    }
+
+    pub(super) fn device(&self, client: &Jid) -> Option<&Device> {
+        self.occupant_of(client)?.devices.iter().find(|device| device.jid == *client)
+    }
+
+    /// The session with which `client` is in the room.
+    pub(crate) fn session_of(&self, client: &Jid) -> Option<BindIndex> {
+        self.device(client)?.session
+    }
+
+    /// All clients, each with its state after the last events.
+    pub(crate) fn occupancies(&self) -> impl Iterator<Item = (&Jid, Occupancy)> {
+        self.occupants.values().flat_map(|occupant| {
+            occupant.clients().map(|jid| (jid, Occupancy::new(occupant.identity(), self.head.last_events)))
+        })
+    }
+
+    /// Takes an occupant out of the room, to change it or for good.
+    pub(super) fn take_occupant(&mut self, nick: &str) -> Option<Occupant> {
+        let occupant = self.occupants.remove(nick)?;
+        occupant.clients().for_each(|client| drop(self.nicks.remove(client)));
+        self.take_remote_clients(&occupant);
+        self.shown.remove(nick);
+        self.draft.changed_occupants.insert(nick.to_owned());
+        Some(Occupant { rendered: Default::default(), ..occupant })
+    }
+
+    pub(super) fn put_occupant(&mut self, occupant: Occupant) {
+        let nick = occupant.nick().to_owned();
+        self.nicks.extend(occupant.clients().map(|client| (client.clone(), nick.clone())));
+        self.add_remote_clients(&occupant);
+        self.shown.extend(occupant.is_shown.then(|| nick.clone()));
+        self.draft.changed_occupants.insert(nick.clone());
+        self.draft.stored_bytes += occupant.devices.iter().map(|device| device.presence.len()).sum::<usize>();
+        self.occupants.insert(nick, occupant);
+    }
+
+    /// XEP-0421: identifies a user in this room, whatever the nickname, and nowhere else.
+    pub(super) fn occupant_id(&self, user: &BareJid) -> Element {
+        occupant_id(&self.settings.secret, user)
+    }
+
+    /// The presence of an occupant. It is unavailable if the occupant has no role or changes its nickname.
+    fn presence(&self, occupant: &Occupant, cause: &Cause<'_>, shows_address: bool) -> Stanza {
+        let is_available = occupant.role != Role::None && cause.new_nick.is_none();
+        let device = occupant.devices.last();
+        let content = match is_available {
+            true => device
+                .filter(|device| !device.presence.is_empty())
+                .and_then(|device| Some(own_xml::read_stanza(&device.presence)?.to_element())),
+            false => cause.exit.cloned(),
+        };
+        let mut element = content.unwrap_or_else(|| Element::bare("presence", ns::CLIENT));
+        let kind = if is_available { PresenceType::Available } else { PresenceType::Unavailable };
+        if !is_available {
+            element.set(name!("type"), kind.name());
+        }
+        if let Some(id) = cause.id.filter(|_| cause.codes.contains(&Status::OwnPresence)) {
+            element.set(name!("id"), id);
+        }
+        let destruction = self.settings.phase.destruction();
+        let affiliation =
+            if destruction.is_some() { Affiliation::None } else { self.affiliation(&occupant.user) };
+        let item = Element::builder("item", ns::MUC_USER)
+            .set(name!("affiliation"), affiliation.name())
+            .set(name!("role"), occupant.role.name())
+            .attr(name!("jid").to_owned(), device.filter(|_| shows_address).map(|device| device.jid.as_str()))
+            .attr(name!("nick").to_owned(), cause.new_nick)
+            .append_all(
+                cause.actor.map(|nick| Element::builder("actor", ns::MUC_USER).set(name!("nick"), nick)),
+            )
+            .append_all(cause.reason.map(|reason| text_element("reason", ns::MUC_USER, reason)));
+        element.append_child(muc::user_element([item.build()].into_iter().chain(destruction), &cause.codes));
+        element.append_child(self.occupant_id(&occupant.user));
+        if let Some(hats) = self.members.get(&occupant.user).and_then(|member| member.hats_element()) {
+            element.append_child(hats);
+        }
+        Stanza::from_parts(Kind::Presence(kind), Some(occupant.address.clone().into()), None, element)
+    }
+
+    /// The presence of an occupant for its own clients.
+    pub(super) fn own_presence(&self, occupant: &Occupant, cause: &Cause<'_>) -> SharedStanza {
+        self.presence(occupant, &cause.with(Status::OwnPresence), true).into()
+    }
+
+    /// The presence of all others that `viewer` sees (§7.2.2).
+    pub(super) fn presence_of_others(&self, viewer: &Occupant) -> Vec<SharedStanza> {
+        let shows_address = self.settings.options.is_non_anonymous || viewer.role == Role::Moderator;
+        let others = self
+            .shown
+            .iter()
+            .filter(|nick| *nick != viewer.nick())
+            .filter_map(|nick| self.occupants.get(nick));
+        let presences = others.map(|other| {
+            let render = || self.presence(other, &Cause::default(), shows_address).into();
+            other.rendered[usize::from(shows_address)].get_or_init(render).clone()
+        });
+        let mut bytes = 0;
+        let fits = |presence: &SharedStanza| {
+            bytes += presence.xml().len();
+            bytes <= MAX_ANSWER_BYTES
+        };
+        presences.take_while(fits).collect()
+    }
+
+    /// Sends the presence of an occupant to all others, if they see it.
+    pub(super) fn broadcast_presence(&mut self, occupant: &Occupant, cause: &Cause<'_>) {
+        if !occupant.is_shown {
+            return;
+        }
+        let is_non_anonymous = self.settings.options.is_non_anonymous;
+        self.emit(Event::Broadcast {
+            stanza: self.presence(occupant, cause, is_non_anonymous).into(),
+            for_moderators: (!is_non_anonymous).then(|| self.presence(occupant, cause, true).into()),
+            except: occupant.clients().cloned().collect(),
+        });
+    }
+
+    /// Whether the others are to see an occupant. In a large room, only moderators are added to those that they see already.
+    fn is_to_be_shown(&self, occupant: &Occupant) -> bool {
+        let others = self.occupants.len() - usize::from(self.occupants.contains_key(occupant.nick()));
+        let is_small = others < self.facts.config.rooms.broadcast_occupants;
+        self.settings.options.broadcast_roles.contains(&occupant.role)
+            && (is_small || occupant.is_shown || occupant.role == Role::Moderator)
+    }
+
+    /// Puts a new or changed occupant into the room, and sends its presence to all but the client that is `entering`.
+    pub(super) fn announce(&mut self, mut occupant: Occupant, cause: &Cause<'_>, entering: Option<&Jid>) {
+        let is_shown = self.is_to_be_shown(&occupant);
+        if occupant.is_shown && !is_shown {
+            self.broadcast_presence(&Occupant { role: Role::None, ..occupant.clone() }, &Cause::default());
+        }
+        occupant.is_shown = is_shown;
+        // Only the occupant itself is told that its nickname was modified (§7.6).
+        self.broadcast_presence(&occupant, &Cause { codes: Vec::new(), ..cause.clone() });
+        for client in occupant.clients().filter(|client| Some(*client) != entering) {
+            let notice = Notice::Updated(occupant.identity(), self.own_presence(&occupant, cause));
+            self.emit(Event::Direct { to: client.clone(), notice, is_stored: true });
+        }
+        self.put_occupant(occupant);
+    }
+
+    /// Gives an occupant a role and sends its presence. Without a role, it leaves the room.
+    pub(super) fn set_role(&mut self, nick: &str, role: Role, cause: &Cause<'_>) {
+        // One request can concern so many clients that the store would refuse their presence in one commit.
+        if self.draft.stored_bytes >= 2 * STEP_STORED_BYTES || self.draft.outbox_load.is_overfull() {
+            let (actor, reason) = (cause.actor.map(str::to_owned), cause.reason.map(str::to_owned));
+            let (nick, codes) = (nick.to_owned(), cause.codes.clone());
+            return self.reviews.push_back(Review::Role { nick, role, codes, actor, reason });
+        }
+        let Some(mut occupant) = self.take_occupant(nick) else { return };
+        if role == Role::None {
+            return self.dismiss(occupant, cause);
+        }
+        let is_promoted = std::mem::replace(&mut occupant.role, role) != role && role == Role::Moderator;
+        self.announce(occupant, cause, None);
+        if is_promoted && !self.settings.options.is_non_anonymous {
+            let clients = self.occupants.get(nick).into_iter().flat_map(Occupant::clients);
+            self.reviews.extend(clients.cloned().map(Review::Promoted));
+        }
+    }
+
+    /// Sends the unavailable presence of an occupant that was taken out of the room.
+    fn dismiss(&mut self, mut occupant: Occupant, cause: &Cause<'_>) {
+        occupant.role = Role::None;
+        self.may_show_more = true;
+        let presence = self.own_presence(&occupant, cause);
+        for client in occupant.clients() {
+            self.emit(Event::Direct {
+                to: client.clone(),
+                notice: Notice::Left(presence.clone()),
+                is_stored: true,
+            });
+        }
+        self.broadcast_presence(&occupant, cause);
+    }
+
+    /// Removes one client. The occupant leaves with its last one.
+    pub(super) fn remove_client(&mut self, client: &Jid, cause: &Cause<'_>) {
+        let nick = self.nicks.get(client).cloned();
+        let Some(mut occupant) = nick.and_then(|nick| self.take_occupant(&nick)) else { return };
+        if occupant.devices.len() == 1 {
+            self.cancel_creation_if_empty();
+            return self.dismiss(occupant, cause);
+        }
+        let was_shown_client = occupant.clients().next_back() == Some(client);
+        self.dismiss(occupant.split_off(client), cause);
+        if was_shown_client {
+            self.announce(occupant, &Cause::default(), None)
+        } else {
+            self.put_occupant(occupant)
+        }
+    }
+
+    pub(super) fn review_all(&mut self) {
+        self.reviews.extend(self.occupants.keys().cloned().map(Review::Occupant));
+    }
+
+    /// §7.2.2: shows those who entered while the room was large, once it is small again.
+    pub(super) fn review_hidden(&mut self) {
+        self.may_show_more = false;
+        if (self.shown.len() + 1..=self.facts.config.rooms.broadcast_occupants)
+            .contains(&self.occupants.len())
+        {
+            let hidden = self.occupants.values().filter(|it| !it.is_shown && self.is_to_be_shown(it));
+            let reviews: Vec<_> =
+                hidden.map(|occupant| Review::Occupant(occupant.nick().to_owned())).collect();
+            self.reviews.extend(reviews);
+        }
+    }
+
+    /// Compares the clients with the sessions that have their addresses now.
+    pub(crate) fn check_sessions(&mut self, mut current_session: impl FnMut(&Jid) -> Option<BindIndex>) {
+        let devices = self.occupants.values().flat_map(|occupant| &occupant.devices);
+        for device in devices.filter(|device| device.session.is_some()) {
+            match current_session(&device.jid) {
+                None => self.reviews.push_back(Review::Ended(device.jid.clone())),
+                current if current != device.session => {
+                    self.reviews.push_back(Review::Replaced(device.jid.clone()))
+                }
+                Some(_) => {}
+            }
+        }
+        if !self.is_served() {
+            self.review_all();
+        }
+        // The operator may have raised `rooms.broadcast_occupants`.
+        self.may_show_more = true;
+    }
+
+    fn is_served(&self) -> bool {
+        self.facts.config.rooms_host(self.jid.domain().as_str()).is_some()
+    }
+
+    pub(super) fn review(&mut self, review: Review) {
+        match review {
+            Review::Occupant(nick) => self.review_occupant(&nick),
+            // §11.1.
+            Review::Ended(client) => self.remove_client(&client, &Cause::default().with(Status::Failure)),
+            Review::Replaced(client) => self.notify(&client, Notice::Check),
+            Review::Registration(user) => self.end_unapproved_registration(user),
+            Review::Deleted(user) => self.announce_affiliation(&Member::new(user, Affiliation::None)),
+            Review::Domain(domain) => self.review_domain(domain),
+            Review::Affiliation(user) => {
+                let member = self.members.get(&user).cloned();
+                self.announce_affiliation(&member.unwrap_or_else(|| Member::new(user, Affiliation::None)));
+            }
+            Review::Role { nick, role, codes, actor, reason } => {
+                let (actor, reason) = (actor.as_deref(), reason.as_deref());
+                self.set_role(&nick, role, &Cause { codes, actor, reason, ..Cause::default() });
+            }
+            Review::Promoted(client) => {
+                let presences = self.occupant_of(&client).map(|occupant| self.presence_of_others(occupant));
+                self.notify(&client, Notice::Stanzas(presences.unwrap_or_default()));
+            }
+        }
+    }
+
+    fn review_occupant(&mut self, nick: &str) {
+        let Some(occupant) = self.occupants.get(nick) else { return };
+        let (affiliation, cause) = (self.affiliation(&occupant.user), Cause::default());
+        let is_destroyed = matches!(self.settings.phase, Phase::Destroyed(_));
+        if is_destroyed || !self.is_served() {
+            // §10.9, §11.2: each occupant gets only its own presence.
+            let cause = if is_destroyed { cause } else { cause.with(Status::Shutdown) };
+            if let Some(occupant) = self.take_occupant(nick) {
+                self.dismiss(Occupant { is_shown: false, ..occupant }, &cause);
+            }
+        } else if affiliation == Affiliation::Outcast {
+            self.set_role(nick, Role::None, &cause.with(Status::Banned));
+        } else if affiliation == Affiliation::None && self.settings.options.is_members_only {
+            self.set_role(nick, Role::None, &cause.with(Status::NowMembersOnly));
+        } else if occupant.is_shown != self.is_to_be_shown(occupant) {
+            self.set_role(nick, occupant.role, &cause);
+        }
+    }
+
+    /// Handles the word of a session that was resumed, or that the room has asked.
+    pub(crate) fn record_attendance(&mut self, client: &Jid, session: BindIndex, attendance: Attendance) {
+        let occupant = self.nicks.get(client).and_then(|nick| self.occupants.get_mut(nick));
+        let device =
+            occupant.and_then(|occupant| occupant.devices.iter_mut().find(|device| device.jid == *client));
+        let Some(device) = device else {
+            if attendance == Attendance::Joined {
+                self.notify(client, Notice::Unknown);
+            }
+            return;
+        };
+        if device.session > Some(session) {
+            // The word of an earlier session.
+            return;
+        }
+        device.session = Some(session);
+        match attendance {
+            Attendance::Joined => self.notify(client, Notice::Confirmed),
+            Attendance::Joining => self.welcome(client, None, &Cause::default(), true),
+            Attendance::Absent => self.remove_client(client, &Cause::default().with(Status::Failure)),
+        }
+    }
+}
+
+/// The id of a user in the room with this secret (XEP-0421).
+pub(super) fn occupant_id(secret: &[u8], user: &BareJid) -> Element {
+    let id = StanzaId::derived(secret, &[b"occupant", user.as_str().as_bytes()]);
+    Element::builder("occupant-id", ns::OCCUPANT_ID).set(name!("id"), id.to_string()).build()
+}

@@ -1,0 +1,245 @@
+//! PURE: requests to the room itself. This file answers service discovery (§6.4), and decides who can read the archive (XEP-0313)
+//! and change the vCard (XEP-0486).
+
+use althing_base::rules::own_xml;
+use althing_proto::disco::{Identity, Info, Item};
+use althing_proto::form::{Field, Form};
+use althing_proto::muc::{Affiliation, Status};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
+use althing_proto::vcard::Photo;
+use althing_proto::xml::Element;
+use althing_storage::{RoomChange, RoomMessage};
+
+use super::messages::{with_author, without_author};
+use super::retraction::FASTENING;
+use super::{Handled, Incoming, Room, Sender, bad_request, limit_size, require};
+use crate::archive::query;
+use crate::archive::query::Query;
+use crate::archive::{EXTENDED, TOMBSTONES};
+
+/// The `FORM_TYPE` of the information about a room.
+const ROOM_INFO: &str = "http://jabber.org/protocol/muc#roominfo";
+/// The node with the reserved nickname of the user who asks (§7.12).
+const RESERVED_NICK: &str = "x-roomuser-item";
+/// The node with the permitted extensions (§18.1.1).
+const TRAFFIC: &str = "http://jabber.org/protocol/muc#traffic";
+
+/// The features of every room.
+const FEATURES: [&str; 16] = [
+    ns::DISCO_INFO,
+    ns::DISCO_ITEMS,
+    ns::MUC,
+    ns::MUC_STABLE_ID,
+    "http://jabber.org/protocol/muc#self-ping-optimization",
+    "http://jabber.org/protocol/muc#request",
+    ns::REGISTER,
+    ns::PING,
+    ns::STANZA_ID,
+    ns::OCCUPANT_ID,
+    ns::RETRACTION,
+    TOMBSTONES,
+    ns::MODERATION,
+    ns::MODERATION_0,
+    ns::HATS,
+    ns::VCARD,
+];
+
+/// A request whose answer is read from the store after the step.
+pub(crate) struct Read {
+    pub(crate) request: Stanza,
+    pub(crate) wanted: Wanted,
+}
+
+pub(crate) enum Wanted {
+    Vcard,
+    ArchiveEnds,
+    ArchivePage(Box<Query>, Authors),
+}
+
+/// The authors whose real addresses a reader of the archive sees (XEP-0313 §6.1.2).
+#[derive(Clone, Copy)]
+pub(crate) enum Authors {
+    None,
+    /// Those who wrote while the room was non-anonymous.
+    Public,
+    All,
+}
+
+impl Authors {
+    /// Adds the address to a message from the store, or removes it.
+    pub(crate) fn apply_to(self, message: &mut RoomMessage) {
+        let Some(stanza) = own_xml::read_stanza(&message.archived.xml) else { return };
+        let changed = match (self, stanza.element().has_child("x", ns::MUC_USER), &message.author) {
+            (Authors::None, true, _) => without_author(&stanza),
+            (Authors::All, false, Some(author)) => with_author(stanza, author.as_str()),
+            _ => return,
+        };
+        message.archived.xml = changed.to_standalone().into();
+    }
+}
+
+impl Room {
+    pub(super) fn receive_request(&mut self, incoming: &Incoming<'_>) -> Handled {
+        let Incoming { stanza, sender, .. } = incoming;
+        let payload = stanza.payload().ok_or(StanzaCondition::BadRequest)?;
+        let is_get = stanza.kind() == Kind::Iq(IqType::Get);
+        if let Some(wanted) = self.wanted_from_store(sender, payload, is_get)? {
+            self.draft.reads.push(Read { request: (*stanza).clone(), wanted });
+        } else if is_get {
+            self.answer(incoming.stanza, stanza.result(self.answer_query(sender, payload)?));
+        } else if !incoming.is_repeated {
+            self.change(incoming, payload)?;
+            // The occupants are notified before the sender (§10.9), as far as they fit into the step.
+            self.continue_work();
+            self.answer(incoming.stanza, stanza.result(None));
+        }
+        Ok(())
+    }
+
+    fn answer_query(&self, sender: &Sender, query: &Element) -> Handled<Option<Element>> {
+        Ok(Some(match (query.ns().as_str(), query.attr("node")) {
+            (ns::PING, _) => return Ok(None),
+            (ns::DISCO_INFO, None) => self.describe(sender).to_element(None),
+            (ns::DISCO_INFO, node @ Some(RESERVED_NICK)) => {
+                let identity =
+                    self.reserved_nick(sender).map(|nick| Identity::new("conference", "text").named(nick));
+                Info { identities: identity.into_iter().collect(), ..Info::default() }.to_element(node)
+            }
+            // §6.5: the occupants are private.
+            (ns::DISCO_ITEMS, None) => Item::list(None, &[]),
+            (ns::DISCO_INFO | ns::DISCO_ITEMS, Some(node)) if node != TRAFFIC => {
+                return Err(StanzaCondition::ItemNotFound.into());
+            }
+            (ns::MUC_ADMIN, _) => self.list_rights(sender, query)?,
+            (ns::MUC_OWNER, _) => {
+                self.check_owner(sender)?;
+                Element::builder("query", ns::MUC_OWNER)
+                    .append(self.settings.options.form().to_element())
+                    .build()
+            }
+            (ns::REGISTER, _) => self.describe_registration(sender)?,
+            (ns::MAM, _) if self.is_archived() => query::form(),
+            _ => return Err(StanzaCondition::ServiceUnavailable.into()),
+        }))
+    }
+
+    fn change(&mut self, incoming: &Incoming<'_>, payload: &Element) -> Handled {
+        match payload.ns().as_str() {
+            ns::MUC_ADMIN => self.change_rights(&incoming.sender, payload),
+            ns::MUC_OWNER => {
+                self.check_owner(&incoming.sender)?;
+                self.receive_owner_request(&incoming.sender, payload)
+            }
+            ns::REGISTER => self.register(incoming, payload),
+            ns::MODERATION | FASTENING => self.moderate(incoming, payload),
+            ns::VCARD => self.set_vcard(incoming, payload),
+            _ => Err(StanzaCondition::ServiceUnavailable.into()),
+        }
+    }
+
+    /// Whether the sender is in the room, or could enter it without a password.
+    fn can_read(&self, sender: &Sender) -> bool {
+        let options = &self.settings.options;
+        let least = match (&options.password, options.is_members_only) {
+            (Some(_), _) => Affiliation::Owner,
+            (None, true) => Affiliation::Member,
+            (None, false) => Affiliation::None,
+        };
+        self.nicks.contains_key(&sender.jid) || self.affiliation(&sender.user) >= least
+    }
+
+    fn wanted_from_store(&self, sender: &Sender, payload: &Element, is_get: bool) -> Handled<Option<Wanted>> {
+        if payload.has_ns(ns::VCARD) && is_get {
+            return Ok(Some(Wanted::Vcard));
+        }
+        if !payload.has_ns(ns::MAM) || !self.is_archived() {
+            return Ok(None);
+        }
+        // XEP-0313 §6.1.2.
+        require(
+            self.can_read(sender),
+            StanzaCondition::Forbidden,
+            "you cannot read the archive of this room",
+        )?;
+        match (payload.name(), is_get) {
+            ("query", true) => Ok(None),
+            ("metadata", true) => Ok(Some(Wanted::ArchiveEnds)),
+            ("query", false) => {
+                let query = Query::read(payload)?;
+                // Also in a non-anonymous room, which may have messages from an anonymous time.
+                let author = query.archive.with.as_ref().map(|with| with.to_bare());
+                let is_allowed =
+                    author.is_none_or(|it| it == self.jid || it == sender.user) || self.is_moderator(sender);
+                require(
+                    is_allowed,
+                    StanzaCondition::Forbidden,
+                    "only moderators can search by real addresses",
+                )?;
+                let authors = match (self.is_moderator(sender), self.settings.options.is_non_anonymous) {
+                    (true, _) => Authors::All,
+                    (false, true) => Authors::Public,
+                    (false, false) => Authors::None,
+                };
+                Ok(Some(Wanted::ArchivePage(Box::new(query), authors)))
+            }
+            _ => Err(bad_request("neither a query nor metadata")),
+        }
+    }
+
+    fn set_vcard(&mut self, incoming: &Incoming<'_>, vcard: &Element) -> Handled {
+        self.check_owner(&incoming.sender)?;
+        limit_size("a vCard", incoming.bytes, self.facts.config.limits.vcard_bytes)?;
+        self.check_disk()?;
+        self.limit_rate(incoming)?;
+        let stored = vcard.children().next().map(|_| incoming.stanza.to_standalone().into());
+        self.draft.changes.push(RoomChange::Vcard(stored));
+        self.draft.stored_bytes += incoming.bytes;
+        self.settings.avatar = Photo::find(vcard).map(|photo| photo.hash());
+        self.draft.has_new_settings = true;
+        self.announce_change(&[Status::Reconfigured]);
+        Ok(())
+    }
+
+    fn describe(&self, sender: &Sender) -> Info {
+        let options = &self.settings.options;
+        let either = |is_first, first, second| if is_first { first } else { second };
+        let kind = [
+            either(options.is_public, "muc_public", "muc_hidden"),
+            either(options.is_persistent, "muc_persistent", "muc_temporary"),
+            either(options.is_members_only, "muc_membersonly", "muc_open"),
+            either(options.is_moderated, "muc_moderated", "muc_unmoderated"),
+            either(options.is_non_anonymous, "muc_nonanonymous", "muc_semianonymous"),
+            either(options.password.is_some(), "muc_passwordprotected", "muc_unsecured"),
+        ];
+        let archive = [ns::MAM, EXTENDED].into_iter().filter(|_| self.is_archived());
+        let mut form = Form::result()
+            .typed(ROOM_INFO)
+            .with(Field::text("muc#roomconfig_roomname").labelled("Name").value(&options.name))
+            .with(Field::text("muc#roominfo_description").labelled("Description").value(&options.description))
+            .with(Field::text("muc#roominfo_lang").labelled("Language").value(&options.language))
+            .with(
+                Field::text("muc#roominfo_occupants")
+                    .labelled("Occupants")
+                    .value(self.occupants.len().to_string()),
+            )
+            .with(Field::text("muc#maxhistoryfetch").value(self.history_limit().to_string()))
+            .with(Field::list("muc#roomconfig_allowpm").value(options.private_message_senders()))
+            .with(Field::flag("muc#roomconfig_changesubject", options.participants_change_subject))
+            .with(Field::flag(
+                "muc#roomconfig_allowinvites",
+                options.members_invite || !options.is_members_only,
+            ));
+        if let Some(subject) = self.settings.subject.as_ref().filter(|_| self.can_read(sender)) {
+            form = form.with(Field::text("muc#roominfo_subject").labelled("Subject").value(&subject.text));
+        }
+        if let Some(hash) = &self.settings.avatar {
+            form = form.with(Field::lines("muc#roominfo_avatarhash").value(hash));
+        }
+        Info {
+            identities: vec![Identity::new("conference", "text").named(self.name())],
+            features: FEATURES.into_iter().chain(kind).chain(archive).map(str::to_owned).collect(),
+            forms: vec![form],
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Looks up what a room cannot decide from its memory: the message that a stanza retracts, and the users that it invites.
+
+use std::collections::HashMap;
+use std::ops::ControlFlow;
+
+use futures_util::future::try_join_all;
+
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::components::to_component;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::stanza::{Kind, StanzaCondition};
+use althing_proto::stanza_id::StanzaId;
+use althing_storage::{ArchiveQuery, GetAccount, MAX_PAGE, RoomMessage, StorageError};
+
+use super::room::{Found, Incoming, Retracted, Room, Version, invitees, retracted_id, versions_of};
+use super::stored;
+
+/// The versions of a message are searched for in this many pages before it and after it. A page covers 2,000 messages, or 500 of
+/// the author. The room waits meanwhile.
+const MAX_VERSION_PAGES: usize = 5;
+
+/// Looks up what a stanza to the room `jid` names.
+pub(super) async fn find(
+    node: &NodeContext,
+    jid: &BareJid,
+    room: &Room,
+    incoming: &Incoming<'_>,
+) -> Result<Found, StorageError> {
+    let (id, invitees) = (retracted_id(incoming.stanza), invitees(incoming.stanza));
+    if id.is_none() && invitees.is_empty() || !room.deserves_search(incoming) {
+        return Ok(Found::default());
+    }
+    let mut retracted = None;
+    if let Some(id) = id
+        && let Some(message) = find_message(node, jid, incoming, id).await?
+    {
+        let versions = match !message.archived.retracted && room.may_retract(incoming, &message) {
+            true => find_versions(node, jid, &message).await?,
+            false => Vec::new(),
+        };
+        retracted = Some(Retracted { message, versions });
+    }
+    let receivers = try_join_all(invitees.iter().map(|to| find_invitee(node, incoming, to))).await?;
+    Ok(Found { retracted, invitees: HashMap::from_iter(invitees.into_iter().zip(receivers)) })
+}
+
+fn messages_of(author: &BareJid) -> ArchiveQuery {
+    ArchiveQuery { with: Some(author.clone().into()), limit: MAX_PAGE as u32, ..ArchiveQuery::default() }
+}
+
+/// The message with the room's stanza id `id`. An author's client may use its own id instead, as XEP-0424 did at first.
+async fn find_message(
+    node: &NodeContext,
+    room: &BareJid,
+    incoming: &Incoming<'_>,
+    id: &str,
+) -> Result<Option<RoomMessage>, StorageError> {
+    let mut found = stored::message(node, room, StanzaId::named(id)).await?;
+    if found.is_none() && matches!(incoming.stanza.kind(), Kind::Message(_)) {
+        let query = ArchiveQuery { backwards: true, ..messages_of(&incoming.sender.user) };
+        stored::read_pages(node, room, query, 1, |message| {
+            found = Some(Version::new(message)).filter(|it| it.is_named(id)).map(|it| it.message);
+            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })
+        .await?;
+    }
+    Ok(found)
+}
+
+/// The corrections of a message, and the message that it corrects.
+async fn find_versions(
+    node: &NodeContext,
+    room: &BareJid,
+    message: &RoomMessage,
+) -> Result<Vec<RoomMessage>, StorageError> {
+    let Some(author) = &message.author else { return Ok(Vec::new()) };
+    let (id, named) = (message.archived.id, Version::new(message.clone()));
+    let mut wanted = named.replaces.clone();
+    let mut messages = vec![named];
+    if wanted.is_some() {
+        let query = ArchiveQuery { before: vec![id], backwards: true, ..messages_of(author) };
+        stored::read_pages(node, room, query, MAX_VERSION_PAGES, |earlier| {
+            let earlier = Version::new(earlier);
+            if wanted.as_deref().is_some_and(|id| earlier.is_named(id)) {
+                wanted.clone_from(&earlier.replaces);
+            }
+            messages.push(earlier);
+            if wanted.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })
+        .await?;
+        messages.reverse();
+    }
+    let query = ArchiveQuery { after: vec![id], ..messages_of(author) };
+    stored::read_pages(node, room, query, MAX_VERSION_PAGES, |later| {
+        messages.push(Version::new(later));
+        ControlFlow::Continue(())
+    })
+    .await?;
+    Ok(versions_of(message.number(), messages))
+}
+
+/// The address that gets an invitation to `to`, or the condition of the error for the inviter (XEP-0045 §7.8.2).
+async fn find_invitee(
+    node: &NodeContext,
+    incoming: &Incoming<'_>,
+    to: &Jid,
+) -> Result<Result<Jid, StanzaCondition>, StorageError> {
+    if !node.serves(to.domain().as_str()) {
+        // Other servers and components know their users themselves.
+        let is_reachable = match node.is_remote(to) {
+            true => {
+                node.config().federation.permits(to.domain().as_str()) && !is_anonymous(&incoming.sender.user)
+            }
+            false => to_component::find(node, &incoming.stanza.with_to(to.clone())).is_some(),
+        };
+        return Ok(if is_reachable { Ok(to.clone()) } else { Err(StanzaCondition::RemoteServerNotFound) });
+    }
+    if to.try_as_full().is_ok_and(|client| node.routes.locate(client).is_some()) {
+        return Ok(Ok(to.clone()));
+    }
+    // The account gets an invitation for a client that is not there, which the router would return to the room.
+    let (user, mut has_session) = (to.to_bare(), false);
+    // An anonymous user has a session, but no account.
+    node.routes.visit_account(&user, &mut |_, _| has_session = true);
+    let exists = has_session || has_account(node, &user).await?;
+    Ok(if exists { Ok(user.into()) } else { Err(StanzaCondition::ItemNotFound) })
+}
+
+/// Whether `user` has an account on this server.
+pub(super) async fn has_account(node: &NodeContext, user: &BareJid) -> Result<bool, StorageError> {
+    Ok(user.node().is_some() && node.storage.ask(GetAccount { user: user.clone() }).await?.is_some())
+}

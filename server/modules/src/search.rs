@@ -1,0 +1,379 @@
+//! XEP-0055: Jabber Search. Finds users of this server by the names in their vCards, if the operator enables it.
+//!
+//! The store contains a directory, which changes together with the vCards. So the search finds the same users on all
+//! nodes, and there is nothing to build when a node starts. A search looks up one field in the directory, reads a
+//! limited number of entries, and compares the other fields.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use althing_base::config::{Config, Search as Settings};
+use althing_base::runtime::rate_limit::RateLimit;
+use althing_cluster::wire;
+use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::effect::Effect;
+use althing_engine::core::module::Apply;
+use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
+use althing_proto::form::{Field, Form, FormKind};
+use althing_proto::jid::{BareJid, Jid, NodePart, escaping};
+use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::{Element, name};
+use althing_proto::{ns, vcard};
+use althing_storage::{SearchDirectory, Word};
+
+use super::roster::storage_failed;
+use super::{Feature, Module, Spec, truncate_to_bytes};
+
+/// The module.
+pub(super) const MODULE: Search = Search;
+
+const SPEC: Spec = Spec { name: "search", document: "XEP-0055", version: "1.3", title: "Jabber Search" };
+
+/// Maximum number of directory entries that a search reads.
+const CANDIDATES: u64 = 1_000;
+
+/// Maximum length of a field in the directory, in bytes.
+const MAX_TEXT: usize = 200;
+
+/// A field by which users can be searched.
+struct SearchField {
+    name: &'static str,
+    label: &'static str,
+    /// Its number in the directory.
+    number: u8,
+}
+
+/// A search looks up the first one that it contains.
+const FIELDS: &[SearchField] = &[
+    SearchField { name: "email", label: "Email Address", number: 5 },
+    SearchField { name: "user", label: "User", number: 1 },
+    SearchField { name: "nick", label: "Nickname", number: 4 },
+    SearchField { name: "last", label: "Family Name", number: 3 },
+    SearchField { name: "first", label: "Given Name", number: 2 },
+];
+
+const INSTRUCTIONS: &str = "Fill in one or more fields to search for any matching users of this server. An asterisk at the \
+                            end of a value finds everything that begins with it.";
+
+pub(super) struct Search;
+
+impl Module for Search {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(Searches::new(&config.search));
+        Ok(())
+    }
+
+    fn reload(&self, config: &Config) -> anyhow::Result<Apply> {
+        let settings = config.search.clone();
+        Ok(Box::new(move |node| node.state::<Searches>().set(&settings)))
+    }
+
+    fn interests(&self) -> &'static [Interest] {
+        const { &[Interest::iq_get(ns::SEARCH, At::SERVER), Interest::iq_set(ns::SEARCH, At::SERVER)] }
+    }
+
+    fn features(&self, view: &View<'_>) -> Vec<Feature> {
+        let feature = Feature { var: ns::SEARCH, at: At::SERVER };
+        view.node.config().search.enabled.then_some(feature).into_iter().collect()
+    }
+
+    fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        let (Some(from), Some(to)) = (packet.stanza.from(), packet.stanza.to()) else { return Outcome::Pass };
+        if !view.node.config().search.enabled {
+            return Outcome::Pass;
+        }
+        if !view.node.serves(from.domain().as_str()) {
+            return Outcome::refuse(packet, StanzaCondition::Forbidden);
+        }
+        let Some(query) = packet.stanza.payload().filter(|query| query.name() == "query") else {
+            return Outcome::refuse(packet, StanzaCondition::BadRequest);
+        };
+        if packet.stanza.kind() == Kind::Iq(IqType::Get) {
+            return Outcome::reply(packet.stanza.result(Some(fields())));
+        }
+        let wanted = match Wanted::read(query) {
+            Ok(wanted) => wanted,
+            Err(text) => return Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text)),
+        };
+        if !view.node.state::<Searches>().admit(view.node, from) {
+            let text = "too many searches: wait";
+            return Outcome::refuse(packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
+        }
+        find(packet, to.domain().as_str().to_owned(), wanted, view.node)
+    }
+}
+
+/// Rate limit for searches, by account.
+pub(super) struct Searches(Mutex<RateLimit<BareJid>>);
+
+impl Searches {
+    /// Creates the limit from the settings in `[search]`.
+    #[must_use]
+    pub(super) fn new(settings: &Settings) -> Self {
+        Searches(Mutex::new(RateLimit::new(settings.burst, settings.per_hour)))
+    }
+
+    /// Applies changed settings, also to users who have searched before.
+    pub(super) fn set(&self, settings: &Settings) {
+        self.0.lock().set(settings.burst, settings.per_hour);
+    }
+
+    fn admit(&self, node: &NodeContext, who: &Jid) -> bool {
+        self.0.lock().admit_as(who.to_bare(), node.now())
+    }
+}
+
+/// §2.1: returns the search fields, as plain elements and as a form.
+fn fields() -> Element {
+    let form = Form::ask("User search").instruct(INSTRUCTIONS).typed(ns::SEARCH);
+    let form =
+        FIELDS.iter().fold(form, |form, field| form.with(Field::text(field.name).labelled(field.label)));
+    // `user` is in the form only: the schema has no such element.
+    let plain = FIELDS.iter().filter(|field| field.name != "user");
+    Element::builder("query", ns::SEARCH)
+        .append(Element::builder("instructions", ns::SEARCH).append(INSTRUCTIONS))
+        .append_all(plain.map(|field| Element::bare(field.name, ns::SEARCH)))
+        .append(form.to_element())
+        .build()
+}
+
+/// A search request.
+struct Wanted {
+    conditions: Vec<Condition>,
+    /// Whether the request contains a form. The answer then contains one too.
+    form: bool,
+}
+
+/// What a field of a user has to contain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Condition {
+    /// The number of the field.
+    field: u8,
+    /// The text in the form in which the directory compares it.
+    text: String,
+    /// Whether the text is a prefix of the values that match.
+    is_prefix: bool,
+}
+
+impl Wanted {
+    fn read(query: &Element) -> Result<Wanted, String> {
+        let form = Form::find(query).map_err(|error| error.to_string())?;
+        if form.as_ref().is_some_and(|form| form.kind != FormKind::Submit) {
+            return Err("a form is submitted".to_owned());
+        }
+        let value = |name: &str| match &form {
+            Some(form) => form.value(name).map(str::to_owned),
+            None => query.get_child(name, ns::SEARCH).map(Element::text),
+        };
+        let mut conditions = Vec::new();
+        for SearchField { name, number, .. } in FIELDS {
+            let text = value(name).unwrap_or_default();
+            let (text, is_prefix) = match text.trim().strip_suffix('*') {
+                Some(start) => (start, true),
+                None => (text.trim(), false),
+            };
+            let text = if *name == "user" { local_part(text) } else { comparable(text) };
+            if !text.is_empty() {
+                conditions.push(Condition { field: *number, text, is_prefix });
+            } else if is_prefix {
+                return Err(format!("{name}: an asterisk alone finds nobody"));
+            }
+        }
+        if conditions.is_empty() {
+            return Err("nothing is searched for".to_owned());
+        }
+        Ok(Wanted { conditions, form: form.is_some() })
+    }
+}
+
+/// Returns the local part for a text from the user, escaped (XEP-0106) and normalized. Empty if it cannot be a local part.
+fn local_part(text: &str) -> String {
+    let prepared = |text: &str| NodePart::new(text).map(|local| local.as_str().to_owned()).ok();
+    // The text can be escaped already.
+    prepared(text).or_else(|| prepared(&escaping::escape(text))).unwrap_or_default()
+}
+
+/// Returns a text in the form in which the directory compares it: without differences in case and spaces, and at most
+/// [`MAX_TEXT`] bytes long.
+fn comparable(text: &str) -> String {
+    let mut out = String::new();
+    for word in text.split_whitespace() {
+        if !out.is_empty() {
+            out.push(' ');
+        }
+        out.extend(word.chars().flat_map(char::to_lowercase));
+    }
+    truncate_to_bytes(&out, MAX_TEXT).to_owned()
+}
+
+/// The directory entry of a user: given and family name, nickname, mail address. The fields must not change, because
+/// entries are stored. A new format needs another type, which is recognized by its length.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct DirectoryEntry {
+    first: String,
+    last: String,
+    nick: String,
+    email: String,
+}
+
+impl DirectoryEntry {
+    fn field(&self, number: u8) -> &str {
+        match number {
+            2 => &self.first,
+            3 => &self.last,
+            4 => &self.nick,
+            5 => &self.email,
+            _ => "",
+        }
+    }
+}
+
+/// Returns the words by which the directory finds the owner of a vCard, and the directory entry. Both are empty if the
+/// vCard is private.
+pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
+    let Some(names) = vcard::names(vcard) else { return (Vec::new(), Bytes::new()) };
+    let kept = |text: &str| truncate_to_bytes(text, MAX_TEXT).to_owned();
+    let shown = DirectoryEntry {
+        first: kept(&names.given),
+        last: kept(&names.family),
+        nick: kept(&names.nick),
+        email: kept(&names.email),
+    };
+    let local = owner.node().map_or("", |node| node.as_str());
+    let texts = FIELDS.iter().map(|field| match field.number {
+        1 => Word { field: 1, text: truncate_to_bytes(local, MAX_TEXT).to_owned() },
+        number => Word { field: number, text: comparable(shown.field(number)) },
+    });
+    let words = texts.filter(|word| !word.text.is_empty()).collect();
+    // Encoding cannot fail for this type.
+    (words, wire::encode(&shown).unwrap_or_default().into())
+}
+
+/// §2.1, §3: answers with the users who match in all fields.
+fn find(packet: &Packet, domain: String, wanted: Wanted, node: &Arc<NodeContext>) -> Outcome {
+    let (storage, results, packet) = (node.storage.clone(), node.config().search.results, packet.clone());
+    Outcome::background(async move {
+        let Some(first) = wanted.conditions.first().cloned() else { return Vec::new() };
+        let found = storage
+            .ask(SearchDirectory {
+                domain: domain.clone(),
+                word: Word { field: first.field, text: first.text },
+                begins: first.is_prefix,
+                limit: CANDIDATES,
+            })
+            .await;
+        match found {
+            Ok(found) => {
+                let entries = found.into_iter().filter_map(|(user, shown)| {
+                    let shown: DirectoryEntry = wire::decode(&shown).ok()?;
+                    matches(&user, &shown, &wanted.conditions).then_some((user, shown))
+                });
+                let entries: Vec<_> = entries.take(results).collect();
+                let query = if wanted.form { table(&entries) } else { items(&entries) };
+                vec![Effect::Route(packet.stanza.result(Some(query)))]
+            }
+            Err(error) => storage_failed(&packet, &error),
+        }
+    })
+}
+
+fn matches(user: &BareJid, shown: &DirectoryEntry, conditions: &[Condition]) -> bool {
+    conditions.iter().all(|Condition { field, text, is_prefix }| {
+        let has = match field {
+            1 => user
+                .node()
+                .map_or_else(String::new, |node| truncate_to_bytes(node.as_str(), MAX_TEXT).to_owned()),
+            field => comparable(shown.field(*field)),
+        };
+        if *is_prefix { has.starts_with(text) } else { has == *text }
+    })
+}
+
+fn items(entries: &[(BareJid, DirectoryEntry)]) -> Element {
+    let items = entries.iter().map(|(user, shown)| {
+        let texts = FIELDS.iter().filter(|field| field.name != "user");
+        let texts = texts
+            .map(|field| Element::builder(field.name, ns::SEARCH).append(shown.field(field.number)).build());
+        Element::builder("item", ns::SEARCH).set(name!("jid"), user.as_str()).append_all(texts).build()
+    });
+    Element::builder("query", ns::SEARCH).append_all(items).build()
+}
+
+fn table(entries: &[(BareJid, DirectoryEntry)]) -> Element {
+    let form = Form::result().typed(ns::SEARCH).column(Field::jid("jid").labelled("Jabber ID"));
+    let texts = || FIELDS.iter().filter(|field| field.name != "user");
+    let form = texts().fold(form, |form, field| form.column(Field::text(field.name).labelled(field.label)));
+    let form = entries.iter().fold(form, |form, (user, shown)| {
+        let texts = texts().map(|field| shown.field(field.number).to_owned());
+        form.row([user.to_string()].into_iter().chain(texts))
+    });
+    Element::builder("query", ns::SEARCH).append(form.to_element()).build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn vcard(xml: &str) -> Element {
+        format!("<vCard xmlns='vcard-temp'>{xml}</vCard>").parse().unwrap()
+    }
+
+    fn condition(field: u8, text: &str, is_prefix: bool) -> Condition {
+        Condition { field, text: text.to_owned(), is_prefix }
+    }
+
+    fn wanted(xml: &str) -> Result<Vec<Condition>, String> {
+        let query = format!("<query xmlns='jabber:iq:search'>{xml}</query>").parse().unwrap();
+        Wanted::read(&query).map(|wanted| wanted.conditions)
+    }
+
+    #[test]
+    fn a_search_has_a_text_and_fields_that_are_known() {
+        assert!(wanted("").is_err());
+        assert!(wanted("<last> </last>").is_err());
+        assert!(wanted("<last>*</last>").is_err(), "all of a server in one answer");
+        let both = wanted("<first>Ju*</first><last> CAPULET  of Verona </last>").unwrap();
+        assert_eq!(both, [condition(3, "capulet of verona", false), condition(2, "ju", true)]);
+        let form =
+            "<x xmlns='jabber:x:data' type='submit'><field var='user'><value>D'Artagnan</value></field></x>";
+        assert_eq!(wanted(form).unwrap(), [condition(1, "d\\27artagnan", false)]);
+        assert!(wanted("<x xmlns='jabber:x:data' type='form'/>").is_err());
+    }
+
+    #[test]
+    fn a_listing_is_found_by_each_of_its_words() {
+        let owner = BareJid::new("juliet@capulet.lit").unwrap();
+        let vcard = vcard("<N><FAMILY>Capulet</FAMILY><GIVEN>Ju  Li</GIVEN></N><NICKNAME>JuliC</NICKNAME>");
+        let (words, shown) = listing(&owner, &vcard);
+        let texts: Vec<_> = words.iter().map(|word| (word.field, word.text.as_str())).collect();
+        assert_eq!(texts, [(1, "juliet"), (4, "julic"), (3, "capulet"), (2, "ju li")]);
+        let shown: DirectoryEntry = wire::decode(&shown).unwrap();
+        assert_eq!((&*shown.first, &*shown.email), ("Ju  Li", ""));
+        let matching = |field, text, is_prefix| matches(&owner, &shown, &[condition(field, text, is_prefix)]);
+        assert!(matching(2, "ju li", false) && matching(2, "ju", true) && matching(1, "jul", true));
+        assert!(!matching(2, "ju", false) && !matching(3, "ju li", false));
+    }
+
+    #[test]
+    fn who_wants_to_be_private_is_not_listed() {
+        let owner = BareJid::new("juliet@capulet.lit").unwrap();
+        let (words, shown) = listing(&owner, &vcard("<NICKNAME>J</NICKNAME><CLASS><PRIVATE/></CLASS>"));
+        assert!(words.is_empty() && shown.is_empty());
+    }
+
+    #[test]
+    fn long_texts_are_cut_at_a_character() {
+        let owner = BareJid::new("juliet@capulet.lit").unwrap();
+        let name = "\u{fc}".repeat(MAX_TEXT);
+        let (words, shown) = listing(&owner, &vcard(&format!("<NICKNAME>{name}</NICKNAME>")));
+        assert!(words.iter().all(|word| word.text.len() <= MAX_TEXT) && shown.len() < 5 * MAX_TEXT);
+    }
+}

@@ -1,0 +1,158 @@
+//! The store's records of streams: a client gets no number that would be lost with its node.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::timeout;
+
+use althing_cluster::routes::BindIndex;
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::stream_management::acknowledgements::ReceivedStanzas;
+use althing_engine::session::stream_management::stream_records;
+use althing_proto::jid::FullJid;
+use althing_proto::stream::management::Count;
+use althing_storage::{Answer, Command, GetStream, Query, Reply, StorageBackend, StorageError, StreamRecord};
+
+/// The hash of the stream's id.
+const HASH: [u8; 32] = [7; 32];
+
+/// Longer than the store ever takes.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// A store that refuses the next changes, as if it had no leader, and executes none while `held` is locked.
+struct Late {
+    inner: Arc<dyn StorageBackend>,
+    refuses: Arc<AtomicUsize>,
+    held: Arc<Mutex<()>>,
+}
+
+#[async_trait]
+impl StorageBackend for Late {
+    async fn run(&self, command: Command) -> Result<Reply, StorageError> {
+        if matches!(command, Command::ChangeStreams(_)) {
+            let _held = self.held.lock().await;
+            let refuses =
+                self.refuses.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            if refuses.is_ok() {
+                return Err(StorageError::Unavailable { why: "it has no leader".to_owned() });
+            }
+        }
+        self.inner.run(command).await
+    }
+
+    async fn ask(&self, query: Query) -> Result<Answer, StorageError> {
+        self.inner.ask(query).await
+    }
+}
+
+/// A stream on a node with such a store.
+struct Stream {
+    node: Arc<NodeContext>,
+    jid: FullJid,
+    bind: BindIndex,
+    received: Arc<ReceivedStanzas>,
+    /// How many changes of streams the store will refuse.
+    refuses: Arc<AtomicUsize>,
+    /// While this is locked, the store executes no changes of streams.
+    held: Arc<Mutex<()>>,
+    /// Wakes the stream's writer.
+    writer: Arc<Notify>,
+}
+
+impl Stream {
+    /// A stream for which the store has to create a record, while it refuses this number of changes.
+    async fn recorded(refuses: usize) -> Self {
+        let mut node = crate::testing::context();
+        let inner = Arc::clone(&node.storage.backend);
+        let (refuses, held) = (Arc::new(AtomicUsize::new(refuses)), Arc::default());
+        node.storage.backend =
+            Arc::new(Late { inner, refuses: Arc::clone(&refuses), held: Arc::clone(&held) });
+        let node = Arc::new(node);
+        let jid = FullJid::new("a@localhost/r").unwrap();
+        node.has_account(&jid.to_bare()).await;
+        let bind = node.routes.bind(&jid).await.unwrap().index;
+        let writer = Arc::default();
+        let received = ReceivedStanzas::new(Count(0), Arc::clone(&writer));
+        received.record(&node, stream_records::key(&jid, HASH), bind, 60);
+        Stream { node, jid, bind, received, refuses, held, writer }
+    }
+
+    /// A stream with a record in the store.
+    async fn known() -> Self {
+        let stream = Stream::recorded(0).await;
+        timeout(PATIENCE, stream.received.all_recorded()).await.expect("the record is made");
+        stream
+    }
+
+    async fn stored(&self) -> Option<StreamRecord> {
+        self.node.storage.ask(GetStream { jid: self.jid.clone() }).await.unwrap()
+    }
+}
+
+/// R1, R2: a client gets only numbers that are in the store, which has them even if the node is lost. If it asks, it gets the
+/// stored number at once, and the rest as soon as it is stored.
+#[tokio::test]
+async fn r1_r2_a_client_is_told_no_more_than_the_store_has() {
+    let stream = Stream::known().await;
+    let received = &stream.received;
+    let holds = stream.held.lock().await;
+    drop(received.begin());
+    drop(received.begin());
+    assert_eq!(
+        (received.handled(), received.answer_request(), received.take_due()),
+        (Count(2), Count(0), None)
+    );
+    drop(received.begin());
+    assert_eq!(received.take_due(), None);
+    drop(holds);
+    timeout(PATIENCE, stream.writer.notified()).await.expect("it is told");
+    let told = received.take_due().unwrap();
+    assert!([Count(2), Count(3)].contains(&told), "{told:?}");
+    let record = stream.stored().await.unwrap();
+    assert!(record.handled.since(told).is_some(), "{told:?} was told, {:?} is stored", record.handled);
+}
+
+/// R2: a number that the store refuses is written later. The client gets it then.
+#[tokio::test]
+async fn r2_what_the_store_refuses_is_told_later() {
+    let stream = Stream::known().await;
+    let received = &stream.received;
+    stream.refuses.store(1, Ordering::SeqCst);
+    drop(received.begin());
+    assert_eq!(received.answer_request(), Count(0));
+    timeout(PATIENCE, stream.writer.notified()).await.expect("it is told");
+    assert_eq!(received.take_due(), Some(Count(1)));
+    assert_eq!(stream.refuses.load(Ordering::SeqCst), 0);
+    assert_eq!(stream.stored().await.unwrap().handled, Count(1));
+}
+
+/// R1: while the store has no record of a stream, nothing is acknowledged. The record is created as soon as that is possible.
+#[tokio::test]
+async fn r1_nothing_is_told_of_a_stream_that_the_store_does_not_know() {
+    let stream = Stream::recorded(2).await;
+    let received = &stream.received;
+    for _ in 0..3 {
+        drop(received.begin());
+    }
+    assert_eq!(
+        (received.handled(), received.answer_request(), received.take_due()),
+        (Count(3), Count(0), None)
+    );
+    timeout(PATIENCE, stream.writer.notified()).await.expect("nothing is told");
+    assert_eq!(received.take_due(), Some(Count(3)));
+    let record = stream.stored().await.unwrap();
+    assert_eq!((record.bind, record.handled), (stream.bind, Count(3)));
+}
+
+/// R1: if the store has no record of its stream, a client sends everything again. So an unavailable store must be an error.
+#[tokio::test]
+async fn r1_a_store_that_does_not_answer_does_not_say_that_nothing_is_known() {
+    let stream = Stream::known().await;
+    let other = [8; 32];
+    assert_eq!(stream_records::close(&stream.node, &stream.jid, &other).await, Ok(None));
+    stream.refuses.store(1, Ordering::SeqCst);
+    assert!(stream_records::close(&stream.node, &stream.jid, &other).await.is_err());
+}

@@ -1,0 +1,220 @@
+//! Deletes files that have expired or whose account was deleted, and gives back the quota of slots that were not used.
+//!
+//! The first node that is up changes the records and the bucket. Each node deletes the files in its own directory that have no
+//! record.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use althing_engine::core::context::NodeContext;
+use althing_proto::time::Timestamp;
+use althing_storage::{
+    DropUploads, FindDueSlots, FindDueUploads, GetUploads, IN_BUCKET, MAX_UPLOADS, SettleUploadSlots,
+    StorageError, UploadId,
+};
+
+use super::Uploads;
+use super::bucket::{Bucket, BucketError};
+use super::quota::RECORD_SINCE;
+
+/// Delay between two rounds.
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Delay after each step.
+const STEP_DELAY: Duration = Duration::from_millis(50);
+/// A file without a record may be new: it is recorded when it is complete.
+const GRACE_PERIOD: Duration = Duration::from_secs(60 * 60);
+/// Maximum number of files in one change, during which the store makes no other.
+const FILES_PER_CHANGE: usize = 100;
+/// Number of simultaneous requests to the bucket. If none of them is answered, the round sends no more.
+const PARALLEL_REQUESTS: usize = 8;
+
+/// Why a round has left work for the next one.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CleanupError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error("{failed} requests to the bucket with uploaded files have failed, the first one: {first}")]
+    Bucket { failed: usize, first: BucketError },
+    #[error("the directory of uploaded files cannot be read: {0}")]
+    Files(#[from] io::Error),
+}
+
+/// Runs until it is dropped.
+pub(super) async fn run(node: &Arc<NodeContext>) {
+    loop {
+        sleep(ROUND_INTERVAL).await;
+        match round(node, node.now(), GRACE_PERIOD).await {
+            Ok(0) => {}
+            Ok(files) => info!(files, "old uploaded files were deleted"),
+            Err(error) => warn!(%error, "not all old uploaded files were deleted: it will be tried again"),
+        }
+    }
+}
+
+/// One round, for what is due at `now`. Returns the number of files that were deleted on this node. Files without a record stay
+/// for `grace`.
+pub(super) async fn round(
+    node: &NodeContext,
+    now: Timestamp,
+    grace: Duration,
+) -> Result<usize, CleanupError> {
+    let bucket = node.state::<Uploads>().bucket.load_full();
+    let mut requests = Requests::default();
+    drop_due(node, bucket.as_deref(), &mut requests, now).await?;
+    if let Some(bucket) = &bucket {
+        settle_slots(node, bucket, &mut requests, now).await?;
+    }
+    let deleted = delete_unrecorded(node, grace).await?;
+    match requests.first_error {
+        Some(first) => Err(CleanupError::Bucket { failed: requests.failed, first }),
+        None => Ok(deleted),
+    }
+}
+
+fn is_responsible(node: &NodeContext) -> bool {
+    node.lease.holds() && node.routes.first_up() == Some(node.node_id)
+}
+
+/// The requests of one round to the bucket. One that fails is repeated by the next round, and does not hold up the others.
+#[derive(Default)]
+struct Requests {
+    failed: usize,
+    first_error: Option<BucketError>,
+    is_unreachable: bool,
+}
+
+impl Requests {
+    /// Sends a request for each file. Returns the files for which it was successful, with the answers.
+    async fn send<T, F>(&mut self, ids: &[UploadId], request: impl Fn(UploadId) -> F) -> Vec<(UploadId, T)>
+    where
+        F: Future<Output = Result<T, BucketError>>,
+    {
+        let mut answers = Vec::new();
+        for ids in ids.chunks(PARALLEL_REQUESTS) {
+            if self.is_unreachable {
+                break;
+            }
+            let results = join_all(ids.iter().map(|id| request(*id))).await;
+            let unanswered = results.iter().filter(|result| matches!(result, Err(BucketError::Http(_))));
+            self.is_unreachable = unanswered.count() == PARALLEL_REQUESTS;
+            for (id, result) in ids.iter().zip(results) {
+                match result {
+                    Ok(answer) => answers.push((*id, answer)),
+                    Err(error) => {
+                        self.failed += 1;
+                        self.first_error.get_or_insert(error);
+                    }
+                }
+            }
+        }
+        answers
+    }
+}
+
+/// Deletes the records of expired files. The record of a file in the bucket stays until the file is deleted.
+async fn drop_due(
+    node: &NodeContext,
+    bucket: Option<&Bucket>,
+    requests: &mut Requests,
+    now: Timestamp,
+) -> Result<(), StorageError> {
+    let mut after = None;
+    while is_responsible(node) {
+        let due = node.storage.ask(FindDueUploads { after, now }).await?;
+        for ids in due.ids.chunks(FILES_PER_CHANGE) {
+            drop_records(node, delete_in_bucket(node, bucket, requests, ids).await?).await?;
+        }
+        after = due.next;
+        if after.is_none() {
+            break;
+        }
+        sleep(STEP_DELAY).await;
+    }
+    Ok(())
+}
+
+/// Deletes those of the files that are in the bucket. Returns the files whose records can go.
+async fn delete_in_bucket(
+    node: &NodeContext,
+    bucket: Option<&Bucket>,
+    requests: &mut Requests,
+    ids: &[UploadId],
+) -> Result<Vec<UploadId>, StorageError> {
+    let files = node.storage.ask(GetUploads { ids: ids.to_vec() }).await?;
+    let Some(bucket) = bucket else {
+        if files.iter().flatten().any(|file| file.node == IN_BUCKET) {
+            warn!("files in a bucket have expired, but upload.bucket_url is not set: delete them there");
+        }
+        return Ok(ids.to_vec());
+    };
+    let (mut gone, mut in_bucket) = (Vec::new(), Vec::new());
+    for (id, file) in ids.iter().zip(files) {
+        // After the deletion of an account, it is not known where its files are.
+        if file.is_none_or(|file| file.node == IN_BUCKET) { in_bucket.push(*id) } else { gone.push(*id) }
+    }
+    let deleted = requests.send(&in_bucket, |id| bucket.delete(id, node.now())).await;
+    gone.extend(deleted.into_iter().map(|(id, ())| id));
+    Ok(gone)
+}
+
+async fn drop_records(node: &NodeContext, ids: Vec<UploadId>) -> Result<(), StorageError> {
+    if ids.is_empty() { Ok(()) } else { node.storage.run(DropUploads { ids }).await }
+}
+
+/// Asks the bucket which slots were used. A client whose upload has failed requests a new slot (§7), and does not return the old one.
+async fn settle_slots(
+    node: &NodeContext,
+    bucket: &Bucket,
+    requests: &mut Requests,
+    now: Timestamp,
+) -> Result<(), StorageError> {
+    let mut after = None;
+    while is_responsible(node) && node.links.spoken() >= RECORD_SINCE {
+        let due = node.storage.ask(FindDueSlots { after, now }).await?;
+        for ids in [&due.open[..], &due.closed[..]].concat().chunks(FILES_PER_CHANGE) {
+            let (mut uploaded, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());
+            for (id, exists) in requests.send(ids, |id| bucket.exists(id, node.now())).await {
+                match exists {
+                    true => uploaded.push(id),
+                    false if due.closed.contains(&id) => unused.push(id),
+                    false => missing.push(id),
+                }
+            }
+            if !uploaded.is_empty() || !missing.is_empty() {
+                node.storage.run(SettleUploadSlots { uploaded, missing }).await?;
+            }
+            drop_records(node, unused).await?;
+        }
+        after = due.next;
+        if after.is_none() {
+            break;
+        }
+        sleep(STEP_DELAY).await;
+    }
+    Ok(())
+}
+
+/// Deletes the files in the directory that have no record, and returns their number.
+async fn delete_unrecorded(node: &NodeContext, grace: Duration) -> Result<usize, CleanupError> {
+    let files = &node.state::<Uploads>().files;
+    let ids = match files.older_than(grace).await {
+        // Nobody has uploaded a file to this node yet.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+        ids => ids?,
+    };
+    let mut deleted = 0;
+    for ids in ids.chunks(MAX_UPLOADS) {
+        let found = node.storage.ask(GetUploads { ids: ids.to_vec() }).await?;
+        for (id, _) in ids.iter().zip(&found).filter(|(_, record)| record.is_none()) {
+            files.delete(id).await;
+            deleted += 1;
+        }
+        sleep(STEP_DELAY).await;
+    }
+    Ok(deleted)
+}

@@ -1,0 +1,311 @@
+//! The directory with the files of this node. A file has its id as its name. Until it is complete and on disk,
+//! the number of the attempt and `.part` follow, so an attempt is not hindered by what an earlier one has left.
+
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use tokio::fs::{self, File};
+use tokio::io::AsyncWriteExt as _;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+
+use althing_cluster::descriptors::Connection;
+use althing_cluster::durable::create_private;
+use althing_storage::{DiskFile, UploadId};
+
+use super::slot;
+
+/// The ending of incomplete files.
+const PART: &str = "part";
+
+/// Maximum number of files that are open for a moment. They may take file descriptors of the reserve, which has at least 64.
+const MAX_OPEN_FILES: usize = 16;
+
+/// The directory.
+#[derive(Debug)]
+pub(super) struct Files {
+    directory: PathBuf,
+    open_files: Arc<Semaphore>,
+}
+
+impl Files {
+    pub(super) fn new(directory: PathBuf) -> Self {
+        Files { directory, open_files: Arc::new(Semaphore::new(MAX_OPEN_FILES)) }
+    }
+
+    /// Its path, for logs.
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Creates the directory if it does not exist. Only the owner has access to it.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn prepare(&self) -> io::Result<()> {
+        let directory = self.directory.clone();
+        spawn_blocking(move || create_private(&directory)).await?
+    }
+
+    fn path(&self, id: &UploadId) -> PathBuf {
+        self.directory.join(slot::id_text(id))
+    }
+
+    /// Bytes that are free on the disk.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn free(&self) -> io::Result<u64> {
+        let directory = self.directory.clone();
+        let stat = spawn_blocking(move || rustix::fs::statvfs(&directory)).await??;
+        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    /// Runs `work`, which opens a file, in a thread that may block. It waits while [`MAX_OPEN_FILES`] others run.
+    async fn with_descriptor<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let permit = Arc::clone(&self.open_files).acquire_owned().await.map_err(io::Error::other)?;
+        spawn_blocking(move || {
+            // The work goes on if its request is cancelled, so the permit belongs to the thread.
+            let _permit = permit;
+            work()
+        })
+        .await?
+    }
+
+    /// Begins to write a file. `attempt` is a random number.
+    ///
+    /// # Errors
+    /// [`ErrorKind::ResourceBusy`] if only the reserve of file descriptors is left; other errors of the file system.
+    pub(super) async fn create(&self, id: &UploadId, attempt: u64) -> io::Result<NewFile> {
+        let path = self.path(id);
+        self.with_descriptor(move || {
+            let part = path.with_extension(format!("{attempt:016x}.{PART}"));
+            let file = std::fs::File::create_new(&part)?;
+            let part = Part(part);
+            // The file stays open as long as the client likes, as its connection does.
+            if !Connection::Client.admits(&file) {
+                return Err(ErrorKind::ResourceBusy.into());
+            }
+            Ok(NewFile { path, part, file: File::from_std(file) })
+        })
+        .await
+    }
+
+    /// Returns when a new file is on disk under its final name.
+    ///
+    /// # Errors
+    /// [`ErrorKind::AlreadyExists`] if there is such a file; other errors of the file system.
+    pub(super) async fn finish(&self, new: NewFile) -> io::Result<()> {
+        // Unlike `rename`, a link does not replace a file that another node has completed in a common directory.
+        self.name(new, |part, path| std::fs::hard_link(part, path)).await
+    }
+
+    /// As [`Files::finish`], in place of a file with this id if there is one.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn replace(&self, new: NewFile) -> io::Result<()> {
+        self.name(new, |part, path| std::fs::rename(part, path)).await
+    }
+
+    async fn name(&self, new: NewFile, give_name: fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+        let NewFile { path, part, mut file } = new;
+        file.flush().await?;
+        file.sync_all().await?;
+        drop(file);
+        let directory = self.directory.clone();
+        self.with_descriptor(move || {
+            give_name(part.path(), &path)?;
+            std::fs::File::open(directory)?.sync_all()
+        })
+        .await
+    }
+
+    /// Whether a complete file is on this node.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn exists(&self, id: &UploadId) -> io::Result<bool> {
+        fs::try_exists(self.path(id)).await
+    }
+
+    /// For each file, whether it is on this node with its size. A file that cannot be examined counts as missing.
+    pub(super) async fn has_each(&self, files: &[DiskFile]) -> Vec<bool> {
+        let wanted: Vec<_> = files.iter().map(|file| (self.path(&file.id), file.size)).collect();
+        let has = |(path, size): (PathBuf, u64)| path.metadata().is_ok_and(|found| found.len() == size);
+        let found = spawn_blocking(move || wanted.into_iter().map(has).collect::<Vec<bool>>()).await;
+        found.unwrap_or_else(|_| vec![false; files.len()])
+    }
+
+    /// The complete files.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn list(&self) -> io::Result<Vec<UploadId>> {
+        let mut entries = match fs::read_dir(&self.directory).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut ids = Vec::new();
+        while let Some(entry) = entries.next_entry().await? {
+            ids.extend(entry.file_name().to_str().and_then(slot::read_id));
+        }
+        Ok(ids)
+    }
+
+    /// Reads up to `length` bytes of a file, fewer only at its end. `None` if it is not on this node.
+    ///
+    /// # Errors
+    /// Other errors of the file system.
+    pub(super) async fn read(&self, id: &UploadId, from: u64, length: usize) -> io::Result<Option<Bytes>> {
+        let path = self.path(id);
+        self.with_descriptor(move || {
+            let mut file = match std::fs::File::open(path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                opened => opened?,
+            };
+            file.seek(SeekFrom::Start(from))?;
+            let mut bytes = Vec::with_capacity(length);
+            file.take(length as u64).read_to_end(&mut bytes)?;
+            Ok(Some(bytes.into()))
+        })
+        .await
+    }
+
+    /// Deletes a complete file if it exists.
+    pub(super) async fn delete(&self, id: &UploadId) {
+        remove(&self.path(id)).await;
+    }
+
+    /// The complete files that were last changed at least `age` ago. Deletes incomplete ones of this age.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn older_than(&self, age: Duration) -> io::Result<Vec<UploadId>> {
+        let mut entries = fs::read_dir(&self.directory).await?;
+        let (mut ids, now) = (Vec::new(), SystemTime::now());
+        while let Some(entry) = entries.next_entry().await? {
+            let path = entry.path();
+            // Other files in the directory do not belong to the server.
+            let id = path.file_name().and_then(|name| slot::read_id(name.to_str()?.split('.').next()?));
+            let Some(id) = id else { continue };
+            // The file can be gone by now.
+            let Ok(changed) = entry.metadata().await.and_then(|metadata| metadata.modified()) else {
+                continue;
+            };
+            if now.duration_since(changed).unwrap_or_default() < age {
+                continue;
+            }
+            match path.extension() {
+                None => ids.push(id),
+                Some(ending) if ending == PART => remove(&path).await,
+                Some(_) => {}
+            }
+        }
+        Ok(ids)
+    }
+}
+
+async fn remove(path: &Path) {
+    match fs::remove_file(path).await {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            tracing::warn!(path = %path.display(), %error, "an uploaded file was not deleted: it will be tried again");
+        }
+        _ => {}
+    }
+}
+
+/// A file that is being written. It is deleted if this value is dropped before [`Files::finish`] has returned.
+#[derive(Debug)]
+pub(super) struct NewFile {
+    path: PathBuf,
+    part: Part,
+    file: File,
+}
+
+impl NewFile {
+    /// Appends bytes.
+    ///
+    /// # Errors
+    /// An error of the file system.
+    pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes).await
+    }
+}
+
+/// Deletes the incomplete file when it is dropped.
+#[derive(Debug)]
+struct Part(PathBuf);
+
+impl Part {
+    fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.0);
+        // To delete a large file takes a moment. Without a runtime, the process ends, and the next one deletes it.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || std::fs::remove_file(path));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn eventually(condition: impl Fn() -> bool) {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_is_there_when_it_is_complete() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().join("a/b"));
+        files.prepare().await.unwrap();
+        let id = [0xab; 16];
+        let count = || std::fs::read_dir(files.directory()).unwrap().count();
+        let mut new = files.create(&id, 1).await.unwrap();
+        new.write(b"hello ").await.unwrap();
+        drop(new);
+        eventually(|| count() == 0).await;
+        let mut new = files.create(&id, 2).await.unwrap();
+        new.write(b"hello ").await.unwrap();
+        new.write(b"world").await.unwrap();
+        assert!(!files.exists(&id).await.unwrap());
+        files.finish(new).await.unwrap();
+        eventually(|| count() == 1).await;
+        assert_eq!(files.read(&id, 3, 100).await.unwrap().unwrap(), "lo world");
+        assert_eq!(files.read(&id, 0, 5).await.unwrap().unwrap(), "hello");
+        let again = files.create(&id, 3).await.unwrap();
+        assert_eq!(files.finish(again).await.unwrap_err().kind(), ErrorKind::AlreadyExists);
+        assert_eq!(files.read(&id, 0, 5).await.unwrap().unwrap(), "hello", "the first one stays");
+        files.delete(&id).await;
+        assert!(files.read(&id, 0, 5).await.unwrap().is_none());
+    }
+
+    #[tokio::test]
+    async fn only_files_of_the_server_are_listed() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = Files::new(directory.path().to_owned());
+        let (done, begun) = ("ab".repeat(16), format!("{}.07.part", "cd".repeat(16)));
+        for name in [&done, &begun, "notes.txt"] {
+            std::fs::write(directory.path().join(name), "x").unwrap();
+        }
+        assert!(files.older_than(Duration::from_secs(60)).await.unwrap().is_empty());
+        assert_eq!(files.older_than(Duration::ZERO).await.unwrap(), [[0xab; 16]]);
+        let exists = |name: &str| directory.path().join(name).exists();
+        assert!(exists(&done) && exists("notes.txt") && !exists(&begun));
+    }
+}

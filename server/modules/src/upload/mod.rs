@@ -1,0 +1,167 @@
+//! XEP-0363: HTTP File Upload. Users send files to each other through this server.
+//!
+//! | file            | content                                                         |
+//! |-----------------|-----------------------------------------------------------------|
+//! | `slot.rs`       | PURE: requests for slots, their signatures, names and paths     |
+//! | `media_type.rs` | PURE: which types are valid, and which a browser may show       |
+//! | `service.rs`    | the component `upload.DOMAIN`, which grants slots               |
+//! | `quota.rs`      | the limits of users and components, and the records of files    |
+//! | `http.rs`       | answers to HTTP requests: refusals and downloads                |
+//! | `receive.rs`    | uploads                                                         |
+//! | `admission.rs`  | which uploads run and wait                                      |
+//! | `writer.rs`     | writes a new file, if the disk has room for it                  |
+//! | `headers.rs`    | PURE: the headers of downloads                                  |
+//! | `range.rs`      | PURE: which part of a file is wanted                            |
+//! | `content.rs`    | reads a file in pieces, wherever it is                          |
+//! | `files.rs`      | the directory with the files of this node                       |
+//! | `remote.rs`     | files on the other nodes of a cluster                           |
+//! | `copies.rs`     | copies a new file to the replicas                               |
+//! | `repair.rs`     | makes missing copies, and deletes those that are not needed     |
+//! | `backup.rs`     | reads files for a backup, and writes those of a restore         |
+//! | `bucket.rs`     | files in a bucket (S3) instead of a directory                   |
+//! | `check.rs`      | slots for `althing check`                                       |
+//! | `cleanup.rs`    | deletes old files, and gives back the quota of unused slots     |
+//!
+//! The store records each complete file with its owner (`server/storage/src/concerns/uploads.rs`). A file without
+//! this record does not exist for clients. So the deletion of an account needs no further steps.
+//!
+//! In a cluster, each node with a replica of the store keeps a copy of each file. Nothing records where the copies are: nodes ask
+//! each other.
+
+mod admission;
+mod backup;
+mod bucket;
+mod check;
+mod cleanup;
+mod content;
+mod copies;
+mod files;
+mod headers;
+mod http;
+mod media_type;
+mod quota;
+mod range;
+mod receive;
+mod remote;
+mod repair;
+mod service;
+mod slot;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use tracing::{debug, warn};
+
+use althing_base::config::Config;
+use althing_base::runtime::web_body::{NODE_SEND_BYTES, SendBudget};
+use althing_engine::core::context::{NodeContext, State};
+use althing_engine::core::module::Apply;
+use althing_engine::routing::components::host;
+
+use super::{Module, Spec};
+use admission::Admission;
+pub use backup::{Absence, FileRestore, copy_restored, read_for_backup};
+use bucket::Bucket;
+pub use check::{CHECK_USER_PREFIX, test_slot};
+use copies::Copies;
+pub use copies::copy_here;
+use files::Files;
+pub use http::answer;
+pub use remote::{find_here, read_here};
+use repair::Repair;
+pub use repair::lacks;
+pub use service::Granted;
+use service::Service;
+pub use slot::PATH;
+use writer::DiskLedger;
+
+/// The module.
+pub(super) const MODULE: Upload = Upload;
+
+const SPEC: Spec = Spec { name: "upload", document: "XEP-0363", version: "1.2.0", title: "HTTP File Upload" };
+
+/// Pause before a service that has ended starts again, for example with a changed configuration.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+pub(super) struct Upload;
+
+impl Module for Upload {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn start(&self, config: &Config, state: &mut State) -> anyhow::Result<()> {
+        state.add(Uploads::new(Files::new(config.upload_directory()), Bucket::read(&config.upload)?));
+        Ok(())
+    }
+
+    fn reload(&self, config: &Config) -> anyhow::Result<Apply> {
+        let bucket = Bucket::read(&config.upload)?.map(Arc::new);
+        Ok(Box::new(move |node| node.state::<Uploads>().bucket.store(bucket)))
+    }
+}
+
+/// The state of the module.
+struct Uploads {
+    files: Files,
+    admission: Admission,
+    disk: DiskLedger,
+    copies: Copies,
+    repair: Repair,
+    /// The memory for the downloads of all connections.
+    send_budget: SendBudget,
+    /// Where new files are stored, instead of the directory.
+    bucket: ArcSwapOption<Bucket>,
+}
+
+impl Uploads {
+    fn new(files: Files, bucket: Option<Bucket>) -> Self {
+        Uploads {
+            files,
+            admission: Admission::default(),
+            disk: DiskLedger::default(),
+            copies: Copies::default(),
+            repair: Repair::default(),
+            send_budget: SendBudget::new(NODE_SEND_BYTES),
+            bucket: bucket.map(Arc::new).into(),
+        }
+    }
+}
+
+/// Offers the service to the users of each domain, deletes old files, and makes missing copies. Runs until it is dropped.
+pub async fn run(node: Arc<NodeContext>) {
+    let domains = node.config().xmpp.domains.clone();
+    let services = domains.iter().map(|domain| serve(&node, domain));
+    tokio::join!(join_all(services), cleanup::run(&node), Box::pin(repair::run(&node)));
+}
+
+/// Runs the component of a domain as long as it is configured.
+async fn serve(node: &Arc<NodeContext>, domain: &str) {
+    let address = format!("upload.{domain}");
+    let mut is_warned = false;
+    loop {
+        let service = Service::new(&node.config(), domain);
+        if let Some(service) = service.filter(|_| node.config().upload_obstacle(domain).is_none()) {
+            let files = &node.state::<Uploads>().files;
+            match files.prepare().await {
+                Ok(()) => match host::start(node, &address, service).await {
+                    Ok(component) => component.detached().await,
+                    Err(error) => debug!(jid = address, %error, "no file upload yet"),
+                },
+                Err(error) if !is_warned => {
+                    is_warned = true;
+                    let directory = files.directory().display();
+                    warn!(path = %directory, %error, "no file upload: upload.directory cannot be created");
+                }
+                Err(_) => {}
+            }
+        }
+        sleep(RESTART_DELAY).await;
+    }
+}

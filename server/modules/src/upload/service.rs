@@ -1,0 +1,180 @@
+//! The component `upload.DOMAIN`: answers requests for upload slots (§4).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use minidom::Element;
+
+use althing_base::config::{Config, Upload as Settings};
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::effect::Effect;
+use althing_engine::core::pipeline::Effects;
+use althing_engine::routing::components::{Component, Ending, QueuedStanza};
+use althing_proto::disco::{Identity, Info};
+use althing_proto::form::{Field, Form};
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition, StanzaError};
+use althing_proto::xml::build::BuilderExt;
+use althing_proto::xml::name;
+use althing_storage::{IN_BUCKET, StorageError};
+
+use super::slot::{self, SlotKey, SlotRequest};
+use super::{Uploads, quota};
+
+/// Maximum number of requests that are answered at the same time.
+const MAX_PARALLEL: usize = 32;
+
+/// The component of one domain.
+pub(super) struct Service {
+    /// The domain whose users it serves.
+    host: String,
+    settings: Settings,
+    /// The URL without a path.
+    url: String,
+}
+
+impl Service {
+    /// The service for the users of `host`. `None` if they cannot upload files.
+    pub(super) fn new(config: &Config, host: &str) -> Option<Self> {
+        let url = config.upload_url(host)?;
+        Some(Service { host: host.to_owned(), settings: config.upload.clone(), url })
+    }
+
+    /// The answer to a stanza. `None` if nobody expects one.
+    pub(super) async fn answer(&self, stanza: &Stanza, node: &Arc<NodeContext>) -> Option<Stanza> {
+        if matches!(stanza.kind(), Kind::Presence(_)) {
+            return None;
+        }
+        let payload = stanza.payload().filter(|_| stanza.kind() == Kind::Iq(IqType::Get));
+        let Some(request) = payload.filter(|payload| payload.has_ns(ns::UPLOAD)) else {
+            return stanza.error(StanzaCondition::ServiceUnavailable);
+        };
+        let granted = match owner(stanza.from(), node) {
+            Some(owner) => self.grant(request, owner, node).await,
+            None => {
+                let text = "only users with an account on this server, and components with upload = true, can upload files";
+                Err(StanzaError::new(StanzaCondition::Forbidden, text))
+            }
+        };
+        match granted {
+            Ok(slot) => Some(stanza.result(Some(slot.to_element()))),
+            Err(error) => stanza.error(error),
+        }
+    }
+
+    /// Checks the request of `owner`, and returns the slot.
+    ///
+    /// # Errors
+    /// The error for the client (§6).
+    pub(super) async fn grant(
+        &self,
+        request: &Element,
+        owner: BareJid,
+        node: &Arc<NodeContext>,
+    ) -> Result<Granted, StanzaError> {
+        let now = node.now();
+        let request = SlotRequest::read(request, &self.settings, now)?;
+        let busy = |text: &str| StanzaError::new(StanzaCondition::ResourceConstraint, text);
+        let (Some(secret), Some(id)) = (node.stream_secret.get(), node.random()) else {
+            return Err(busy("the server has just started: try again soon"));
+        };
+        if owner.node().is_none() && node.links.spoken() < quota::RECORD_SINCE {
+            return Err(busy("files can be uploaded when all nodes run the same release"));
+        }
+        let unavailable = |error: &StorageError| {
+            tracing::debug!(%error, "no upload slot: the store does not answer");
+            busy("the server cannot check your quota now: try again soon")
+        };
+        let exceeded = quota::check(node, &owner, request.size, request.is_lasting).await;
+        if let Some(limit) = exceeded.map_err(|error| unavailable(&error))? {
+            return Err(slot::quota_reached(limit.bytes, limit.retry_at));
+        }
+        let slot = request.grant(id, owner, now);
+        let get = format!("{}{}", self.url, slot::path(&slot.id, &slot.name));
+        let Some(bucket) = node.state::<Uploads>().bucket.load_full() else {
+            let authorization = Some(SlotKey::new(secret).sign(&slot));
+            return Ok(Granted { put: get.clone(), authorization, get });
+        };
+        // The server does not see the upload, so the file counts until the cleanup finds that it is missing.
+        let put = bucket.upload_url(&slot, now);
+        match quota::record(node, &slot, IN_BUCKET).await {
+            Ok(_) => Ok(Granted { put, authorization: None, get }),
+            Err(StorageError::Full { limit, .. }) => Err(slot::quota_reached(limit, None)),
+            Err(error) => Err(unavailable(&error)),
+        }
+    }
+}
+
+/// What a client needs for an upload and for its receivers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Granted {
+    /// The URL for the upload.
+    pub put: String,
+    /// The value of the header `Authorization` for the upload, if there is one.
+    pub authorization: Option<String>,
+    /// The URL for downloads.
+    pub get: String,
+}
+
+impl Granted {
+    /// §4.
+    fn to_element(&self) -> Element {
+        let header = self.authorization.as_ref().map(|authorization| {
+            let header = Element::builder("header", ns::UPLOAD).set(name!("name"), "Authorization");
+            header.append(authorization.as_str()).build()
+        });
+        Element::builder("slot", ns::UPLOAD)
+            .append(Element::builder("put", ns::UPLOAD).set(name!("url"), &self.put).append_all(header))
+            .append(Element::builder("get", ns::UPLOAD).set(name!("url"), &self.get))
+            .build()
+    }
+}
+
+/// To whom the files of a sender belong: to an account of this server, or to a component, whichever of its addresses asks. `None`
+/// if the sender gets no slots.
+fn owner(from: Option<&Jid>, node: &NodeContext) -> Option<BareJid> {
+    let domain = from?.domain().as_str();
+    if node.config().is_uploading_component(domain) {
+        return BareJid::new(domain).ok();
+    }
+    let user = from?.to_bare();
+    (node.serves(domain) && user.node().is_some() && !is_anonymous(&user)).then_some(user)
+}
+
+#[async_trait]
+impl Component for Service {
+    /// §3.
+    fn description(&self) -> Option<Info> {
+        let limit = Field { kind: None, ..Field::text("max-file-size") };
+        let form =
+            Form::result().typed(ns::UPLOAD).with(limit.value(self.settings.max_file_bytes.to_string()));
+        Some(Info {
+            identities: vec![Identity::new("store", "file").named("HTTP File Upload")],
+            features: [ns::UPLOAD.to_owned()].into_iter().chain(slot::purposes(&self.settings)).collect(),
+            forms: vec![form],
+        })
+    }
+
+    async fn receive(
+        &mut self,
+        letters: &mut VecDeque<QueuedStanza>,
+        node: &Arc<NodeContext>,
+    ) -> Result<Effects, Ending> {
+        let asked = letters.iter().take(MAX_PARALLEL).map(|letter| self.answer(&letter.stanza, node));
+        let answers = join_all(asked).await;
+        letters.drain(..answers.len());
+        Ok(answers.into_iter().flatten().map(Effect::Route).collect())
+    }
+
+    /// The description has to change with the configuration, so the component ends, and a new one starts.
+    fn configure(&mut self, config: &Config) -> Result<(), Ending> {
+        let is_same =
+            config.upload == self.settings && config.upload_url(&self.host).as_ref() == Some(&self.url);
+        if is_same { Ok(()) } else { Err(Ending::Gone(Bytes::new())) }
+    }
+}

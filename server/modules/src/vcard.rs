@@ -1,0 +1,186 @@
+//! XEP-0054: vcard-temp. Each account has one vCard, which is stored as a document. All users can read it.
+
+use std::sync::Arc;
+
+use althing_base::rules::own_xml;
+use althing_base::rules::published_presence::Avatar;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::effect::{Effect, UserEvent};
+use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
+use althing_proto::vcard::Photo;
+use althing_proto::xml::{Element, writer};
+use althing_storage::{LoadDocument, NewDocument, Storage, StorageError};
+
+use super::pubsub::Request;
+use super::pubsub::avatars::{self, PhotoChange};
+use super::roster::storage_failed;
+use super::{Feature, Module, Spec, search};
+
+/// The module.
+pub(super) const MODULE: Vcard = Vcard;
+
+const SPEC: Spec = Spec { name: "vcard", document: "XEP-0054", version: "1.3.0", title: "vcard-temp" };
+
+pub(super) struct Vcard;
+
+impl Module for Vcard {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn interests(&self) -> &'static [Interest] {
+        const {
+            let at = At::OWN_ACCOUNT.or(At::OTHER_ACCOUNT);
+            &[Interest::iq_get(ns::VCARD, at), Interest::iq_set(ns::VCARD, at)]
+        }
+    }
+
+    fn features(&self, _: &View<'_>) -> Vec<Feature> {
+        vec![Feature { var: ns::VCARD, at: At::SERVER.or(At::OWN_ACCOUNT) }]
+    }
+
+    fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        let Some(owner) = packet.account() else { return Outcome::Pass };
+        let own = packet.is_from_account(owner);
+        let Some(vcard) = packet.stanza.payload().filter(|vcard| vcard.name() == "vCard") else {
+            return Outcome::refuse(packet, StanzaCondition::BadRequest);
+        };
+        match packet.stanza.kind() {
+            Kind::Iq(IqType::Get) => get(packet, owner, own, view),
+            // The answer is the same if the account does not exist.
+            _ if !own => Outcome::refuse(packet, StanzaCondition::Forbidden),
+            _ => set(packet, owner, vcard, view),
+        }
+    }
+}
+
+/// §3.1, §3.3: answers with the vCard. For other users, an account without a vCard looks like an unknown account, and
+/// an empty vCard counts as none.
+fn get(packet: &Packet, owner: &BareJid, own: bool, view: &View<'_>) -> Outcome {
+    let (storage, owner, packet) = (view.node.storage.clone(), owner.clone(), packet.clone());
+    Outcome::background(async move {
+        match load(&storage, &owner).await {
+            Ok(Some(vcard)) if own || vcard.children().next().is_some() => {
+                vec![Effect::Route(packet.stanza.result(Some(vcard)))]
+            }
+            Ok(_) if own => refusal(&packet, StanzaCondition::ItemNotFound),
+            Ok(_) => refusal(&packet, StanzaCondition::ServiceUnavailable),
+            Err(error) => storage_failed(&packet, &error),
+        }
+    })
+}
+
+/// The vCard of an account.
+pub(super) async fn load(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
+    let document = storage.ask(LoadDocument { user: owner.clone(), document: ns::VCARD.to_owned() }).await?;
+    document.map(|document| own_xml::read_element(&document.content)).transpose()
+}
+
+/// §3.2: replaces the vCard.
+fn set(packet: &Packet, owner: &BareJid, vcard: &Element, view: &View<'_>) -> Outcome {
+    let mut content = Vec::new();
+    writer::write_element(vcard, ns::CLIENT, &mut content);
+    let limit = view.node.config().limits.vcard_bytes;
+    if content.len() > limit {
+        let text = format!("a vCard has at most {limit} bytes, this one has {}", content.len());
+        return Outcome::refuse(packet, StanzaError::new(StanzaCondition::PolicyViolation, text));
+    }
+    let request = Request::new(packet, owner, view);
+    let (node, owner) = (Arc::clone(view.node), owner.clone());
+    let (vcard, packet) = (vcard.clone(), packet.clone());
+    Outcome::background(async move {
+        let change = match photo_change(&node.storage, &owner, &vcard).await {
+            Ok(change) => change,
+            Err(error) => return storage_failed(&packet, &error),
+        };
+        match store(&node, &owner, &vcard).await {
+            Ok(mut effects) => {
+                effects.insert(0, Effect::Route(packet.stanza.result(None)));
+                if let Some(change) = change {
+                    effects.extend(avatars::from_vcard(&request, change).await);
+                }
+                effects
+            }
+            Err(error) => storage_failed(&packet, &error),
+        }
+    })
+}
+
+/// The change of the photo by the new `vcard` of an account. `None` if neither it nor the stored one has a photo.
+async fn photo_change(
+    storage: &Storage,
+    owner: &BareJid,
+    vcard: &Element,
+) -> Result<Option<PhotoChange>, StorageError> {
+    if let Some(photo) = Photo::find(vcard) {
+        return Ok(Some(PhotoChange::Set(photo)));
+    }
+    match load(storage, owner).await {
+        Ok(before) => Ok(before.as_ref().and_then(Photo::find).map(PhotoChange::Removed)),
+        // It is reported, and the user must be able to replace it.
+        Err(StorageError::UnreadableXml) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The document for a vCard. Its note is the hash of the photo.
+pub fn document(owner: &BareJid, vcard: &Element) -> NewDocument {
+    let note = Photo::find(vcard).map(|photo| photo.hash()).unwrap_or_default().into();
+    let (words, shown) = search::listing(owner, vcard);
+    NewDocument { content: writer::to_string(vcard, ns::CLIENT).into(), note, words, shown }
+}
+
+/// Stores the vCard of an account. The returned effect notifies its sessions: their presence then contains the new photo (XEP-0398).
+pub(super) async fn store(
+    node: &NodeContext,
+    owner: &BareJid,
+    vcard: &Element,
+) -> Result<Effects, StorageError> {
+    let new = document(owner, vcard);
+    let hash = (!new.note.is_empty()).then(|| String::from_utf8_lossy(&new.note).into_owned());
+    let revision = node.storage.store_document(owner, ns::VCARD, new).await?;
+    let event = UserEvent::Avatar(Avatar { revision, hash });
+    Ok(vec![Effect::Notify { account: owner.clone(), event }])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use althing_engine::core::pipeline::Pass;
+    use althing_proto::stanza::Stanza;
+
+    use super::*;
+
+    #[actix_rt::test]
+    async fn a_vcard_is_bounded_by_the_configuration() {
+        let node = crate::testing::context();
+        node.configure(|config| config.limits.vcard_bytes = 1_024);
+        let node = Arc::new(node);
+        let account = BareJid::new("a@localhost").unwrap();
+        node.has_account(&account).await;
+        let view = View { node: &node, session: None, now: node.now() };
+        let mut answers = Vec::new();
+        for size in [900, 1_024] {
+            let xml = format!(
+                "<iq xmlns='jabber:client' type='set' id='v' from='a@localhost/x'><vCard xmlns='vcard-temp'>\
+                 <DESC>{}</DESC></vCard></iq>",
+                "x".repeat(size)
+            );
+            let stanza = Stanza::parse(xml.parse().unwrap()).unwrap();
+            let effects = match Vcard.process(&Packet::new(stanza, Pass::Account(account.clone())), &view) {
+                Outcome::Later(future) | Outcome::Background(future) => future.await,
+                Outcome::Done(effects) => effects,
+                _ => Vec::new(),
+            };
+            match effects.first() {
+                Some(Effect::Route(answer)) => answers.push(answer.error_condition()),
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(answers, [None, Some(StanzaCondition::PolicyViolation)]);
+    }
+}

@@ -1,0 +1,45 @@
+//! XEP-0292: vCard4 Over XMPP. Clients publish vCards to nodes of their account, so the module `pubsub` answers their requests. This
+//! module has the configuration that these nodes begin with.
+
+use althing_engine::core::pipeline::{At, View};
+use althing_proto::pubsub::{AccessModel, NodeConfig};
+
+use super::pubsub::publish;
+use super::{Feature, Module, Spec};
+
+/// §3: the namespace of the vCards, which is also the feature (§7).
+const VCARD4: &str = "urn:ietf:params:xml:ns:vcard-4.0";
+/// §4.1: the node with the user's own vCard.
+const OWN: &str = "urn:xmpp:vcard4";
+/// §5.2: the node with the vCards that the user has written about contacts.
+const CONTACTS: &str = "urn:xmpp:contacts";
+
+/// The module.
+pub(super) const MODULE: Vcard4 = Vcard4;
+
+const SPEC: Spec =
+    Spec { name: "vcard4", document: "XEP-0292", version: "0.12.0", title: "vCard4 Over XMPP" };
+
+pub(super) struct Vcard4;
+
+impl Module for Vcard4 {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn features(&self, _: &View<'_>) -> Vec<Feature> {
+        vec![Feature { var: VCARD4, at: At::SERVER.or(At::OWN_ACCOUNT) }]
+    }
+}
+
+/// The configuration of a new node for vCards. `None` for other nodes.
+pub(super) fn node_config(name: &str) -> Option<NodeConfig> {
+    match name {
+        // Everybody can read the vCard (§9). Notifications do not contain it, because it can be large (§4.2.2).
+        OWN => {
+            Some(NodeConfig { access: AccessModel::Open, has_payloads: false, ..NodeConfig::of_account() })
+        }
+        CONTACTS => Some(publish::private_node()),
+        _ => None,
+    }
+}

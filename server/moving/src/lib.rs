@@ -1,0 +1,4 @@
+//! Reads the data of other XMPP servers as one stream of records, for `althing import`.
+
+pub mod model;
+pub mod readers;

@@ -1,0 +1,162 @@
+//! The output of the readers of other servers' data: a stream of records that is the same for all sources.
+//!
+//! A reader translates the format and decides nothing else. Addresses stay text, and most data is the XML of the protocol by
+//! which a client would read it. The loader checks it, and reports what it cannot use with the origin of the record.
+//!
+//! The order of the records:
+//!
+//! 1. [`Record::User`] or [`Record::Room`] begins an owner, and all its records follow before the next owner.
+//! 2. Within an owner any order is allowed, except that archived messages, waiting messages and the items of a node each
+//!    come oldest first, and that the archived messages of a room are its last records.
+//! 3. [`Record::Group`] comes after all users.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use althing_proto::sasl::{Hash, ScramKeys, Secret};
+use althing_proto::time::Timestamp;
+use althing_proto::xml::Element;
+
+/// Where a record stands in the source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Origin {
+    /// The file or directory.
+    pub file: Arc<Path>,
+    /// The position in it.
+    pub position: Position,
+}
+
+/// A position in a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum Position {
+    /// The file as a whole.
+    Whole,
+    /// A line; the first is 1.
+    Line(u64),
+    /// A row of a database table.
+    Row { table: &'static str, id: i64 },
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let file = self.file.display();
+        match self.position {
+            Position::Whole => write!(f, "{file}"),
+            Position::Line(line) => write!(f, "{file}:{line}"),
+            Position::Row { table, id } => write!(f, "{file}: table {table}, row {id}"),
+        }
+    }
+}
+
+/// One piece of data. Stanzas in it have the namespace `jabber:client`.
+#[derive(Debug, Clone)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum Record {
+    /// Begins an account. `name` is the local part, without the escapes of file names.
+    User { name: String, host: String },
+    /// The password in plain text.
+    Password(Secret),
+    /// The keys of one SCRAM mechanism, as octets. An account can have several.
+    Keys(Hash, ScramKeys),
+    /// When the account was created.
+    Created(Timestamp),
+    /// The account is disabled.
+    Disabled,
+    /// `<item xmlns='jabber:iq:roster'/>` with `jid`, `name`, `subscription`, `ask`, `approved` and groups (RFC 6121 §2.1.2).
+    Contact(Element),
+    /// `<presence type='subscribe' from='…'/>`: a request that the user has not answered.
+    SubscriptionRequest(Element),
+    /// `<vCard xmlns='vcard-temp'/>` of the user or the room.
+    Vcard(Element),
+    /// An address on the block list (XEP-0191).
+    Blocked(String),
+    /// `<list xmlns='jabber:iq:privacy' name='…'/>` with its items (XEP-0016).
+    PrivacyList(Element),
+    /// The name of the default privacy list.
+    DefaultPrivacyList(String),
+    /// One child of `<query xmlns='jabber:iq:private'/>` (XEP-0049).
+    Private(Element),
+    /// The configuration of a PEP node, with the names and values of XEP-0060 §16.4.4, such as `pubsub#access_model`. Fields that
+    /// are left out get the default of this server, so a reader adds those whose default differs in its source.
+    Node { node: String, config: Vec<Setting> },
+    /// An affiliation with a PEP node (XEP-0060 §4.1).
+    NodeAffiliation { node: String, jid: String, affiliation: String },
+    /// A subscription to a PEP node, with its state (XEP-0060 §4.2).
+    NodeSubscription { node: String, jid: String, state: String },
+    /// An item of a PEP node. The node needs no [`Record::Node`].
+    Item {
+        node: String,
+        id: String,
+        published: Option<Timestamp>,
+        publisher: Option<String>,
+        payload: Element,
+    },
+    /// A message that waits for the user. Without `stamp`, the time is that of its `<delay/>`.
+    Waiting { stamp: Option<Timestamp>, message: Element },
+    /// `<prefs xmlns='urn:xmpp:mam:2'/>` (XEP-0441).
+    ArchivePreferences(Element),
+    /// A message in the archive of the user or the room, with the id that clients know. In a room, its `from` has the nickname, and
+    /// `author` is the real address.
+    Archived { id: Option<String>, stamp: Timestamp, author: Option<String>, message: Element },
+    /// Begins a persistent room. `config` has the names and values of XEP-0045 §16.5.3, such as `muc#roomconfig_membersonly`.
+    Room { name: String, host: String, config: Vec<Setting> },
+    /// An affiliation with the room (XEP-0045 §5.2), and the reserved nickname.
+    RoomAffiliation { jid: String, affiliation: String, nick: Option<String> },
+    /// The subject of the room, and the nickname of its author.
+    Subject { text: String, nick: Option<String>, stamp: Option<Timestamp> },
+    /// A shared roster group, with the addresses of its members.
+    Group { name: String, members: Vec<String> },
+}
+
+/// A field of a configuration form. Flags are `1` or `0`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Setting {
+    /// The name of the field.
+    pub var: String,
+    /// Its values.
+    pub values: Vec<String>,
+}
+
+/// The import has ended: it was interrupted, or the server does not answer. The reader returns at once; the sink knows the reason.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stopped;
+
+/// Receives what a reader finds. A reader runs on a thread of its own, and these methods may block.
+pub trait Sink {
+    /// Takes the next record. Records of owners on other hosts are given too: the sink selects.
+    fn record(&mut self, origin: &Origin, record: Record) -> Result<(), Stopped>;
+
+    /// Reports valid data that has no place in this server. `reason` is the same for all data of its kind, such as "the store
+    /// `cloud_notify` is not imported: clients enable push again", because the report counts by it.
+    fn skipped(&mut self, origin: &Origin, reason: &str);
+
+    /// Reports data that cannot be read. The reader continues with the next part that it can find. `problem` contains no password
+    /// and no text of a message.
+    fn broken(&mut self, origin: &Origin, problem: &str);
+
+    /// Tells how much of the source is read, in any unit: bytes, files or rows.
+    fn progress(&mut self, done: u64, total: u64);
+}
+
+/// Data of another server.
+pub trait Source: Send {
+    /// The kind of source, for the operator: "Prosody's data directory".
+    fn description(&self) -> String;
+
+    /// Reads everything once, with memory that does not grow with the number of users or messages.
+    fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped>;
+}
+
+/// Why a path is no source.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum OpenError {
+    /// It cannot be read.
+    #[error("cannot read {}: {source}", path.display())]
+    Io { path: PathBuf, source: std::io::Error },
+    /// It has no known format. The text says what was expected, and what to do.
+    #[error("{0}")]
+    Unknown(String),
+}

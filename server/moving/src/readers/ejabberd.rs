@@ -1,0 +1,540 @@
+//! The file of `ejabberdctl dump`: the rows of ejabberd's Mnesia tables, one table after another.
+//!
+//! The first pass puts the place of each row into an index, and the second reads the rows by their owners.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{BufReader, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+
+use althing_proto::foreign::erlang::{self, Term};
+use althing_proto::foreign::records::{RawRecord, Records};
+use althing_proto::ns;
+use althing_proto::sasl::Secret;
+use althing_proto::time::Timestamp;
+use althing_proto::xml::build::{BuilderExt, ElementExt};
+use althing_proto::xml::{Element, name, own};
+
+use super::elements::{self, Contact, EncodedKeys, RoomConfig, into_client, text_element};
+use super::index::{Entry, Index};
+use super::output::{Outcome, Output};
+use crate::model::{Position, Record, Setting, Sink, Source, Stopped};
+
+/// The tables that are imported.
+const TABLES: &[&str] = &[
+    "archive_msg",
+    "archive_prefs",
+    "muc_room",
+    "offline_msg",
+    "passwd",
+    "privacy",
+    "private_storage",
+    "pubsub_item",
+    "pubsub_node",
+    "pubsub_state",
+    "roster",
+    "sr_group",
+    "sr_user",
+    "vcard",
+];
+/// Tables that ejabberd derives from others, or uses as caches.
+const DERIVED: &[&str] =
+    &["caps_features", "pubsub_index", "pubsub_orphan", "roster_version", "vcard_search"];
+/// The host of shared roster groups in the index, so that they come after all users.
+const LAST_HOST: &str = "\u{10FFFF}";
+/// The options of a PEP node that XEP-0060 §16.4.4 has under the same name. The others describe ejabberd.
+const NODE_OPTIONS: &[&str] = &[
+    "access_model",
+    "deliver_notifications",
+    "deliver_payloads",
+    "description",
+    "item_expire",
+    "itemreply",
+    "max_items",
+    "notify_config",
+    "notify_delete",
+    "notify_retract",
+    "persist_items",
+    "publish_model",
+    "roster_groups_allowed",
+    "send_last_published_item",
+    "title",
+    "type",
+];
+
+pub(super) struct Dump {
+    path: PathBuf,
+}
+
+impl Dump {
+    pub(super) fn new(path: &Path) -> Self {
+        Dump { path: path.to_owned() }
+    }
+
+    fn read_all(&self, out: &mut Output<'_>) -> Outcome {
+        let mut file = BufReader::new(File::open(&self.path)?);
+        let bytes = file.get_ref().metadata()?.len();
+        let mut records = Records::new(&mut file, erlang::ROW_START, 1);
+        let columns = Columns::new(
+            &erlang::parse(&records.next().ok_or("the file is empty")??)?.unwrap_or(Term::Other),
+        );
+        let (mut index, mut has_accounts) = (Index::new()?, false);
+        out.each(records, |out, record| {
+            let record = record?;
+            out.origin.position = Position::Line(record.line);
+            out.progress(record.offset, 2 * bytes);
+            has_accounts |= record.bytes.starts_with(b"{passwd,");
+            list(&record, &columns, &mut index, out)
+        })?;
+        if !has_accounts {
+            out.origin.position = Position::Whole;
+            out.skip(
+                "the dump has no accounts. If ejabberd keeps them in SQL, use `ejabberdctl export_piefxis`",
+            )?;
+        }
+        let mut reader = Reader { file, columns, index: &index, done: 0, owner: Owner::None };
+        let mut previous = Entry::default();
+        index.visit(|entry| {
+            if !entry.has_owner_of(&previous) {
+                reader.owner = Owner::None;
+            }
+            let outcome = reader.load(&entry, out).and_then(|row| reader.read_row(&entry, &row, out));
+            out.progress(bytes + reader.done, 2 * bytes);
+            previous = entry;
+            Ok(out.settle(outcome)?)
+        })
+    }
+}
+
+impl Source for Dump {
+    fn description(&self) -> String {
+        "a dump of ejabberd".to_owned()
+    }
+
+    fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped> {
+        let mut out = Output::new(sink, &self.path);
+        let outcome = self.read_all(&mut out);
+        out.settle(outcome)
+    }
+}
+
+/// The names of the columns of each table, from the first record. They differ between versions.
+struct Columns(HashMap<String, Vec<Term>>);
+
+impl Columns {
+    fn new(header: &Term) -> Self {
+        let tables = header.at(1).parts().iter().filter_map(|table| {
+            Some((table.at(0).atom()?.to_owned(), table.at(1).get("attributes").parts().to_vec()))
+        });
+        Columns(tables.collect())
+    }
+
+    /// Parses a row into a list of pairs, with the name of its table under `table`.
+    fn parse(&self, record: &RawRecord) -> Outcome<Term> {
+        let Some(Term::Tuple(values)) = erlang::parse(record)? else { return Err("expected a row".into()) };
+        let names = values.first().and_then(Term::atom).and_then(|table| self.0.get(table));
+        let names =
+            names.filter(|names| names.len() + 1 == values.len()).ok_or("the row does not fit its table")?;
+        let names = [Term::Atom("table".to_owned())].into_iter().chain(names.iter().cloned());
+        Ok(Term::List(names.zip(values).map(|(name, value)| Term::Tuple(vec![name, value])).collect()))
+    }
+}
+
+fn text(term: &Term) -> Outcome<&str> {
+    Ok(term.text().ok_or("expected a text in UTF-8")?)
+}
+
+fn atom(term: &Term) -> Outcome<&str> {
+    Ok(term.atom().ok_or("expected an atom")?)
+}
+
+fn is_true(term: &Term) -> bool {
+    term.atom() == Some("true")
+}
+
+/// `{User, Server}`, `{User, Server, Resource}` or `{jid, User, Server, Resource, ..}` as text.
+fn address(term: &Term) -> Outcome<String> {
+    let first = usize::from(term.at(0).atom() == Some("jid"));
+    let (user, server, resource) =
+        (text(term.at(first))?, text(term.at(first + 1))?, term.at(first + 2).text());
+    let bare = if user.is_empty() { server.to_owned() } else { format!("{user}@{server}") };
+    Ok(resource
+        .filter(|resource| !resource.is_empty())
+        .map(|resource| format!("{bare}/{resource}"))
+        .unwrap_or(bare))
+}
+
+fn addresses(list: &Term) -> Outcome<Vec<String>> {
+    list.parts().iter().map(address).collect()
+}
+
+/// `{Megaseconds, Seconds, Microseconds}` in microseconds.
+fn microseconds(term: &Term) -> Option<i64> {
+    term.parts().iter().try_fold(0_i64, |sum, part| sum.checked_mul(1_000_000)?.checked_add(part.integer()?))
+}
+
+fn time(term: &Term) -> Option<Timestamp> {
+    let micros = microseconds(term).filter(|_| term.parts().len() == 3)?;
+    Some(Timestamp::from_millis(u64::try_from(micros).ok()? / 1_000))
+}
+
+/// The owner in the index of the rows that belong to the node with this number.
+fn node_key(number: &Term) -> Outcome<String> {
+    Ok(format!("node {}", number.integer().ok_or("the number of a node is missing")?))
+}
+
+/// The same for the group `{Name, Host}`.
+fn group_key(group: &Term) -> Outcome<String> {
+    Ok(format!("group {} {}", text(group.at(1))?, text(group.at(0))?))
+}
+
+/// Adds a row to the index.
+fn list(record: &RawRecord, columns: &Columns, index: &mut Index, out: &mut Output<'_>) -> Outcome {
+    // Other tables can have terms that the parser does not know.
+    let name =
+        record.bytes.get(1..).unwrap_or_default().split(|byte| *byte == b',').next().unwrap_or_default();
+    let table = std::str::from_utf8(name).ok().filter(|table| columns.0.contains_key(*table));
+    let table = table.ok_or("the row does not begin with the name of a table")?;
+    if DERIVED.contains(&table) {
+        return out.skip("ejabberd's indexes and caches are not needed");
+    } else if !TABLES.contains(&table) {
+        return out.skip(&format!("the table `{}` is not imported", table.escape_debug()));
+    }
+    let row = columns.parse(record)?;
+    let of = |us: &Term| Outcome::Ok((text(us.at(1))?.to_owned(), text(us.at(0))?.to_owned()));
+    let (host, owner) = match table {
+        "muc_room" => of(row.get("name_host"))?,
+        "private_storage" => of(row.get("usns"))?,
+        "pubsub_node" if row.get("nodeid").at(0).text().is_some() => {
+            return out.skip("nodes of the publish-subscribe service are not imported");
+        }
+        "pubsub_node" => of(row.get("nodeid").at(0))?,
+        "pubsub_item" => (String::new(), node_key(row.get("itemid").at(1))?),
+        "pubsub_state" => (String::new(), node_key(row.get("stateid").at(1))?),
+        "sr_group" => (LAST_HOST.to_owned(), group_key(row.get("group_host"))?),
+        "sr_user" => (String::new(), group_key(row.get("group_host"))?),
+        _ => of(row.get("us"))?,
+    };
+    // An account and a room come before their other rows.
+    let part = if ["passwd", "muc_room"].contains(&table) { "" } else { table }.to_owned();
+    let when = if table == "pubsub_item" { row.get("modification").at(0) } else { row.get("timestamp") };
+    let order = microseconds(when).unwrap_or_default();
+    index.add(&Entry {
+        host,
+        owner,
+        part,
+        order,
+        offset: record.offset,
+        line: record.line,
+        ..Entry::default()
+    })
+}
+
+/// The owner that the rows so far have begun.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Owner {
+    None,
+    User,
+    Room,
+}
+
+struct Reader<'a> {
+    file: BufReader<File>,
+    columns: Columns,
+    index: &'a Index,
+    /// The bytes of the rows that were read again.
+    done: u64,
+    owner: Owner,
+}
+
+impl Reader<'_> {
+    fn load(&mut self, entry: &Entry, out: &mut Output<'_>) -> Outcome<Term> {
+        out.origin.position = Position::Line(entry.line);
+        self.file.seek(SeekFrom::Start(entry.offset))?;
+        let record = Records::new(&mut self.file, erlang::ROW_START, entry.line).next();
+        let record = record.ok_or("the file has changed during the import")??;
+        self.done += record.bytes.len() as u64;
+        self.columns.parse(&record)
+    }
+
+    /// Reads the rows that belong to a node or a group.
+    fn read_attached(
+        &mut self,
+        key: &str,
+        out: &mut Output<'_>,
+        mut read: impl FnMut(&Term, &mut Output<'_>) -> Outcome,
+    ) -> Outcome {
+        let (index, position) = (self.index, out.origin.position);
+        index.visit_attached(key, |entry| {
+            let outcome = self.load(&entry, out).and_then(|row| read(&row, out));
+            Ok(out.settle(outcome)?)
+        })?;
+        out.origin.position = position;
+        Ok(())
+    }
+
+    fn read_row(&mut self, entry: &Entry, row: &Term, out: &mut Output<'_>) -> Outcome {
+        let table = atom(row.get("table"))?;
+        match (table, self.owner) {
+            ("sr_group", _) => return self.read_group(row, out),
+            ("muc_room", _) => return self.read_room(entry, row.get("opts"), out),
+            ("archive_msg", Owner::Room) => return out.put(room_message(entry, row)?),
+            ("archive_msg", Owner::None) if row.get("type").atom() == Some("groupchat") => {
+                return out.skip("archives of rooms without a persistent configuration are not imported");
+            }
+            (_, Owner::Room) => {
+                return out.skip(&format!("rows of rooms in the table `{table}` are not imported"));
+            }
+            // With LDAP, a user has no row in `passwd`.
+            (_, Owner::None) => {
+                out.put(Record::User { name: entry.owner.clone(), host: entry.host.clone() })?
+            }
+            (_, Owner::User) => {}
+        }
+        self.owner = Owner::User;
+        match table {
+            "passwd" => out.put_all(password(row.get("password"))?),
+            "roster" => read_contact(row, out),
+            "vcard" => out.put(Record::Vcard(row.get("vcard").to_element()?)),
+            "private_storage" => out.put(Record::Private(row.get("xml").to_element()?)),
+            "privacy" => read_privacy(row, out),
+            "pubsub_node" => self.read_node(row, out),
+            "offline_msg" => {
+                let mut message = message(row)?;
+                message.set(name!("from"), address(row.get("from"))?);
+                message.set(name!("to"), address(row.get("to"))?);
+                out.put(Record::Waiting { stamp: time(row.get("timestamp")), message })
+            }
+            "archive_prefs" => {
+                let (always, never) = (addresses(row.get("always"))?, addresses(row.get("never"))?);
+                out.put(elements::archive_preferences(atom(row.get("default"))?, &always, &never))
+            }
+            _ => out.put(archived(row, None, message(row)?)?),
+        }
+    }
+
+    fn read_node(&mut self, row: &Term, out: &mut Output<'_>) -> Outcome {
+        let node = text(row.get("nodeid").at(1))?;
+        let config = row.get("options").parts().iter().filter_map(node_setting).collect();
+        out.put(Record::Node { node: node.to_owned(), config })?;
+        self.read_attached(&node_key(row.get("id"))?, out, |row, out| {
+            if row.get("table").atom() == Some("pubsub_state") {
+                return read_node_state(node, row, out);
+            }
+            let payload = row.get("payload").parts().iter().find(|part| part.at(0).atom() == Some("xmlel"));
+            let Some(payload) = payload else {
+                return out.skip("PEP items without a payload are not imported");
+            };
+            out.put(Record::Item {
+                node: node.to_owned(),
+                id: text(row.get("itemid").at(0))?.to_owned(),
+                published: time(row.get("modification").at(0)),
+                publisher: Some(address(row.get("modification").at(1))?),
+                payload: payload.to_element()?,
+            })
+        })
+    }
+
+    fn read_room(&mut self, entry: &Entry, options: &Term, out: &mut Output<'_>) -> Outcome {
+        // ejabberd also stores a temporary room while it sleeps.
+        if !is_true(options.get("persistent")) {
+            return out.skip("temporary rooms are not imported");
+        }
+        out.put(Record::Room {
+            name: entry.owner.clone(),
+            host: entry.host.clone(),
+            config: room_config(options).0,
+        })?;
+        self.owner = Owner::Room;
+        out.each(options.get("affiliations").parts(), |out, pair| {
+            // Newer versions have a reason beside the affiliation.
+            let affiliation = pair.at(1).atom().map_or_else(|| atom(pair.at(1).at(0)), Ok)?.to_owned();
+            out.put(Record::RoomAffiliation { jid: address(pair.at(0))?, affiliation, nick: None })
+        })?;
+        let (subject, author) = (options.get("subject"), options.get("subject_author"));
+        if let Some(subject) = subject.text().or(subject.at(0).at(2).text()).filter(|text| !text.is_empty()) {
+            let nick =
+                author.text().or(author.at(0).text()).filter(|nick| !nick.is_empty()).map(str::to_owned);
+            out.put(Record::Subject { text: subject.to_owned(), nick, stamp: None })?;
+        }
+        for option in ["subscribers", "hats_users", "captcha_protected", "logging"] {
+            if is_true(options.get(option)) || !options.get(option).parts().is_empty() {
+                out.skip(&format!("the room option `{option}` is not imported"))?;
+            }
+        }
+        let Some(vcard) = options.get("vcard").text().filter(|xml| !xml.is_empty()) else { return Ok(()) };
+        out.put(Record::Vcard(own::read(vcard.as_bytes()).map_err(|error| format!("the vCard: {error}"))?))
+    }
+
+    /// The members of a group here see each other. In ejabberd, each group lists the groups that its members see.
+    fn read_group(&mut self, row: &Term, out: &mut Output<'_>) -> Outcome {
+        let (id, options) = (row.get("group_host").at(0), row.get("opts"));
+        let displayed = options.get("displayed_groups").parts();
+        let is_rule = is_true(options.get("all_users")) || is_true(options.get("online_users"));
+        if is_rule || !displayed.contains(id) {
+            return out.skip(
+                "shared roster groups are only imported if they list their members, and these see each other",
+            );
+        }
+        if displayed.len() > 1 {
+            out.skip("members of a shared roster group do not see the members of other groups")?;
+        }
+        let mut members = Vec::new();
+        self.read_attached(&group_key(row.get("group_host"))?, out, |row, _| {
+            members.push(address(row.get("us"))?);
+            Ok(())
+        })?;
+        let labels = [options.get("label"), options.get("name"), id];
+        let name = labels.into_iter().filter_map(Term::text).find(|name| !name.is_empty());
+        out.put(Record::Group { name: name.ok_or("the group has no name")?.to_owned(), members })
+    }
+}
+
+fn password(term: &Term) -> Outcome<Option<Record>> {
+    let (hash, iterations) = match term.parts() {
+        [] => {
+            return Ok(Some(text(term)?)
+                .filter(|text| !text.is_empty())
+                .map(Secret::new)
+                .map(Record::Password));
+        }
+        [_, _, _, _, iterations] => ("sha", iterations),
+        [_, _, _, _, hash, iterations] => (atom(hash)?, iterations),
+        _ => return Err("the password has no known form".into()),
+    };
+    let keys = EncodedKeys {
+        hash: elements::erlang_hash(hash)?,
+        iterations: iterations.integer().and_then(|count| u32::try_from(count).ok()),
+        stored_key: text(term.at(1))?,
+        server_key: text(term.at(2))?,
+        salt: text(term.at(3))?,
+    };
+    keys.to_record().map(Some)
+}
+
+/// A row is a contact, a request that is not answered, or both.
+fn read_contact(row: &Term, out: &mut Output<'_>) -> Outcome {
+    let (jid, subscription, ask) =
+        (address(row.get("jid"))?, atom(row.get("subscription"))?, atom(row.get("ask"))?);
+    let contact = Contact {
+        jid: &jid,
+        name: Some(text(row.get("name"))?),
+        subscription: Some(subscription),
+        is_asked: ["out", "both", "subscribe"].contains(&ask),
+        is_approved: is_true(row.get("approved")),
+        groups: row.get("groups").parts().iter().map(text).collect::<Outcome<_>>()?,
+    };
+    if (subscription, ask, contact.name) != ("none", "in", Some("")) || !contact.groups.is_empty() {
+        out.put(contact.into_record())?;
+    }
+    if !["in", "both"].contains(&ask) {
+        return Ok(());
+    }
+    let status = row.get("askmessage").text().filter(|text| !text.is_empty());
+    let presence = Element::builder("presence", ns::CLIENT)
+        .append_all(status.map(|text| text_element("status", ns::CLIENT, text)));
+    out.put(elements::subscription_request(&jid, presence.build()))
+}
+
+fn read_privacy(row: &Term, out: &mut Output<'_>) -> Outcome {
+    out.each(row.get("lists").parts(), |out, list| {
+        let items = list.at(1).parts().iter().map(privacy_item).collect::<Outcome<_>>()?;
+        out.put(elements::privacy_list(text(list.at(0))?, items))
+    })?;
+    out.put_all(row.get("default").text().map(|name| Record::DefaultPrivacyList(name.to_owned())))
+}
+
+fn privacy_item(term: &Term) -> Outcome<Element> {
+    let [_, kind, value, action, Term::Integer(order), all, stanzas @ ..] = term.parts() else {
+        return Err("an item of a privacy list has no known form".into());
+    };
+    let stanzas = ["iq", "message", "presence-in", "presence-out"].into_iter().zip(stanzas);
+    let stanzas = stanzas.filter(|(_, is_set)| is_true(is_set) && !is_true(all));
+    let mut item = Element::builder("item", ns::PRIVACY)
+        .set(name!("action"), atom(action)?)
+        .set(name!("order"), order.to_string())
+        .append_all(stanzas.map(|(name, _)| Element::bare(name, ns::PRIVACY)))
+        .build();
+    let value = match atom(kind)? {
+        "none" => return Ok(item),
+        "jid" => address(value)?,
+        "subscription" => atom(value)?.to_owned(),
+        _ => text(value)?.to_owned(),
+    };
+    item.set(name!("type"), atom(kind)?);
+    item.set(name!("value"), value);
+    Ok(item)
+}
+
+fn node_setting(option: &Term) -> Option<Setting> {
+    let name = option.at(0).atom().filter(|name| NODE_OPTIONS.contains(name))?;
+    let values = match option.at(1) {
+        Term::Atom(flag) if flag == "true" || flag == "false" => {
+            vec![elements::flag(flag == "true").to_owned()]
+        }
+        Term::Atom(word) if word == "infinity" => vec!["max".to_owned()],
+        Term::Atom(word) => vec![word.clone()],
+        Term::Integer(number) => vec![number.to_string()],
+        other => other.parts().iter().chain([other]).filter_map(Term::text).map(str::to_owned).collect(),
+    };
+    Some(elements::setting(format!("pubsub#{name}"), values)).filter(|setting| !setting.values.is_empty())
+}
+
+fn read_node_state(node: &str, row: &Term, out: &mut Output<'_>) -> Outcome {
+    let (node, jid) = (node.to_owned(), address(row.get("stateid").at(0))?);
+    let affiliation = atom(row.get("affiliation"))?.replace('_', "-");
+    if affiliation != "none" {
+        out.put(Record::NodeAffiliation { node: node.clone(), jid: jid.clone(), affiliation })?;
+    }
+    let state = row.get("subscriptions").at(0).at(0).atom().map(str::to_owned);
+    out.put_all(state.map(|state| Record::NodeSubscription { node, jid, state }))
+}
+
+fn room_config(options: &Term) -> RoomConfig {
+    let mut config = RoomConfig::default();
+    let is_set = |name| is_true(options.get(name));
+    for (name, key) in [("roomname", "title"), ("roomdesc", "description"), ("lang", "lang")] {
+        config.set(name, options.get(key).text());
+    }
+    for (name, key) in [
+        ("persistentroom", "persistent"),
+        ("publicroom", "public"),
+        ("membersonly", "members_only"),
+        ("changesubject", "allow_change_subj"),
+        ("allowinvites", "allow_user_invites"),
+        ("enablearchiving", "mam"),
+    ] {
+        config.set_flag(name, is_set(key));
+    }
+    // With `members_by_default`, guests of a moderated room can speak.
+    config.set_flag("moderatedroom", is_set("moderated") && !is_set("members_by_default"));
+    config.set(
+        "whois",
+        [if options.get("anonymous").atom() == Some("false") { "anyone" } else { "moderators" }],
+    );
+    config.set_password(options.get("password").text().filter(|_| is_set("password_protected")));
+    config.set("maxusers", options.get("max_users").integer().map(|most| most.to_string()));
+    config.set("presencebroadcast", options.get("presence_broadcast").parts().iter().filter_map(Term::atom));
+    let is_forbidden = options.get("allow_private_messages").atom() == Some("false");
+    config.set("allowpm", options.get("allowpm").atom().or(is_forbidden.then_some("none")));
+    config
+}
+
+fn message(row: &Term) -> Outcome<Element> {
+    Ok(into_client(row.get("packet").to_element()?, &[]))
+}
+
+fn archived(row: &Term, author: Option<String>, message: Element) -> Outcome<Record> {
+    let stamp = time(row.get("timestamp")).ok_or("the message has no time")?;
+    Ok(Record::Archived { id: Some(text(row.get("id"))?.to_owned()), stamp, author, message })
+}
+
+/// ejabberd archives a message as its author has sent it to the room.
+fn room_message(room: &Entry, row: &Term) -> Outcome<Record> {
+    let (mut message, nick) = (message(row)?, text(row.get("nick"))?);
+    let separator = if nick.is_empty() { "" } else { "/" };
+    message.set(name!("from"), format!("{}@{}{separator}{nick}", room.owner, room.host));
+    message.unset(name!("to"));
+    while message.remove_child("x", ns::MUC_USER).is_some() {}
+    archived(row, Some(address(row.get("bare_peer"))?), message)
+}

@@ -1,0 +1,91 @@
+//! Recognizes the data of other servers, and reads it as records.
+
+mod ejabberd;
+mod elements;
+mod index;
+mod output;
+mod profile;
+mod prosody;
+mod xep0227;
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use super::model::{OpenError, Source};
+
+const EXPECTED: &str = "Give Prosody's data directory or SQLite database, the file of `ejabberdctl dump`, or a XEP-0227 \
+                        file or a folder of them: see docs/moving.md";
+
+/// The source at `path`. The kind of a file is found by its content.
+pub fn open(path: &Path) -> Result<Box<dyn Source>, OpenError> {
+    let metadata = fs::metadata(path).map_err(unreadable(path))?;
+    if metadata.is_dir() {
+        return open_folder(path);
+    }
+    if !metadata.is_file() {
+        return Err(unknown(path, "is no regular file. Save the data as a file first"));
+    }
+    let start = read_start(path)?;
+    let text = start.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&start).trim_ascii_start();
+    if start.starts_with(b"SQLite format 3\0") {
+        Ok(Box::new(prosody::Prosody::of_database(path)?))
+    } else if text.starts_with(b"{tables,") {
+        Ok(Box::new(ejabberd::Dump::new(path)))
+    } else if text.starts_with(b"<") && !text.starts_with(b"<\0") {
+        Ok(Box::new(xep0227::Export::of_file(path)?))
+    } else {
+        Err(unknown(path, &explain(text)))
+    }
+}
+
+/// Advice for a file that is no source, but begins like something that operators have at hand.
+fn explain(start: &[u8]) -> String {
+    let begins = |marks: &[&[u8]]| marks.iter().any(|mark| start.starts_with(mark));
+    if begins(&[b"\x1F\x8B", b"PK\x03\x04", b"\xFD7zXZ", b"\x28\xB5\x2F\xFD", b"BZh"])
+        || start.get(257..262) == Some(b"ustar")
+    {
+        "is packed. Unpack it first".to_owned()
+    } else if begins(&[b"\xFF\xFE", b"\xFE\xFF", b"<\0", b"\0<"]) {
+        "is in UTF-16. Convert it first: iconv -f UTF-16 -t UTF-8".to_owned()
+    } else if begins(&[b"\x01\x02\x03\x04"]) {
+        "is a binary file of ejabberd. Give the file that `ejabberdctl dump FILE` writes".to_owned()
+    } else if begins(&[b"return", b"item("]) {
+        "is a single file of Prosody. Give its data directory, such as /var/lib/prosody".to_owned()
+    } else if start.is_empty() {
+        format!("is empty. {EXPECTED}")
+    } else {
+        format!("has no known format. {EXPECTED}")
+    }
+}
+
+fn open_folder(path: &Path) -> Result<Box<dyn Source>, OpenError> {
+    if let Some(prosody) = prosody::Prosody::of_folder(path)? {
+        Ok(Box::new(prosody))
+    } else if let Some(export) = xep0227::Export::of_folder(path)? {
+        Ok(Box::new(export))
+    } else if path.join("schema.DAT").exists() {
+        Err(unknown(path, "is the database of ejabberd. Give the file that `ejabberdctl dump FILE` writes"))
+    } else {
+        Err(unknown(path, &format!("has no data of another server. {EXPECTED}")))
+    }
+}
+
+fn read_start(path: &Path) -> Result<Vec<u8>, OpenError> {
+    let mut start = Vec::new();
+    File::open(path).and_then(|file| file.take(1_024).read_to_end(&mut start)).map_err(unreadable(path))?;
+    Ok(start)
+}
+
+/// The paths in a folder, in no order.
+fn entries(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<PathBuf>> + use<>> {
+    Ok(fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())))
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> OpenError {
+    move |source| OpenError::Io { path: path.to_owned(), source }
+}
+
+fn unknown(path: &Path, text: &str) -> OpenError {
+    OpenError::Unknown(format!("{} {text}", path.display()))
+}

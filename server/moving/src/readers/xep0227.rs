@@ -1,0 +1,518 @@
+//! XEP-0227: Portable Import/Export Format for XMPP-IM Servers, with the deviations of the servers that write it.
+
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::BufReader;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use althing_proto::foreign::document::Document;
+use althing_proto::ns;
+use althing_proto::sasl::{Mechanism, Secret};
+use althing_proto::time::Timestamp;
+use althing_proto::xml::Element;
+use althing_proto::xml::build::ElementExt;
+
+use percent_encoding::percent_decode_str;
+
+use super::elements::{self, Contact, EncodedKeys, into_client};
+use super::index::{Entry, Index};
+use super::output::{Failure, Outcome, Output};
+use super::profile::Profile;
+use super::{EXPECTED, entries, read_start, unknown, unreadable};
+use crate::model::{OpenError, Position, Record, Sink, Source, Stopped};
+
+/// §4, and the namespace of the versions before 1.0.
+const PIE: [&str; 2] = ["urn:xmpp:pie:0", "http://www.xmpp.org/extensions/xep-0227.html#ns"];
+const FORMAT: &str = PIE[0];
+/// §4.3.
+const SCRAM: &str = "urn:xmpp:pie:0#scram";
+/// §4.11.
+const ARCHIVE: &str = "urn:xmpp:pie:0#mam";
+/// §5.
+const XINCLUDE: &str = "http://www.w3.org/2001/XInclude";
+/// The namespace of the additions of `althing export` to a user.
+const ALTHING: &str = "urn:althing:export:0";
+/// The attributes that Prosody adds to a user.
+const PROSODY: &str = "http://prosody.im/protocol/extended-xep0227";
+/// Maximum number of open elements and included files, which are read by recursion.
+const DEPTH: usize = 32;
+
+/// A file, or a folder of files.
+pub(super) struct Export {
+    path: PathBuf,
+    /// The canonical path of the folder that includes must not leave.
+    folder: PathBuf,
+    is_folder: bool,
+}
+
+/// The namespace of an element. Those of the format, which a file may also leave out, are all `FORMAT`.
+fn namespace(element: &Element) -> String {
+    let is_format = ["", ns::CLIENT].iter().chain(&PIE).any(|namespace| element.is_ns(namespace));
+    if is_format { FORMAT.to_owned() } else { element.ns() }
+}
+
+/// The root element of a file, without its content.
+fn root(path: &Path) -> Outcome<Element> {
+    let mut document = Document::new(BufReader::new(File::open(path)?));
+    Ok(document.enter()?.ok_or("the file has no element")?)
+}
+
+fn is_root(element: &Element) -> bool {
+    ["server-data", "host"].contains(&element.name()) && namespace(element) == FORMAT
+}
+
+fn is_xml_file(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("xml")) && path.is_file()
+}
+
+/// Refuses a file whose declaration names an encoding other than UTF-8.
+fn check_encoding(path: &Path) -> Result<(), OpenError> {
+    let start = String::from_utf8_lossy(&read_start(path)?).to_ascii_uppercase();
+    let declaration = start.split_once("<?XML ").and_then(|(_, rest)| rest.split_once("?>"));
+    let value =
+        declaration.and_then(|(inside, _)| inside.split_once("ENCODING")?.1.split(['"', '\'']).nth(1));
+    match value.map(str::escape_debug).map(|name| name.to_string()).as_deref() {
+        None | Some("UTF-8" | "UTF8" | "US-ASCII" | "ASCII") => Ok(()),
+        Some(name) => Err(unknown(
+            path,
+            &format!("is declared as {name}. Convert it with `iconv -f {name} -t UTF-8`, and declare UTF-8"),
+        )),
+    }
+}
+
+impl Export {
+    pub(super) fn of_file(path: &Path) -> Result<Self, OpenError> {
+        check_encoding(path)?;
+        let problem = match root(path) {
+            Ok(root) if is_root(&root) => {
+                let mut folder = path.canonicalize().map_err(unreadable(path))?;
+                folder.pop();
+                return Ok(Export { path: path.to_owned(), folder, is_folder: false });
+            }
+            Ok(root) if ["Openfire", "Wildfire"].contains(&root.name()) => {
+                "has Openfire's own format. Export again with the option XEP-0227".to_owned()
+            }
+            Ok(root) => format!(
+                "begins with <{}>, and not with <server-data xmlns='{FORMAT}'>. {EXPECTED}",
+                root.name()
+            ),
+            Err(Failure::Damaged(damage)) => format!("is no valid XML: {damage}"),
+            Err(Failure::Broken(_) | Failure::Stopped) => format!("has no XML element. {EXPECTED}"),
+        };
+        Err(unknown(path, &problem))
+    }
+
+    /// `None` if the folder has no XML files.
+    pub(super) fn of_folder(path: &Path) -> Result<Option<Self>, OpenError> {
+        let mut refusal = None;
+        for file in entries(path).map_err(unreadable(path))? {
+            let file = file.map_err(unreadable(path))?;
+            match is_xml_file(&file).then(|| Export::of_file(&file)) {
+                Some(Ok(_)) => {
+                    let folder = path.canonicalize().map_err(unreadable(path))?;
+                    return Ok(Some(Export { path: path.to_owned(), folder, is_folder: true }));
+                }
+                Some(Err(error)) => refusal = Some(error),
+                None => {}
+            }
+        }
+        refusal.map_or(Ok(None), Err)
+    }
+}
+
+impl Source for Export {
+    fn description(&self) -> String {
+        if self.is_folder { "a folder of XEP-0227 files" } else { "a XEP-0227 file" }.to_owned()
+    }
+
+    fn read(&mut self, sink: &mut dyn Sink) -> Result<(), Stopped> {
+        let mut out = Output::new(sink, &self.path);
+        let mut walk = Walk { folder: self.folder.clone(), ..Walk::default() };
+        let outcome = match self.is_folder {
+            true => walk.read_folder(&self.path, &mut out),
+            false => walk.read_file(&self.path, &Level::Server, &mut out),
+        };
+        out.settle(outcome)
+    }
+}
+
+/// The element whose children are read.
+#[derive(Clone)]
+enum Level {
+    Server,
+    Host(String),
+    User { host: String },
+    Roster,
+    Private,
+    Waiting,
+    Archive,
+    NodeSettings,
+    Nodes,
+    Items { node: String },
+}
+
+struct Input {
+    path: Arc<Path>,
+    document: Document<BufReader<File>>,
+    /// How many of its bytes the progress has counted.
+    counted: u64,
+}
+
+#[derive(Default)]
+struct Walk {
+    folder: PathBuf,
+    /// The device and inode of each file that was opened. A file is read once, so includes cannot multiply the work.
+    seen: HashSet<(u64, u64)>,
+    depth: usize,
+    done: u64,
+    /// The sizes of the files that were opened, and of those in the folder.
+    opened: u64,
+    listed: u64,
+    /// The PEP nodes of the current user that have a configuration, and whether one of them may be lost.
+    nodes: HashSet<String>,
+    has_lost_node: bool,
+    is_from_ejabberd: bool,
+}
+
+impl Walk {
+    /// Reads the main files, and then the files of hosts that none of them includes.
+    fn read_folder(&mut self, folder: &Path, out: &mut Output<'_>) -> Outcome {
+        let mut index = Index::new()?;
+        out.each(entries(folder)?, |out, file| {
+            let file = file?;
+            out.move_to(file.as_path(), Position::Whole);
+            if !is_xml_file(&file) {
+                return if file.is_dir() {
+                    Ok(())
+                } else {
+                    out.skip("files whose names do not end in .xml are not read")
+                };
+            }
+            self.listed += file.metadata()?.len();
+            // A damaged file is reported when it is read.
+            let host =
+                if root(&file).is_ok_and(|root| root.name() == "server-data") { "1" } else { "2" }.to_owned();
+            index.add(&Entry { host, owner: file.to_string_lossy().into_owned(), file, ..Entry::default() })
+        })?;
+        index.visit(|entry| {
+            out.move_to(entry.file.as_path(), Position::Whole);
+            let outcome = match entry.file.metadata() {
+                Ok(file) if self.seen.contains(&(file.dev(), file.ino())) => Ok(()),
+                _ => self.read_file(&entry.file, &Level::Server, out),
+            };
+            Ok(out.settle(outcome)?)
+        })
+    }
+
+    fn read_file(&mut self, path: &Path, level: &Level, out: &mut Output<'_>) -> Outcome {
+        check_encoding(path).map_err(|error| error.to_string())?;
+        let file = File::open(path)?;
+        let metadata = file.metadata()?;
+        if !self.seen.insert((metadata.dev(), metadata.ino())) {
+            return Err(format!("{} is included more than once", path.display()).into());
+        }
+        if metadata.len() == 0 {
+            return Err(format!("{} is empty", path.display()).into());
+        }
+        self.opened += metadata.len();
+        let mut input =
+            Input { path: path.into(), document: Document::new(BufReader::new(file)), counted: 0 };
+        self.read_children(&mut input, level.clone(), out)
+    }
+
+    fn read_children(&mut self, input: &mut Input, mut level: Level, out: &mut Output<'_>) -> Outcome {
+        self.depth += 1;
+        while let Some(entered) = input.document.enter().transpose() {
+            out.move_to(Arc::clone(&input.path), Position::Line(input.document.line()));
+            let outcome = entered.map_err(Failure::from).and_then(|tag| {
+                // The end tag of a user is missing. What follows does not belong to that user.
+                if let Level::User { host } = &level
+                    && tag.name() == "user"
+                    && namespace(&tag) == FORMAT
+                {
+                    level = Level::Host(host.clone());
+                }
+                self.read_element(input, &level, &tag, out)
+            });
+            self.has_lost_node |=
+                outcome.is_err() && matches!(level, Level::User { .. } | Level::NodeSettings);
+            out.settle(outcome)?;
+            self.done +=
+                input.document.offset() - std::mem::replace(&mut input.counted, input.document.offset());
+            out.progress(self.done, self.opened.max(self.listed));
+        }
+        self.depth -= 1;
+        Ok(())
+    }
+
+    /// Reads the element that the document has entered, and leaves it.
+    fn read_element(
+        &mut self,
+        input: &mut Input,
+        level: &Level,
+        tag: &Element,
+        out: &mut Output<'_>,
+    ) -> Outcome {
+        let namespace = namespace(tag);
+        let inner = match (level, tag.name(), namespace.as_str()) {
+            _ if self.depth > DEPTH => Err("elements or includes are nested too deeply".into()),
+            (Level::Server, "server-data", FORMAT) => Ok(Level::Server),
+            (Level::Server, "host", FORMAT) => attribute(tag, "jid").map(Level::Host),
+            (Level::Host(host), "user", FORMAT) => self.begin_user(tag, host, out),
+            (Level::User { .. }, "query", ns::ROSTER) => Ok(Level::Roster),
+            (Level::User { .. }, "query", ns::PRIVATE) => Ok(Level::Private),
+            (Level::User { .. }, "offline-messages", FORMAT) => Ok(Level::Waiting),
+            (Level::User { .. }, "archive", ARCHIVE) => Ok(Level::Archive),
+            (Level::User { .. }, "pubsub", ns::PUBSUB_OWNER) => Ok(Level::NodeSettings),
+            (Level::User { .. }, "pubsub", ns::PUBSUB) => Ok(Level::Nodes),
+            (Level::Nodes, "items", ns::PUBSUB) => self.begin_items(tag, out),
+            // §5: deeper down, it can be data of the user.
+            (Level::Server | Level::Host(_) | Level::User { .. }, "include", XINCLUDE) => {
+                input.document.skip()?;
+                return self.read_file(&self.included(tag, &input.path)?, level, out);
+            }
+            _ => return self.read_data(&mut input.document, level, tag, out),
+        };
+        match inner {
+            Ok(inner) => {
+                let is_user = matches!(inner, Level::User { .. });
+                self.read_children(input, inner, out)?;
+                if is_user { Ok(out.end_user()?) } else { Ok(()) }
+            }
+            Err(Failure::Stopped) => Err(Failure::Stopped),
+            Err(failure) => {
+                out.settle(Err(failure))?;
+                Ok(input.document.skip()?)
+            }
+        }
+    }
+
+    /// The file that an `<include/>` in the file `base` names.
+    fn included(&self, include: &Element, base: &Path) -> Outcome<PathBuf> {
+        let href = attribute(include, "href")?;
+        let refuse = |why: String| Failure::from(format!("the include of `{}` {why}", href.escape_debug()));
+        if include.attr("xpointer").is_some() || include.attr("parse").is_some_and(|parse| parse != "xml") {
+            return Err(refuse("has `xpointer` or `parse`, which are not supported".to_owned()));
+        }
+        let base = base.canonicalize()?;
+        let path =
+            base.parent().unwrap_or(&self.folder).join(&*percent_decode_str(&href).decode_utf8_lossy());
+        match path.canonicalize() {
+            Ok(path) if path.starts_with(&self.folder) && path.is_file() => Ok(path),
+            Ok(_) => Err(refuse(format!("is no file within {}", self.folder.display()))),
+            Err(error) => Err(refuse(format!("cannot be read: {error}. Copy all files of the export"))),
+        }
+    }
+
+    fn begin_user(&mut self, user: &Element, host: &str, out: &mut Output<'_>) -> Outcome<Level> {
+        let name = attribute(user, "name")?;
+        out.end_user()?;
+        out.put(Record::User { name: name.clone(), host: host.to_owned() })?;
+        (self.nodes, self.has_lost_node, out.profile) = (HashSet::new(), false, Some(Profile::default()));
+        out.put_all((user.attr_ns(PROSODY, "disabled") == Some("true")).then_some(Record::Disabled))?;
+        let created = user.attr_ns(PROSODY, "created").and_then(|seconds| seconds.parse().ok());
+        out.put_all(created.map(elements::from_seconds).map(Record::Created))?;
+        out.each(user.attr("password").filter(|password| !password.is_empty()), |out, password| {
+            match password.strip_prefix("scram:") {
+                Some(values) => out.put(old_ejabberd_keys(values)?),
+                // Anybody could log in.
+                None if password == name => out.skip(
+                    "passwords that equal the user's name are not imported, because Openfire exports the name if it has \
+                     only a hash: set them with `althing user passwd`",
+                ),
+                None => out.put(Record::Password(Secret::new(password))),
+            }
+        })?;
+        Ok(Level::User { host: host.to_owned() })
+    }
+
+    fn begin_items(&mut self, items: &Element, out: &mut Output<'_>) -> Outcome<Level> {
+        let node = attribute(items, "node")?;
+        // The lost configuration may have made the node private.
+        if self.has_lost_node && self.nodes.insert(node.clone()) {
+            let fields = [("pubsub#access_model", "whitelist"), ("pubsub#max_items", "max")];
+            let config = fields.map(|(var, value)| elements::setting(var.to_owned(), [value])).into();
+            out.put(Record::Node { node: node.clone(), config })?;
+        }
+        Ok(Level::Items { node })
+    }
+
+    /// Reads an element that is parsed as a whole.
+    fn read_data(
+        &mut self,
+        document: &mut Document<BufReader<File>>,
+        level: &Level,
+        tag: &Element,
+        out: &mut Output<'_>,
+    ) -> Outcome {
+        let namespace = namespace(tag);
+        let record = match (level, tag.name(), namespace.as_str()) {
+            (Level::User { .. }, "scram-credentials", SCRAM) => {
+                return self.read_keys(&document.complete()?, out);
+            }
+            (Level::User { .. }, "account", ALTHING) => return read_account(&document.complete()?, out),
+            (Level::User { .. }, "query", ns::PRIVACY) => return read_privacy(&document.complete()?, out),
+            (Level::User { .. }, "vCard", ns::VCARD) => Record::Vcard(document.complete()?),
+            (Level::User { .. }, "prefs", ns::MAM) => Record::ArchivePreferences(document.complete()?),
+            // Prosody leaves out the namespace.
+            (Level::User { .. }, "presence", FORMAT | ns::SERVER)
+                if tag.attr("type") == Some("subscribe") =>
+            {
+                Record::SubscriptionRequest(into_client(document.complete()?, &PIE))
+            }
+            (Level::Roster, "item", ns::ROSTER) => contact(&document.complete()?)?,
+            (Level::Private, ..) => Record::Private(document.complete()?),
+            (Level::Waiting, "message", FORMAT | ns::SERVER) => {
+                Record::Waiting { stamp: None, message: into_client(document.complete()?, &PIE) }
+            }
+            (Level::Archive, "result", _) => archived(document.complete()?)?,
+            (Level::NodeSettings, "configure", ns::PUBSUB_OWNER) => {
+                return self.read_node(&document.complete()?, out);
+            }
+            (Level::NodeSettings, "affiliations" | "subscriptions", ns::PUBSUB_OWNER) => {
+                return read_node_list(&document.complete()?, out);
+            }
+            (Level::Items { node }, "item", ns::PUBSUB) => item(node, document.complete()?)?,
+            (_, name, _) => {
+                document.skip()?;
+                return out.skip(&format!(
+                    "<{name} xmlns='{}'/> is not imported at this place",
+                    tag.ns().escape_debug()
+                ));
+            }
+        };
+        out.put(record)
+    }
+
+    /// §4.3.
+    fn read_keys(&mut self, credentials: &Element, out: &mut Output<'_>) -> Outcome {
+        let Some(hash) =
+            Mechanism::from_name(&attribute(credentials, "mechanism")?).and_then(Mechanism::hash)
+        else {
+            return out.skip("keys for mechanisms other than SCRAM-SHA-1, -256 and -512 are not imported");
+        };
+        let text = |name| credentials.get_child(name, SCRAM).map(Element::text).unwrap_or_default();
+        let keys = EncodedKeys {
+            hash,
+            iterations: text("iter-count").trim().parse().ok(),
+            salt: &text("salt"),
+            stored_key: &text("stored-key"),
+            server_key: &text("server-key"),
+        };
+        if keys.is_encoded_twice() && !std::mem::replace(&mut self.is_from_ejabberd, true) {
+            out.skip(
+                "ejabberd's XEP-0227 export has no PEP, archives and rooms: `ejabberdctl dump` has them",
+            )?;
+        }
+        out.put(keys.to_record()?)
+    }
+
+    /// §4.10.1. Prosody writes a field without a value for each option that has its default.
+    fn read_node(&mut self, configure: &Element, out: &mut Output<'_>) -> Outcome {
+        let node = attribute(configure, "node")?;
+        let fields = configure.get_child("x", ns::DATA_FORMS).into_iter().flat_map(Element::children);
+        let settings = fields.filter_map(|field| {
+            let values = field.children().filter(|value| value.name() == "value").map(Element::text);
+            Some(elements::setting(field.attr("var")?.to_owned(), values))
+        });
+        let config: Vec<_> =
+            settings.filter(|field| field.var != "FORM_TYPE" && !field.values.is_empty()).collect();
+        self.nodes.insert(node.clone());
+        out.put(Record::Node { node, config })
+    }
+}
+
+/// §4.10.1.
+fn read_node_list(list: &Element, out: &mut Output<'_>) -> Outcome {
+    let node = attribute(list, "node")?;
+    out.each(list.children(), |out, entry| {
+        let (node, jid) = (node.clone(), attribute(entry, "jid")?);
+        out.put(match list.name() {
+            "affiliations" => {
+                Record::NodeAffiliation { node, jid, affiliation: attribute(entry, "affiliation")? }
+            }
+            // Prosody calls the attribute `subscribed`.
+            _ => {
+                let state = attribute(entry, "subscription").or_else(|_| attribute(entry, "subscribed"))?;
+                Record::NodeSubscription { node, jid, state }
+            }
+        })
+    })
+}
+
+fn attribute(element: &Element, name: &str) -> Outcome<String> {
+    let value = element.attr(name).filter(|value| !value.is_empty());
+    Ok(value.ok_or_else(|| format!("<{}> has no `{name}`", element.name()))?.to_owned())
+}
+
+fn time(element: &Element, name: &str) -> Outcome<Option<Timestamp>> {
+    let invalid = || format!("`{name}` of <{}> is no time like 2026-01-31T12:00:00Z", element.name()).into();
+    element.attr(name).map(|text| Timestamp::from_xep0082(text.trim()).ok_or_else(invalid)).transpose()
+}
+
+/// `[HASH,]STORED_KEY,SERVER_KEY,SALT,ITERATIONS`, which older versions of ejabberd write as the password.
+fn old_ejabberd_keys(values: &str) -> Outcome<Record> {
+    let values: Vec<&str> = values.split(',').collect();
+    let (hash, rest) = if values.len() == 5 { (values[0], &values[1..]) } else { ("sha", &values[..]) };
+    let &[stored_key, server_key, salt, iterations] = rest else {
+        return Err("the password begins with `scram:`, but does not have its four values".into());
+    };
+    let (hash, iterations) = (elements::erlang_hash(hash)?, iterations.parse().ok());
+    EncodedKeys { hash, iterations, salt, stored_key, server_key }.to_record()
+}
+
+fn read_account(account: &Element, out: &mut Output<'_>) -> Outcome {
+    // Althing keeps both kinds of vCards, so a missing one stays missing.
+    out.profile = None;
+    out.put_all(matches!(account.attr("disabled"), Some("true" | "1")).then_some(Record::Disabled))?;
+    out.put_all(time(account, "created")?.map(Record::Created))
+}
+
+/// §4.4. Openfire writes an empty group for a contact without groups.
+fn contact(item: &Element) -> Outcome<Record> {
+    let groups: Vec<String> =
+        item.children().filter(|group| group.is("group", ns::ROSTER)).map(Element::text).collect();
+    let contact = Contact {
+        jid: &attribute(item, "jid")?,
+        name: item.attr("name"),
+        subscription: item.attr("subscription"),
+        is_asked: item.attr("ask") == Some("subscribe"),
+        is_approved: matches!(item.attr("approved"), Some("true" | "1")),
+        groups: groups.iter().map(String::as_str).collect(),
+    };
+    Ok(contact.into_record())
+}
+
+/// §4.8.
+fn read_privacy(query: &Element, out: &mut Output<'_>) -> Outcome {
+    out.each(query.children(), |out, child| match (child.name(), child.attr("name")) {
+        ("list", _) => {
+            out.put(elements::privacy_list(&attribute(child, "name")?, child.children().cloned().collect()))
+        }
+        ("default", name) => out.put_all(name.map(|name| Record::DefaultPrivacyList(name.to_owned()))),
+        _ => out.skip("the active privacy list belongs to a session, and is not imported"),
+    })
+}
+
+/// §4.10.2.
+fn item(node: &str, mut item: Element) -> Outcome<Record> {
+    Ok(Record::Item {
+        node: node.to_owned(),
+        id: attribute(&item, "id")?,
+        published: time(&item, "published")?,
+        publisher: item.attr("publisher").map(str::to_owned),
+        payload: item.unshift_child().ok_or("<item> has no payload")?,
+    })
+}
+
+/// §4.11.
+fn archived(mut result: Element) -> Outcome<Record> {
+    let mut forwarded = result.remove_child("forwarded", ns::FORWARD).ok_or("<result> has no <forwarded>")?;
+    let delay = forwarded.get_child("delay", ns::DELAY).ok_or("<forwarded> has no <delay>")?;
+    let stamp = time(delay, "stamp")?.ok_or("<delay> has no `stamp`")?;
+    let message = forwarded.take_contents_as_children().find(|child| child.name() == "message");
+    let message = into_client(message.ok_or("<forwarded> has no <message>")?, &[ns::FORWARD]);
+    Ok(Record::Archived { id: result.attr("id").map(str::to_owned), stamp, author: None, message })
+}

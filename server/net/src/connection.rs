@@ -1,0 +1,526 @@
+//! One client connection from accept to close. This file has the login; `established` reads after it, and `writer` writes.
+
+mod established;
+mod silence;
+pub mod writer;
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use minidom::Element;
+use tokio::io::{AsyncRead, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use althing_base::metrics::Listener;
+use althing_base::runtime::connections::ByAddress;
+use althing_base::runtime::throttle::BurstThrottle;
+use althing_engine::auth;
+use althing_engine::auth::anonymous;
+use althing_engine::auth::slowdown::Attempt;
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::bans;
+use althing_engine::session::bind::bind;
+use althing_engine::session::handle::{ClientConnection, EndReason, SessionHandle, Work};
+use althing_engine::session::outbox::Outbox;
+use althing_engine::session::pressure::Pressure;
+use althing_engine::session::resume;
+use althing_modules as modules;
+use althing_proto::jid::BareJid;
+use althing_proto::sasl::Secret;
+use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_proto::stream::{
+    Action, CredentialsReply, Input, PasswordVerdict, Resumption, StreamMachine, TlsInfo, Transport,
+};
+use althing_proto::time::Timestamp;
+
+use super::bosh::pipe::Pipe;
+use super::login::LoginUser;
+use super::sasl2::{self, ConnectionToken};
+use super::socket::{Socket, close, prepare, read_with, skip_whitespace};
+use super::web::request::Client;
+use super::web::{Accepted, WebSocket};
+use super::{login, web};
+use established::{Established, advance};
+
+/// Timeout if the state machine has set no timer. It is longer than any login.
+const NEVER: Duration = Duration::from_secs(24 * 3_600);
+
+/// Serves one accepted connection of a client to its end. Behind a load balancer, `source` is not the peer of the socket.
+pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) {
+    let peer = source.ip();
+    debug!(%peer, listener = listener.name(), "connection accepted");
+    serve_after(Box::pin(Connection::open(node, tcp, source, listener)), peer).await;
+}
+
+/// Serves the stream of a BOSH session to its end.
+pub(super) async fn serve_bosh(node: Arc<NodeContext>, pipe: Pipe, client: Client) {
+    let peer = client.address;
+    debug!(%peer, "bosh session created");
+    let start = Start { peer, port: None, began: Instant::now(), opened: node.now(), by_address: None };
+    let transport = Transport::Bosh { is_encrypted: client.secured };
+    serve_after(
+        Box::pin(Connection::open_stream(node, Socket::Bosh(pipe), transport, start, Vec::new())),
+        peer,
+    )
+    .await;
+}
+
+/// The result of a login: `None` if the stream has ended during it.
+type Opened = io::Result<Option<Box<Established>>>;
+
+/// Awaits the login, and then serves the session. The future of a login is large, so it is boxed and freed first.
+async fn serve_after(login: Pin<Box<impl Future<Output = Opened>>>, peer: IpAddr) {
+    match login.await {
+        Ok(Some(established)) => established.run().await,
+        Ok(None) => {}
+        Err(error) => debug!(%peer, %error, "connection lost"),
+    }
+}
+
+/// The client that has opened a stream, and the time.
+struct Start {
+    peer: IpAddr,
+    port: Option<u16>,
+    began: Instant,
+    opened: Timestamp,
+    by_address: Option<ByAddress>,
+}
+
+struct Connection {
+    node: Arc<NodeContext>,
+    machine: StreamMachine,
+    socket: Socket,
+    peer: IpAddr,
+    /// The port of `peer`, if it is known.
+    port: Option<u16>,
+    /// The user whose login is in progress.
+    claimant: LoginUser,
+    token: ConnectionToken,
+    /// The invitation that the client has presented for a registration.
+    preauth: Option<Box<modules::invitations::Preauth>>,
+    began: Instant,
+    outbox: Rc<Outbox>,
+    /// Set once a resource is bound.
+    session: Option<Arc<SessionHandle>>,
+    /// Whether the stream ended with its end tag or with an error. Otherwise it is unfinished (XEP-0198 §7).
+    in_order: bool,
+    /// Elements that the client sent right after its bind.
+    early: VecDeque<Element>,
+    /// Bytes that were read while the node was suspended. The state machine has not processed them yet.
+    kept: Vec<u8>,
+    /// Counts the connection for the client's address, if the address of the socket is that of a proxy.
+    by_address: Option<ByAddress>,
+}
+
+impl Connection {
+    /// Serves a socket until a resource is bound.
+    async fn open(node: Arc<NodeContext>, tcp: TcpStream, source: SocketAddr, listener: Listener) -> Opened {
+        let (mut began, mut opened) = (Instant::now(), node.now());
+        let config = Arc::clone(&node.config());
+        let limits = &config.limits;
+        prepare(&tcp, Duration::from_secs(limits.tcp_keepalive_s))?;
+        let patience = Duration::from_secs(limits.login_timeout_s);
+        let mut port = Some(source.port());
+        let (mut socket, tls) = match listener {
+            Listener::C2s
+            | Listener::Web
+            | Listener::Component
+            | Listener::Server
+            | Listener::Acme
+            | Listener::Proxy65 => (Socket::Plain(tcp), None),
+            Listener::C2sTls | Listener::WebTls | Listener::ComponentTls | Listener::ServerTls => {
+                let accepted = login::accept_tls(&node, tcp, listener, patience);
+                let (stream, info) = BurstThrottle::here(&node.metrics.turns).each(accepted).await?;
+                (Socket::Tls(stream), Some(info))
+            }
+        };
+        let (mut peer, mut first, mut by_address) = (source.ip(), Vec::new(), None);
+        let transport = match (listener, tls) {
+            (Listener::Web | Listener::WebTls, tls) => {
+                let accepted = Accepted {
+                    peer,
+                    proxied: listener == Listener::Web && config.web.trusts(peer),
+                    is_tls: tls.is_some(),
+                    is_http2: socket.is_http2(),
+                    elapsed: began.elapsed(),
+                };
+                // Boxed, so that it uses no memory afterwards.
+                let Some(websocket) = Box::pin(web::serve(&node, socket, accepted)).await? else {
+                    return Ok(None);
+                };
+                let WebSocket { upgraded, .. } = websocket;
+                (socket, first, by_address) = (websocket.socket, websocket.early, upgraded.by_address);
+                if !upgraded.is_first {
+                    // The client of an earlier request may have used up the time for the login.
+                    (began, opened) = (Instant::now(), node.now());
+                }
+                if upgraded.client.address != peer {
+                    port = None;
+                }
+                peer = upgraded.client.address;
+                Transport::WebSocket(tls.or(upgraded.client.secured.then(TlsInfo::default)))
+            }
+            (_, Some(info)) => Transport::DirectTls(info),
+            (_, None) => Transport::Plain,
+        };
+        Connection::open_stream(
+            node,
+            socket,
+            transport,
+            Start { peer, port, began, opened, by_address },
+            first,
+        )
+        .await
+    }
+
+    /// As [`open`](Self::open), on a socket that is ready for the stream. `first` has the bytes that are already read.
+    async fn open_stream(
+        node: Arc<NodeContext>,
+        socket: Socket,
+        transport: Transport,
+        Start { peer, port, began, opened, by_address }: Start,
+        first: Vec<u8>,
+    ) -> Opened {
+        let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
+        let machine = StreamMachine::new(node.stream_config(), transport, seed, opened);
+        let pressure = Arc::new(Pressure::new(node.bounds.mailbox_bytes.clone()));
+        let outbox = Rc::new(Outbox::new(
+            node.bounds.outbox_bytes.clone(),
+            pressure,
+            machine.framing(),
+            node.metrics.presence_waiting(),
+        ));
+        let early = VecDeque::new();
+        let mut connection = Connection {
+            node,
+            machine,
+            socket,
+            peer,
+            port,
+            claimant: LoginUser::default(),
+            token: ConnectionToken::default(),
+            preauth: None,
+            began,
+            outbox,
+            session: None,
+            in_order: false,
+            early,
+            kept: Vec::new(),
+            by_address,
+        };
+        let turns = BurstThrottle::here(&connection.node.metrics.turns);
+        let result = turns.each(connection.log_in(&first)).await;
+        match connection.session.take() {
+            Some(session) if result.is_ok() && connection.machine.is_established() => {
+                if let Socket::Bosh(pipe) = &connection.socket {
+                    pipe.set_bound();
+                }
+                // The ban may have begun during the login.
+                if connection.node.is_banned(connection.peer) {
+                    Box::pin(session.end(bans::end_reason())).await;
+                }
+                Ok(Some(Established::new(connection, session)))
+            }
+            Some(session) => {
+                // Elements right after the bind are processed, even if the same read contained the end of the stream.
+                let elements = std::mem::take(&mut connection.early);
+                advance(&connection.node, &session, Work { elements, ..Work::default() }).await;
+                if connection.in_order || !session.detach().await {
+                    session.end(EndReason::ClientGone).await;
+                }
+                result.map(|()| None)
+            }
+            None => {
+                result?;
+                close(&mut connection.socket).await.map(|()| None)
+            }
+        }
+    }
+
+    /// Runs the state machine until a resource is bound or the stream has ended. `first` has the bytes that are already read.
+    async fn log_in(&mut self, first: &[u8]) -> io::Result<()> {
+        let mut stopping = self.node.stopping.subscribe();
+        if !first.is_empty() {
+            let mut actions = Vec::new();
+            self.machine.handle(Input::Bytes(first), self.node.now(), &mut actions);
+            self.perform(actions.into()).await?;
+        }
+        while !self.machine.is_established() && !self.machine.is_ended() {
+            let mut actions = Vec::new();
+            let now = self.node.now();
+            let patience = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(now));
+            tokio::select! {
+                read = read(&self.node, &mut self.socket, &mut self.machine, &mut self.kept, &mut actions) => {
+                    if read? == 0 {
+                        self.machine.handle(Input::PeerClosed, self.node.now(), &mut actions);
+                    }
+                }
+                () = sleep(patience) => self.machine.handle(Input::Timer, self.node.now(), &mut actions),
+                () = self.node.lease.lost() => {
+                    // At once, so that the client tries another node.
+                    let text = "this server has lost the other servers of its cluster: try another";
+                    let error = StreamError::new(StreamCondition::SystemShutdown, text);
+                    self.machine.handle(Input::Fail(error), self.node.now(), &mut actions);
+                }
+                _ = stopping.wait_for(|stopping| *stopping) => {
+                    let error = StreamCondition::SystemShutdown.into();
+                    self.machine.handle(Input::Fail(error), self.node.now(), &mut actions);
+                }
+            }
+            self.perform(actions.into()).await?;
+        }
+        Ok(())
+    }
+
+    /// Performs the actions of the state machine during the login.
+    async fn perform(&mut self, mut actions: VecDeque<Action>) -> io::Result<()> {
+        while let Some(action) = actions.pop_front() {
+            let mut more = Vec::new();
+            match action {
+                Action::Send(bytes) => {
+                    let patience = Duration::from_secs(self.node.config().limits.login_timeout_s);
+                    timeout(patience, async {
+                        self.socket.write_all(&bytes).await?;
+                        self.socket.flush().await
+                    })
+                    .await??;
+                }
+                Action::StartTls => {
+                    self.start_tls(&mut more).await?;
+                }
+                Action::FetchCredentials { user } => {
+                    let reply = auth::fetch_credentials(&self.node, &user).await;
+                    let is_known = matches!(reply, CredentialsReply::Found { .. });
+                    self.claimant = LoginUser::new(user, is_known);
+                    self.token.stamp = match &reply {
+                        CredentialsReply::Found { credentials, .. } => credentials.stamp(),
+                        CredentialsReply::Unknown | CredentialsReply::Unavailable => None,
+                    };
+                    self.machine.handle(Input::Credentials(reply), self.node.now(), &mut more);
+                }
+                Action::CheckPassword { user, password } => {
+                    let input = Box::pin(self.check_password(&user, password)).await;
+                    self.machine.handle(input, self.node.now(), &mut more);
+                }
+                Action::ProofChecked { user, is_wrong } => {
+                    let attempt = Attempt::new(&self.node, &user, self.peer, self.time_left());
+                    let is_released = Box::pin(attempt.release(is_wrong)).await;
+                    let input = if is_released { Input::ProofReleased } else { Input::Throttled };
+                    self.machine.handle(input, self.node.now(), &mut more);
+                }
+                Action::AdmitAnonymous { user } => {
+                    // The header may have named an account, which has not logged in.
+                    self.claimant = LoginUser::Nobody;
+                    let verdict = anonymous::admit(&self.node, &user, self.peer).await;
+                    self.machine.handle(Input::PasswordChecked(verdict), self.node.now(), &mut more);
+                }
+                // These futures are boxed, so that they use no memory after the login.
+                Action::CheckToken(attempt) => {
+                    let (claimant, verdict) = Box::pin(self.token.check(&self.node, *attempt)).await;
+                    self.claimant = claimant;
+                    self.machine.handle(Input::TokenChecked(verdict), self.node.now(), &mut more);
+                }
+                Action::IssueToken { user, agent, mechanism } => {
+                    let token = Box::pin(self.token.issue(&self.node, &user, &agent, mechanism)).await;
+                    self.machine.handle(Input::TokenIssued(token), self.node.now(), &mut more);
+                }
+                Action::BindInline { user, resource, features } => {
+                    let connection = self.describe();
+                    let bound = Box::pin(sasl2::bind(
+                        &self.node,
+                        &user,
+                        &resource,
+                        &self.outbox,
+                        connection,
+                        features,
+                    ))
+                    .await;
+                    let result = bound.map(|(session, binding)| {
+                        self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
+                        self.session = Some(session);
+                        binding
+                    });
+                    self.machine.handle(Input::BoundInline(result), self.node.now(), &mut more);
+                }
+                Action::Bind { user, resource, .. } => {
+                    let connection = Some(self.describe());
+                    let bound = bind(&self.node, &user, &resource, &self.outbox, connection).await;
+                    let result = bound.map(|session| {
+                        self.node.metrics.session_set_up(self.began.elapsed().as_secs_f64());
+                        let jid = session.jid.clone();
+                        self.session = Some(session);
+                        jid
+                    });
+                    self.machine.handle(Input::Bound(result), self.node.now(), &mut more);
+                }
+                Action::LoginEnded { mechanism, failure } => {
+                    let who = std::mem::take(&mut self.claimant);
+                    login::ended(&self.node, self.peer, &who, mechanism, failure);
+                }
+                Action::StreamFailed(condition) => {
+                    self.in_order = true;
+                    login::failed(&self.node, self.peer, condition);
+                }
+                Action::Resume { user, previd, handled } => {
+                    let (claim, connection) = ((previd.as_str(), handled), Some(self.describe()));
+                    let resumed = resume::resume(&self.node, &user, claim, &self.outbox, connection).await;
+                    let result = resumed.map(|(session, handled)| {
+                        let jid = session.jid.clone();
+                        self.session = Some(session);
+                        Resumption { jid, handled }
+                    });
+                    self.machine.handle(Input::Resumed(result), self.node.now(), &mut more);
+                }
+                Action::PreLogin(element) => {
+                    let domain = self.machine.domain().cloned();
+                    // Boxed, because the future is large and few connections need it.
+                    let answer = Box::pin(modules::before_login(
+                        &self.node,
+                        element,
+                        domain,
+                        self.peer,
+                        &mut self.preauth,
+                    ))
+                    .await;
+                    self.machine.handle(Input::PreLoginReply(answer), self.node.now(), &mut more);
+                }
+                Action::Element(element) => self.early.push_back(element),
+                Action::StreamClosed => self.in_order = true,
+                // The caller checks the state of the machine.
+                Action::Close => {}
+            }
+            actions.extend(more);
+        }
+        Ok(())
+    }
+
+    /// Checks a password, as far as the limits for wrong passwords permit. Returns the answer for the state machine.
+    async fn check_password(&mut self, user: &BareJid, password: Secret) -> Input<'static> {
+        let attempt = Attempt::new(&self.node, user, self.peer, self.time_left());
+        if !attempt.admit().await {
+            return Input::Throttled;
+        }
+        let check = auth::check_password(&self.node, user, password).await;
+        self.claimant = LoginUser::new(user.clone(), check.is_known);
+        self.token.stamp = check.stamp;
+        let is_released = attempt.release(check.verdict == PasswordVerdict::Wrong).await;
+        if is_released { Input::PasswordChecked(check.verdict) } else { Input::Throttled }
+    }
+
+    /// The rest of the time for the login.
+    fn time_left(&self) -> Duration {
+        self.machine.deadline().map_or(NEVER, |deadline| deadline.since(self.node.now()))
+    }
+
+    fn describe(&self) -> ClientConnection {
+        ClientConnection {
+            address: self.peer,
+            port: self.port,
+            framing: self.machine.framing(),
+            is_encrypted: self.machine.is_encrypted(),
+            device: self.token.device,
+        }
+    }
+
+    /// RFC 6120 §5.4.3: starts TLS on a socket that was plain until now.
+    async fn start_tls(&mut self, more: &mut Vec<Action>) -> io::Result<()> {
+        let Socket::Plain(mut tcp) = std::mem::replace(&mut self.socket, Socket::Handshaking) else {
+            return Err(io::Error::other("TLS on TLS"));
+        };
+        let patience = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(self.node.now()));
+        timeout(patience, skip_whitespace(&mut tcp)).await??;
+        let (stream, info) = login::accept_tls(&self.node, tcp, Listener::C2s, patience).await?;
+        self.socket = Socket::Tls(stream);
+        self.machine.handle(Input::TlsEstablished(info), self.node.now(), more);
+        Ok(())
+    }
+}
+
+/// Reads once and passes the bytes to the state machine. Returns 0 at the end of the stream.
+///
+/// The lease is checked after the read: if the process stood still in between, it must not process what has piled up. While the
+/// node is suspended, the bytes stay in `kept`, and nothing more is read. If the lease is lost, they are dropped.
+///
+/// Cancel safe: the next call continues with the bytes in `kept`.
+async fn read(
+    node: &NodeContext,
+    socket: &mut (impl AsyncRead + Unpin),
+    machine: &mut StreamMachine,
+    kept: &mut Vec<u8>,
+    actions: &mut Vec<Action>,
+) -> io::Result<usize> {
+    let mut count = kept.len();
+    if count == 0 {
+        count = read_with(socket, |bytes| {
+            if node.lease.holds() {
+                node.apply_current_limits(machine);
+                machine.handle(Input::Bytes(bytes), althing_base::runtime::clock::now(), actions);
+            } else {
+                kept.extend_from_slice(bytes);
+            }
+        })
+        .await?;
+    }
+    if !kept.is_empty() {
+        if node.lease.serving().await {
+            node.apply_current_limits(machine);
+            machine.handle(Input::Bytes(kept), althing_base::runtime::clock::now(), actions);
+        }
+        *kept = Vec::new();
+    }
+    Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::duplex;
+
+    use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
+
+    use super::*;
+
+    /// This future is in memory for each connection, however idle.
+    #[test]
+    fn the_future_of_a_connection_is_small() {
+        fn size<A, B, C, D, F>(_: impl Fn(A, B, C, D) -> F) -> usize {
+            size_of::<F>()
+        }
+        assert!(size(serve) <= 1_024, "{} bytes: box the step that has grown", size(serve));
+    }
+
+    /// Without a lease, the node keeps what a client has sent, and does not process it.
+    #[actix_rt::test]
+    async fn a_suspended_node_keeps_what_it_has_read() {
+        const LONG: Duration = Duration::from_secs(600);
+        let mut node = crate::testing::context();
+        let lease = Lease::new(LeaseTimes { suspend: LONG, close: LONG * 2, down: LONG * 3 });
+        lease.begin_anew();
+        node.lease = lease.clone();
+        let mut machine = StreamMachine::new(node.stream_config(), Transport::Plain, [7; 32], node.now());
+        let (mut near, mut far) = duplex(1_000);
+        let header = b"<stream:stream xmlns='jabber:client' to='localhost' version='1.0' \
+            xmlns:stream='http://etherx.jabber.org/streams'>";
+        far.write_all(&header[..40]).await.unwrap();
+        let (mut kept, mut actions) = (Vec::new(), Vec::new());
+        {
+            let mut reading = Box::pin(read(&node, &mut near, &mut machine, &mut kept, &mut actions));
+            let early = timeout(Duration::from_millis(50), &mut reading).await;
+            assert!(early.is_err(), "acted without a lease");
+            // The caller handles another event meanwhile, such as a timer.
+        }
+        far.write_all(&header[40..]).await.unwrap();
+        lease.grant(boot_time(), LONG);
+        for part in [40, header.len() - 40] {
+            let read = read(&node, &mut near, &mut machine, &mut kept, &mut actions).await;
+            assert_eq!(read.unwrap(), part);
+        }
+        assert!(matches!(actions.first(), Some(Action::Send(_))), "the stream's header is not answered");
+    }
+}

@@ -1,0 +1,192 @@
+//! A connection after the bind: passes elements to its session until one side ends.
+//!
+//! A connection spends nearly all its life here, waiting, and a future is as large as its largest step. So each step that is
+//! not waiting for the client is boxed, and needs memory only while it runs.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_rt::task::JoinHandle;
+use bytes::BytesMut;
+use minidom::Element;
+use tokio::io::ReadHalf;
+use tracing::debug;
+
+use althing_base::runtime::connections::ByAddress;
+use althing_base::runtime::throttle::BurstThrottle;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::effect::effects_after_close;
+use althing_engine::routing;
+use althing_engine::session::handle::{EndReason, Progress, SessionHandle, Work};
+use althing_engine::session::outbox::Outbox;
+use althing_proto::stream::{Action, Input, StreamMachine};
+
+use super::silence::{Silence, ask};
+use super::{Connection, read, writer};
+use crate::login;
+use crate::socket::{Socket, linger};
+
+/// A connection with a session. The fields that [`Connection`] has too are explained there.
+pub(super) struct Established {
+    node: Arc<NodeContext>,
+    session: Arc<SessionHandle>,
+    machine: StreamMachine,
+    reader: ReadHalf<Socket>,
+    writer: JoinHandle<()>,
+    outbox: Rc<Outbox>,
+    peer: IpAddr,
+    silence: Silence,
+    /// Elements that the session has not got yet.
+    elements: VecDeque<Element>,
+    in_order: bool,
+    kept: Vec<u8>,
+    _by_address: Option<ByAddress>,
+}
+
+impl Established {
+    /// Starts to write what the session has for the client.
+    pub(super) fn new(connection: Connection, session: Arc<SessionHandle>) -> Box<Self> {
+        let Connection { node, machine, socket, peer, outbox, early, in_order, kept, by_address, .. } =
+            connection;
+        let (reader, write_half) = tokio::io::split(socket);
+        let writer = {
+            let (node, outbox) = (Arc::clone(&node), Rc::clone(&outbox));
+            actix_rt::spawn(async move { writer::run(&node, write_half, outbox).await })
+        };
+        let silence = Silence::new(&node.config().limits);
+        early.iter().for_each(|element| log_arrival(element, &session));
+        Box::new(Established {
+            node,
+            session,
+            machine,
+            reader,
+            writer,
+            outbox,
+            peer,
+            silence,
+            elements: early,
+            in_order,
+            kept,
+            _by_address: by_address,
+        })
+    }
+
+    /// Serves the stream to its end.
+    pub(super) async fn run(mut self: Box<Self>) {
+        while self.elements.is_empty() || self.pass_elements().await {
+            let Some(actions) = self.next_actions().await else { break };
+            let mut last_words = self.perform(actions);
+            if self.machine.is_ended() {
+                self.pass_elements().await;
+                if self.in_order || !self.outbox.is_managed() {
+                    self.outbox.close(last_words.freeze());
+                } else {
+                    self.outbox.detach(last_words.freeze());
+                }
+                break;
+            }
+            // The machine's answer to a ping of the WebSocket.
+            if !last_words.is_empty() && self.outbox.push_ready(last_words.split().freeze()).is_err() {
+                self.outbox.hang_up();
+            }
+        }
+        Box::pin(self.finish()).await;
+    }
+
+    /// Lets the session process the elements. Returns `false` if it has ended.
+    async fn pass_elements(&mut self) -> bool {
+        let elements = std::mem::take(&mut self.elements);
+        Box::pin(advance(&self.node, &self.session, Work { elements, ..Work::default() })).await
+    }
+
+    /// Waits for the client. Returns the actions of the state machine, or `None` if the stream ends for another reason.
+    async fn next_actions(&mut self) -> Option<Vec<Action>> {
+        let Established { node, session, machine, reader, outbox, silence, kept, .. } = self;
+        let mut actions = Vec::new();
+        tokio::select! {
+            // Received data is checked before the silence, because the process may have stood still.
+            biased;
+            () = outbox.ended() => return None,
+            read = read(node, reader, machine, kept, &mut actions) => {
+                silence.heard();
+                if read.unwrap_or(0) == 0 {
+                    // All clients may lose their connections at the same moment.
+                    BurstThrottle::here(&node.metrics.turns).next().await;
+                    machine.handle(Input::PeerClosed, node.now(), &mut actions);
+                }
+            }
+            noticed = silence.noticed(node) => {
+                // A suspended node reads nothing, so it does not know whether the client is silent.
+                if !node.lease.holds() {
+                    silence.heard();
+                } else if !Box::pin(ask(node, session, outbox, noticed)).await {
+                    return None;
+                }
+            }
+        }
+        Some(actions)
+    }
+
+    /// Performs the actions of the state machine. Returns the bytes that it sends itself.
+    fn perform(&mut self, actions: Vec<Action>) -> BytesMut {
+        let mut bytes = BytesMut::new();
+        for action in actions {
+            match action {
+                Action::Element(element) => {
+                    log_arrival(&element, &self.session);
+                    self.elements.push_back(element);
+                }
+                Action::StreamFailed(condition) => {
+                    self.in_order = true;
+                    login::failed(&self.node, self.peer, condition);
+                }
+                Action::StreamClosed => self.in_order = true,
+                Action::Send(more) => bytes.extend_from_slice(&more),
+                // The machine returns no other actions after the bind.
+                _ => {}
+            }
+        }
+        bytes
+    }
+
+    /// Ends the session, or leaves it to be resumed, and closes the connection.
+    async fn finish(&mut self) {
+        // All clients may lose their connections at the same moment.
+        BurstThrottle::here(&self.node.metrics.turns).next().await;
+        if self.in_order || !self.session.detach().await {
+            self.session.end(EndReason::ClientGone).await;
+        }
+        // The writer ends by itself: all its waits are limited.
+        let _ = (&mut self.writer).await;
+        linger(&mut self.reader).await;
+    }
+}
+
+/// Logs the first stop of a stanza. There is no span yet, so the event contains its fields.
+fn log_arrival(element: &Element, session: &SessionHandle) {
+    let (kind, id, jid) = (element.name(), element.attr("id"), &session.jid);
+    debug!(stop = "stream.connection", direction = "in", kind, id, %jid);
+}
+
+/// Lets the session process the work, and awaits the futures that it returns. Returns `false` if the session has ended.
+pub(super) async fn advance(node: &Arc<NodeContext>, session: &SessionHandle, mut work: Work) -> bool {
+    loop {
+        match session.advance(work).await {
+            Ok(Progress::Done) => return true,
+            Ok(Progress::Waiting(future, mut rest)) => {
+                for effect in future.await.into_iter().rev() {
+                    rest.effects.push_front(effect);
+                }
+                if node.sessions.get(session.index).is_none() {
+                    // The mailbox of the session may be closed, and the effects would be lost with it.
+                    Box::pin(routing::drive(node, effects_after_close(rest.effects, &session.jid))).await;
+                    return false;
+                }
+                work = rest;
+            }
+            Ok(Progress::Ended) | Err(_) => return false,
+        }
+    }
+}

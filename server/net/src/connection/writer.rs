@@ -1,0 +1,115 @@
+//! Writes the outbox of a session to the socket of its client.
+
+use std::io::ErrorKind;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::time::{Sleep, sleep_until, timeout};
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::outbox::Outbox;
+use althing_proto::stream::error::{StreamCondition, StreamError};
+
+/// Timeout for sending the end of the stream and closing TLS.
+const GOODBYE: Duration = Duration::from_secs(5);
+
+/// Writes until the outbox is closed and empty, or the client reads nothing for `limits.outbox_stall_s`. Waits while the node is
+/// suspended, because only the owner of the session may write.
+pub async fn run(node: &NodeContext, mut socket: impl AsyncWrite + Unpin, outbox: Rc<Outbox>) {
+    let mut alarm = Alarm(None);
+    while let Some(buffer) = take(node, &outbox, &mut alarm).await {
+        if !node.lease.holds() && !node.lease.serving().await && outbox.is_open() {
+            // Without a lease, only the end of the stream is written, which is about to come.
+            continue;
+        }
+        let stall = Duration::from_secs(node.config().limits.outbox_stall_s);
+        let patience = if outbox.is_open() { stall } else { GOODBYE.min(stall) };
+        if let Err(error) = write(&mut socket, &buffer, &outbox, patience).await {
+            // This timeout is the server's, not the kernel's. After the latter, the host is unreachable, not slow.
+            let out_of_patience = error.kind() == ErrorKind::TimedOut && error.raw_os_error().is_none();
+            if out_of_patience && outbox.is_open() {
+                node.metrics.slow_consumer();
+            }
+            outbox.hang_up();
+            return;
+        }
+    }
+    // The peer may be gone already.
+    let _ = timeout(GOODBYE, socket.shutdown()).await;
+}
+
+/// Takes the next data to write. Returns `None` if there will be no more. Also asks the client for acknowledgements (XEP-0198
+/// §4), and closes the connection if there is no answer.
+async fn take(node: &NodeContext, outbox: &Outbox, alarm: &mut Alarm) -> Option<Vec<u8>> {
+    loop {
+        // A new buffer each time, so that an idle connection has none.
+        let mut buffer = Vec::new();
+        if outbox.take_now(&mut buffer) {
+            return Some(buffer);
+        }
+        if !outbox.is_open() {
+            return None;
+        }
+        let patience = Duration::from_secs(node.config().limits.ack_timeout_s);
+        alarm.set(outbox.next_check(patience));
+        tokio::select! {
+            () = outbox.filled() => {}
+            () = alarm.rings() => {
+                if !outbox.is_overdue(patience) {
+                } else if node.lease.holds() {
+                    let text = "nothing was acknowledged in limits.ack_timeout_s";
+                    let error = StreamError::new(StreamCondition::ConnectionTimeout, text);
+                    node.metrics.stream_error(error.condition);
+                    outbox.detach(outbox.last_words(Some(&error)));
+                } else {
+                    // A suspended node receives nothing.
+                    outbox.restart_timeout();
+                }
+            }
+        }
+    }
+}
+
+/// A timer that is only ever moved to an earlier time. If it is no longer needed, it fires without effect.
+struct Alarm(Option<Pin<Box<Sleep>>>);
+
+impl Alarm {
+    fn set(&mut self, at: Option<tokio::time::Instant>) {
+        match (at, &mut self.0) {
+            (None, _) => {}
+            (Some(at), None) => self.0 = Some(Box::pin(sleep_until(at))),
+            (Some(at), Some(timer)) if timer.is_elapsed() || at < timer.deadline() => {
+                timer.as_mut().reset(at)
+            }
+            _ => {}
+        }
+    }
+
+    async fn rings(&mut self) {
+        match &mut self.0 {
+            Some(timer) if !timer.is_elapsed() => timer.as_mut().await,
+            _ => std::future::pending().await,
+        }
+    }
+}
+
+/// Writes all bytes. The timeout applies to each single write.
+async fn write(
+    socket: &mut (impl AsyncWrite + Unpin),
+    mut rest: &[u8],
+    outbox: &Outbox,
+    patience: Duration,
+) -> std::io::Result<()> {
+    while !rest.is_empty() {
+        let count = timeout(patience, socket.write(rest)).await??;
+        if count == 0 {
+            return Err(ErrorKind::WriteZero.into());
+        }
+        outbox.written(count);
+        rest = rest.get(count..).unwrap_or_default();
+    }
+    timeout(patience, socket.flush()).await??;
+    Ok(())
+}

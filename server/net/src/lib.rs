@@ -1,0 +1,34 @@
+//! The sockets for clients, components, browsers and other servers.
+
+pub mod acme;
+pub mod bosh;
+pub mod component;
+pub mod connection;
+pub mod listener;
+pub mod login;
+mod proxy65;
+mod proxy_protocol;
+mod sasl2;
+pub mod servers;
+pub mod socket;
+#[cfg(test)]
+mod testing;
+pub mod web;
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::link::Connector;
+
+/// Adds the runtime state of this crate to a node.
+///
+/// # Errors
+/// The certificate authorities for other servers cannot be read.
+pub fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
+    let authorities = servers::trust::Authorities::load(&context.config().federation)?;
+    context.add_state(authorities);
+    context.add_state(acme::ChallengeReader::default());
+    context.add_state(servers::resolve::Dns::default());
+    context.add_state(web::proxy_hints::ProxyHints::default());
+    context.add_state(bosh::dispatch::Bosh::default());
+    context.add_state(Connector(servers::outgoing::connect));
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! The operations that the stream state machine requests for a login by SASL2: tokens (XEP-0484) and Bind 2 (XEP-0386).
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use althing_engine::auth::tokens;
+use althing_engine::auth::tokens::{TokenAccepted, TokenLogin};
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::bind;
+use althing_engine::session::handle::{ClientConnection, SessionHandle};
+use althing_engine::session::outbox::Outbox;
+use althing_modules as modules;
+use althing_proto::jid::{BareJid, ResourcePart};
+use althing_proto::sasl::token::{IssuedToken, TokenMechanism};
+use althing_proto::sasl::user_agent::{DeviceId, UserAgent};
+use althing_proto::sasl::{PasswordStamp, SaslCondition};
+use althing_proto::stream::{
+    BindError, FastRequest, InlineBinding, SessionFeatures, TokenAttempt, TokenGrant,
+};
+
+use super::login::LoginUser;
+
+/// The token of a connection's client.
+#[derive(Default)]
+pub(super) struct ConnectionToken {
+    /// Identifies the password that the login is checked against. No token is issued if the password has changed since.
+    pub(super) stamp: Option<PasswordStamp>,
+    /// The device, if it has used or received a token. Its session ends when the token is revoked.
+    pub(super) device: Option<DeviceId>,
+}
+
+impl ConnectionToken {
+    /// Checks a token. Returns the user for the log, and the answer for the machine.
+    pub(super) async fn check(
+        &mut self,
+        node: &Arc<NodeContext>,
+        attempt: TokenAttempt,
+    ) -> (LoginUser, Result<TokenGrant, SaslCondition>) {
+        let TokenAttempt { user, agent, proof, fast: FastRequest { count, invalidate, request } } = attempt;
+        let device = agent.id;
+        let login = TokenLogin { user: user.clone(), agent, proof, count, invalidate, request };
+        let check = tokens::check(node, login).await;
+        self.device = check.verdict.is_ok().then_some(device);
+        let verdict = check.verdict.map(|TokenAccepted { responder, token }| TokenGrant { responder, token });
+        (LoginUser::new(user, check.is_known), verdict)
+    }
+
+    /// Issues a token after a login with a password. Returns `None` if the account cannot have one now.
+    pub(super) async fn issue(
+        &mut self,
+        node: &Arc<NodeContext>,
+        user: &BareJid,
+        agent: &UserAgent,
+        mechanism: TokenMechanism,
+    ) -> Option<IssuedToken> {
+        let token = tokens::issue(node, user, agent, mechanism, self.stamp.take()?).await?;
+        self.device = Some(agent.id);
+        Some(token)
+    }
+}
+
+/// Binds a resource for a session that begins with `features`.
+///
+/// # Errors
+/// As [`bind::bind`].
+pub(super) async fn bind(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    resource: &ResourcePart,
+    outbox: &Rc<Outbox>,
+    connection: ClientConnection,
+    features: SessionFeatures,
+) -> Result<(Arc<SessionHandle>, InlineBinding), BindError> {
+    let (session, enabled) =
+        bind::bind_with(node, user, resource, outbox, Some(connection), features).await?;
+    // The archive is read after the bind, so each message is before its end, or arrives at the session, or both.
+    let metadata = modules::archive_metadata(node, user).await;
+    let binding =
+        InlineBinding { jid: session.jid.clone(), results: enabled.into_iter().chain(metadata).collect() };
+    Ok((session, binding))
+}

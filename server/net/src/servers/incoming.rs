@@ -1,0 +1,455 @@
+//! A connection from another server, from accept to close. No other file reads or writes its socket.
+//!
+//! The socket is not read while too many of its stanzas are unhandled, or while its domain is above its rate. TCP then slows the
+//! peer down.
+
+use std::future::{pending, poll_fn};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tracing::{debug, info};
+
+use althing_base::config::Config;
+use althing_base::metrics::{Dropped, IncomingEvent, Listener};
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::effect::Effect;
+use althing_engine::routing::components::attach::cut_off;
+use althing_engine::routing::servers::incoming::{IncomingPair, IncomingStreams, Registration, flush, pace};
+use althing_engine::routing::servers::intake::Intake;
+use althing_engine::routing::servers::link::FailureKind;
+use althing_engine::routing::servers::{is_active, sending};
+use althing_engine::routing::spawn_effects;
+use althing_proto::jid::DomainRef;
+use althing_proto::stanza::StanzaCondition;
+use althing_proto::stream::error::{StreamCondition, StreamError};
+use althing_proto::stream::management::Count;
+use althing_proto::stream::server::incoming::{
+    IncomingAction, IncomingInput, IncomingLimits, IncomingMachine, Policy, Received,
+};
+use althing_proto::stream::server::{Authentication, Pair};
+use althing_proto::xml::limits::Limits;
+
+use super::outgoing;
+use super::trust::{self, PeerChain};
+use crate::socket::{Socket, linger, prepare, read_with, skip_whitespace};
+
+/// Other servers send stanzas of up to this many bytes, and close streams above it.
+const STANZA_BYTES: usize = 512 << 10;
+
+/// The number of elements that such a stanza may have, such as a long list of rooms.
+const STANZA_CHILDREN: usize = 16_384;
+
+/// How long the peer has for its end tag, and how long the last acknowledgement waits for commits. A stopping node waits twice as
+/// long for its sockets.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// On a stopping node, the last acknowledgement also waits this long at most until the sessions have left, since stanzas follow
+/// them to other nodes.
+const HANDOFF_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDOFF_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// After the peer has gone, its unhandled stanzas keep the connection counted for this long at most.
+const UNHANDLED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A stream without stanzas is closed after this many times `federation.idle_timeout_s`. The peer should be first, since only it
+/// knows that no stanza is on its way.
+const IDLE_TIMEOUTS: u64 = 6;
+
+/// Serves one accepted connection to its end.
+pub async fn serve(node: Arc<NodeContext>, tcp: TcpStream, peer: SocketAddr, listener: Listener) {
+    debug!(%peer, listener = listener.name(), "connection accepted");
+    let mut connection = match Connection::new(node, tcp, peer) {
+        Ok(connection) => connection,
+        Err(error) => return debug!(%peer, %error, "connection lost"),
+    };
+    if let Err(error) = connection.run(listener == Listener::ServerTls).await {
+        debug!(%peer, %error, "connection lost");
+    }
+    let Connection { node, intake, socket, registration, losses, .. } = connection;
+    drop(socket);
+    // The stream stays in the list, so that the next one of the peer waits for these stanzas.
+    let mut stopping = node.stopping.subscribe();
+    tokio::select! {
+        _ = timeout(UNHANDLED_TIMEOUT, intake.received().all_handled()) => {}
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+        // In these two cases the stanzas are never handled.
+        () = intake.received().abandoned() => {}
+        () = std::future::ready(()), if node.lease.losses() != losses => {}
+    }
+    drop(registration);
+}
+
+fn limits(config: &Config) -> IncomingLimits {
+    let limits = &config.limits;
+    let before = Limits {
+        stanza_bytes: limits.stanza_bytes_before_login,
+        depth: limits.depth,
+        attributes: limits.attributes,
+        children: limits.children,
+    };
+    let (stanza_bytes, children) =
+        (limits.stanza_bytes.max(STANZA_BYTES), limits.children.max(STANZA_CHILDREN));
+    IncomingLimits { before, after: Limits { stanza_bytes, children, ..before } }
+}
+
+/// The configuration of the node, and the certificate of the peer.
+struct Facts {
+    node: Arc<NodeContext>,
+    chain: PeerChain,
+}
+
+impl Policy for Facts {
+    fn serves(&self, local: &DomainRef) -> bool {
+        let (config, local) = (self.node.config(), local.as_str());
+        config.is_own_domain(local) && !config.auth.anonymous_hosts.iter().any(|host| host == local)
+    }
+
+    fn permits(&self, remote: &DomainRef) -> bool {
+        let config = self.node.config();
+        !config.is_own_domain(remote.as_str()) && config.federation.permits(remote.as_str())
+    }
+
+    fn is_certified(&self, remote: &DomainRef) -> bool {
+        let verified = self.chain.verify(&self.node, remote);
+        verified
+            .inspect_err(|reason| debug!(from = remote.as_str(), %reason, "certificate not accepted"))
+            .is_ok()
+    }
+
+    fn accepts_dialback(&self) -> bool {
+        self.node.config().federation.dialback
+    }
+
+    fn dialback_secret(&self) -> Option<[u8; 32]> {
+        outgoing::dialback_secret(&self.node)
+    }
+}
+
+struct Connection {
+    node: Arc<NodeContext>,
+    facts: Facts,
+    socket: Socket,
+    peer: SocketAddr,
+    machine: IncomingMachine,
+    intake: Intake,
+    registration: Registration,
+    verifications: FuturesUnordered<LocalBoxFuture<'static, IncomingInput<'static>>>,
+    /// The name under which the bytes are counted: the address of the peer, and then its first domain.
+    payer: String,
+    /// The socket is not read before this time.
+    paused_until: Option<Instant>,
+    /// The end of the time for the authentication, or for the peer's end tag.
+    deadline: Option<Instant>,
+    /// When the last stanza has arrived, or the stream was authenticated.
+    active_at: Instant,
+    /// The number of handled stanzas that the machine knows.
+    handled: Count,
+    /// How often the node had lost its lease when the connection began.
+    losses: u64,
+}
+
+impl Connection {
+    fn new(node: Arc<NodeContext>, tcp: TcpStream, peer: SocketAddr) -> io::Result<Self> {
+        let config = node.config();
+        prepare(&tcp, Duration::from_secs(config.limits.tcp_keepalive_s))?;
+        let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
+        let intake = Intake::of_server(&node);
+        Ok(Connection {
+            facts: Facts { node: Arc::clone(&node), chain: PeerChain::default() },
+            socket: Socket::Plain(tcp),
+            peer,
+            machine: IncomingMachine::new(limits(&config), seed),
+            registration: Registration::new(&node, intake.received()),
+            intake,
+            verifications: FuturesUnordered::new(),
+            payer: peer.ip().to_string(),
+            paused_until: None,
+            // Dialback needs a second connection, which has the same time.
+            deadline: Some(Instant::now() + 2 * Duration::from_secs(config.federation.connect_timeout_s)),
+            active_at: Instant::now(),
+            handled: Count(0),
+            losses: node.lease.losses(),
+            node,
+        })
+    }
+
+    async fn run(&mut self, is_direct_tls: bool) -> io::Result<()> {
+        let node = Arc::clone(&self.node);
+        let (mut stopping, mut reloads) =
+            (node.stopping.subscribe(), node.state::<IncomingStreams>().reloads.subscribe());
+        let mut lost = Box::pin(node.lease.lost());
+        let (mut is_stopping, mut bytes) = (false, Vec::new());
+        if is_direct_tls {
+            self.perform(vec![IncomingAction::StartTls(None)]).await?;
+        }
+        if !is_active(&node) {
+            let text = "streams of other servers are accepted when all nodes of this cluster are upgraded";
+            self.handle(IncomingInput::Fail(StreamError::new(StreamCondition::ResourceConstraint, text)))
+                .await?;
+        }
+        while !self.machine.is_ended() {
+            let may_read = self.paused_until.is_none() && self.intake.has_room();
+            let idle_at =
+                self.active_at + Duration::from_secs(IDLE_TIMEOUTS * node.config().federation.idle_timeout_s);
+            bytes.clear();
+            let input = tokio::select! {
+                biased;
+                () = &mut lost => Some(IncomingInput::Fail(cut_off())),
+                () = self.intake.received().abandoned() => {
+                    let text = "the store does not answer: send the unacknowledged stanzas again";
+                    Some(IncomingInput::Fail(StreamError::new(StreamCondition::InternalServerError, text)))
+                }
+                _ = stopping.wait_for(|stopping| *stopping), if !is_stopping => {
+                    (is_stopping, self.deadline) = (true, Some(Instant::now() + CLOSE_TIMEOUT));
+                    self.paused_until = None;
+                    Some(IncomingInput::Shutdown)
+                }
+                () = sleep_until_some(self.deadline) => Some(match is_stopping {
+                    true => IncomingInput::Shutdown,
+                    false => {
+                        let text = "the stream was not authenticated in time";
+                        IncomingInput::Fail(StreamError::new(StreamCondition::ConnectionTimeout, text))
+                    }
+                }),
+                () = sleep_until(idle_at), if may_read && self.deadline.is_none() => {
+                    (is_stopping, self.deadline) = (true, Some(Instant::now() + CLOSE_TIMEOUT));
+                    Some(IncomingInput::Shutdown)
+                }
+                Ok(()) = reloads.changed() => Some(IncomingInput::Reconfigured),
+                Some(verified) = self.verifications.next() => Some(verified),
+                handled = self.intake.received().handled_after(self.handled), if self.machine.awaits_handled() => {
+                    self.handled = handled;
+                    Some(IncomingInput::Handled(handled))
+                }
+                () = sleep_until_some(self.paused_until) => {
+                    self.paused_until = None;
+                    continue;
+                }
+                () = self.intake.room(), if !may_read && self.paused_until.is_none() => continue,
+                count = read(&mut self.socket, &mut bytes, &self.registration), if may_read => {
+                    (count.unwrap_or(0) == 0).then_some(IncomingInput::PeerClosed)
+                }
+            };
+            self.registration.set_reading(false);
+            match input {
+                Some(input) => self.handle(input).await?,
+                None => self.take(&bytes).await?,
+            }
+        }
+        self.close().await
+    }
+
+    /// Processes bytes from the socket.
+    async fn take(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // The lease is checked after the read. If the process stood still, it does not process what has piled up.
+        let lease = &self.node.lease;
+        if (!lease.holds() && !lease.serving().await) || lease.losses() != self.losses {
+            return self.handle(IncomingInput::Fail(cut_off())).await;
+        }
+        self.paused_until = pace(&self.node, &self.payer, bytes.len());
+        if self.paused_until.is_some() {
+            self.node.metrics.incoming.count(IncomingEvent::Paused);
+        }
+        self.handle(IncomingInput::Bytes(bytes)).await?;
+        // One read can have hundreds of stanzas, and the other connections of this thread come before the next one.
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+
+    async fn handle(&mut self, input: IncomingInput<'_>) -> io::Result<()> {
+        let mut actions = Vec::new();
+        self.machine.handle(input, &self.facts, &mut actions);
+        if self.machine.awaits_handled() {
+            self.intake.received().set_repeatable();
+        }
+        self.perform(actions).await
+    }
+
+    async fn perform(&mut self, actions: Vec<IncomingAction>) -> io::Result<()> {
+        let mut output = Vec::new();
+        for action in actions {
+            match action {
+                IncomingAction::Send(bytes) => output.extend_from_slice(&bytes),
+                IncomingAction::StartTls(named) => {
+                    self.write(&std::mem::take(&mut output)).await?;
+                    Box::pin(self.start_tls(named.as_deref())).await?;
+                    // This input causes no actions.
+                    self.machine.handle(IncomingInput::Encrypted, &self.facts, &mut Vec::new());
+                }
+                IncomingAction::Verify { pair, stream_id, key } => {
+                    self.verifications.push(Box::pin(verify(Arc::clone(&self.node), pair, stream_id, key)));
+                }
+                IncomingAction::Authenticated(pair, how) => Box::pin(self.add_pair(pair, how)).await,
+                IncomingAction::NotAuthenticated(reason) => {
+                    self.node.metrics.incoming.count(IncomingEvent::NotAuthenticated);
+                    let from = self.machine.named_remote().map(|remote| remote.as_str());
+                    info!(peer = %self.peer, from, reason, "another server is not authenticated");
+                }
+                IncomingAction::Received(received) => {
+                    self.active_at = Instant::now();
+                    self.route(received);
+                }
+                IncomingAction::StreamFailed(condition) => {
+                    self.node.metrics.stream_error(condition);
+                    let from = self.machine.named_remote().map(|remote| remote.as_str());
+                    match self.machine.is_authenticated() {
+                        true => {
+                            info!(peer = %self.peer, from, condition = condition.name(), "server's stream fails")
+                        }
+                        false => {
+                            debug!(peer = %self.peer, from, condition = condition.name(), "server's stream fails")
+                        }
+                    }
+                }
+                // The caller checks the state of the machine.
+                IncomingAction::Close => {}
+            }
+        }
+        self.write(&output).await
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        let stalled = Instant::now() + Duration::from_secs(self.node.config().limits.outbox_stall_s);
+        let deadline = self.deadline.map_or(stalled, |deadline| stalled.min(deadline + CLOSE_TIMEOUT));
+        let written = async {
+            self.socket.write_all(bytes).await?;
+            self.socket.flush().await
+        };
+        timeout_at(deadline, written).await?
+    }
+
+    async fn start_tls(&mut self, named: Option<&DomainRef>) -> io::Result<()> {
+        let Socket::Plain(mut tcp) = std::mem::replace(&mut self.socket, Socket::Handshaking) else {
+            return Err(io::Error::other("TLS was started twice"));
+        };
+        let handshake = async {
+            skip_whitespace(&mut tcp).await?;
+            trust::accept(&self.node, tcp, named).await
+        };
+        let result = timeout_at(self.deadline.unwrap_or_else(Instant::now), handshake).await;
+        let result = result.map_err(io::Error::from).and_then(|result| result);
+        let (stream, chain) =
+            result.inspect_err(|_| self.node.metrics.incoming.count(IncomingEvent::TlsFailed))?;
+        self.socket = Socket::Tls(Box::new(stream));
+        self.facts.chain = chain;
+        Ok(())
+    }
+
+    async fn add_pair(&mut self, pair: Pair, authentication: Authentication) {
+        let (node, peer) = (&self.node, self.peer);
+        flush(node, &pair).await;
+        node.metrics.incoming.count(match authentication {
+            Authentication::Certificate => IncomingEvent::Certificate,
+            Authentication::Dialback => IncomingEvent::Dialback,
+        });
+        let (from, to) = (pair.remote().as_str(), pair.local().as_str());
+        info!(%peer, from, to, mechanism = ?authentication, "another server is authenticated");
+        if !*node.stopping.borrow() && self.deadline.take().is_some() {
+            from.clone_into(&mut self.payer);
+            self.active_at = Instant::now();
+        }
+        sending::report_incoming(node, &pair);
+        self.registration.add_pair(IncomingPair { pair, peer, authentication, since: node.now() });
+    }
+
+    fn route(&self, received: Received) {
+        let node = &self.node;
+        match received {
+            Received::Stanza(stanza) => {
+                node.metrics.incoming.count(IncomingEvent::Stanza);
+                let (kind, from) = (stanza.kind().element_name(), stanza.from());
+                debug!(
+                    direction = "in",
+                    kind,
+                    id = stanza.id(),
+                    from = from.map(|from| from.as_str()),
+                    "stanza of another server"
+                );
+                return self.intake.submit(stanza);
+            }
+            Received::Refused(answer) => spawn_effects(node, vec![Effect::Route(answer)]),
+            Received::Dropped(reason) => {
+                debug!(peer = %self.peer, reason, "stanza dropped");
+                node.metrics.dropped(Dropped::Malformed);
+            }
+        }
+        node.metrics.incoming.count(IncomingEvent::Malformed);
+        drop(self.intake.received().begin());
+    }
+
+    async fn close(&mut self) -> io::Result<()> {
+        let received = Arc::clone(self.intake.received());
+        let node = Arc::clone(&self.node);
+        let has_sessions_to_move = || *node.stopping.borrow() && !node.sessions.is_empty();
+        let patience = async {
+            let deadline = Instant::now() + HANDOFF_TIMEOUT;
+            while has_sessions_to_move() && Instant::now() < deadline {
+                sleep(HANDOFF_CHECK_INTERVAL).await;
+            }
+            sleep(CLOSE_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = received.all_handled() => {}
+            // The peer sends the unacknowledged stanzas again.
+            () = patience => {}
+        }
+        let words = self.machine.last_words(received.handled());
+        self.deadline = Some(Instant::now());
+        self.write(&words).await?;
+        timeout(CLOSE_TIMEOUT, self.socket.shutdown()).await??;
+        linger(&mut self.socket).await;
+        Ok(())
+    }
+}
+
+/// Reads once. The stream counts as reading only while its socket has nothing.
+async fn read(socket: &mut Socket, bytes: &mut Vec<u8>, registration: &Registration) -> io::Result<usize> {
+    let mut reading = pin!(read_with(socket, |read| bytes.extend_from_slice(read)));
+    poll_fn(|context| {
+        registration.set_reading(false);
+        let result = reading.as_mut().poll(context);
+        registration.set_reading(result.is_pending());
+        result
+    })
+    .await
+}
+
+/// Asks the authoritative server about a dialback key.
+async fn verify(
+    node: Arc<NodeContext>,
+    pair: Pair,
+    stream_id: String,
+    key: String,
+) -> IncomingInput<'static> {
+    let Ok(_permit) = Arc::clone(&node.state::<IncomingStreams>().verifications).try_acquire_owned() else {
+        return IncomingInput::Verified(pair, Err(StanzaCondition::ResourceConstraint));
+    };
+    let result = Box::pin(outgoing::verify_key(&node, &pair, &stream_id, &key)).await.map_err(|failure| {
+        info!(from = pair.remote().as_str(), error = %failure, "dialback key not verified");
+        match failure.kind {
+            FailureKind::Timeout => StanzaCondition::RemoteServerTimeout,
+            _ => StanzaCondition::RemoteServerNotFound,
+        }
+    });
+    IncomingInput::Verified(pair, result)
+}
+
+/// Waits until `time`, or forever without one.
+async fn sleep_until_some(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,9 @@
+//! The sockets for other servers.
+
+pub mod dial;
+pub mod incoming;
+pub mod outgoing;
+pub mod resolve;
+pub mod targets;
+pub mod trust;
+mod writer;

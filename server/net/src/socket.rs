@@ -1,0 +1,171 @@
+//! The socket of a stream, with or without TLS: how it is configured, read and closed.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+
+use althing_base::tls::ALPN_HTTP2;
+
+use super::bosh::pipe::Pipe;
+
+/// Size of the read buffer in bytes.
+const READ_BYTES: usize = 16 * 1024;
+
+thread_local! {
+    /// One read buffer for each arbiter. The bytes are processed before anything else runs, so idle connections need no buffer.
+    static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
+/// A client's socket.
+pub enum Socket {
+    /// Before STARTTLS, or if plaintext is allowed.
+    Plain(TcpStream),
+    /// Boxed, because the TLS state is large and sockets are often moved.
+    Tls(Box<TlsStream<TcpStream>>),
+    /// The requests of a BOSH session.
+    Bosh(Pipe),
+    /// While the TLS handshake owns the connection: any use is an error.
+    Handshaking,
+}
+
+impl Socket {
+    /// Whether TLS has negotiated HTTP/2 (RFC 9113 §3.2).
+    pub(super) fn is_http2(&self) -> bool {
+        matches!(self, Socket::Tls(tls) if tls.get_ref().1.alpn_protocol() == Some(ALPN_HTTP2))
+    }
+}
+
+fn handshaking<T>() -> Poll<io::Result<T>> {
+    Poll::Ready(Err(io::ErrorKind::NotConnected.into()))
+}
+
+/// Configures an accepted socket: without Nagle's algorithm, which adds 20 ms to each TLS handshake, and with keepalive probes
+/// that detect a dead peer.
+pub fn prepare(tcp: &TcpStream, keepalive: Duration) -> io::Result<()> {
+    tcp.set_nodelay(true)?;
+    let probes = TcpKeepalive::new().with_time(keepalive).with_interval(keepalive / 4);
+    SockRef::from(tcp).set_tcp_keepalive(&probes)
+}
+
+/// Discards whitespace that some clients send after `<starttls/>`. No TLS record begins with whitespace. The handshake refuses
+/// any other plaintext.
+pub async fn skip_whitespace(tcp: &mut TcpStream) -> io::Result<()> {
+    let mut first = [0];
+    while tcp.peek(&mut first).await? == 1 && first[0].is_ascii_whitespace() {
+        tcp.read_exact(&mut first).await?;
+    }
+    Ok(())
+}
+
+/// Reads once and passes the bytes to `consume`, unless the stream has ended. Returns the number of bytes.
+pub async fn read_with(
+    socket: &mut (impl AsyncRead + Unpin),
+    mut consume: impl FnMut(&[u8]),
+) -> io::Result<usize> {
+    poll_fn(|cx| {
+        SCRATCH.with_borrow_mut(|scratch| {
+            let mut buffer = ReadBuf::new(scratch);
+            ready!(Pin::new(&mut *socket).poll_read(cx, &mut buffer))?;
+            let bytes = buffer.filled();
+            if !bytes.is_empty() {
+                consume(bytes);
+            }
+            Poll::Ready(Ok(bytes.len()))
+        })
+    })
+    .await
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Socket::Plain(tcp) => Pin::new(tcp).poll_read(cx, buf),
+            Socket::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_read(cx, buf),
+            Socket::Handshaking => handshaking(),
+        }
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Socket::Plain(tcp) => Pin::new(tcp).poll_write(cx, buf),
+            Socket::Tls(tls) => Pin::new(tls).poll_write(cx, buf),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_write(cx, buf),
+            Socket::Handshaking => handshaking(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Socket::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
+            Socket::Tls(tls) => Pin::new(tls).poll_flush(cx),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_flush(cx),
+            Socket::Handshaking => handshaking(),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Socket::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),
+            Socket::Tls(tls) => Pin::new(tls).poll_shutdown(cx),
+            Socket::Bosh(pipe) => Pin::new(pipe).poll_shutdown(cx),
+            Socket::Handshaking => handshaking(),
+        }
+    }
+}
+
+/// After the end of the stream, the peer may send data for this time and up to this number of bytes.
+pub(crate) const LINGER: Duration = Duration::from_secs(1);
+const LINGER_BYTES: usize = 4 * 1024 * 1024;
+
+/// Closes a connection without a session in order.
+pub(crate) async fn close(socket: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+    timeout(LINGER, socket.shutdown()).await??;
+    linger(socket).await;
+    Ok(())
+}
+
+/// Reads and discards what the peer still sends, within limits.
+pub(crate) async fn linger(socket: &mut (impl AsyncRead + Unpin)) {
+    let drop_all = async {
+        let mut left = LINGER_BYTES;
+        while left > 0 {
+            match read_with(socket, |_| ()).await {
+                Ok(count) if count > 0 => left = left.saturating_sub(count),
+                _ => return,
+            }
+        }
+    };
+    // After the timeout, the connection is closed anyway.
+    let _ = timeout(LINGER, drop_all).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn whitespace_before_the_handshake_is_dropped_and_nothing_else() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut served, _) = listener.accept().await.unwrap();
+        client.write_all(b"\n \r\n<a \x16").await.unwrap();
+        skip_whitespace(&mut served).await.unwrap();
+        let mut rest = [0; 4];
+        served.read_exact(&mut rest).await.unwrap();
+        assert_eq!(&rest, b"<a \x16");
+    }
+}

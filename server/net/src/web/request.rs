@@ -1,0 +1,422 @@
+//! PURE. Determines the answer to an HTTP request: the opening handshake of a WebSocket (RFC 6455 §4.2, RFC 7395 §3.1),
+//! host-meta, or an error.
+
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode, Version};
+use ring::digest;
+
+use althing_base::config::Config;
+use althing_base::metrics::WebAnswer;
+use althing_base::tls::a_label;
+
+use super::host_meta;
+
+/// The path for WebSockets.
+pub(crate) const WEBSOCKET_PATH: &str = "/xmpp-websocket";
+/// The path for BOSH.
+pub(crate) const BOSH_PATH: &str = "/http-bind";
+const HOST_META: &str = "/.well-known/host-meta";
+const HOST_META_JSON: &str = "/.well-known/host-meta.json";
+
+/// Maximum number of header fields in a request.
+const MAX_FIELDS: usize = 64;
+
+/// RFC 6455 §1.3.
+const ACCEPT_KEY: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// The answer to a request.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) kind: WebAnswer,
+    pub(crate) response: Response<String>,
+}
+
+/// The client that has sent a request. A trusted proxy can report another one than that of the socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Client {
+    /// The client's address.
+    pub address: IpAddr,
+    /// Whether a trusted proxy reports that it has received the request over TLS.
+    pub secured: bool,
+}
+
+impl Answer {
+    pub(crate) fn busy() -> Answer {
+        refusal(WebAnswer::Refused, StatusCode::SERVICE_UNAVAILABLE, &[])
+    }
+
+    pub(crate) fn forbidden() -> Answer {
+        refusal(WebAnswer::Refused, StatusCode::FORBIDDEN, &[])
+    }
+
+    pub(crate) fn not_found() -> Answer {
+        refusal(WebAnswer::Refused, StatusCode::NOT_FOUND, &[])
+    }
+}
+
+/// Returns the answer to a request. Status 101 opens a WebSocket.
+pub(crate) fn answer<B>(config: &Config, request: &Request<B>) -> Answer {
+    if request.headers().len() > MAX_FIELDS {
+        return refusal(WebAnswer::Refused, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &[]);
+    }
+    let fields = Fields(request.headers());
+    let host = fields.one(&header::HOST);
+    // RFC 9112 §3.2. In HTTP/2, the host is part of the URI (RFC 9113 §8.3.1).
+    if request.version() == Version::HTTP_11 && host.is_none() {
+        return refusal(WebAnswer::Refused, StatusCode::BAD_REQUEST, &[]);
+    }
+    let host = request.uri().authority().map_or(host.unwrap_or_default(), |authority| authority.as_str());
+    match request.uri().path() {
+        WEBSOCKET_PATH if request.version() >= Version::HTTP_11 => {
+            websocket(config, request).map_or_else(|refused| refused, accept)
+        }
+        path @ (HOST_META | HOST_META_JSON) => host_meta(config, request.method(), path, host_of(host)),
+        _ => Answer::not_found(),
+    }
+}
+
+/// Determines the client of a request from `peer`, which is a trusted proxy if `proxied` is true.
+pub(crate) fn client(config: &Config, headers: &HeaderMap, peer: IpAddr, proxied: bool) -> Client {
+    if proxied { Fields(headers).forwarded(config, peer) } else { Client { address: peer, secured: false } }
+}
+
+/// Header fields of a request.
+struct Fields<'a>(&'a HeaderMap);
+
+impl<'a> Fields<'a> {
+    fn all(&self, name: &HeaderName) -> impl DoubleEndedIterator<Item = &'a str> + use<'a> {
+        let values = self.0.get_all(name).iter();
+        values.filter_map(|value| std::str::from_utf8(value.as_bytes()).ok()).map(str::trim)
+    }
+
+    /// The value of a field that may occur only once.
+    fn one(&self, name: &HeaderName) -> Option<&'a str> {
+        let mut values = self.all(name);
+        let first = values.next();
+        if values.next().is_some() { None } else { first }
+    }
+
+    /// Whether a comma-separated list contains `word`.
+    fn lists(&self, name: &HeaderName, word: &str) -> bool {
+        self.all(name).flat_map(|value| value.split(',')).any(|found| found.trim().eq_ignore_ascii_case(word))
+    }
+
+    /// The client, as the proxies report it: the last address that is not a trusted proxy, and whether the first proxy has
+    /// received the request over TLS.
+    fn forwarded(&self, config: &Config, peer: IpAddr) -> Client {
+        let mut address = peer;
+        let list = self.all(&HeaderName::from_static("x-forwarded-for")).rev();
+        for text in list.flat_map(|value| value.rsplit(',')) {
+            // A trusted proxy writes only valid addresses, so the rest cannot be trusted.
+            let Ok(reported) = text.trim().parse() else { break };
+            address = reported;
+            if !config.web.trusts(address) {
+                break;
+            }
+        }
+        let scheme = self.one(&HeaderName::from_static("x-forwarded-proto"));
+        Client { address, secured: scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")) }
+    }
+}
+
+/// Checks an opening handshake and returns its key.
+fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str, Answer> {
+    let refuse = |status, more: &[_]| Err(refusal(WebAnswer::Refused, status, more));
+    let fields = Fields(request.headers());
+    if request.method() != Method::GET {
+        return refuse(StatusCode::METHOD_NOT_ALLOWED, &[(header::ALLOW, "GET")]);
+    }
+    let upgrade = (header::UPGRADE, "websocket");
+    // HTTP/2 has no upgrades (RFC 9113 §8.6).
+    if request.version() != Version::HTTP_11
+        || !fields.lists(&header::UPGRADE, "websocket")
+        || !fields.lists(&header::CONNECTION, "upgrade")
+    {
+        return refuse(StatusCode::UPGRADE_REQUIRED, &[upgrade]);
+    }
+    // RFC 6455 §4.4
+    if fields.one(&header::SEC_WEBSOCKET_VERSION) != Some("13") {
+        return refuse(StatusCode::UPGRADE_REQUIRED, &[upgrade, (header::SEC_WEBSOCKET_VERSION, "13")]);
+    }
+    let key = fields.one(&header::SEC_WEBSOCKET_KEY);
+    // RFC 6455 §4.2.1 requires 16 bytes in base64, but some clients send other keys, and the answer only needs the text.
+    let Some(key) = key.filter(|key| !key.is_empty()) else {
+        return refuse(StatusCode::BAD_REQUEST, &[]);
+    };
+    // RFC 7395 §3.1
+    if !fields.lists(&header::SEC_WEBSOCKET_PROTOCOL, "xmpp") {
+        return refuse(StatusCode::BAD_REQUEST, &[(header::SEC_WEBSOCKET_PROTOCOL, "xmpp")]);
+    }
+    if !has_allowed_origin(config, request.headers()) {
+        return Err(refusal(WebAnswer::Origin, StatusCode::FORBIDDEN, &[]));
+    }
+    Ok(key)
+}
+
+/// Whether a path is the one for BOSH. Many settings of clients have a slash at its end.
+pub(crate) fn is_for_bosh(path: &str) -> bool {
+    path.strip_suffix('/').unwrap_or(path) == BOSH_PATH
+}
+
+/// Whether a request comes from no web page, or from one that may open a stream.
+pub(crate) fn has_allowed_origin(config: &Config, headers: &HeaderMap) -> bool {
+    !headers.contains_key(header::ORIGIN)
+        || Fields(headers).one(&header::ORIGIN).is_some_and(|origin| may_come_from(config, origin))
+}
+
+/// Whether a page of this origin may open a stream (RFC 6455 §10.2). The host of the request does not count: an attacker can make
+/// a browser connect to this server under another name.
+fn may_come_from(config: &Config, origin: &str) -> bool {
+    let web = &config.web;
+    if web.allowed_origins.iter().any(|allowed| allowed == "*" || allowed.eq_ignore_ascii_case(origin)) {
+        return true;
+    }
+    let Some((_, authority)) = origin.split_once("://") else { return false };
+    let host = host_of(authority);
+    let own = web.websocket_url.iter().chain(&web.bosh_url).filter_map(|url| url.split_once("://")).map(
+        |(_, rest)| {
+            let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+            host_of(authority)
+        },
+    );
+    own.chain(config.xmpp.domains.iter().map(String::as_str)).any(|own| is_same_host(own, host))
+}
+
+/// Whether two names mean the same host. For an internationalised domain, browsers use A-labels (RFC 5890 §2.3.2.1), and XMPP
+/// uses U-labels.
+pub(crate) fn is_same_host(own: &str, host: &str) -> bool {
+    own.eq_ignore_ascii_case(host) || (!own.is_ascii() && a_label(own).eq_ignore_ascii_case(host))
+}
+
+/// The host in `host:port`. An IPv6 address keeps its brackets.
+fn host_of(authority: &str) -> &str {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    }
+}
+
+fn accept(key: &str) -> Answer {
+    let mut hash = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
+    hash.update(key.as_bytes());
+    hash.update(ACCEPT_KEY);
+    let mut response = Response::new(String::new());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("xmpp"));
+    // Base64 is always a valid value.
+    if let Ok(accept) = HeaderValue::try_from(STANDARD.encode(hash.finish())) {
+        headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
+    }
+    Answer { kind: WebAnswer::WebSocket, response }
+}
+
+/// XEP-0156 §3: everyone may read this, including scripts of any web page.
+fn host_meta(config: &Config, method: &Method, path: &str, host: &str) -> Answer {
+    let cors = (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+    if method == Method::OPTIONS {
+        let methods = (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD");
+        return reply(WebAnswer::HostMeta, StatusCode::NO_CONTENT, &[cors, methods], "", String::new());
+    }
+    if method != Method::GET && method != Method::HEAD {
+        let allow = (header::ALLOW, "GET, HEAD, OPTIONS");
+        return refusal(WebAnswer::Refused, StatusCode::METHOD_NOT_ALLOWED, &[allow]);
+    }
+    let links = host_meta::links(config, host);
+    if links.is_empty() {
+        return refusal(WebAnswer::Refused, StatusCode::NOT_FOUND, &[cors]);
+    }
+    let (kind, body) = match path {
+        HOST_META_JSON => ("application/json", host_meta::jrd(&links)),
+        _ => ("application/xrd+xml; charset=utf-8", host_meta::xrd(&links)),
+    };
+    let mut answer = reply(WebAnswer::HostMeta, StatusCode::OK, &[cors], kind, body);
+    if method == Method::HEAD {
+        answer.response.body_mut().clear();
+    }
+    answer
+}
+
+fn refusal(kind: WebAnswer, status: StatusCode, more: &[(HeaderName, &'static str)]) -> Answer {
+    reply(kind, status, more, "text/plain", format!("{status}\n"))
+}
+
+fn reply(
+    kind: WebAnswer,
+    status: StatusCode,
+    more: &[(HeaderName, &'static str)],
+    content: &'static str,
+    body: String,
+) -> Answer {
+    let length = HeaderValue::from(body.len());
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    if !content.is_empty() {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content));
+        headers.insert(header::CONTENT_LENGTH, length);
+    }
+    for (name, value) in more {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    Answer { kind, response }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7));
+    /// The example of RFC 6455 §1.3.
+    const UPGRADE: &str = "GET /xmpp-websocket HTTP/1.1\r\nHost: localhost:5281\r\nUpgrade: websocket\r\n\
+         Connection: keep-alive, Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: foo, xmpp\r\n\r\n";
+
+    fn config() -> Config {
+        let mut config = Config::default();
+        config.listen.web_tls = vec!["0.0.0.0:5281".parse().unwrap()];
+        config
+    }
+
+    /// A request from its text.
+    fn request(text: &str) -> Request<()> {
+        let mut lines = text.lines();
+        let words: Vec<&str> = lines.next().unwrap().split(' ').collect();
+        let version = match words[2] {
+            "HTTP/2" => Version::HTTP_2,
+            "HTTP/1.0" => Version::HTTP_10,
+            _ => Version::HTTP_11,
+        };
+        let mut request = Request::builder().method(words[0]).uri(words[1]).version(version);
+        for (name, value) in lines.filter_map(|line| line.split_once(": ")) {
+            request = request.header(name, value.as_bytes());
+        }
+        request.body(()).unwrap()
+    }
+
+    fn ask(config: &Config, text: &str) -> Response<String> {
+        answer(config, &request(text)).response
+    }
+
+    fn status(config: &Config, text: &str) -> u16 {
+        ask(config, text).status().as_u16()
+    }
+
+    #[test]
+    fn the_opening_handshake_of_rfc_6455() {
+        let response = ask(&config(), UPGRADE);
+        assert_eq!(response.status(), 101);
+        assert_eq!(response.headers()["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        assert_eq!(response.headers()["sec-websocket-protocol"], "xmpp");
+        assert_eq!(response.headers()["upgrade"], "websocket");
+        assert_eq!(response.headers()["connection"], "Upgrade");
+    }
+
+    #[test]
+    fn what_is_no_opening_handshake_is_refused() {
+        for (from, to, expected) in [
+            ("xmpp\r\n", "xmp\r\n", 400),
+            ("Sec-WebSocket-Protocol: foo, xmpp\r\n", "", 400),
+            ("Version: 13", "Version: 8", 426),
+            ("Upgrade: websocket\r\n", "", 426),
+            ("keep-alive, Upgrade", "keep-alive", 426),
+            ("dGhlIHNhbXBsZSBub25jZQ==", "", 400),
+            ("Sec-WebSocket-Key", "Key", 400),
+            ("GET", "POST", 405),
+            ("Host: localhost:5281\r\n", "", 400),
+            ("Host: localhost:5281\r\n", "Host: localhost\r\nHost: localhost\r\n", 400),
+            ("HTTP/1.1", "HTTP/1.0", 404),
+            ("HTTP/1.1", "HTTP/2", 426),
+            ("/xmpp-websocket", "/metrics", 404),
+            ("/xmpp-websocket", "/readyz", 404),
+        ] {
+            assert_eq!(status(&config(), &UPGRADE.replacen(from, to, 1)), expected, "{from} -> {to}");
+        }
+        let many: String = (0..65).map(|number| format!("x{number}: y\r\n")).collect();
+        assert_eq!(status(&config(), &format!("GET / HTTP/1.1\r\n{many}\r\n")), 431);
+    }
+
+    #[test]
+    fn pages_of_other_hosts_may_not_open_streams() {
+        let mut config = config();
+        config.web.allowed_origins = vec!["https://web.example".into()];
+        config.web.websocket_url = Some("wss://chat.example:8443/x".into());
+        config.xmpp.domains.push("bücher.example".into());
+        let with = |origin: &str| UPGRADE.replacen("Host:", &format!("Origin: {origin}\r\nHost:"), 1);
+        for (origin, expected) in [
+            ("https://web.example", 101),
+            ("https://web.example:8443", 403),
+            ("https://localhost", 101),
+            ("http://localhost:8080", 101),
+            ("https://chat.example", 101),
+            ("https://xn--bcher-kva.example", 101),
+            ("https://xn--bcher-kvb.example", 403),
+            ("https://localhost.evil.example", 403),
+            ("https://evil.example", 403),
+            ("null", 403),
+            ("\u{e9}", 403),
+            ("https://localhost\r\nOrigin: https://evil.example", 403),
+        ] {
+            assert_eq!(status(&config, &with(origin)), expected, "{origin}");
+        }
+        // With DNS rebinding, an attacker's page reaches this server under its own host name.
+        let rebound = with("https://evil.example").replacen("Host: localhost:5281", "Host: evil.example", 1);
+        assert_eq!(status(&config, &rebound), 403);
+        config.web.allowed_origins = vec!["*".into()];
+        assert_eq!(status(&config, &with("null")), 101);
+    }
+
+    #[test]
+    fn a_proxy_that_is_trusted_tells_who_the_client_is() {
+        let mut config = config();
+        config.web.trusted_proxies = vec!["10.0.0.0/8".into()];
+        let told = |fields: &str, proxied| {
+            let request = request(&UPGRADE.replacen("Host:", &format!("{fields}Host:"), 1));
+            let client = client(&config, request.headers(), PEER, proxied);
+            (client.address.to_string(), client.secured)
+        };
+        let fields = "X-Forwarded-For: 1.1.1.1, 203.0.113.9\r\nX-Forwarded-For: 10.1.1.1\r\n\
+             X-Forwarded-Proto: https\r\n";
+        assert_eq!(told(fields, true), ("203.0.113.9".to_owned(), true));
+        assert_eq!(told(fields, false), (PEER.to_string(), false));
+        assert_eq!(told("", true), (PEER.to_string(), false));
+        assert_eq!(told("X-Forwarded-For: x, 10.1.1.1\r\n", true), ("10.1.1.1".to_owned(), false));
+        assert!(!told("X-Forwarded-Proto: http\r\n", true).1);
+    }
+
+    #[test]
+    fn host_meta_is_for_all() {
+        for (path, kind) in [
+            ("/.well-known/host-meta", "application/xrd+xml; charset=utf-8"),
+            ("/.well-known/host-meta.json?resource=x", "application/json"),
+        ] {
+            // In HTTP/2, the host is in the URI.
+            for (target, rest) in
+                [(path.to_owned(), "1.1\r\nHost: LOCALHOST"), (format!("https://LOCALHOST{path}"), "2")]
+            {
+                let text = format!("GET {target} HTTP/{rest}\r\nOrigin: https://x.example\r\n\r\n");
+                let response = ask(&config(), &text);
+                assert_eq!(response.status(), 200);
+                assert_eq!(response.headers()["access-control-allow-origin"], "*");
+                assert_eq!(response.headers()["content-type"], kind);
+                assert!(response.body().contains("wss://localhost:5281/xmpp-websocket"), "{response:?}");
+            }
+        }
+        let with = |method: &str| format!("{method} /.well-known/host-meta HTTP/1.1\r\nHost: a\r\n\r\n");
+        assert_eq!(status(&config(), &with("OPTIONS")), 204);
+        assert_eq!(status(&config(), &with("POST")), 405);
+        assert_eq!(status(&config(), &with("GET").replace("1.1", "1.0").replace("Host: a\r\n", "")), 200);
+        let (head, get) = (ask(&config(), &with("HEAD")), ask(&config(), &with("GET")));
+        assert_eq!(head.headers(), get.headers());
+        assert!(head.body().is_empty() && get.headers().contains_key("content-length"));
+        // No port for WebSockets is configured.
+        assert_eq!(status(&Config::default(), &with("GET")), 404);
+    }
+}

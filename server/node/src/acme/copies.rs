@@ -1,0 +1,137 @@
+//! The certificates from the authority that this node serves, and their copies in its data directory.
+//!
+//! With the copies, a node has its certificates from its start on, also while its cluster has no majority.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use anyhow::Context as _;
+use tracing::{info, warn};
+
+use althing_base::config::{Backend, Config};
+use althing_base::tls::sni::{Certificate, IssuedCertificates};
+use althing_cluster::durable::create_private;
+
+use super::schedule::Issued;
+use crate::identity;
+
+/// The folder in `node.data_dir`, with a file `NAME.pem` for each name.
+const FOLDER: &str = "acme";
+
+/// The first line of a file is this and the directory of the authority. Readers of PEM skip it (RFC 7468 §2).
+const DIRECTORY_LINE: &str = "Directory: ";
+
+/// The certificates of this node, by name.
+#[derive(Default)]
+pub(crate) struct Copies {
+    /// `None` if the node has no data directory.
+    folder: Option<PathBuf>,
+    issued: BTreeMap<String, Issued>,
+    /// The same certificates for handshakes. Each change makes a new value.
+    served: Arc<IssuedCertificates>,
+}
+
+impl Copies {
+    /// Reads the files of the configured names. A damaged one is logged, and replaced from the store later. Blocks.
+    pub(crate) fn load(config: &Config) -> Copies {
+        let folder = (config.storage.backend != Backend::Memory).then(|| config.node.data_dir.join(FOLDER));
+        let mut copies = Copies { folder, ..Copies::default() };
+        for name in config.acme_names() {
+            let Some(path) = copies.path(&name) else { break };
+            match read(&path, &name) {
+                Ok(Some((issued, certificate))) => copies.insert(&name, issued, certificate),
+                Ok(None) => {}
+                Err(error) => {
+                    warn!(path = %path.display(), error = %format!("{error:#}"), "copy of a certificate not used");
+                }
+            }
+        }
+        copies
+    }
+
+    /// The certificates for handshakes.
+    pub(crate) fn served(&self) -> &Arc<IssuedCertificates> {
+        &self.served
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Issued> {
+        self.issued.get(name)
+    }
+
+    fn path(&self, name: &str) -> Option<PathBuf> {
+        self.folder.as_ref().map(|folder| folder.join(format!("{name}.pem")))
+    }
+
+    fn insert(&mut self, name: &str, issued: Issued, certificate: Certificate) {
+        self.issued.insert(name.to_owned(), issued);
+        let mut served = IssuedCertificates::clone(&self.served);
+        served.insert(name.to_owned(), certificate);
+        self.served = Arc::new(served);
+    }
+
+    /// Takes a certificate from the store, unless this node has it already.
+    pub(super) async fn take(&mut self, name: &str, issued: &Issued) {
+        if self.get(name).is_some_and(|own| own.pem == issued.pem) {
+            return;
+        }
+        match Certificate::of_acme(name, &issued.pem) {
+            Ok(certificate) => self.insert(name, issued.clone(), certificate),
+            Err(error) => {
+                // Remembered, so that this is logged once.
+                self.issued.insert(name.to_owned(), issued.clone());
+                return warn!(host = name, %error, "stored certificate not used: run `althing cert renew` with its name");
+            }
+        }
+        info!(host = name, until = %issued.not_after.to_xep0082(), "certificate from the authority is in use");
+        let text = format!("{DIRECTORY_LINE}{}\n{}", issued.directory, issued.pem);
+        self.change_file(name, move |path| {
+            path.parent().map_or(Ok(()), create_private)?;
+            identity::write(path, text.as_bytes())
+        })
+        .await;
+    }
+
+    /// Stops serving the certificates of all other names. The store keeps them until they expire.
+    pub(super) fn retain(&mut self, names: &[String]) {
+        if self.issued.keys().any(|name| !names.contains(name)) {
+            self.issued.retain(|name, _| names.contains(name));
+            let kept = self.served.iter().filter(|(name, _)| names.contains(name));
+            self.served =
+                Arc::new(kept.map(|(name, certificate)| (name.clone(), certificate.clone())).collect());
+        }
+    }
+
+    /// Deletes the file of a name, if there is one.
+    pub(super) async fn delete_file(&self, name: &str) {
+        self.change_file(name, |path| match fs::remove_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        })
+        .await;
+    }
+
+    async fn change_file(&self, name: &str, change: impl FnOnce(&Path) -> io::Result<()> + Send + 'static) {
+        let Some(path) = self.path(name) else { return };
+        let shown = path.display().to_string();
+        let changed = tokio::task::spawn_blocking(move || change(&path)).await;
+        if let Err(error) = changed.unwrap_or_else(|error| Err(error.into())) {
+            warn!(path = shown, %error, "copy of a certificate not changed: after a restart, it comes from the store");
+        }
+    }
+}
+
+/// `None` if there is no file.
+fn read(path: &Path, name: &str) -> anyhow::Result<Option<(Issued, Certificate)>> {
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text?,
+    };
+    let parts = text.strip_prefix(DIRECTORY_LINE).and_then(|rest| rest.split_once('\n'));
+    let (directory, pem) = parts.context("its first line does not name the authority")?;
+    let certificate = Certificate::of_acme(name, pem)?;
+    let Certificate { not_before, not_after, .. } = certificate;
+    let (directory, pem) = (directory.to_owned(), pem.to_owned());
+    Ok(Some((Issued { directory, pem, not_before, not_after, received: not_before }, certificate)))
+}

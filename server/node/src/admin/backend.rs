@@ -1,0 +1,542 @@
+//! Answers the requests of the admin socket on a running node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use async_trait::async_trait;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use althing_cluster::routes::Route;
+use althing_engine::auth::sources::explain_login;
+use althing_engine::auth::{
+    CreateError, create_account, devices, disable_account, enable_account, set_password,
+};
+use althing_engine::core::context::NodeContext;
+use althing_modules::remove_account;
+use althing_modules::rooms::operator as rooms;
+use althing_modules::upload::{FileRestore, copy_restored, read_for_backup, test_slot};
+use althing_proto::jid::{BareJid, DomainPart, FullJid};
+use althing_storage::{ListAccounts, ListDisabled, MeasureAccount, PurgedSender, RestoreRows};
+
+use super::members::Members;
+use super::protocol::{
+    Answer, CheckedSlot, DataUsage, Request, RouteReport, SESSIONS, SessionReport, USERS, UploadCheck,
+};
+use super::status::StatusSource;
+use super::{restore, sessions};
+use crate::Reloader;
+use crate::backup::file::PIECE_BYTES;
+use crate::backup::source::BackupSources;
+use crate::telemetry::LogFilter;
+
+/// The size of a test file in bytes.
+const CHECKED_BYTES: u64 = 1_024;
+
+/// How long the answer waits for the deletion of an account. It is less than the timeout of the admin socket.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(28);
+
+/// Answers the requests of the admin socket.
+#[async_trait]
+pub trait AdminBackend: Send + Sync {
+    /// Answers one request. A failure is an answer too.
+    async fn answer(&self, request: Request) -> Answer;
+
+    /// Called when the connection that began the backup `id` has ended.
+    fn abandon_backup(&self, id: u64);
+}
+
+/// Parses the address of an account. Its domain must be one of `domains`.
+///
+/// # Errors
+/// The address is not valid. The error says why.
+pub fn account_address(jid: &str, domains: &[String]) -> anyhow::Result<BareJid> {
+    let parsed = althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
+    if parsed.resource().is_some() {
+        bail!("\"{jid}\" has a resource; an account is user@domain");
+    }
+    let bare = parsed.into_bare();
+    if bare.node().is_none() {
+        bail!("\"{jid}\" names no user; an account is user@domain");
+    }
+    check_served(bare.domain().as_str(), domains)?;
+    Ok(bare)
+}
+
+fn check_served(domain: &str, domains: &[String]) -> anyhow::Result<()> {
+    let is_served = domains.iter().any(|served| served == domain);
+    ensure!(is_served, "{domain} is not a domain of this server; xmpp.domains has {}", domains.join(", "));
+    Ok(())
+}
+
+/// Parses and prepares a domain that must be one of `domains`.
+pub(crate) fn served_domain(domain: &str, domains: &[String]) -> anyhow::Result<DomainPart> {
+    let parsed =
+        althing_proto::jid::parse(domain).with_context(|| format!("\"{domain}\" is not a domain"))?;
+    ensure!(parsed.node().is_none() && parsed.resource().is_none(), "\"{domain}\" is not a domain");
+    check_served(parsed.domain().as_str(), domains)?;
+    Ok(parsed.domain().to_owned())
+}
+
+/// The backend of a running node.
+pub struct NodeAdmin {
+    context: Arc<NodeContext>,
+    status: StatusSource,
+    reloader: Option<Arc<Reloader>>,
+    backups: BackupSources,
+    restored_file: FileRestore,
+    members: Members,
+}
+
+impl NodeAdmin {
+    /// Creates a backend for `context`. `status` returns the status of the cluster, and `reloader` reads the configuration again.
+    #[must_use]
+    pub fn new(context: Arc<NodeContext>, status: StatusSource, reloader: Option<Arc<Reloader>>) -> Self {
+        NodeAdmin {
+            context,
+            status,
+            reloader,
+            backups: BackupSources::default(),
+            restored_file: FileRestore::default(),
+            members: Members::default(),
+        }
+    }
+
+    /// Lets the backend change the members of the cluster, and drain the node.
+    #[must_use]
+    pub fn with_members(self, members: Members) -> Self {
+        NodeAdmin { members, ..self }
+    }
+
+    async fn perform(&self, request: Request) -> anyhow::Result<Answer> {
+        Ok(match request {
+            Request::ClusterStatus => Answer::ClusterStatus(Box::new((self.status)())),
+            Request::RemoveMember { id } => self.members.remove(&id).await?,
+            Request::SetReplicas { replicas } => self.members.set_replicas(replicas).await?,
+            Request::Drain => self.members.drain(&self.context).await?,
+            Request::ClusterInit => {
+                let single =
+                    "this node runs as a single server: restart it with cluster.enabled = true first";
+                self.members.cluster.as_ref().context(single)?.init().await?;
+                tracing::info!("cluster founded by an operator");
+                Answer::Done { changed: true }
+            }
+            Request::DatabaseTakeOver { force } => {
+                self.members.database()?.take_over(&self.context, force).await?
+            }
+            Request::DatabaseCheck => Answer::Database(Box::new(self.members.database()?.report().await?)),
+            Request::Reload => {
+                let reloader =
+                    self.reloader.as_ref().context("nobody knows where the configuration came from")?;
+                Answer::Reloaded(reloader.reload()?)
+            }
+            Request::Route { jid } => Answer::Route(self.route(&jid)?),
+            Request::UserAdd { jid, password } => {
+                let user = self.account(&jid)?;
+                match create_account(&self.context, &user, password).await {
+                    Ok(()) => {
+                        tracing::info!(jid = %user, "account made by an operator");
+                        Answer::Done { changed: true }
+                    }
+                    Err(CreateError::Exists) => Answer::Done { changed: false },
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            Request::UserSetPassword { jid, password } => {
+                let user = self.account(&jid)?;
+                let changed = set_password(&self.context, &user, password, None).await?;
+                if changed {
+                    tracing::info!(jid = %user, "password changed by an operator");
+                }
+                Answer::Done { changed }
+            }
+            Request::UserDelete { jid } => Answer::Done { changed: self.delete(&self.account(&jid)?).await? },
+            Request::UserSetDisabled { jid, disabled } => {
+                let user = self.account(&jid)?;
+                let changed = match disabled {
+                    true => disable_account(&self.context, &user).await?.is_some(),
+                    false => enable_account(&self.context, &user).await?,
+                };
+                match (changed, disabled) {
+                    (true, true) => tracing::info!(jid = %user, "account disabled by an operator"),
+                    (true, false) => tracing::info!(jid = %user, "account enabled by an operator"),
+                    (false, _) => {}
+                }
+                Answer::Done { changed }
+            }
+            Request::PurgeSender { sender, domain, after } => {
+                let PurgedSender { messages, accounts, next } =
+                    self.context.storage.purge_sender(&domain, &sender, after).await?;
+                if messages > 0 {
+                    tracing::info!(jid = %sender, "pending messages of a sender removed by an operator");
+                }
+                Answer::Purged { messages, accounts, next }
+            }
+            Request::BackupBegin { id } => {
+                let head = self.backups.begin(&self.context, id).await?;
+                tracing::info!("backup begun by an operator");
+                Answer::BackupBegun { head }
+            }
+            Request::BackupRows { id } => {
+                let rows = self.backups.next(&self.context, id).await?;
+                Answer::BackupRows { rows: rows.unwrap_or_default() }
+            }
+            Request::BackupFile { file, from } => {
+                let range = from..file.size.min(from.saturating_add(PIECE_BYTES));
+                match read_for_backup(&self.context, file.id, range).await? {
+                    Ok(bytes) => Answer::BackupFile { bytes },
+                    Err(absence) => Answer::BackupFileAbsent { absence },
+                }
+            }
+            Request::RestoreBegin { id, head } => restore::begin(&self.context, id, &head).await?,
+            Request::RestoreFile { file, from, bytes } => {
+                self.restored_file.write(&self.context, file, from, &bytes).await?;
+                Answer::Done { changed: true }
+            }
+            Request::RestoreCopies { file } => {
+                Answer::Done { changed: copy_restored(&self.context, file).await? }
+            }
+            Request::RestoreRows { id, rows } => {
+                restore::step(&self.context, RestoreRows { id, rows }).await?
+            }
+            Request::RestoreFinish { id } => {
+                self.restored_file.abandon();
+                restore::finish(&self.context, id).await?
+            }
+            Request::UserList { after, disabled } => self.list(after.as_deref(), disabled).await?,
+            Request::SessionList { user, domain, after } => {
+                sessions::list(
+                    &self.context,
+                    &(self.status)(),
+                    sessions::SessionFilter { user, domain, after },
+                )
+                .await?
+            }
+            Request::SessionKick { jid, reason } => {
+                sessions::kick(&self.context, &jid, reason.as_deref()).await?
+            }
+            Request::RoomList { after } => {
+                Answer::Rooms(rooms::list(&self.context, after).await.map_err(anyhow::Error::msg)?)
+            }
+            Request::RoomShow { room } => {
+                let details = rooms::inspect(&self.context, &room).await.map_err(anyhow::Error::msg)?;
+                Answer::Room(Box::new(details))
+            }
+            Request::RoomChange { room, change } => {
+                rooms::change(&self.context, &room, &change).await.map_err(anyhow::Error::msg)?;
+                Answer::Done { changed: true }
+            }
+            Request::UserUsage { jid } => {
+                let user = self.account(&jid)?;
+                let usage = self.context.storage.ask(MeasureAccount { user }).await?;
+                Answer::UserUsage { usage: usage.into_iter().map(DataUsage::from).collect() }
+            }
+            Request::Announce { text, user, domain } => {
+                sessions::announce(&self.context, &text, (user, domain)).await?
+            }
+            Request::Invitations { invitations } => {
+                let answer = Box::pin(super::invitations::perform(&self.context, invitations)).await?;
+                Answer::Invitations { invitations: Box::new(answer) }
+            }
+            Request::UserDetails { jids } => {
+                let users = jids.iter().map(|jid| self.account(jid)).collect::<anyhow::Result<Vec<_>>>()?;
+                let sessions = |user: &BareJid| self.context.routes.locate_account(user).len();
+                Answer::UserDetails {
+                    users: super::users::describe(&self.context.storage, users, sessions).await?,
+                }
+            }
+            Request::UserDevices { jid } => Answer::UserDevices {
+                list: Box::pin(devices::list(&self.context, &self.account(&jid)?)).await?,
+            },
+            Request::RevokeDevices { jid, device } => {
+                let user = self.account(&jid)?;
+                let revoked = Box::pin(devices::revoke(&self.context, &user, device)).await?;
+                tracing::info!(jid = %user, sessions = revoked.sessions, "devices revoked by an operator");
+                Answer::RevokedDevices(revoked)
+            }
+            Request::Group { action } => {
+                Answer::Group { result: Box::pin(super::groups::answer(&self.context, action)).await? }
+            }
+            Request::Ban { action } => {
+                Answer::Ban { result: Box::pin(super::bans::answer(&self.context, action)).await? }
+            }
+            Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
+            Request::Certificates => Answer::Certificates(super::certificates::report(&self.context).await),
+            Request::RenewCertificates { name } => {
+                Answer::Certificates(super::certificates::renew(&self.context, name.as_deref()).await?)
+            }
+            Request::Servers { domain } => {
+                Answer::Servers(Box::pin(super::servers::report(&self.context, domain.as_deref())).await?)
+            }
+            Request::DomainCheck { domain, from, part } => {
+                let check = super::domain_check::run(&self.context, &domain, from.as_deref(), part);
+                Answer::DomainCheck { steps: Box::pin(check).await? }
+            }
+            Request::CheckLogin { jid, password } => {
+                let user = self.account(&jid)?;
+                Answer::LoginCheck { steps: Box::pin(explain_login(&self.context, &user, password)).await? }
+            }
+            Request::Setup => Answer::Setup(Box::new(super::setup::describe(&self.context))),
+            Request::UploadCheck => {
+                let domains = self.context.config().xmpp.domains.clone();
+                let checks = domains.into_iter().map(|domain| self.upload_check(domain));
+                Answer::UploadChecks { domains: join_all(checks).await }
+            }
+            Request::ImportSettings => {
+                Answer::ImportSettings(Box::new(super::moving::ImportSettings::of(&self.context.config())))
+            }
+            Request::Import { command } => Box::pin(super::moving::import(&self.context, &command)).await?,
+            Request::StoreQuery { query } => super::moving::read(&self.context, &query).await?,
+            Request::LogFilter { filter } => {
+                let log = self.reloader.as_ref().context("the log is not this node's own")?.log();
+                if let Some(filter) = filter {
+                    log.set(LogFilter::parse(&filter)?);
+                    tracing::info!(filter, "log filter changed by an operator");
+                }
+                Answer::LogFilter { filter: log.text() }
+            }
+        })
+    }
+
+    /// Slots for test files of a domain.
+    async fn upload_check(&self, domain: String) -> UploadCheck {
+        let slot = async |size| {
+            let slot = test_slot(&self.context, &domain, size).await?;
+            Ok(CheckedSlot { size, put: slot.put, authorization: slot.authorization, get: slot.get })
+        };
+        let small: Result<_, String> = slot(CHECKED_BYTES).await;
+        let large: Result<_, String> = match &small {
+            // The file would go to a bucket, and count towards the limit of the user.
+            Ok(small) if small.authorization.is_some() => {
+                slot(self.context.config().upload.max_file_bytes).await
+            }
+            _ => Err(String::new()),
+        };
+        let problem = small.as_ref().err().cloned();
+        UploadCheck { domain: domain.clone(), small: small.ok(), large: large.ok(), problem }
+    }
+
+    fn account(&self, jid: &str) -> anyhow::Result<BareJid> {
+        account_address(jid, &self.context.config().xmpp.domains)
+    }
+
+    /// Deletes an account and ends its sessions on all nodes.
+    async fn delete(&self, user: &BareJid) -> anyhow::Result<bool> {
+        let Ok(removed) = timeout(DELETION_TIMEOUT, remove_account(&self.context, user)).await else {
+            bail!(
+                "the deletion of {user} takes longer and goes on; `althing user show {user}` shows what is left"
+            );
+        };
+        let removed = removed?;
+        if removed {
+            tracing::info!(jid = %user, "account deleted by an operator");
+        }
+        Ok(removed)
+    }
+
+    async fn list(&self, after: Option<&str>, disabled: bool) -> anyhow::Result<Answer> {
+        let config = Arc::clone(&self.context.config());
+        let domains = &config.xmpp.domains;
+        let mut after = after.map(|jid| account_address(jid, domains)).transpose()?;
+        let first = after.as_ref().and_then(|jid| domains.iter().position(|d| d == jid.domain().as_str()));
+        let mut users: Vec<String> = Vec::new();
+        for domain in domains.iter().skip(first.unwrap_or(0)) {
+            let room = USERS - users.len();
+            let (storage, after) = (&self.context.storage, after.take());
+            let page = match disabled {
+                true => {
+                    storage
+                        .list(ListDisabled { list: ListAccounts::of(domain, after.as_ref(), room) })
+                        .await?
+                }
+                false => storage.list(ListAccounts::of(domain, after.as_ref(), room)).await?,
+            };
+            users.extend(page.iter().map(BareJid::to_string));
+            if users.len() >= USERS {
+                return Ok(Answer::Users { users, more: true });
+            }
+        }
+        Ok(Answer::Users { users, more: false })
+    }
+
+    fn route(&self, jid: &str) -> anyhow::Result<RouteReport> {
+        let parsed =
+            althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
+        let (routes, status) = (&self.context.routes, (self.status)());
+        let mut found: Vec<SessionReport> = Vec::new();
+        let mut total = 0;
+        let mut see = |jid: &FullJid, route: &Route| {
+            total += 1;
+            if found.len() < SESSIONS {
+                found.push(session_report(jid, route));
+            }
+        };
+        match parsed.try_as_full() {
+            Ok(full) => {
+                if let Some(route) = routes.locate(&full.to_owned()) {
+                    see(&full.to_owned(), &route);
+                }
+            }
+            Err(bare) => routes.visit_account(&bare.to_owned(), &mut see),
+        }
+        let left_off = total - found.len();
+        for session in &mut found {
+            session.node = status.name_of(&session.node_id).map(str::to_owned);
+        }
+        Ok(RouteReport {
+            jid: parsed.to_string(),
+            seen_by: status.node.name,
+            // Read after the sessions: if two answers in a row have the same index, the second one shows all sessions up to this
+            // index.
+            applied: routes.shown(),
+            sessions: found,
+            left_off,
+        })
+    }
+}
+
+fn session_report(jid: &FullJid, route: &Route) -> SessionReport {
+    SessionReport {
+        jid: jid.to_string(),
+        node_id: route.node.to_string(),
+        node: None,
+        incarnation: route.incarnation.0,
+        bind: route.index.0,
+        log_index: route.index.log_index(),
+        priority: route.priority,
+        resumable_until: route.resumable_until,
+    }
+}
+
+#[async_trait]
+impl AdminBackend for NodeAdmin {
+    async fn answer(&self, request: Request) -> Answer {
+        self.perform(request).await.unwrap_or_else(|error| Answer::Failed { reason: format!("{error:#}") })
+    }
+
+    fn abandon_backup(&self, id: u64) {
+        self.backups.end(&self.context, id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_engine::auth::check_password;
+    use althing_proto::sasl::{Credentials, Secret};
+    use althing_proto::stream::{Bar, PasswordVerdict};
+    use althing_storage::{CreateAccount, GetAccount};
+
+    use super::*;
+    use crate::admin::status;
+
+    fn admin() -> (Arc<NodeContext>, NodeAdmin) {
+        let context = Arc::new(crate::testing::context());
+        context.configure(|config| config.auth.scram_iterations = 4096);
+        let admin = NodeAdmin::new(Arc::clone(&context), status::single(&context), None);
+        (context, admin)
+    }
+
+    fn add(jid: &str) -> Request {
+        Request::UserAdd { jid: jid.into(), password: Secret::new("secret") }
+    }
+
+    async fn listed(admin: &NodeAdmin, after: Option<&str>) -> (Vec<String>, bool) {
+        match admin.answer(Request::UserList { after: after.map(str::to_owned), disabled: false }).await {
+            Answer::Users { users, more } => (users, more),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn accounts_are_made_changed_and_deleted() {
+        let (context, admin) = admin();
+        assert_eq!(admin.answer(add("Alice@localhost")).await, Answer::Done { changed: true });
+        assert_eq!(admin.answer(add("alice@localhost")).await, Answer::Done { changed: false });
+        let set = |jid: &str| Request::UserSetPassword { jid: jid.into(), password: Secret::new("new") };
+        assert_eq!(admin.answer(set("bob@localhost")).await, Answer::Done { changed: false });
+        assert_eq!(admin.answer(set("alice@localhost")).await, Answer::Done { changed: true });
+        let alice = admin.account("alice@localhost").unwrap();
+        let account = context.storage.ask(GetAccount { user: alice.clone() }).await.unwrap().unwrap();
+        assert!(account.credentials.verify_password("new"));
+        assert_eq!(listed(&admin, None).await, (vec!["alice@localhost".to_owned()], false));
+        let delete = || Request::UserDelete { jid: "alice@localhost".into() };
+        assert_eq!(admin.answer(delete()).await, Answer::Done { changed: true });
+        assert_eq!(admin.answer(delete()).await, Answer::Done { changed: false });
+    }
+
+    #[actix_rt::test]
+    async fn an_account_is_disabled_and_enabled() {
+        let (context, admin) = admin();
+        let set = |jid: &str, disabled| Request::UserSetDisabled { jid: jid.into(), disabled };
+        assert_eq!(admin.answer(set("alice@localhost", true)).await, Answer::Done { changed: false });
+        for jid in ["alice@localhost", "bob@localhost"] {
+            admin.answer(add(jid)).await;
+        }
+        assert_eq!(admin.answer(set("alice@localhost", true)).await, Answer::Done { changed: true });
+        let disabled = Request::UserList { after: None, disabled: true };
+        let expected = Answer::Users { users: vec!["alice@localhost".to_owned()], more: false };
+        assert_eq!(admin.answer(disabled).await, expected);
+        assert_eq!(listed(&admin, None).await.0.len(), 2);
+        let alice = admin.account("alice@localhost").unwrap();
+        let right = check_password(&context, &alice, Secret::new("secret")).await.verdict;
+        assert_eq!(right, PasswordVerdict::Barred(Bar::Disabled));
+        let wrong = check_password(&context, &alice, Secret::new("x")).await.verdict;
+        assert_eq!(wrong, PasswordVerdict::Wrong);
+        assert_eq!(admin.answer(set("alice@localhost", false)).await, Answer::Done { changed: true });
+        let right = check_password(&context, &alice, Secret::new("secret")).await.verdict;
+        assert_eq!(right, PasswordVerdict::Right);
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_done_is_answered_in_words() {
+        let (_, admin) = admin();
+        for (jid, why) in [
+            ("alice@elsewhere", "is not a domain of this server"),
+            ("localhost", "names no user"),
+            ("alice@localhost/phone", "has a resource"),
+            ("@", "is not an address"),
+        ] {
+            match admin.answer(add(jid)).await {
+                Answer::Failed { reason } => assert!(reason.contains(why), "{reason}"),
+                other => panic!("{other:?}"),
+            }
+        }
+        let empty = Request::UserAdd { jid: "a@localhost".into(), password: Secret::new("") };
+        assert!(matches!(admin.answer(empty).await, Answer::Failed { .. }));
+    }
+
+    #[tokio::test]
+    async fn pages_follow_one_another() {
+        let (context, admin) = admin();
+        let credentials = Credentials::derive("x", 4096, [1; 16]).unwrap();
+        let names: Vec<String> = (0..USERS + 1).map(|i| format!("user-{i:04}@localhost")).collect();
+        for name in &names {
+            let account =
+                althing_storage::Account { credentials: credentials.clone(), created: context.now() };
+            context.storage.run(CreateAccount { user: admin.account(name).unwrap(), account }).await.unwrap();
+        }
+        let (first, more) = listed(&admin, None).await;
+        assert_eq!((first.as_slice(), more), (&names[..USERS], true));
+        let (second, more) = listed(&admin, first.last().map(String::as_str)).await;
+        assert_eq!((second.as_slice(), more), (&names[USERS..], false));
+    }
+
+    #[tokio::test]
+    async fn routes_are_shown_with_node_and_epoch() {
+        let (context, admin) = admin();
+        let phone = FullJid::new("alice@localhost/phone").unwrap();
+        let bound = context.routes.bind(&phone).await.unwrap();
+        context.routes.bind(&FullJid::new("alice@localhost/desk").unwrap()).await.unwrap();
+        context.routes.set_priority(&phone, bound.index, Some(5)).await.unwrap();
+        let report = admin.route("alice@localhost").unwrap();
+        assert_eq!(report.sessions.len(), 2);
+        assert_eq!((report.left_off, report.seen_by.as_str()), (0, "node-0"));
+        let first = &report.sessions[0];
+        assert_eq!((first.jid.as_str(), first.priority), ("alice@localhost/phone", Some(5)));
+        assert_eq!((first.bind, first.log_index), (bound.index.0, bound.index.log_index()));
+        assert_eq!(first.node.as_deref(), Some("node-0"));
+        assert_eq!(admin.route("alice@localhost/desk").unwrap().sessions.len(), 1);
+        assert!(admin.route("bob@localhost").unwrap().sessions.is_empty());
+    }
+}

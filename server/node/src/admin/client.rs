@@ -1,0 +1,89 @@
+//! The client of the admin socket and the admin port, for the command line.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+use super::line;
+use super::protocol::{ANSWER_BYTES, Answer, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
+
+/// Timeout for an answer. It is longer than the node's own timeout for a request.
+const PATIENCE: Duration = Duration::from_secs(40);
+
+/// A stream of bytes in both directions: a Unix socket, TCP or TLS.
+pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Transport for T {}
+
+/// A connection to a running node.
+#[derive(Debug)]
+pub struct AdminClient {
+    stream: BufReader<Box<dyn Transport>>,
+}
+
+impl AdminClient {
+    /// Uses an open connection.
+    pub(super) fn over(transport: impl Transport + 'static) -> Self {
+        AdminClient { stream: BufReader::new(Box::new(transport)) }
+    }
+
+    /// Connects to the node whose `node.data_dir` is `dir`. Returns `None` if no node runs there.
+    ///
+    /// # Errors
+    /// The socket exists, but cannot be used.
+    pub async fn connect(dir: &Path) -> anyhow::Result<Option<Self>> {
+        Self::connect_to(&dir.join(SOCKET)).await
+    }
+
+    /// Connects to the socket at `path`. Returns `None` if no node listens on it.
+    ///
+    /// # Errors
+    /// See [`AdminClient::connect`].
+    pub async fn connect_to(path: &Path) -> anyhow::Result<Option<Self>> {
+        match UnixStream::connect(path).await {
+            Ok(stream) => Ok(Some(AdminClient::over(stream))),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+                Ok(None)
+            }
+            // A socket cannot have this path, so no node runs there.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(None),
+            Err(error) => Err(error).with_context(|| {
+                format!("the admin socket {} cannot be used; ask as the node's own user", path.display())
+            }),
+        }
+    }
+
+    /// Sends a request and waits for the answer.
+    ///
+    /// # Errors
+    /// The node reports a failure, does not answer in time, or ends before it answers.
+    pub async fn ask(&mut self, request: &Request) -> anyhow::Result<Answer> {
+        let limit = if matches!(
+            request,
+            Request::RoomShow { .. } | Request::StoreQuery { .. } | Request::Servers { .. }
+        ) {
+            ROOM_ANSWER_BYTES
+        } else {
+            ANSWER_BYTES
+        };
+        let request = serde_json::to_vec(request)?;
+        let answer = timeout(PATIENCE, async {
+            line::write(&mut self.stream, request).await?;
+            line::read(&mut self.stream, limit).await
+        });
+        let answer = answer.await.context("the node does not answer")?.context("the node does not answer")?;
+        let answer = answer.context("the node ended before it answered")?;
+        match serde_json::from_slice(&answer).context("the node's answer is of another release")? {
+            Answer::Failed { reason } if reason.starts_with(UNKNOWN_REQUEST) => bail!(
+                "the running server is of an older release than this command and does not know it: restart the server"
+            ),
+            Answer::Failed { reason } => bail!("{reason}"),
+            answer => Ok(answer),
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The requests of `althing import` and `althing export`. These commands convert the data themselves, and the node passes their
+//! queries and changes to its store.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use serde::{Deserialize, Serialize};
+
+use althing_base::config::Config;
+use althing_engine::core::context::NodeContext;
+use althing_storage::{Command, ImportData, Imported, Query};
+
+use super::protocol::Answer;
+use crate::missing_keys;
+
+/// How long a change is repeated if the store does not accept it. This is shorter than the socket's timeout for a request.
+const RETRY_PERIOD: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The parts of the configuration that an import depends on. The running node has to tell them, since its file may have changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportSettings {
+    /// `xmpp.domains`.
+    pub domains: Vec<String>,
+    /// The domains of their rooms.
+    pub room_domains: Vec<String>,
+    /// `auth.mechanisms`.
+    pub mechanisms: Vec<String>,
+    /// `auth.scram_iterations`.
+    pub scram_iterations: u32,
+    /// `archive.enabled`.
+    pub has_archive: bool,
+    /// `archive.retention_days`.
+    pub retention_days: u32,
+    /// `archive.max_bytes_per_user`.
+    pub archive_bytes: u64,
+    /// `rooms.archive_messages`.
+    pub room_messages: u64,
+    /// `offline.enabled`.
+    pub has_offline: bool,
+    /// `offline.expiry_days`.
+    pub expiry_days: u32,
+    /// `limits.roster_items`.
+    pub roster_items: usize,
+    /// `limits.pubsub_items`.
+    pub pubsub_items: usize,
+    /// `cluster.enabled`.
+    pub is_cluster: bool,
+}
+
+impl ImportSettings {
+    /// The settings of a node with this configuration.
+    #[must_use]
+    pub fn of(config: &Config) -> Self {
+        let domains = config.xmpp.domains.clone();
+        ImportSettings {
+            room_domains: domains.iter().filter_map(|domain| config.rooms_service(domain)).collect(),
+            domains,
+            mechanisms: config.auth.mechanisms.clone(),
+            scram_iterations: config.auth.scram_iterations,
+            has_archive: config.archive.enabled,
+            retention_days: config.archive.retention_days,
+            archive_bytes: config.archive.max_bytes_per_user,
+            room_messages: config.rooms.archive_messages,
+            has_offline: config.offline.enabled,
+            expiry_days: config.offline.expiry_days,
+            roster_items: config.limits.roster_items,
+            pubsub_items: config.limits.pubsub_items,
+            is_cluster: config.cluster.enabled,
+        }
+    }
+}
+
+fn check_version(node: &NodeContext, since: u16) -> anyhow::Result<()> {
+    ensure!(
+        node.storage.engine.has_version(since),
+        "the cluster has a node of an older release: upgrade all nodes first; `althing cluster status` lists them"
+    );
+    Ok(())
+}
+
+/// Answers an encoded query of the store.
+pub(super) async fn read(node: &NodeContext, query: &[u8]) -> anyhow::Result<Answer> {
+    let query = Query::decode(query).context("the command is of another release than the node")?;
+    check_version(node, query.since())?;
+    Ok(Answer::StoreAnswer { bytes: node.storage.backend.ask(query).await?.encode()? })
+}
+
+/// Makes an encoded [`Import`](althing_storage::Import). It can be repeated, even if its result is unknown.
+pub(super) async fn import(node: &NodeContext, command: &[u8]) -> anyhow::Result<Answer> {
+    let command = Command::decode(command).context("the command is of another release than the node")?;
+    check_version(node, command.since())?;
+    let Command::Import(import) = command else { bail!("the change is no import") };
+    let began = Instant::now();
+    let outcomes = loop {
+        match node.storage.run(import.clone()).await {
+            Err(error) if error.is_passing() && began.elapsed() < RETRY_PERIOD => {
+                tokio::time::sleep(RETRY_DELAY).await
+            }
+            outcomes => break outcomes?,
+        }
+    };
+    let mut has_keys = false;
+    for (entry, _) in import.entries.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Imported::Added)
+    {
+        match entry.data {
+            ImportData::Account { .. } => {
+                tracing::info!(jid = %entry.owner, "account imported by an operator")
+            }
+            ImportData::Keys(_) => has_keys = true,
+            _ => {}
+        }
+    }
+    if has_keys {
+        missing_keys::refresh(node).await?;
+    }
+    Ok(Answer::Imported { outcomes })
+}

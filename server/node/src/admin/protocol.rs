@@ -1,0 +1,751 @@
+//! The protocol of the admin socket: each request and each answer is one JSON object on one line.
+//!
+//! The name of each kind contains the version of its fields. An incompatible change gets a new kind, so the command line of one
+//! release works with a node of the next.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use althing_engine::auth::devices::{DeviceList, Revoked};
+use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
+use althing_modules::upload::Absence;
+use althing_proto::jid::BareJid;
+use althing_proto::sasl::{DeviceId, Secret};
+use althing_storage::{DiskFile, Usage};
+
+use super::servers::ServersReport;
+use super::status::ClusterStatus;
+use crate::backup::file::Head;
+use crate::database::report::DatabaseReport;
+
+/// Name of the socket's file in `node.data_dir`.
+pub const SOCKET: &str = "admin.sock";
+/// Maximum length of a request in bytes, including the line break. A restore sends whole rows, such as the vCard of a room.
+pub const REQUEST_BYTES: usize = 3 * 1024 * 1024;
+/// Maximum length of an answer in bytes, including the line break. [`USERS`] and [`SESSIONS`] limit long lists.
+pub const ANSWER_BYTES: usize = 4 * 1024 * 1024;
+/// The same for [`Answer::Room`], which has all affiliations and occupants of a room, and for [`Answer::Servers`].
+pub const ROOM_ANSWER_BYTES: usize = 1 << 30;
+/// Maximum number of accounts in one answer.
+pub const USERS: usize = 200;
+/// Maximum number of sessions in one answer.
+pub const SESSIONS: usize = 100;
+
+/// Maximum number of sessions on one page of the session list. An address can have 3 KB.
+pub const SESSIONS_IN_PAGE: usize = 500;
+/// The beginning of the answer to a request that the node does not know, because it runs an older release.
+pub const UNKNOWN_REQUEST: &str = "no request that this release knows";
+
+/// A request to a running node.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "request")]
+pub enum Request {
+    /// Returns the status of the cluster, as this node sees it: [`Answer::ClusterStatus`].
+    #[serde(rename = "cluster_status.1")]
+    ClusterStatus,
+    /// Removes a member of the cluster: [`Answer::Progress`].
+    #[serde(rename = "remove_member.1")]
+    RemoveMember {
+        /// Its id, as in the status.
+        id: String,
+    },
+    /// Sets the number of replicas: [`Answer::Progress`].
+    #[serde(rename = "set_replicas.1")]
+    SetReplicas {
+        /// 3 or 5.
+        replicas: u8,
+    },
+    /// Drains the node as soon as the cluster can spare it: [`Answer::Progress`].
+    #[serde(rename = "drain.1")]
+    Drain,
+    /// Returns the location of the sessions of a full or bare JID: [`Answer::Route`].
+    #[serde(rename = "route.1")]
+    Route {
+        /// The address.
+        jid: String,
+    },
+    /// Creates an account: [`Answer::Done`], with `changed: false` if it exists.
+    #[serde(rename = "user_add.1")]
+    UserAdd {
+        /// `user@domain`.
+        jid: String,
+        /// The password.
+        #[serde(with = "secret")]
+        password: Secret,
+    },
+    /// Sets a password: [`Answer::Done`], with `changed: false` if the account does not exist.
+    #[serde(rename = "user_set_password.1")]
+    UserSetPassword {
+        /// `user@domain`.
+        jid: String,
+        /// The new password.
+        #[serde(with = "secret")]
+        password: Secret,
+    },
+    /// Deletes an account and ends its sessions: [`Answer::Done`], with `changed: false` if the account does not exist.
+    #[serde(rename = "user_delete.1")]
+    UserDelete {
+        /// `user@domain`.
+        jid: String,
+    },
+    /// Disables an account and ends its sessions, or enables it again: [`Answer::Done`], with `changed: false` if the account
+    /// does not exist.
+    #[serde(rename = "user_set_disabled.1")]
+    UserSetDisabled {
+        /// `user@domain`.
+        jid: String,
+        /// Whether the account is to be disabled.
+        disabled: bool,
+    },
+    /// Returns how much data the store has for an account: [`Answer::UserUsage`].
+    #[serde(rename = "user_usage.1")]
+    UserUsage {
+        /// `user@domain`.
+        jid: String,
+    },
+    /// Removes the pending messages of a sender from some accounts of a domain: [`Answer::Purged`].
+    #[serde(rename = "purge_sender.1")]
+    PurgeSender {
+        /// An address, or a domain for all its addresses.
+        sender: BareJid,
+        /// The domain of the receivers.
+        domain: String,
+        /// The value of `next` in the previous answer.
+        after: Option<BareJid>,
+    },
+    /// Founds a cluster from the data of a single server: [`Answer::Done`].
+    #[serde(rename = "cluster_init.1")]
+    ClusterInit,
+    /// Gives the PostgreSQL database to this server: [`Answer::Progress`] while that runs, then [`Answer::Done`].
+    #[serde(rename = "database_take_over.1")]
+    DatabaseTakeOver {
+        /// Whether that is done also if its owner still uses it.
+        force: bool,
+    },
+    /// Tests the PostgreSQL database: [`Answer::Database`].
+    #[serde(rename = "database_check.1")]
+    DatabaseCheck,
+    /// Reads the configuration again: [`Answer::Reloaded`].
+    #[serde(rename = "reload.1")]
+    Reload,
+    /// Begins a backup: [`Answer::BackupBegun`].
+    #[serde(rename = "backup_begin.1")]
+    BackupBegin {
+        /// A number that the client chooses.
+        id: u64,
+    },
+    /// Returns the next rows of a backup: [`Answer::BackupRows`].
+    #[serde(rename = "backup_rows.1")]
+    BackupRows {
+        /// The number of the backup.
+        id: u64,
+    },
+    /// Returns a piece of an uploaded file for a backup: [`Answer::BackupFile`] or [`Answer::BackupFileAbsent`].
+    #[serde(rename = "backup_file.1")]
+    BackupFile {
+        /// The file.
+        file: DiskFile,
+        /// The position of the first byte.
+        from: u64,
+    },
+    /// Begins to restore a backup: [`Answer::Done`]. With `changed: false`, the store is not empty yet, and the client sends the
+    /// request again.
+    #[serde(rename = "restore_begin.1")]
+    RestoreBegin {
+        /// A number that the client chooses.
+        id: u64,
+        /// The header of the backup.
+        head: Head,
+    },
+    /// Stores rows of a backup: [`Answer::Done`].
+    #[serde(rename = "restore_rows.1")]
+    RestoreRows {
+        /// The number of the restore.
+        id: u64,
+        /// The rows.
+        #[serde(with = "base64")]
+        rows: Bytes,
+    },
+    /// Stores the next piece of an uploaded file on this node: [`Answer::Done`].
+    #[serde(rename = "restore_file.1")]
+    RestoreFile {
+        /// The file.
+        file: DiskFile,
+        /// The position of the first byte.
+        from: u64,
+        /// The bytes.
+        #[serde(with = "base64")]
+        bytes: Bytes,
+    },
+    /// Copies a restored file to the replicas: [`Answer::Done`]. With `changed: false`, a majority does not have it yet, and the
+    /// client sends the request again.
+    #[serde(rename = "restore_copies.1")]
+    RestoreCopies {
+        /// The file.
+        file: DiskFile,
+    },
+    /// Ends a restore after all rows and files are stored: [`Answer::Done`].
+    #[serde(rename = "restore_finish.1")]
+    RestoreFinish {
+        /// The number of the restore.
+        id: u64,
+    },
+    /// Returns accounts of all domains, at most [`USERS`]: [`Answer::Users`].
+    #[serde(rename = "user_list.1")]
+    UserList {
+        /// The last account of the previous page.
+        after: Option<String>,
+        /// Whether to return disabled accounts only.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        disabled: bool,
+    },
+    /// Returns sessions of all nodes, at most [`SESSIONS_IN_PAGE`]: [`Answer::Sessions`].
+    #[serde(rename = "session_list.1")]
+    SessionList {
+        /// Only sessions of this account.
+        user: Option<String>,
+        /// Only sessions of this domain.
+        domain: Option<String>,
+        /// The last session of the previous page.
+        after: Option<String>,
+    },
+    /// Ends the session of a full JID, or all sessions of a bare JID, on all nodes: [`Answer::Reached`].
+    #[serde(rename = "session_kick.1")]
+    SessionKick {
+        /// The address.
+        jid: String,
+        /// The text that the client receives.
+        reason: Option<String>,
+    },
+    /// Returns a page of the list of rooms: [`Answer::Rooms`].
+    #[serde(rename = "room_list.1")]
+    RoomList {
+        /// [`RoomPage::next`] of the previous page.
+        after: Option<BareJid>,
+    },
+    /// Describes a room: [`Answer::Room`].
+    #[serde(rename = "room_show.1")]
+    RoomShow {
+        /// The room.
+        room: BareJid,
+    },
+    /// Creates, changes or destroys a room: [`Answer::Done`].
+    #[serde(rename = "room_change.1")]
+    RoomChange {
+        /// The room.
+        room: BareJid,
+        /// The change.
+        change: Change,
+    },
+    /// Sends a message to the sessions of all domains, of one, or of one account: [`Answer::Reached`].
+    #[serde(rename = "announce.1")]
+    Announce {
+        /// The message.
+        text: String,
+        /// Only to this account.
+        user: Option<String>,
+        /// Only to this domain.
+        domain: Option<String>,
+    },
+    /// Creates, lists or revokes invitations: [`Answer::Invitations`].
+    #[serde(rename = "invitations.1")]
+    Invitations {
+        /// The action.
+        invitations: super::invitations::InvitationRequest,
+    },
+    /// Describes accounts, at most [`USERS`]: [`Answer::UserDetails`].
+    #[serde(rename = "user_details.1")]
+    UserDetails {
+        /// Their addresses.
+        jids: Vec<String>,
+    },
+    /// Lists the devices of an account: [`Answer::UserDevices`].
+    #[serde(rename = "user_devices.1")]
+    UserDevices {
+        /// `user@domain`.
+        jid: String,
+    },
+    /// Revokes the tokens of devices and ends their sessions: [`Answer::RevokedDevices`].
+    #[serde(rename = "revoke_devices.1")]
+    RevokeDevices {
+        /// `user@domain`.
+        jid: String,
+        /// The device; `None` for all.
+        device: Option<DeviceId>,
+    },
+    /// Changes or describes shared roster groups: [`Answer::Group`].
+    #[serde(rename = "group.1")]
+    Group {
+        /// The action.
+        action: super::groups::GroupRequest,
+    },
+    /// Changes or lists bans: [`Answer::Ban`].
+    #[serde(rename = "ban.1")]
+    Ban {
+        /// The action.
+        action: super::bans::BanRequest,
+    },
+    /// Returns the statistics of all nodes: [`Answer::Statistics`].
+    #[serde(rename = "statistics.1")]
+    Statistics,
+    /// Returns the streams and queues for other servers: [`Answer::Servers`].
+    #[serde(rename = "servers.1")]
+    Servers {
+        /// Only this domain of another server, and its subdomains.
+        domain: Option<String>,
+    },
+    /// Returns the settings that `althing check` tests: [`Answer::Setup`].
+    #[serde(rename = "setup.1")]
+    Setup,
+    /// Returns slots with which `althing check` uploads test files: [`Answer::UploadChecks`].
+    #[serde(rename = "upload_check.1")]
+    UploadCheck,
+    /// Goes through the steps of a login, without a session: [`Answer::LoginCheck`].
+    #[serde(rename = "check_login.1")]
+    CheckLogin {
+        /// `user@domain`.
+        jid: String,
+        /// The password or token.
+        #[serde(with = "secret")]
+        password: Secret,
+    },
+    /// Runs a part of `althing check domain`: [`Answer::DomainCheck`].
+    #[serde(rename = "domain_check.1")]
+    DomainCheck {
+        /// The domain of the other server.
+        domain: String,
+        /// The own domain, unless it is the first one with accounts.
+        from: Option<String>,
+        /// The part.
+        part: super::domain_check::Part,
+    },
+    /// Returns the configuration that an import depends on: [`Answer::ImportSettings`].
+    #[serde(rename = "import_settings.1")]
+    ImportSettings,
+    /// Stores a batch of imported data: [`Answer::Imported`].
+    #[serde(rename = "import.1")]
+    Import {
+        /// The command, as the store encodes it.
+        #[serde(with = "base64")]
+        command: Bytes,
+    },
+    /// Reads from the store, for an import or export: [`Answer::StoreAnswer`].
+    #[serde(rename = "store_query.1")]
+    StoreQuery {
+        /// The query, as the store encodes it.
+        #[serde(with = "base64")]
+        query: Bytes,
+    },
+    /// Returns the certificates for clients: [`Answer::Certificates`].
+    #[serde(rename = "certificates.1")]
+    Certificates,
+    /// Has certificates ordered by ACME without delay: [`Answer::Certificates`].
+    #[serde(rename = "renew_certificates.1")]
+    RenewCertificates {
+        /// Only this name, also if it has a certificate.
+        name: Option<String>,
+    },
+    /// Returns the log filter of the node, or replaces it until the node restarts or reloads: [`Answer::LogFilter`].
+    #[serde(rename = "log_filter.1")]
+    LogFilter {
+        /// The new filter, as in `log.filter`.
+        filter: Option<String>,
+    },
+}
+
+/// An answer of a node.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "answer")]
+pub enum Answer {
+    /// To [`Request::ClusterStatus`].
+    #[serde(rename = "cluster_status.1")]
+    ClusterStatus(Box<ClusterStatus>),
+    /// To a request that the client repeats until it is done.
+    #[serde(rename = "progress.1")]
+    Progress {
+        /// What is missing, for the operator. `None` if it is done.
+        waiting_for: Option<String>,
+    },
+    /// To [`Request::DatabaseCheck`].
+    #[serde(rename = "database.1")]
+    Database(Box<DatabaseReport>),
+    /// To [`Request::Route`].
+    #[serde(rename = "route.1")]
+    Route(RouteReport),
+    /// To [`Request::UserList`].
+    #[serde(rename = "users.1")]
+    Users {
+        /// The accounts, by domain in the order of `xmpp.domains`, then by name.
+        users: Vec<String>,
+        /// Whether more may follow.
+        more: bool,
+    },
+    /// To [`Request::UserUsage`].
+    #[serde(rename = "user_usage.1")]
+    UserUsage {
+        /// One entry for each kind of data. Empty if the account does not exist.
+        usage: Vec<DataUsage>,
+    },
+    /// To [`Request::PurgeSender`].
+    #[serde(rename = "purged.1")]
+    Purged {
+        /// Number of removed messages.
+        messages: u64,
+        /// Number of accounts that had some.
+        accounts: u64,
+        /// The account after which the next request continues, if there are more.
+        next: Option<BareJid>,
+    },
+    /// To [`Request::Reload`].
+    #[serde(rename = "reloaded.1")]
+    Reloaded(ReloadReport),
+    /// To [`Request::BackupBegin`].
+    #[serde(rename = "backup_begun.1")]
+    BackupBegun {
+        /// The header of the backup.
+        head: Head,
+    },
+    /// To [`Request::BackupRows`].
+    #[serde(rename = "backup_rows.1")]
+    BackupRows {
+        /// The rows. Empty if there are no more.
+        #[serde(with = "base64")]
+        rows: Bytes,
+    },
+    /// To [`Request::BackupFile`].
+    #[serde(rename = "backup_file.1")]
+    BackupFile {
+        /// At most 1 MiB.
+        #[serde(with = "base64")]
+        bytes: Bytes,
+    },
+    /// To [`Request::BackupFile`], if no node sends the file.
+    #[serde(rename = "backup_file_absent.1")]
+    BackupFileAbsent {
+        /// The reason.
+        absence: Absence,
+    },
+    /// To [`Request::SessionList`].
+    #[serde(rename = "sessions.1")]
+    Sessions {
+        /// The sessions, in the order of their addresses.
+        sessions: Vec<ListedSession>,
+        /// Whether more follow.
+        more: bool,
+        /// The names of nodes that have not described their sessions.
+        silent: Vec<String>,
+    },
+    /// To [`Request::SessionKick`] and [`Request::Announce`].
+    #[serde(rename = "reached.1")]
+    Reached(Reached),
+    /// To [`Request::RoomList`].
+    #[serde(rename = "rooms.1")]
+    Rooms(RoomPage),
+    /// To [`Request::RoomShow`].
+    #[serde(rename = "room.1")]
+    Room(Box<RoomDetails>),
+    /// To [`Request::Invitations`].
+    #[serde(rename = "invitations.1")]
+    Invitations {
+        /// The result.
+        invitations: Box<super::invitations::InvitationAnswer>,
+    },
+    /// To [`Request::UserDetails`].
+    #[serde(rename = "user_details.1")]
+    UserDetails {
+        /// Those of the accounts that exist.
+        users: Vec<super::users::UserDetails>,
+    },
+    /// To [`Request::UserDevices`].
+    #[serde(rename = "user_devices.1")]
+    UserDevices {
+        /// The devices. `None` if the account does not exist.
+        list: Option<DeviceList>,
+    },
+    /// To [`Request::RevokeDevices`].
+    #[serde(rename = "revoked_devices.1")]
+    RevokedDevices(Revoked),
+    /// To [`Request::Group`].
+    #[serde(rename = "group.1")]
+    Group {
+        /// The result.
+        result: super::groups::GroupAnswer,
+    },
+    /// To [`Request::Ban`].
+    #[serde(rename = "ban.1")]
+    Ban {
+        /// The result.
+        result: super::bans::BanAnswer,
+    },
+    /// To [`Request::Statistics`].
+    #[serde(rename = "statistics.1")]
+    Statistics(StatisticsReport),
+    /// To [`Request::Servers`].
+    #[serde(rename = "servers.1")]
+    Servers(ServersReport),
+    /// To [`Request::DomainCheck`].
+    #[serde(rename = "domain_check.1")]
+    DomainCheck {
+        /// The steps of the part.
+        steps: Vec<super::domain_check::Step>,
+    },
+    /// To [`Request::CheckLogin`].
+    #[serde(rename = "login_check.1")]
+    LoginCheck {
+        /// The steps. The login works if the last one has passed.
+        steps: Vec<althing_engine::auth::sources::Step>,
+    },
+    /// To [`Request::Setup`].
+    #[serde(rename = "setup.1")]
+    Setup(Box<super::setup::Setup>),
+    /// To [`Request::UploadCheck`].
+    #[serde(rename = "upload_checks.1")]
+    UploadChecks {
+        /// One entry for each domain.
+        domains: Vec<UploadCheck>,
+    },
+    /// To [`Request::ImportSettings`].
+    #[serde(rename = "import_settings.1")]
+    ImportSettings(Box<super::moving::ImportSettings>),
+    /// To [`Request::Import`].
+    #[serde(rename = "imported.1")]
+    Imported {
+        /// The result of each entry.
+        outcomes: Vec<althing_storage::Imported>,
+    },
+    /// To [`Request::StoreQuery`].
+    #[serde(rename = "store_answer.1")]
+    StoreAnswer {
+        /// The answer, as the store encodes it.
+        #[serde(with = "base64")]
+        bytes: Bytes,
+    },
+    /// To [`Request::Certificates`] and [`Request::RenewCertificates`].
+    #[serde(rename = "certificates.1")]
+    Certificates(super::certificates::CertificatesReport),
+    /// To [`Request::LogFilter`].
+    #[serde(rename = "log_filter.1")]
+    LogFilter {
+        /// The filter that applies now.
+        filter: String,
+    },
+    /// The change is durable, or no change was necessary.
+    #[serde(rename = "done.1")]
+    Done {
+        /// Whether anything changed.
+        changed: bool,
+    },
+    /// The request has failed.
+    #[serde(rename = "failed.1")]
+    Failed {
+        /// The reason, for the operator.
+        reason: String,
+    },
+}
+
+/// How much data of one kind the store has for an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataUsage {
+    /// The kind of data.
+    pub data: String,
+    /// The number of rows.
+    pub rows: u64,
+    /// The size in bytes before compression.
+    pub bytes: u64,
+}
+
+impl From<Usage> for DataUsage {
+    fn from(Usage { concern, rows, bytes }: Usage) -> Self {
+        DataUsage { data: concern, rows, bytes }
+    }
+}
+
+/// The result of a configuration reload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReloadReport {
+    /// Keys with a new value, as `section.key`.
+    pub changed: Vec<String>,
+    /// Keys whose new value needs a restart.
+    pub restart: Vec<String>,
+    /// When the certificate that clients now receive expires.
+    pub certificate_until: Option<String>,
+    /// Domains that are not in the certificate.
+    #[serde(default)]
+    pub uncovered: Vec<String>,
+    /// Settings that do not have their effect.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// The location of the sessions of an address, from the route table of the node that answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteReport {
+    /// The address after preparation.
+    pub jid: String,
+    /// Name of the node that answers.
+    pub seen_by: String,
+    /// Index of the last log entry in its route table.
+    pub applied: u64,
+    /// The sessions in the order of their binds, at most [`SESSIONS`].
+    pub sessions: Vec<SessionReport>,
+    /// Number of sessions that are not in the list.
+    pub left_off: usize,
+}
+
+/// The location of one session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionReport {
+    /// The full JID.
+    pub jid: String,
+    /// Id of the session's node: 16 hexadecimal digits.
+    pub node_id: String,
+    /// Name of this node, if known.
+    pub node: Option<String>,
+    /// The incarnation of this node.
+    pub incarnation: u64,
+    /// The bind index: the session's epoch.
+    pub bind: u64,
+    /// Index of the log entry that bound it.
+    pub log_index: u64,
+    /// The presence priority. `None` if the session is not available.
+    pub priority: Option<i8>,
+    /// Until when the stream can be resumed (XEP-0198), in milliseconds since 1970. `None` while the session has a connection.
+    pub resumable_until: Option<u64>,
+}
+
+/// A session in the session list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedSession {
+    /// The full JID.
+    pub jid: String,
+    /// Name of the session's node, or its id if the name is not known.
+    pub node: String,
+    /// The presence priority. `None` if the session is not available.
+    pub priority: Option<i8>,
+    /// Details that only this node knows. `None` if it does not answer.
+    #[serde(flatten)]
+    pub details: Option<ListedDetails>,
+}
+
+/// Details of a session that only its node knows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedDetails {
+    /// When the session began (XEP-0082).
+    pub since: String,
+    /// Whether the session has lost its connection and waits to be resumed (XEP-0198).
+    pub detached: bool,
+    /// The IP address of the client. `None` without a connection, like the next two fields.
+    pub address: Option<String>,
+    /// `tcp`, `websocket` or `bosh`.
+    pub transport: Option<String>,
+    /// Whether the connection uses TLS.
+    pub tls: Option<bool>,
+}
+
+/// How many sessions a request has reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reached {
+    /// Number of sessions.
+    pub sessions: u64,
+    /// Number of nodes or sessions that have not answered.
+    pub unanswered: usize,
+}
+
+/// What is necessary to test the file upload of a domain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadCheck {
+    /// The domain.
+    pub domain: String,
+    /// A slot for a small file. `None` if clients get no slot.
+    pub small: Option<CheckedSlot>,
+    /// A slot for the largest file that is allowed, if this user can upload it and it comes to this server.
+    pub large: Option<CheckedSlot>,
+    /// Why clients get no slot.
+    pub problem: Option<String>,
+}
+
+/// A slot for a test file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckedSlot {
+    /// The size of the file in bytes.
+    pub size: u64,
+    /// The URL for the upload.
+    pub put: String,
+    /// The value of the header `Authorization` for the upload. `None` if there is none.
+    pub authorization: Option<String>,
+    /// The URL for the download.
+    pub get: String,
+}
+
+/// Statistics of all nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatisticsReport {
+    /// Number of users with sessions.
+    pub users: usize,
+    /// The statistics of each node.
+    pub nodes: Vec<NodeStatistics>,
+}
+
+/// Statistics of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeStatistics {
+    /// Name of the node, or its id if the name is not known.
+    pub node: String,
+    /// Number of users with sessions on this node.
+    pub users: usize,
+    /// Values by name, as in XEP-0039. `None` if the node does not answer.
+    pub figures: Option<BTreeMap<String, u64>>,
+}
+
+/// Encodes bytes as Base64 in JSON.
+mod base64 {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+    use bytes::Bytes;
+    use serde::de::Error as _;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(bytes))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        STANDARD.decode(text).map(Bytes::from).map_err(D::Error::custom)
+    }
+}
+
+/// Encodes a password in JSON. No other code converts it to text.
+mod secret {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use althing_proto::sasl::Secret;
+
+    pub(super) fn serialize<S: Serializer>(secret: &Secret, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(secret.expose())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
+        String::deserialize(deserializer).map(Secret::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_bear_their_version_and_passwords_are_not_shown() {
+        let request = Request::UserAdd { jid: "a@b".into(), password: Secret::new("hidden") };
+        let text = serde_json::to_string(&request).unwrap();
+        assert_eq!(text, r#"{"request":"user_add.1","jid":"a@b","password":"hidden"}"#);
+        assert!(!format!("{request:?}").contains("hidden"));
+        let again: Request = serde_json::from_str(&text).unwrap();
+        assert!(matches!(again, Request::UserAdd { password, .. } if password.expose() == "hidden"));
+        let status: Request = serde_json::from_str(r#"{"request":"cluster_status.1"}"#).unwrap();
+        assert!(matches!(status, Request::ClusterStatus));
+        assert!(serde_json::from_str::<Request>(r#"{"request":"cluster_status.2"}"#).is_err());
+    }
+}

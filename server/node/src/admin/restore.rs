@@ -1,0 +1,69 @@
+//! Restores a backup into a running node.
+
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+
+use althing_engine::core::context::NodeContext;
+use althing_storage::embedded::backup::FORMAT;
+use althing_storage::{BeginRestore, Change, Engine, FinishRestore, StorageError};
+
+use super::protocol::Answer;
+use crate::backup::file::Head;
+
+/// How long a step is retried if the store does not accept it. This is shorter than the socket's timeout for a request.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Begins a restore if the backup fits this server.
+pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::Result<Answer> {
+    if head.format != FORMAT {
+        bail!(
+            "the backup has rows of format {}, made by release {}; this node reads format {FORMAT}: restore it with the release \
+             that made it",
+            head.format,
+            head.release
+        );
+    }
+    let config = node.config();
+    let missing: Vec<_> = head
+        .domains
+        .iter()
+        .filter(|domain| !config.xmpp.domains.contains(domain))
+        .map(String::as_str)
+        .collect();
+    if !missing.is_empty() {
+        bail!(
+            "the backup is of {}, which this node does not serve, and its accounts could not log in: set xmpp.domains on all \
+             nodes",
+            missing.join(", ")
+        );
+    }
+    if matches!(node.storage.engine, Engine::Memory(_)) {
+        node.storage.engine.backup_source()?;
+    }
+    step(node, BeginRestore { id }).await
+}
+
+/// Ends a restore.
+pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<Answer> {
+    let done = step(node, FinishRestore { id }).await?;
+    tracing::info!("a backup was restored");
+    Ok(done)
+}
+
+/// Executes one step, and retries it if necessary. Each step can be repeated, even if its result is unknown.
+pub(crate) async fn step(
+    node: &NodeContext,
+    step: impl Change<Outcome = bool> + Clone,
+) -> anyhow::Result<Answer> {
+    let began = Instant::now();
+    loop {
+        match node.storage.run(step.clone()).await {
+            Ok(changed) => return Ok(Answer::Done { changed }),
+            Err(StorageError::Busy | StorageError::Unavailable { .. } | StorageError::Unknown)
+                if began.elapsed() < PATIENCE => {}
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}

@@ -1,0 +1,57 @@
+//! Warns about accounts in `xmpp.admins` that do not exist. A misspelt name gives nobody administrator rights.
+
+use std::time::Duration;
+
+use tracing::{debug, warn};
+
+use althing_engine::core::context::NodeContext;
+use althing_proto::jid::BareJid;
+use althing_storage::{GetAccount, StorageError};
+
+/// Delay before the next attempt if the store does not answer. A new cluster may not have a leader yet.
+const PAUSE: Duration = Duration::from_secs(5);
+
+/// Logs each address in `xmpp.admins` that has no account. Retries until the store answers or the node stops.
+pub(super) async fn warn_missing_admins(node: &NodeContext) {
+    while !*node.stopping.borrow() {
+        match missing(node).await {
+            Ok(missing) => {
+                for jid in missing {
+                    warn!(%jid, "an administrator has no account: nobody can log in as that one");
+                }
+                return;
+            }
+            Err(error) => {
+                debug!(%error, "administrators' accounts not looked up");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn missing(node: &NodeContext) -> Result<Vec<BareJid>, StorageError> {
+    let admins = node.config().xmpp.admins.clone();
+    let mut missing = Vec::new();
+    for admin in admins.iter().filter_map(|admin| BareJid::new(admin).ok()) {
+        if node.storage.ask(GetAccount { user: admin.clone() }).await?.is_none() {
+            missing.push(admin);
+        }
+    }
+    Ok(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn administrators_without_an_account_are_named() {
+        let node = crate::testing::context();
+        let jid = |jid| BareJid::new(jid).unwrap();
+        node.configure(|config| config.xmpp.admins = vec!["a@localhost".into(), "b@localhost".into()]);
+        node.has_account(&jid("a@localhost")).await;
+        assert_eq!(missing(&node).await.unwrap(), [jid("b@localhost")]);
+        node.has_account(&jid("b@localhost")).await;
+        assert_eq!(missing(&node).await.unwrap(), Vec::<BareJid>::new());
+    }
+}

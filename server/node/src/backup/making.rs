@@ -1,0 +1,180 @@
+//! Backups that a running node is making. A backup is abandoned if its client stops asking for rows.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use althing_cluster::raft::store_machine;
+use althing_cluster::store_log::RowReader;
+use althing_engine::core::context::NodeContext;
+use althing_storage::embedded::backup::{FORMAT, without_private_keys};
+use althing_storage::{Engine, StorageError};
+
+use super::file::Head;
+
+/// Timeout after which a backup is abandoned. While it is read, the store has to keep the old values of all changed rows.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Rows, or the reason why there are none.
+type Part = Result<Option<Bytes>, String>;
+
+/// The current backup, if there is one.
+#[derive(Default)]
+pub struct CurrentBackup(Mutex<Option<Current>>);
+
+struct Current {
+    id: u64,
+    /// `None` if the client has gone.
+    questions: Option<mpsc::Sender<oneshot::Sender<Part>>>,
+    /// Ends when the snapshot is closed.
+    reading: JoinHandle<()>,
+}
+
+impl CurrentBackup {
+    /// Begins a backup with the number `id`.
+    ///
+    /// # Errors
+    /// See [`Engine::read_rows`]. It also fails if the disk is nearly full.
+    pub async fn begin(&self, node: &NodeContext, id: u64) -> Result<Head, StorageError> {
+        let over = self.0.lock().take_if(|current| current.questions.is_none());
+        if let Some(over) = over {
+            // The task ends as soon as it notices that its client has gone. If it has panicked, its snapshot is closed too.
+            let _ = over.reading.await;
+        }
+        has_room(&node.storage.engine).await?;
+        let reader = node.storage.engine.read_rows().await?;
+        let config = node.config();
+        let head = Head {
+            made: node.now().to_xep0082(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+            node: config.node.name.clone(),
+            domains: config.xmpp.domains.clone(),
+            format: FORMAT,
+            index: reader.mark().and_then(|mark| store_machine::index_of(&mark)),
+        };
+        let (questions, asked) = mpsc::channel(1);
+        let reading = tokio::spawn(read(reader, node.storage.engine.clone(), asked));
+        *self.0.lock() = Some(Current { id, questions: Some(questions), reading });
+        tracing::info!("a backup begins");
+        Ok(head)
+    }
+
+    /// Returns the next rows of a backup, or `None` after the last ones.
+    ///
+    /// # Errors
+    /// The reason as text. The backup is over then.
+    pub async fn next(&self, id: u64) -> Part {
+        let over = || "this backup was given up: begin another one".to_owned();
+        let questions = {
+            let current = self.0.lock();
+            current.as_ref().filter(|current| current.id == id).and_then(|of| of.questions.clone())
+        };
+        let (answer, part) = oneshot::channel();
+        questions.ok_or_else(over)?.send(answer).await.map_err(|_| over())?;
+        part.await.map_err(|_| over())?
+    }
+
+    /// Abandons a backup, because its client has gone.
+    pub fn end(&self, id: u64) {
+        if let Some(current) = self.0.lock().as_mut().filter(|current| current.id == id) {
+            current.questions = None;
+        }
+    }
+}
+
+/// Refuses a backup if the disk is nearly full. The old values of changed rows need space while a backup is made, and so may the
+/// backup itself. This space is reserved for the data of the node.
+async fn has_room(engine: &Engine) -> Result<(), StorageError> {
+    match engine.room().await? {
+        Some(room) if room.is_low => {
+            let mib = room.free >> 20;
+            let why = format!(
+                "the disk of this node's data is nearly full ({mib} MiB are free, storage.reserve_mib are to stay so), and a backup takes \
+                 room there: make room, write it to another disk, or ask another node"
+            );
+            Err(StorageError::Backup { why })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The next rows that belong into a backup.
+async fn next_rows(reader: &mut Box<dyn RowReader>) -> Part {
+    while let Some(rows) = reader.next().await.map_err(|error| error.to_string())? {
+        if let Some(rows) = without_private_keys(&rows)? {
+            return Ok(Some(rows));
+        }
+    }
+    Ok(None)
+}
+
+/// Answers requests until all rows are read or the client has gone.
+async fn read(
+    mut reader: Box<dyn RowReader>,
+    engine: Engine,
+    mut asked: mpsc::Receiver<oneshot::Sender<Part>>,
+) {
+    while let Ok(Some(answer)) = timeout(PATIENCE, asked.recv()).await {
+        let part = match has_room(&engine).await {
+            Ok(()) => next_rows(&mut reader).await,
+            Err(full) => Err(full.to_string()),
+        };
+        let last = !matches!(part, Ok(Some(_)));
+        if let Err(error) = &part {
+            tracing::warn!(%error, "a backup was not read to its end");
+        } else if last {
+            tracing::info!("a backup was read to its end");
+        }
+        // This fails if the client has gone.
+        let _gone = answer.send(part);
+        if last {
+            return;
+        }
+    }
+    tracing::warn!("a backup was given up: nobody asks for the rest");
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_storage::{EmbeddedOptions, Storage};
+
+    use super::*;
+
+    fn node(dir: &std::path::Path, reserve_bytes: u64) -> NodeContext {
+        let mut node = crate::testing::context();
+        let options = EmbeddedOptions { reserve_bytes, ..EmbeddedOptions::default() };
+        node.storage = Storage::open_embedded(dir, options).unwrap();
+        node
+    }
+
+    #[actix_rt::test]
+    async fn one_that_nobody_asks_for_any_more_makes_room_for_the_next_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, making) = (node(dir.path(), 0), CurrentBackup::default());
+        making.begin(&node, 1).await.unwrap();
+        let second = making.begin(&node, 2).await.unwrap_err().to_string();
+        assert!(second.contains("another backup is being made"), "{second}");
+        assert!(making.next(2).await.is_err());
+        making.end(2);
+        assert!(making.begin(&node, 2).await.is_err(), "the end of another one");
+        making.end(1);
+        making.begin(&node, 2).await.unwrap();
+        assert!(making.next(1).await.is_err());
+        while making.next(2).await.unwrap().is_some() {}
+        // A backup that was read completely does not block the next one either.
+        making.end(2);
+        making.begin(&node, 3).await.unwrap();
+    }
+
+    #[actix_rt::test]
+    async fn none_is_made_at_the_cost_of_what_is_to_be_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let refused =
+            CurrentBackup::default().begin(&node(dir.path(), u64::MAX), 1).await.unwrap_err().to_string();
+        assert!(refused.contains("nearly full"), "{refused}");
+    }
+}

@@ -1,0 +1,96 @@
+//! Where the rows of a backup come from. A node without a replica passes the requests on to a node that has one.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use althing_cluster::node_id::NodeId;
+use althing_cluster::task::{BeginBackup, EndBackup, ReadBackup, TaskKind, TaskReply};
+use althing_engine::core::context::NodeContext;
+
+use super::file::Head;
+use super::making::CurrentBackup;
+
+/// The timeout for a replica to begin. It is longer than the one that the replica has for its leader.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for rows. It is less than the timeout of the admin socket.
+const ROWS_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The backups of this node that other nodes make, by their numbers.
+#[derive(Default)]
+pub struct BackupSources(Mutex<HashMap<u64, NodeId>>);
+
+impl BackupSources {
+    /// Begins a backup with the number `id`, on this node if it has a replica or a database.
+    ///
+    /// # Errors
+    /// See [`CurrentBackup::begin`]; no replica accepts.
+    pub async fn begin(&self, node: &NodeContext, id: u64) -> anyhow::Result<Head> {
+        let engine = &node.storage.engine;
+        let is_remote = engine.postgres().is_none()
+            && engine.backup_source().is_err()
+            && engine.has_version(TaskKind::BeginBackup.since());
+        let Some(mut replicas) = engine.replicas().filter(|_| is_remote) else {
+            return Ok(node.state::<CurrentBackup>().begin(node, id).await?);
+        };
+        let up = node.nodes_up();
+        replicas.retain(|replica| *replica != node.node_id && up.contains(replica));
+        let mut refusal = "none is up".to_owned();
+        // The leader is asked last: it has the most work.
+        while let Some(replica) = replicas.pop() {
+            let why = match node.links.ask(replica, BeginBackup { id }.into(), BEGIN_TIMEOUT).await {
+                Ok(TaskReply::BeginBackup(Ok(head))) => {
+                    self.0.lock().insert(id, replica);
+                    return serde_json::from_str(&head).context("the header of the backup cannot be read");
+                }
+                Ok(TaskReply::BeginBackup(Err(why))) => why,
+                Ok(other) => format!("answered as {}", other.kind().label()),
+                Err(error) => error.to_string(),
+            };
+            refusal = format!("{}: {why}", node.links.name(replica));
+        }
+        bail!("this node has no working replica of the store, and no other replica makes a backup: {refusal}")
+    }
+
+    /// Returns the next rows of a backup, or `None` after the last ones.
+    ///
+    /// # Errors
+    /// The backup is over, for this reason.
+    pub async fn next(&self, node: &NodeContext, id: u64) -> anyhow::Result<Option<Bytes>> {
+        let replica = self.0.lock().get(&id).copied();
+        let Some(replica) = replica else {
+            return node.state::<CurrentBackup>().next(id).await.map_err(anyhow::Error::msg);
+        };
+        let rows = match node.links.ask(replica, ReadBackup { id }.into(), ROWS_TIMEOUT).await {
+            Ok(TaskReply::ReadBackup(rows)) => rows,
+            Ok(other) => Err(format!("answered as {}", other.kind().label())),
+            Err(error) => Err(error.to_string()),
+        };
+        if !matches!(rows, Ok(Some(_))) {
+            self.end(node, id);
+        }
+        rows.map_err(|why| anyhow!("{} does not send the rows: {why}", node.links.name(replica)))
+    }
+
+    /// Abandons a backup, because its client has gone.
+    pub fn end(&self, node: &NodeContext, id: u64) {
+        let replica = self.0.lock().remove(&id);
+        match replica {
+            // Without this task, the replica gives the backup up after a minute.
+            Some(replica) => drop(node.links.post(replica, &EndBackup { id }.into())),
+            None => node.state::<CurrentBackup>().end(id),
+        }
+    }
+}
+
+/// Begins a backup for another node, and returns its header as JSON.
+///
+/// # Errors
+/// The reason as text, see [`CurrentBackup::begin`].
+pub async fn begin_here(node: &NodeContext, id: u64) -> Result<String, String> {
+    let head = node.state::<CurrentBackup>().begin(node, id).await.map_err(|error| error.to_string())?;
+    serde_json::to_string(&head).map_err(|error| error.to_string())
+}

@@ -1,0 +1,178 @@
+//! Connects the crate `cluster` to the node's store, sessions, metrics and admin socket.
+
+mod admin_tls;
+pub(crate) mod balance;
+pub mod certificate;
+pub mod events;
+mod issuer;
+pub mod journal;
+pub mod status;
+pub mod store;
+mod waiting;
+
+use std::net::TcpListener;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use async_trait::async_trait;
+use prometheus::Registry as MetricsRegistry;
+use tracing::warn;
+
+use althing_base::config::Config;
+use althing_base::metrics::{ClusterCollector, ClusterMetrics};
+use althing_cluster::cluster::{Cluster, ClusterConfig, ExternalStore, Hooks};
+use althing_cluster::controller::{MemberLimits, ReplicaData};
+use althing_cluster::lease::LeaseTimes;
+use althing_cluster::link::LinkTls;
+use althing_cluster::link::hello::ClusterId;
+use althing_cluster::members::{ClusterIdentity, IdentityFile, Seed};
+use althing_cluster::node_id::NodeId;
+use althing_cluster::raft::GroupTimes;
+use althing_cluster::store_log::Replica;
+use althing_engine::core::context::NodeContext;
+use althing_storage::embedded::{Embedded, EmbeddedReplica};
+use althing_storage::replicated::Replicated;
+use althing_storage::{EmbeddedOptions, Storage};
+
+use super::database::{Database, MOVE};
+use super::identity::CLUSTER_DIRECTORY;
+use super::tasks::NodeExecutor;
+pub(crate) use admin_tls::{AdminTls, admin_connector};
+pub use certificate::NodeCertificate;
+pub(crate) use events::follow;
+pub(crate) use journal::{follow_standing, log_changes};
+pub(crate) use status::source;
+pub(crate) use waiting::log_waiting;
+
+/// The parts that only a member of a cluster has.
+pub(crate) struct ClusterPart {
+    /// The cluster, as this node takes part in it.
+    pub(crate) cluster: Arc<Cluster>,
+    /// The store.
+    pub(crate) storage: Storage,
+    /// `None` unless the store is PostgreSQL.
+    pub(crate) database: Option<Arc<Database>>,
+    /// Executes tasks of other nodes. Its node is not set yet.
+    pub(crate) executor: Arc<NodeExecutor>,
+    /// The metrics of the cluster.
+    pub(crate) metrics: ClusterMetrics,
+    /// The certificate with which the links were started.
+    pub(crate) certificate: NodeCertificate,
+}
+
+impl ClusterPart {
+    /// Starts to take part in the configured cluster. Returns when the logs and the store are open. The node connects to the
+    /// others in the background.
+    ///
+    /// # Errors
+    /// A file cannot be read, the store cannot be opened, or a port is in use. The text is written for the operator.
+    pub(crate) async fn start(
+        config: &Config,
+        node: NodeId,
+        fresh: ClusterId,
+        registry: &MetricsRegistry,
+    ) -> anyhow::Result<Self> {
+        let options = EmbeddedOptions {
+            engine: config.storage.engine.into(),
+            cache_bytes: config.storage.cache_bytes(),
+            reserve_bytes: config.storage.reserve_bytes(),
+            ..EmbeddedOptions::default()
+        };
+        let embedded = Arc::new(Embedded::open(&config.node.data_dir, options)?);
+        let replica = Arc::new(EmbeddedReplica::new(Arc::clone(&embedded)));
+        let fresh = if config.storage.postgres().is_some() { fresh.with_external_store() } else { fresh };
+        let database = open_database(config, node, fresh, &replica).await?;
+        let late = Arc::new(store::StoreSlot::default());
+        let executor = NodeExecutor::new(Some(Arc::clone(&late) as Arc<_>));
+        let metrics = ClusterMetrics::register(registry)?;
+        let certificate = NodeCertificate::load(config, althing_base::runtime::clock::now())?;
+        metrics.certificate_expires(certificate.until);
+        if let Some(reason) = &certificate.refused {
+            warn!(reason, "other nodes refuse the certificate of this one");
+        }
+        let listener = TcpListener::bind(config.cluster.listen)
+            .with_context(|| format!("cluster.listen: cannot listen on {}", config.cluster.listen))?;
+        let (batches, downs) = (metrics.clone(), metrics.clone());
+        let hooks = Hooks {
+            on_batch: Arc::new(move |group, commands, took| batches.batch(group, commands, took)),
+            on_down: Box::new(move |_| downs.node_down()),
+            external: database.clone().map(|database| database as Arc<dyn ExternalStore>),
+        };
+        let part = cluster_config(config, node, fresh, certificate.tls.clone())?;
+        let tasks = Arc::clone(&executor);
+        // Reading the logs takes time, like opening the store.
+        let started =
+            tokio::task::spawn_blocking(move || Cluster::start(part, listener, tasks, replica, hooks));
+        let cluster = Arc::new(started.await.context("the cluster could not be started")??);
+        registry.register(Box::new(ClusterCollector::new(Arc::clone(&cluster))?))?;
+        let remote = Arc::new(store::LinkStore(Arc::clone(cluster.links())));
+        let replicated = Arc::new(Replicated::new(cluster.store_log(), Some(embedded), remote));
+        late.set(Arc::clone(&replicated));
+        let storage = match &database {
+            Some(database) => Storage::postgres(database.engine(), Some(replicated)),
+            None => Storage::replicated(replicated),
+        };
+        Ok(ClusterPart { cluster, storage, database, executor, metrics, certificate })
+    }
+}
+
+/// Starts the engine for PostgreSQL, if that is the store. The replica then stays empty.
+async fn open_database(
+    config: &Config,
+    node: NodeId,
+    fresh: ClusterId,
+    replica: &EmbeddedReplica,
+) -> anyhow::Result<Option<Arc<Database>>> {
+    let Some(options) = config.storage.postgres() else { return Ok(None) };
+    let dir = &config.node.data_dir;
+    ensure!(
+        !replica.has_unlogged_rows().await?,
+        "{} has an embedded store, but storage.backend is \"postgres\". {MOVE}",
+        dir.display()
+    );
+    let is_new = IdentityFile::open(&dir.join(CLUSTER_DIRECTORY))?.cluster().is_none();
+    Ok(Some(Arc::new(Database::of_member(config, options, node, is_new.then_some(fresh))?)))
+}
+
+/// The uploaded files, which a replica needs besides the rows.
+pub(crate) struct Files(pub(crate) Weak<NodeContext>);
+
+#[async_trait]
+impl ReplicaData for Files {
+    async fn lacks(&self) -> Option<String> {
+        match self.0.upgrade() {
+            Some(node) => althing_modules::upload::lacks(&node).await,
+            None => Some("it stops".to_owned()),
+        }
+    }
+}
+
+fn cluster_config(
+    config: &Config,
+    node: NodeId,
+    fresh: ClusterId,
+    tls: LinkTls,
+) -> anyhow::Result<ClusterConfig> {
+    let (cluster, name) = (&config.cluster, config.node.name.clone());
+    let address = cluster
+        .advertised(&name)
+        .context("cluster.advertise: not set, and cluster.initial does not have this node")?;
+    let initial = cluster.initial_set().into_iter();
+    Ok(ClusterConfig {
+        node,
+        name,
+        address,
+        initial: initial.map(|node| Seed { name: node.name, address: node.address }).collect(),
+        known: super::rejoin::seeds(&config.node.data_dir).context("node.data_dir cannot be read")?,
+        dir: config.node.data_dir.join(CLUSTER_DIRECTORY),
+        tls,
+        groups: GroupTimes { heartbeat: cluster.heartbeat(), election: cluster.election() },
+        lease: LeaseTimes { suspend: cluster.suspend(), close: cluster.close(), down: cluster.down() },
+        limits: MemberLimits {
+            remove_after: (cluster.remove_after_s > 0).then(|| Duration::from_secs(cluster.remove_after_s)),
+            most: (cluster.max_members > 0).then_some(cluster.max_members),
+        },
+        fresh,
+    })
+}

@@ -1,0 +1,57 @@
+//! Access to the store between nodes: sends queries to other nodes, and answers their requests.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use althing_cluster::link::Links;
+use althing_cluster::node_id::NodeId;
+use althing_cluster::task::{ReadStore, TaskReply};
+use althing_storage::replicated::{RemoteStore, Replicated};
+
+use crate::tasks::StoreServer;
+
+/// Timeout for an answer. It is longer than the timeout that the other node has for the request.
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// The stores of other nodes, reached over the links.
+pub(crate) struct LinkStore(pub(crate) Arc<Links>);
+
+#[async_trait]
+impl RemoteStore for LinkStore {
+    async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, String> {
+        match self.0.ask(node, ReadStore { query }.into(), DEADLINE).await {
+            Ok(TaskReply::ReadStore(answer)) => Ok(answer),
+            Ok(other) => Err(format!("answered as {}", other.kind().label())),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+/// Answers other nodes as soon as the store is open. The store needs the cluster, and the cluster needs this value.
+#[derive(Default)]
+pub(crate) struct StoreSlot(OnceLock<Arc<Replicated>>);
+
+impl StoreSlot {
+    pub(crate) fn set(&self, store: Arc<Replicated>) {
+        // There is one store, so a second call changes nothing.
+        let _ = self.0.set(store);
+    }
+
+    fn get(&self) -> Result<&Arc<Replicated>, String> {
+        self.0.get().ok_or_else(|| "the node is starting".to_owned())
+    }
+}
+
+#[async_trait]
+impl StoreServer for StoreSlot {
+    async fn read(&self, query: Bytes) -> Result<Bytes, String> {
+        self.get()?.answer_read(query).await
+    }
+
+    async fn write(&self, command: Bytes) -> Result<Bytes, String> {
+        self.get()?.answer_write(command).await
+    }
+}

@@ -1,0 +1,182 @@
+//! The state of the database, for `althing check`.
+
+use serde::{Deserialize, Serialize};
+
+use althing_storage::postgres;
+use althing_storage::postgres::{DatabaseError, PostgresOptions, Report};
+
+use super::Database;
+use super::claim::Claim;
+
+/// Whose the database is, as one node sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Ownership {
+    /// It belongs to this node, or to its cluster.
+    Own,
+    /// It has no owner, and this node may claim it.
+    Free,
+    /// It has no owner, and this node may not claim it.
+    Empty,
+    /// It belongs to another server or cluster.
+    Foreign,
+    /// The node does not run, or has not found its cluster.
+    Unknown,
+}
+
+impl Ownership {
+    /// Why the node does not use such a database, and the cure.
+    #[must_use]
+    pub fn obstacle(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Ownership::Own | Ownership::Free | Ownership::Unknown => None,
+            Ownership::Empty => Some((
+                "the database has no data of this server",
+                "Check storage.url, which has to be the same on all nodes; a new cluster also needs the node that has founded it. \
+                 If the data is lost for good, `althing database take-over` begins with the empty database",
+            )),
+            Ownership::Foreign => Some((
+                "the database belongs to another server or cluster",
+                "If that one is gone for good, run `althing database take-over` on the new one. Otherwise set another database in \
+                 storage.url",
+            )),
+        }
+    }
+}
+
+/// The result of one connection to each host of the database. It contains no secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseReport {
+    /// User, hosts and name of the database.
+    pub name: String,
+    /// The hosts, in the order of `storage.url`.
+    pub hosts: Vec<Host>,
+    /// Why the running node cannot use the database now.
+    pub problem: Option<String>,
+}
+
+/// One host of `storage.url`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// Its `host:port`, or the path of its socket.
+    pub address: String,
+    /// Its answer, or the reason why there is none.
+    pub answer: Result<Server, Failure>,
+}
+
+/// Why a host has not answered.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The step that has failed.
+    pub step: Step,
+    /// The error.
+    pub text: String,
+}
+
+/// The steps of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// Reaching the server.
+    Connection,
+    /// The handshake, and the check of the certificate.
+    Tls,
+    /// User and password.
+    Login,
+    /// Opening the database, and reading from it.
+    Database,
+}
+
+/// A PostgreSQL server that has answered.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Server {
+    /// Its version.
+    pub version: String,
+    /// Whether it accepts changes. Otherwise it is a standby.
+    pub is_primary: bool,
+    /// Whether the connection uses TLS.
+    pub is_encrypted: bool,
+    /// The time of one round trip, in microseconds.
+    pub round_trip_us: u64,
+    /// The format of the tables; `None` if there are none.
+    pub format: Option<u32>,
+    /// Whether the user may create tables.
+    pub can_create_tables: bool,
+    /// Whose the database is.
+    pub ownership: Ownership,
+    /// The number of connected standbys; `None` if the server does not tell how durable its commits are.
+    pub standbys: Option<u32>,
+    /// How acknowledged data can be lost, each with its cure.
+    pub warnings: Vec<String>,
+}
+
+impl Server {
+    fn of(report: Report, ownership: Ownership) -> Self {
+        let warnings = report.durability.iter().flat_map(|durability| durability.warnings());
+        let warnings = warnings.map(str::to_owned).collect();
+        Server {
+            version: report.version,
+            is_primary: report.is_writable,
+            is_encrypted: report.is_encrypted,
+            round_trip_us: u64::try_from(report.round_trip.as_micros()).unwrap_or(u64::MAX),
+            format: report.format,
+            can_create_tables: report.can_create_tables,
+            ownership,
+            standbys: report.durability.map(|durability| durability.standbys),
+            warnings,
+        }
+    }
+}
+
+impl From<DatabaseError> for Failure {
+    fn from(error: DatabaseError) -> Self {
+        // Without the cure in the text of the error: the checklist has its own.
+        let (step, text) = match error {
+            DatabaseError::Away(why) => (Step::Connection, why),
+            DatabaseError::Tls(why) => (Step::Tls, why),
+            DatabaseError::Login(why) => (Step::Login, why),
+            DatabaseError::NoDatabase(why) | DatabaseError::NoRights(why) => (Step::Database, why),
+            other => (Step::Database, other.to_string()),
+        };
+        Failure { step, text }
+    }
+}
+
+impl DatabaseReport {
+    /// Connects to each host. `ownership` judges the owner that a host names.
+    ///
+    /// # Errors
+    /// A file that the options name cannot be read.
+    pub async fn read(
+        options: &PostgresOptions,
+        ownership: impl Fn(Option<u128>) -> Ownership,
+    ) -> Result<Self, DatabaseError> {
+        let hosts = Box::pin(postgres::inspect(options)).await?.into_iter().map(|host| {
+            let answer = host.result.map_err(Failure::from).map(|report| {
+                let ownership = ownership(report.owner);
+                Server::of(report, ownership)
+            });
+            Host { address: host.host, answer }
+        });
+        Ok(DatabaseReport { name: options.describe(), hosts: hosts.collect(), problem: None })
+    }
+}
+
+impl Database {
+    /// Connects to each host anew, with the present content of the files that the configuration names.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub(crate) async fn report(&self) -> anyhow::Result<DatabaseReport> {
+        let (own, claim) = (self.owner.get().copied(), Claim::read(&self.data_dir)?);
+        let ownership = |found: Option<u128>| match (own, found) {
+            (None, _) => Ownership::Unknown,
+            (Some(own), Some(found)) if found == own.0 => Ownership::Own,
+            (Some(_), Some(_)) => Ownership::Foreign,
+            (Some(own), None) if claim == Some(Claim::Pending(own)) => Ownership::Free,
+            (Some(_), None) => Ownership::Empty,
+        };
+        let report = DatabaseReport::read(&self.options, ownership).await?;
+        Ok(DatabaseReport { problem: self.problem(), ..report })
+    }
+}

@@ -1,0 +1,453 @@
+//! Builds and stops a whole node from its configuration. There is no process-wide state, so several nodes can run in one process.
+
+pub mod acme;
+pub mod admin;
+mod admins;
+pub mod backup;
+pub mod cluster;
+pub mod database;
+pub mod drain;
+pub mod identity;
+pub mod missing_keys;
+mod parts;
+mod rejoin;
+mod reload;
+mod renewal;
+mod retention;
+mod stop;
+pub mod tasks;
+pub mod telemetry;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+mod ticks;
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+
+use actix_rt::Arbiter;
+use anyhow::Context;
+use parking_lot::Mutex;
+use prometheus::Registry as MetricsRegistry;
+use tokio::task::JoinHandle;
+use tracing::{info, warn};
+
+use althing_base::config::{Backend, Config};
+use althing_base::metrics::{DatabaseCollector, Listener, NodeMetrics};
+use althing_base::runtime::workers::Workers;
+use althing_cluster::cluster::Cluster;
+use althing_cluster::durable::create_private;
+use althing_cluster::node_id::NodeId;
+use althing_engine::assembly::{NodeParts, workers};
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::senders;
+use althing_engine::session::stream_management::stream_records;
+use althing_engine::session::{bans, handoff, last_logins, node_loss};
+use althing_modules::{REGISTRY, anonymous, proxy65, rooms, upload};
+use althing_net::listener;
+use althing_storage::StorageError;
+
+use admin::http::ProbeServer;
+use admin::members::Members;
+use admin::port::AdminPort;
+use admin::{AdminBackend, AdminSocket, Health, NodeAdmin, status};
+use database::Database;
+use drain::{Drain, DrainStage};
+use identity::Identity;
+use parts::{CoreServices, load_tls, warn_about_settings};
+pub use reload::{Reloader, Source};
+
+/// How long the start of a node waits for the secret of message ids. A node whose cluster has no majority starts all the same.
+const MAX_SECRET_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// One running node.
+pub struct Node {
+    context: Arc<NodeContext>,
+    health: Arc<Health>,
+    /// Answers probes until the last session has ended.
+    http: ProbeServer,
+    /// `None` if the store is in memory, because the node has no data directory then.
+    admin: Option<AdminListeners>,
+    /// `None` if the node is not part of a cluster.
+    cluster: Option<Arc<Cluster>>,
+    /// `None` unless the store is PostgreSQL.
+    database: Option<Arc<Database>>,
+    arbiters: Mutex<Vec<Arbiter>>,
+    /// The tasks that accept connections.
+    listeners: Vec<JoinHandle<()>>,
+    /// The tasks that end with the service of the node.
+    tasks: Vec<JoinHandle<()>>,
+    /// The task that shows the probes that the process is alive, also after it is drained.
+    ticks: JoinHandle<()>,
+    drain: Drain,
+    /// `None` if the source of the configuration is not known.
+    reloader: Option<Arc<Reloader>>,
+}
+
+/// The listeners for commands. Dropping them closes their connections.
+struct AdminListeners {
+    _socket: AdminSocket,
+    /// `None` if the node is not part of a cluster.
+    _port: Option<AdminPort>,
+}
+
+impl Node {
+    /// Starts a node and returns when its listeners are open.
+    ///
+    /// # Errors
+    /// A file cannot be read, the store cannot be opened, or a port is in use. The text is written for the operator.
+    pub async fn start(config: Config) -> anyhow::Result<Self> {
+        Self::start_from(config, None).await
+    }
+
+    /// Like [`start`](Self::start), for a node that can read its configuration again from `source`.
+    ///
+    /// # Errors
+    /// See [`start`](Self::start).
+    pub async fn start_from(config: Config, source: Option<Source>) -> anyhow::Result<Self> {
+        let registry = MetricsRegistry::new();
+        let metrics = NodeMetrics::register(&registry, &config.node.name)?;
+        let health = Health::new(althing_base::runtime::clock::now);
+        let http_listener = TcpListener::bind(config.listen.http)
+            .with_context(|| format!("listen.http: cannot listen on {}", config.listen.http))?;
+        let metrics_registry = registry.clone();
+        let http = admin::serve(http_listener, &config.http, registry, Arc::clone(&health))?;
+        let mut tasks = Vec::new();
+
+        warn_about_settings(&config);
+        let copies = acme::Copies::load(&config);
+        let tls = load_tls(&config, &copies, &metrics, &health)?;
+        if config.storage.backend != Backend::Memory {
+            let dir = &config.node.data_dir;
+            create_private(dir)
+                .with_context(|| format!("node.data_dir: {} cannot be made", dir.display()))?;
+        }
+        rejoin::discard_if_marked(&config)?;
+        let identity = Identity::load_or_create(&config)?;
+        let node_id = NodeId::new(identity.node_id);
+        let CoreServices { storage, database, executor, routes, lease, links, runtime, part } =
+            CoreServices::lay(&config, node_id, &metrics_registry).await?;
+        let mut context = NodeContext::new(NodeParts {
+            config,
+            node_id,
+            storage: storage.metered(Arc::new(metrics.clone())),
+            routes,
+            lease,
+            links,
+            runtime,
+            metrics,
+            decoy_secret: identity.decoy_secret,
+            tls,
+            modules: REGISTRY,
+        })?;
+        parts::add_state(&mut context)?;
+        let context = Arc::new(context);
+        context.offer(Clone::clone(&*context.stream_config()));
+        executor.set_node(&context);
+        tasks.push(actix_rt::spawn(missing_keys::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(node_loss::watch(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(handoff::watch(Arc::clone(&context))));
+        health.add_condition("storage", {
+            let storage = context.storage.clone();
+            move || match storage.engine.failure() {
+                Some(error) => Err(error.to_string()),
+                None if storage.engine.is_restoring() => Err(StorageError::Restoring.to_string()),
+                None => Ok(()),
+            }
+        });
+        if let Some(database) = &database {
+            metrics_registry.register(Box::new(DatabaseCollector::new(database.engine())?))?;
+            tasks.push(start_database(database, &context, &health));
+        }
+
+        if let Some(part) = &part {
+            health.add_condition("cluster", {
+                let cluster = Arc::clone(&part.cluster);
+                move || cluster.waiting_for().map_or(Ok(()), |what| Err(format!("waits for {what}")))
+            });
+            part.cluster.set_replica_data(Arc::new(cluster::Files(Arc::downgrade(&context))));
+            let (cluster, counts) = (&part.cluster, part.metrics.clone());
+            tasks.push(actix_rt::spawn(cluster::follow(Arc::clone(&context), Arc::clone(cluster))));
+            let served = Arc::clone(&context);
+            let serves = move || log_serving(&served);
+            tasks.push(actix_rt::spawn(cluster::follow_standing(Arc::clone(cluster), counts, serves)));
+            tasks.push(actix_rt::spawn(cluster::log_changes(Arc::clone(cluster))));
+            let balance =
+                cluster::balance::run(Arc::clone(&context), Arc::clone(cluster), part.metrics.clone());
+            tasks.push(actix_rt::spawn(balance));
+            tasks.push(actix_rt::spawn(cluster::log_waiting(Arc::clone(cluster))));
+            let (node, certificate) = (Arc::clone(&context), part.certificate.clone());
+            tasks.push(actix_rt::spawn(renewal::follow_node_certificate(
+                node,
+                certificate,
+                part.metrics.clone(),
+            )));
+        }
+        let arbiters: Vec<Arbiter> = (0..workers(&context.config())).map(|_| Arbiter::new()).collect();
+        let spread = Workers::new(arbiters.iter().map(Arbiter::handle));
+        context.workers.get_or_init(|| spread.clone());
+        let config = context.config();
+        let listen = &config.listen;
+        // Before the first client, if the store answers soon: a message that a client repeats after a resumption needs the id of the
+        // first attempt, which may have been on another node.
+        let learner = Arc::clone(&context);
+        let mut learning = Box::pin(async move {
+            stream_records::learn_secret(Arc::clone(&learner)).await;
+            learner.share_salts();
+        });
+        // A former single server has no store until `althing cluster init`, which needs the admin socket.
+        let awaits_init = part.as_ref().is_some_and(|part| part.cluster.was_single_server());
+        if awaits_init || !is_learned_soon(&mut learning, database.as_deref()).await {
+            tasks.push(actix_rt::spawn(learning));
+        } else {
+            // If this fails, the next read ends the sessions that banned addresses have begun meanwhile.
+            let _in_time = tokio::time::timeout(MAX_SECRET_WAIT, Box::pin(bans::try_reload(&context))).await;
+        }
+        tasks.push(actix_rt::spawn(bans::follow(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(last_logins::run(Arc::clone(&context))));
+        let mut listeners = Vec::new();
+        let for_servers = |addresses: &[SocketAddr]| {
+            if config.federation.enabled { addresses.to_vec() } else { Vec::new() }
+        };
+        let for_authority = if config.acme.enabled { config.acme.listen.clone() } else { Vec::new() };
+        let for_transfers = if config.proxy65.enabled { config.proxy65.listen.clone() } else { Vec::new() };
+        for (kind, key, addresses) in [
+            (Listener::C2s, "listen.c2s", &listen.c2s),
+            (Listener::C2sTls, "listen.c2s_tls", &listen.c2s_tls),
+            (Listener::Web, "listen.web", &listen.web),
+            (Listener::WebTls, "listen.web_tls", &listen.web_tls),
+            (Listener::Component, "components.listen", &context.config().components.listen),
+            (Listener::ComponentTls, "components.listen_tls", &context.config().components.listen_tls),
+            (Listener::Server, "federation.listen", &for_servers(&config.federation.listen)),
+            (Listener::ServerTls, "federation.listen_tls", &for_servers(&config.federation.listen_tls)),
+            (Listener::Acme, "acme.listen", &for_authority),
+            (Listener::Proxy65, "proxy65.listen", &for_transfers),
+        ] {
+            for address in addresses {
+                let listener = listener::bind(*address, addresses).with_context(|| {
+                    let cure = if kind == Listener::Acme { acme::LISTEN_CURE } else { "" };
+                    format!("{key}: cannot listen on {address}{cure}")
+                })?;
+                listeners.push(actix_rt::spawn(listener::accept(
+                    Arc::clone(&context),
+                    listener,
+                    kind,
+                    spread.clone(),
+                )));
+            }
+        }
+        let looking = Arc::clone(&context);
+        tasks.push(actix_rt::spawn(async move { admins::warn_missing_admins(&looking).await }));
+        let ticks = actix_rt::spawn(ticks::tick(Arc::clone(&health), Arc::clone(&context)));
+        tasks.push(actix_rt::spawn(ticks::watch_free_space(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(renewal::follow_client_certificate(
+            Arc::clone(&context),
+            Arc::clone(&health),
+        )));
+        if config.acme.enabled {
+            tasks.push(actix_rt::spawn(acme::run(Arc::clone(&context), Arc::clone(&health), copies)));
+        }
+        tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), althing_base::runtime::clock::now)));
+        tasks.push(actix_rt::spawn(senders::supervise(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(althing_modules::pubsub::expiry::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(althing_engine::session::announcements::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(proxy65::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), althing_base::runtime::clock::now)));
+        let reloader = source
+            .map(|source| Reloader::new(Arc::clone(&context), Arc::clone(&health), source))
+            .map(Arc::new);
+        let drain = Drain::default();
+        let members = Members {
+            cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)),
+            database: database.clone(),
+            drain: drain.clone(),
+        };
+        let admin_tls = part.as_ref().map(|part| part.certificate.admin.clone());
+        let admin = open_admin(&context, members, reloader.clone(), admin_tls)?;
+        health.set_started();
+        health.set_listening(true);
+        if part.is_none() && database.is_none() {
+            log_serving(&context);
+        }
+        drop(config);
+        Ok(Node {
+            context,
+            health,
+            http,
+            admin,
+            cluster: part.map(|part| part.cluster),
+            database,
+            arbiters: Mutex::new(arbiters),
+            listeners,
+            tasks,
+            ticks,
+            drain,
+            reloader,
+        })
+    }
+
+    /// The state that all parts of the node share.
+    #[must_use]
+    pub fn context(&self) -> &Arc<NodeContext> {
+        &self.context
+    }
+
+    /// Reads the configuration again if its source is known. The result is in the log and the metrics.
+    pub fn reload(&self) {
+        if let Some(reloader) = &self.reloader {
+            // The error is already logged.
+            let _ = reloader.reload();
+        }
+    }
+
+    /// Returns the reason if this process can never serve again: its store has failed or belongs to another server now, or it cannot
+    /// take part in its cluster any more.
+    pub async fn failed(&self) -> String {
+        let out_of_cluster = async {
+            if let Some(cluster) = &self.cluster {
+                let mut failure = cluster.failure();
+                if let Ok(reason) = failure.wait_for(Option::is_some).await
+                    && let Some(reason) = reason.clone()
+                {
+                    return reason;
+                }
+            }
+            std::future::pending().await
+        };
+        let replaced = async {
+            match &self.database {
+                Some(database) => database.replaced().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            reason = out_of_cluster => reason,
+            reason = replaced => reason,
+            reason = stop::store_failure(&self.context) => reason,
+        }
+    }
+
+    /// Stops the node in order: it accepts no new connections, ends each stream with `system-shutdown`, and flushes and closes
+    /// the store. `reason` is logged.
+    ///
+    /// # Errors
+    /// The store could not be closed in order.
+    pub async fn stop(mut self, reason: &str) -> anyhow::Result<()> {
+        self.refuse_clients();
+        info!(reason, sessions = self.context.sessions.all().len(), "node stops");
+        self.admin = None;
+        self.ticks.abort();
+        if self.drain.stage() != DrainStage::Drained {
+            self.end_service().await;
+        }
+        if let Some(cluster) = &self.cluster {
+            cluster.stop().await;
+        }
+        // Last: until here, `/readyz` explains why the node accepts no clients.
+        self.http.stop().await;
+        self.context.storage.close().await.context("the store could not be closed in order")?;
+        info!("node has stopped");
+        Ok(())
+    }
+
+    /// Accepts no more connections and logins. The sessions continue.
+    fn refuse_clients(&self) {
+        // First, so that a login in progress either sees this flag or is in the list of sessions.
+        self.context.stopping.send_replace(true);
+        self.health.set_draining();
+        self.listeners.iter().for_each(JoinHandle::abort);
+    }
+
+    /// Transfers or ends the sessions, and ends all other work for clients.
+    async fn end_service(&self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+        let ended = async {
+            stop::end_sessions(&self.context, self.context.sessions.all()).await;
+            self.context.records.close(&self.context).await;
+        };
+        tokio::select! {
+            () = ended => {}
+            () = stop::lost_majority(self.cluster.as_deref()) => stop::close_connections(&self.context).await,
+        }
+        stop::wait_for_sockets(&self.context).await;
+        stop::wait_for_background_jobs(&self.context).await;
+        senders::stop(&self.context).await;
+        let arbiters = std::mem::take(&mut *self.arbiters.lock());
+        for arbiter in &arbiters {
+            arbiter.stop();
+        }
+        for arbiter in arbiters {
+            // Its thread ends when its tasks are dropped.
+            let _ = tokio::task::spawn_blocking(move || arbiter.join()).await;
+        }
+        if self.cluster.is_some() {
+            stop::wait_for_tasks(&self.context).await;
+        }
+    }
+}
+
+/// Makes readiness depend on the database, and starts its task. A node of a cluster prepares it when it has found the cluster.
+fn start_database(database: &Arc<Database>, context: &Arc<NodeContext>, health: &Health) -> JoinHandle<()> {
+    let (database, context) = (Arc::clone(database), Arc::clone(context));
+    let (probed, node) = (Arc::clone(&database), Arc::downgrade(&context));
+    health.add_condition("database", move || match probed.problem() {
+        Some(problem) => Err(problem),
+        // The start has not waited for it if the database was away.
+        None if node.upgrade().is_some_and(|node| node.stream_secret.get().is_none()) => {
+            Err("the secret of message ids is not read yet".to_owned())
+        }
+        None => Ok(()),
+    });
+    actix_rt::spawn(async move {
+        if !context.config().cluster.enabled {
+            database.prepare_single().await;
+            log_serving(&context);
+        }
+        database.follow_losses(&context).await;
+    })
+}
+
+/// Waits for the secret of message ids, unless the database cannot be used: commands then need the admin socket.
+async fn is_learned_soon(learning: impl Future<Output = ()>, database: Option<&Database>) -> bool {
+    let hindered = async {
+        match database {
+            Some(database) => database.has_obstacle().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        learned = tokio::time::timeout(MAX_SECRET_WAIT, learning) => learned.is_ok(),
+        () = hindered => false,
+    }
+}
+
+fn log_serving(context: &NodeContext) {
+    let config = context.config();
+    info!(node = %config.node.name, domains = ?config.xmpp.domains, "node serves");
+}
+
+/// Opens the admin socket and the admin port. A node without a data directory has neither.
+fn open_admin(
+    context: &Arc<NodeContext>,
+    members: Members,
+    reloader: Option<Arc<Reloader>>,
+    tls: Option<cluster::AdminTls>,
+) -> anyhow::Result<Option<AdminListeners>> {
+    if context.config().storage.backend == Backend::Memory {
+        return Ok(None);
+    }
+    let status = match &members.cluster {
+        Some(cluster) => cluster::source(cluster, &context.config().node.name),
+        None => status::single(context),
+    };
+    let status = match members.database.clone() {
+        Some(database) => status::with_database(status, database),
+        None => status,
+    };
+    let backend = NodeAdmin::new(Arc::clone(context), status, reloader).with_members(members);
+    let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());
+    let socket = AdminSocket::open(&config.node.data_dir, Arc::clone(&backend))?;
+    let port = tls.map(|tls| AdminPort::open(&config.listen.admin, tls, backend, context.metrics.clone()));
+    Ok(Some(AdminListeners { _socket: socket, _port: port.transpose()? }))
+}

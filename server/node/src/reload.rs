@@ -1,0 +1,140 @@
+//! Reads the configuration again while the node runs. Either all changes that need no restart are applied, or none.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use parking_lot::Mutex;
+use tracing::{info, warn};
+
+use althing_base::config::Config;
+use althing_base::tls::{ServedCertificate, TlsContext};
+use althing_engine::assembly::{component_config, stream_config};
+use althing_engine::auth::sources::AccountSources;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::new_accounts::NewAccounts;
+use althing_engine::routing::servers::incoming::IncomingStreams;
+use althing_modules::REGISTRY;
+use althing_net::servers::resolve::Dns;
+use althing_net::servers::trust::Authorities;
+
+use super::admin::Health;
+use super::admin::protocol::ReloadReport;
+use super::admins::warn_missing_admins;
+use super::parts::{publish_certificate, warn_about_settings, warn_uncovered_domains};
+use super::telemetry::LogFilter;
+
+/// Where the configuration of a node comes from.
+pub struct Source {
+    /// The configuration file.
+    pub file: PathBuf,
+    /// The log filter of this process.
+    pub log: LogFilter,
+}
+
+/// Reloads the configuration of a node.
+pub struct Reloader {
+    context: Arc<NodeContext>,
+    health: Arc<Health>,
+    source: Source,
+    /// Permits one reload at a time.
+    turn: Mutex<()>,
+}
+
+impl Reloader {
+    pub(super) fn new(context: Arc<NodeContext>, health: Arc<Health>, source: Source) -> Self {
+        context.metrics.config_loaded(context.config().fingerprint());
+        Reloader { context, health, source, turn: Mutex::new(()) }
+    }
+
+    /// Reads the file, the environment and the certificates again. Changes that need no restart are in force when this returns;
+    /// the report lists the others.
+    ///
+    /// # Errors
+    /// The new configuration is invalid. Nothing has changed then.
+    pub fn reload(&self) -> anyhow::Result<ReloadReport> {
+        let _turn = self.turn.lock();
+        let result = self.try_reload();
+        match &result {
+            Ok(report) => {
+                self.context.metrics.config_reloaded(true);
+                info!(changed = ?report.changed, restart = ?report.restart, "configuration reloaded");
+                if report.changed.iter().any(|key| key == "xmpp.admins") {
+                    let context = Arc::clone(&self.context);
+                    tokio::spawn(async move { warn_missing_admins(&context).await });
+                }
+            }
+            Err(error) => {
+                self.context.metrics.config_reloaded(false);
+                warn!(error = %format!("{error:#}"), "configuration not reloaded: the old one stays");
+            }
+        }
+        result
+    }
+
+    /// The log filter. Each reload replaces it.
+    pub fn log(&self) -> &LogFilter {
+        &self.source.log
+    }
+
+    fn try_reload(&self) -> anyhow::Result<ReloadReport> {
+        let node = &self.context;
+        let wanted = Config::load(&self.source.file)?;
+        let change = node.config().changed_to(&wanted).map_err(|findings| {
+            let lines = findings.iter().map(|finding| format!("\n  {}: {}", finding.key, finding.what()));
+            let lines: String = lines.collect();
+            anyhow::anyhow!("it does not go with what takes a restart:{lines}")
+        })?;
+        let config = change.config;
+        super::acme::check_files(&config)?;
+        let issued = node.tls().map(|served| Arc::clone(served.issued())).unwrap_or_default();
+        let tls = TlsContext::of(&config, issued).context("[tls]")?.map(Arc::new);
+        if let Some(tls) = &tls
+            && !tls.is_valid(althing_base::runtime::clock::now())
+        {
+            let (from, until) = (tls.not_before.to_xep0082(), tls.not_after.to_xep0082());
+            bail!("[tls]: the certificate is valid from {from} to {until}, not now");
+        }
+        let stream = stream_config(&config, REGISTRY, tls.is_some(), node.decoy_secret)?;
+        let external = component_config(&config)?;
+        let mut changed = change.changed;
+        let key = "components.external";
+        if external.domains != node.components().external().domains && !changed.iter().any(|name| name == key)
+        {
+            // The files with the secrets have new contents, although their paths are the same.
+            changed.push(key.to_owned());
+        }
+        let modules = REGISTRY.iter().map(|module| module.reload(&config)).collect::<Result<Vec<_>, _>>()?;
+        let authorities = Authorities::load(&config.federation)?;
+        let sources = AccountSources::load(&config)?;
+        let filter = LogFilter::parse(&config.log.filter)?;
+
+        // From here on nothing can fail.
+        self.source.log.set(filter);
+        modules.into_iter().for_each(|apply| apply(node));
+        node.bounds.set(&config.limits);
+        let certificate_until =
+            tls.as_ref().filter(|tls| !tls.is_self_signed()).map(|tls| tls.not_after.to_xep0082());
+        let mut uncovered = Vec::new();
+        if let Some(tls) = &tls {
+            publish_certificate(tls, &node.metrics, &self.health);
+            uncovered = warn_uncovered_domains(tls, &config);
+        }
+        let mut warnings = warn_about_settings(&config);
+        warnings.extend(tls.iter().flat_map(|tls| tls.warnings(&config, node.now())));
+        node.state::<Authorities>().replace(&authorities);
+        node.state::<AccountSources>().replace(&sources);
+        node.state::<NewAccounts>().clear();
+        node.state::<Dns>().reset();
+        node.state::<ServedCertificate>().set(tls);
+        node.metrics.config_loaded(config.fingerprint());
+        let config = Arc::new(config);
+        node.set_config(Arc::clone(&config));
+        node.components().set_external(external);
+        node.components().configure(&config);
+        node.state::<IncomingStreams>().reloads.send_replace(());
+        // Last, because it asks the modules, which read the state that was set above.
+        node.offer(stream);
+        Ok(ReloadReport { changed, restart: change.restart, certificate_until, uncovered, warnings })
+    }
+}

@@ -1,0 +1,229 @@
+//! Deletes expired messages and invitations, and the rest of partly deleted accounts. In a cluster, the first node that is up does this for all nodes.
+//!
+//! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
+//! expired messages. It pauses after each step, so it uses only a small part of the store's capacity. If a round is interrupted
+//! by an error, or because another node is the first now, the next round starts from the beginning.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use althing_base::metrics::Dropped;
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::stream_management::stream_records;
+use althing_modules::invitations;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use althing_storage::{FindDue, StorageError, SweepRules, Swept};
+
+/// Delay between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Delay after each step.
+const STEP_DELAY: Duration = Duration::from_millis(50);
+/// Number of accounts that one step checks.
+const ACCOUNTS_PER_STEP: u32 = 200;
+
+/// Runs until it is dropped. `now` reads the clock.
+pub(super) async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
+    loop {
+        sleep(ROUND_INTERVAL).await;
+        if is_responsible(&node) {
+            finish_deletions(&node).await;
+            if let Err(error) = invitations::delete_old(&node, now()).await {
+                tracing::warn!(%error, "deleting old invitations was cut off: it will be tried again");
+            }
+        }
+        match round(&node, now()).await {
+            Ok(Swept { inbox: 0, archive: 0, .. }) => {}
+            Ok(swept) => {
+                tracing::info!(expired = swept.inbox, deleted = swept.archive, "old messages were deleted");
+            }
+            Err(error) => tracing::warn!(%error, "deleting old messages was cut off: it will be tried again"),
+        }
+        if let Err(error) = stream_records::sweep(&node, now(), || is_responsible(&node)).await {
+            tracing::warn!(%error, "deleting records of streams was cut off: it will be tried again");
+        }
+    }
+}
+
+/// Whether this node deletes the expired messages of the cluster.
+fn is_responsible(node: &NodeContext) -> bool {
+    node.lease.holds() && node.routes.first_up() == Some(node.node_id)
+}
+
+/// One round through all accounts, with the current configuration.
+async fn round(node: &NodeContext, now: Timestamp) -> Result<Swept, StorageError> {
+    let (rules, domains) = {
+        let config = node.config();
+        (config.archive.sweep_rules(now), config.xmpp.domains.clone())
+    };
+    let mut all = Swept::default();
+    for domain in domains {
+        let mut after = None;
+        loop {
+            if !is_responsible(node) {
+                return Ok(all);
+            }
+            let due = node
+                .storage
+                .ask(FindDue { domain: domain.clone(), after: after.clone(), rules, look: ACCOUNTS_PER_STEP })
+                .await?;
+            for user in due.users {
+                sweep(node, &user, rules, &mut all).await?;
+            }
+            after = due.next;
+            if after.is_none() {
+                break;
+            }
+            sleep(STEP_DELAY).await;
+        }
+    }
+    Ok(all)
+}
+
+/// Deletes all expired messages of one account.
+async fn sweep(
+    node: &NodeContext,
+    user: &BareJid,
+    rules: SweepRules,
+    all: &mut Swept,
+) -> Result<(), StorageError> {
+    let count = |swept: Swept| {
+        all.inbox = all.inbox.saturating_add(swept.inbox);
+        all.archive = all.archive.saturating_add(swept.archive);
+        (0..swept.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
+        is_responsible(node)
+    };
+    node.storage.sweep_messages(user, rules, count).await
+}
+
+/// Completes the deletions of accounts whose node has failed meanwhile.
+async fn finish_deletions(node: &NodeContext) {
+    match node.storage.finish_deletions().await {
+        Ok(users) => {
+            users.iter().for_each(|user| tracing::info!(jid = %user, "an interrupted deletion was completed"))
+        }
+        Err(error) => tracing::warn!(%error, "deleting accounts was cut off: it will be tried again"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use althing_cluster::lease::Lease;
+    use althing_proto::jid::Jid;
+    use althing_proto::stanza_id::StanzaId;
+    use althing_storage::{
+        ArchiveDefault, ArchiveQuery, GetInboxSummary, InboxDelivery, MessageOwner, ReadArchive, Storage,
+        StoreMessage,
+    };
+
+    use super::*;
+
+    const DAY: u64 = 24 * 60 * 60 * 1_000;
+
+    /// Midnight of day `number` since 1970.
+    fn day(number: u64) -> Timestamp {
+        Timestamp::from_millis(number * DAY)
+    }
+
+    fn juliet() -> BareJid {
+        BareJid::new("juliet@localhost").unwrap()
+    }
+
+    async fn node() -> NodeContext {
+        let node = crate::testing::context();
+        node.has_account(&juliet()).await;
+        node
+    }
+
+    /// Stores a message for Juliet on day `number`, with the expiry and quota of the configuration.
+    async fn keep(node: &NodeContext, number: u64) {
+        let config = node.config();
+        let inbox = InboxDelivery {
+            sessions: Vec::new(),
+            expires: config.offline.expires(day(number)),
+            quota: config.offline.quota(),
+            each_device: false,
+        };
+        let owner = MessageOwner {
+            owner: juliet(),
+            peer: Jid::new("romeo@localhost/orchard").unwrap(),
+            outgoing: false,
+            archive: Some(ArchiveDefault::Always),
+            inbox: Some(inbox),
+        };
+        let id = StanzaId::derived(b"test", &[&number.to_be_bytes()]);
+        let message = StoreMessage {
+            name: None,
+            id,
+            stamp: day(number),
+            xml: "<message/>".into(),
+            owners: vec![owner],
+        };
+        node.storage.store_message(message).await.unwrap();
+    }
+
+    /// The number of pending messages and of archived messages.
+    async fn there(storage: &Storage) -> (u32, u64) {
+        let query = ArchiveQuery { limit: 1, ..ArchiveQuery::default() };
+        let page = storage.ask(ReadArchive { user: juliet(), query }).await.unwrap().unwrap();
+        (storage.ask(GetInboxSummary { user: juliet() }).await.unwrap().messages, page.count.unwrap())
+    }
+
+    /// R22: pending messages expire after `offline.expiry_days` and archived messages after `archive.retention_days`, not a day
+    /// earlier. The test sets the clock.
+    #[tokio::test]
+    async fn r22_old_messages_go_when_their_time_has_come() {
+        let node = node().await;
+        keep(&node, 1).await;
+        keep(&node, 3).await;
+        for (today, left) in [
+            (30, (2, 2)),
+            (31, (1, 2)),
+            (32, (1, 2)),
+            (33, (0, 2)),
+            (366, (0, 2)),
+            (367, (0, 1)),
+            (368, (0, 1)),
+            (369, (0, 0)),
+        ] {
+            round(&node, day(today)).await.unwrap();
+            assert_eq!(there(&node.storage).await, left, "on day {today}");
+        }
+    }
+
+    /// The age and the size of an archive are limited separately, and 0 disables each limit.
+    #[tokio::test]
+    async fn an_archive_goes_by_age_and_size_as_configured() {
+        let node = node().await;
+        node.configure(|config| config.archive.retention_days = 0);
+        keep(&node, 1).await;
+        keep(&node, 2).await;
+        round(&node, day(100_000)).await.unwrap();
+        assert_eq!(there(&node.storage).await, (0, 2));
+        node.configure(|config| config.archive.max_bytes_per_user = 10);
+        round(&node, day(100_000)).await.unwrap();
+        assert_eq!(there(&node.storage).await, (0, 1));
+        node.configure(|config| config.archive.max_bytes_per_user = 0);
+        round(&node, day(100_000)).await.unwrap();
+        assert_eq!(there(&node.storage).await, (0, 1));
+    }
+
+    #[tokio::test]
+    async fn a_round_goes_on_until_all_is_gone_and_a_node_without_its_lease_leaves_it() {
+        let mut node = node().await;
+        let many = 450;
+        for number in 1..=many {
+            keep(&node, number).await;
+        }
+        let late = day(10_000);
+        node.lease = Lease::none();
+        assert_eq!(round(&node, late).await, Ok(Swept::default()));
+        assert_eq!(there(&node.storage).await, (u32::try_from(many).unwrap(), many));
+        node.lease = Lease::always();
+        let swept = round(&node, late).await.unwrap();
+        assert_eq!((u64::from(swept.inbox), u64::from(swept.archive)), (many, many));
+        assert_eq!(there(&node.storage).await, (0, 0));
+    }
+}

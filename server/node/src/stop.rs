@@ -1,0 +1,183 @@
+//! The steps in which a node stops, each with a timeout.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use althing_cluster::cluster::Cluster;
+use althing_cluster::node_id::NodeId;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::components::Ending;
+use althing_engine::routing::servers::incoming::IncomingStreams;
+use althing_engine::session::handle::{EndReason, SessionHandle};
+use althing_engine::session::handoff::Handoff;
+use althing_proto::stream::error::StreamCondition;
+
+/// Timeout for ending all sessions.
+const END_SESSIONS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Transfers of sessions to other nodes start within this time. The rest of [`END_SESSIONS_TIMEOUT`] is for ending the other sessions.
+const HANDOFF_START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A drained node passes this number of sessions to each other node per [`PACE`]. Each of their clients needs a TLS handshake and a
+/// login there.
+const SESSIONS_PER_PACE: usize = 25;
+const PACE: Duration = Duration::from_millis(100);
+
+/// Maximum number of such groups of sessions that are on their way. Slow nodes lower the pace this way.
+const GROUPS_AT_ONCE: usize = 10;
+
+/// Timeout for closing the connections if the cluster has lost its majority.
+const CLOSE_CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Timeout for the other nodes to accept the last tasks of this node.
+const LAST_TASKS: Duration = Duration::from_secs(3);
+
+/// Interval between two checks whether the store has failed.
+const STORE_CHECK: Duration = Duration::from_secs(1);
+
+/// Returns the reason when the store has stopped writing. Only a new process can open it again.
+pub(super) async fn store_failure(context: &NodeContext) -> String {
+    loop {
+        if let Some(failure) = context.storage.engine.failure() {
+            return failure.to_string();
+        }
+        tokio::time::sleep(STORE_CHECK).await;
+    }
+}
+
+/// Transfers sessions with resumable streams to other nodes. Ends the other sessions and the components of this node with
+/// `system-shutdown`.
+pub(super) async fn end_sessions(context: &Arc<NodeContext>, sessions: Vec<Arc<SessionHandle>>) {
+    let sessions = async {
+        let given = hand_over(context, &sessions).await;
+        if given > 0 {
+            info!(sessions = given, "sessions wait on other nodes for their clients");
+        }
+    };
+    let ended = async { tokio::join!(sessions, end_components(context)) };
+    if timeout(END_SESSIONS_TIMEOUT, ended).await.is_err() {
+        warn!("some sessions did not end in time");
+    }
+}
+
+/// As [`end_sessions`] without the components, at a pace that the other nodes can take. The remaining sessions are served meanwhile.
+pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
+    let (sessions, stopping) = (context.sessions.all(), context.routes.stopping_nodes());
+    let others = context
+        .nodes_up()
+        .iter()
+        .filter(|node| **node != context.node_id && !stopping.contains(node))
+        .count();
+    let groups = stream::iter(sessions.chunks(SESSIONS_PER_PACE * others.max(1))).then(async |group| {
+        tokio::time::sleep(PACE).await;
+        group
+    });
+    let leaving = groups.for_each_concurrent(GROUPS_AT_ONCE, |group| async move {
+        // A session that takes longer is among those that `end_sessions` finds.
+        let _ = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
+    });
+    leaving.await;
+}
+
+/// Waits until the other stopping nodes have handed their sessions over, [`END_SESSIONS_TIMEOUT`] at most. They may have chosen this
+/// node as the target before it had the permission to stop. It refuses such a session, which then moves on to another node; but if
+/// this node is down while the route points to it, the session ends. Later transfers do not choose this node.
+pub(super) async fn wait_for_other_transfers(context: &NodeContext) {
+    let is_busy = || {
+        let table = context.routes.table();
+        let has_sessions = |node: &NodeId| *node != context.node_id && table.sessions_on(*node) > 0;
+        table.stopping_nodes().iter().any(has_sessions)
+            || table.sessions_on(context.node_id) > context.sessions.all().len()
+    };
+    let done = async {
+        // Without a majority no session moves, and the timeout applies.
+        let _ = context.routes.barrier().await;
+        while is_busy() {
+            tokio::time::sleep(PACE).await;
+        }
+    };
+    // A node with many sessions needs longer, but its transfers to this node are over by then.
+    let _ = timeout(END_SESSIONS_TIMEOUT, done).await;
+}
+
+/// Transfers or ends these sessions. Returns the number of those that were transferred.
+async fn hand_over(context: &Arc<NodeContext>, sessions: &[Arc<SessionHandle>]) -> usize {
+    let giver = Handoff::new(context, HANDOFF_START_TIMEOUT);
+    let leave = async |session: &Arc<SessionHandle>| {
+        let given = giver.give(session).await;
+        if !given {
+            session.end(EndReason::Error(StreamCondition::SystemShutdown.into())).await;
+        }
+        usize::from(given)
+    };
+    join_all(sessions.iter().map(leave)).await.into_iter().sum()
+}
+
+/// Returns when the cluster has lost its majority, for example because all nodes stop. Never returns for a single server.
+pub(super) async fn lost_majority(cluster: Option<&Cluster>) {
+    match cluster {
+        Some(cluster) => cluster.lost_majority().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Closes the connections of all sessions and does nothing else: without a majority, no other node can accept a session, and
+/// nothing can be stored.
+pub(super) async fn close_connections(context: &NodeContext) {
+    context.lease.lose();
+    let sessions = context.sessions.all();
+    let ended = join_all(sessions.iter().map(|session| session.end(EndReason::LeaseLost)));
+    // After the timeout, the node stops anyway.
+    let _ = timeout(CLOSE_CONNECTIONS_TIMEOUT, ended).await;
+}
+
+/// Ends the streams of all components, and waits until the stanzas that they have not received are routed again.
+async fn end_components(context: &NodeContext) {
+    let components = context.components().all();
+    for component in &components {
+        component.end(Ending::Error(StreamCondition::SystemShutdown.into()));
+    }
+    futures_util::future::join_all(components.iter().map(|component| component.detached())).await;
+}
+
+/// Waits until all connections are closed, 2 s at most, so that clients receive the last stanzas and the stream error.
+pub(super) async fn wait_for_sockets(context: &NodeContext) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
+    let servers = &context.state::<IncomingStreams>().connections;
+    let open = || context.connections.open() + context.components().connections.open() + servers.open();
+    while open() > 0 && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Waits until the last messages are delivered and the background jobs of the modules are done, 2 s at most. They run on the
+/// threads of the sessions, and may have stanzas for other users.
+pub(super) async fn wait_for_background_jobs(context: &NodeContext) {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
+    let busy = || {
+        !context.routing().in_flight.is_empty()
+            || context.modules.members().iter().any(|member| !member.queue.is_empty())
+    };
+    while busy() && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Waits until the other nodes have accepted the last tasks of this node. They refuse its tasks as soon as they know that it is
+/// down.
+pub(super) async fn wait_for_tasks(context: &NodeContext) {
+    let taken = async {
+        while !context.routing().overflow.is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        context.links.settled().await;
+    };
+    if tokio::time::timeout(LAST_TASKS, taken).await.is_err() {
+        warn!("some nodes are slow: contacts there may not learn that sessions have ended");
+    }
+}

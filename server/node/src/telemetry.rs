@@ -1,0 +1,337 @@
+//! Writes the log to standard error, as text or as JSON. `docs/reference/log-fields.md` describes its fields.
+
+use std::fmt::{self, Write as _};
+use std::io::{IsTerminal, Write};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, reload};
+
+use althing_base::config::{Log, LogFormat, log_directives};
+use althing_cluster::raft::QUIET_LOG;
+use althing_storage as storage;
+
+/// The log filter of this process. It can be replaced while the process runs.
+#[derive(Clone)]
+pub struct LogFilter {
+    replace: Arc<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>,
+    text: Arc<Mutex<String>>,
+}
+
+/// A parsed filter and its text.
+pub struct ParsedFilter {
+    filter: EnvFilter,
+    text: String,
+}
+
+impl LogFilter {
+    /// Parses a filter, and puts the default rules of the server before it.
+    ///
+    /// # Errors
+    /// The text is not a valid filter.
+    pub fn parse(text: &str) -> Result<ParsedFilter, TelemetryError> {
+        let directives = log_directives(text).map_err(TelemetryError::Filter)?;
+        // The default rules come first, so that the filter of the operator overrides them.
+        let filter = EnvFilter::try_new(format!("{QUIET_LOG},{},{directives}", storage::QUIET_LOG))
+            .map_err(|error| TelemetryError::Filter(error.to_string()))?;
+        Ok(ParsedFilter { filter, text: text.to_owned() })
+    }
+
+    /// Replaces the filter.
+    pub fn set(&self, parsed: ParsedFilter) {
+        // This fails only if the log no longer exists, and then there is nothing to filter.
+        let _ = (self.replace)(parsed.filter);
+        *self.text.lock() = parsed.text;
+    }
+
+    /// The text of the current filter.
+    #[must_use]
+    pub fn text(&self) -> String {
+        self.text.lock().clone()
+    }
+}
+
+/// Why logging could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum TelemetryError {
+    /// `log.filter` is invalid.
+    #[error("log.filter is no filter: {0}")]
+    Filter(String),
+    /// Logging is already set up. This is possible only once for each process.
+    #[error("logging is set up already")]
+    AlreadySet(#[from] tracing_subscriber::util::TryInitError),
+}
+
+/// Starts logging for this process. Only the command line calls this, because nodes that share a process share its log.
+///
+/// # Errors
+///
+/// The filter is invalid, or logging is already set up.
+pub fn init(log: &Log) -> Result<LogFilter, TelemetryError> {
+    let parsed = LogFilter::parse(&log.filter)?;
+    let base = tracing_subscriber::fmt().with_env_filter(parsed.filter);
+    let replace: Arc<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync> = match log.format {
+        LogFormat::Human => {
+            let base = base.with_writer(std::io::stderr).fmt_fields(EscapedFields);
+            let base = base.with_ansi(std::io::stderr().is_terminal()).with_filter_reloading();
+            let handle = base.reload_handle();
+            base.finish().try_init()?;
+            Arc::new(move |filter| handle.reload(filter))
+        }
+        LogFormat::Json => {
+            let base = base
+                .with_writer(|| EscapedJson(std::io::stderr()))
+                .json()
+                .flatten_event(true)
+                .with_current_span(true)
+                .with_span_list(false);
+            let base = base.with_filter_reloading();
+            let handle = base.reload_handle();
+            base.finish().try_init()?;
+            Arc::new(move |filter| handle.reload(filter))
+        }
+    };
+    Ok(LogFilter { replace, text: Arc::new(Mutex::new(parsed.text)) })
+}
+
+/// Whether a character could let a user's text control a terminal, begin a new line, or reorder the text around it.
+fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Displays a text from an untrusted source on one line, with control characters escaped as in Rust: `\n`, `\u{9b}`.
+#[derive(Debug, Clone, Copy)]
+pub struct Printable<'a>(pub &'a str);
+
+impl fmt::Display for Printable<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut write =
+            |c| if is_unprintable(c) { write!(f, "{}", c.escape_default()) } else { f.write_char(c) };
+        self.0.chars().try_for_each(&mut write)
+    }
+}
+
+/// Formats the fields of events and spans as [`Printable`]. The whole line cannot be escaped, because it can have colours.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        write!(writer, "{}", Printable(&text))
+    }
+}
+
+/// Escapes the control characters that JSON permits in strings (RFC 8259 §7). A parser of the line gets the same values.
+/// tracing-subscriber calls `write` once for each event.
+struct EscapedJson<W>(W);
+
+impl<W: Write> Write for EscapedJson<W> {
+    fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
+        let mut line = String::with_capacity(event.len());
+        for c in String::from_utf8_lossy(event).chars() {
+            match c != '\n' && is_unprintable(c) {
+                true => line.push_str(&format!("\\u{:04x}", u32::from(c))),
+                false => line.push(c),
+            }
+        }
+        self.0.write_all(line.as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Fields of log events and spans: name, kind, meaning. A name has the same meaning in the whole log.
+pub const FIELDS: &[(&str, &str, &str)] = &[
+    ("address", "address:port", "Address on which the node listens."),
+    ("affiliation", "text", "New affiliation of a user with a room."),
+    ("answer", "text", "Answer to an HTTP request, with the values of `althing_web_requests_total`."),
+    ("applied", "number", "Index in the Raft log of the route table."),
+    (
+        "by",
+        "text",
+        "Who has made a request: the user of the system at the admin socket, the IP address at the admin port, or the JID that runs an ad-hoc command.",
+    ),
+    ("bytes", "number", "Size of the stanza that is written, or of the part of a snapshot that is done."),
+    ("change", "text", "Change of the members of a Raft group, or of a room."),
+    ("changed", "list", "Configuration keys whose value has changed."),
+    ("cluster", "text", "Id of the cluster."),
+    ("command", "text", "Node of the ad-hoc command (XEP-0050) that a user executes."),
+    ("condition", "text", "Element name of a stream, stanza or SASL error condition."),
+    ("database", "text", "User, hosts and name of the PostgreSQL database."),
+    ("deleted", "number", "Number of archived messages that were deleted because of their age or size."),
+    ("direction", "text", "`in` (from the client or component) or `out` (to it)."),
+    ("domain", "text", "Domain whose source of accounts was asked."),
+    ("domains", "list", "Value of `xmpp.domains`."),
+    ("error", "text", "The error, followed by its causes."),
+    ("expired", "number", "Number of pending messages that were deleted because they have expired."),
+    ("files", "number", "Number of uploaded files."),
+    ("filter", "text", "The current log filter, in the format of `log.filter`."),
+    ("from", "JID", "Sender of the stanza."),
+    ("group", "text", "Raft group: `routes` or `store`."),
+    ("host", "text", "DNS name for which a certificate is ordered."),
+    ("id", "text", "Id of the stanza, which its sender has chosen."),
+    ("incarnation", "number", "Number that grows each time the node starts or loses its lease."),
+    ("invitation", "text", "Id of an invitation, as in `althing invite list`. It does not reveal the link."),
+    ("jid", "JID", "Full JID of the session or component, or bare JID of the account."),
+    ("kind", "text", "`message`, `presence` or `iq`."),
+    (
+        "lane",
+        "text",
+        "Purpose of a connection between nodes: `routes`, `store`, `snapshot`, `tasks` or `discovery`.",
+    ),
+    ("left", "number", "Number of actions that were discarded."),
+    ("listener", "text", "`c2s`, `c2s_tls`, `component` or `component_tls`."),
+    ("mechanism", "text", "SASL mechanism."),
+    ("member", "text", "Name of another node of the cluster, or its id if the name is unknown."),
+    (
+        "messages",
+        "number",
+        "Number of messages that are still in the store: received by clients, or waiting for other servers.",
+    ),
+    ("module", "text", "Module that has handled or refused the stanza."),
+    ("network", "text", "Banned IP address or network."),
+    ("node", "text", "Value of `node.name`."),
+    ("others", "number", "Number of sessions that the account already has."),
+    (
+        "pass",
+        "text",
+        "For whom the modules process the stanza: `outbound` (its sender), `server`, `account`, or `inbound` (its receiver).",
+    ),
+    ("path", "text", "File or directory."),
+    ("peer", "IP address", "Address of the client or component."),
+    ("possible", "number", "Number of connections that the limit of open files permits."),
+    ("reader", "file:line", "Place in the source code that found damaged XML."),
+    ("reason", "text", "Reason for an end, a refusal, a ban or a discarded stanza."),
+    (
+        "receivers",
+        "number",
+        "Number of accounts to which presence is broadcast, or whose presence is requested.",
+    ),
+    ("restart", "list", "Configuration keys whose new value is used after a restart."),
+    ("retry", "time", "Time of the next attempt."),
+    ("roster_group", "text", "Name of a shared roster group."),
+    (
+        "rule",
+        "text",
+        "Action that RFC 6121 §8.5 demands, as a row of `server/base/src/rules/delivery_rules.rs`.",
+    ),
+    ("sessions", "number", "Number of sessions."),
+    ("stop", "text", "Step of a stanza on its way through the server, see below."),
+    ("task", "text", "Kind of the task, as in `cluster/src/task.rs`."),
+    ("to", "JID", "Receiver of the stanza."),
+    ("total", "number", "Size of a snapshot in bytes."),
+    ("tries", "number", "Number of failed attempts to deliver the stanza to another node."),
+    ("uncovered", "list", "Domains of `xmpp.domains` that the certificate does not contain."),
+    ("until", "time", "Time at which the certificate or the ban expires."),
+    ("url", "text", "URL of the account or the order at the certificate authority."),
+    ("user", "text", "JID or nickname of the user whom the change of a room concerns."),
+    ("via", "text", "Name of the node through which this node joins the cluster."),
+    ("voters", "number", "Number of members with a vote."),
+    ("wanted", "number", "Configured number, if the operating system permits less."),
+];
+
+/// The stops of a stanza on its way through the server, in order: name, what happens there.
+pub const STOPS: &[(&str, &str)] = &[
+    ("stream.connection", "The stanza was read from the client's socket, or is about to be written to it."),
+    ("stream.component", "The stanza was read from a component's socket, or was written to it."),
+    (
+        "session.actor",
+        "The session of the sender (`outbound`) or of a receiver (`inbound`) starts to process the stanza.",
+    ),
+    ("pipeline", "The modules process the stanza for its sender, the server, an account or a receiver."),
+    ("pipeline.preprocess", "A module has blocked the stanza before other modules could handle it."),
+    ("pipeline.process", "A module has handled the stanza."),
+    ("pipeline.postprocess", "A module has handled the stanza because no other module did."),
+    ("pipeline.filter", "A module has blocked a stanza that another module had created or passed on."),
+    ("router", "The router determines the receiver."),
+    (
+        "router.rules",
+        "The receiver is an account or an absent resource. The delivery rules of RFC 6121 decide what happens.",
+    ),
+    (
+        "router.component",
+        "The receiver is a component. The stanza goes to one of its connections, which is always the same for a sender.",
+    ),
+    ("router.server", "The receiver is on another server. The stanza goes to the node that sends there."),
+    (
+        "router.remote",
+        "The domain of the receiver cannot be reached: federation is off, or its component is not connected.",
+    ),
+    ("delivery.fan_out", "Presence is sent to the available sessions of many accounts."),
+    ("delivery.probes", "A session has become available and requests the presence of many accounts."),
+    ("delivery.local", "The stanza is put into the mailbox of a session on this node."),
+    ("delivery.remote", "The stanza is sent to the node of a session, or could not be delivered there."),
+    (
+        "task_executor",
+        "This node executes a task from another node. If the task contains a stanza, its way continues here.",
+    ),
+    ("delivery.keep", "The message is stored until its receiver is available."),
+    ("delivery.bounce", "The stanza cannot be delivered. Its sender gets an error, if one is permitted."),
+];
+
+/// The text of `docs/reference/log-fields.md`.
+#[must_use]
+pub fn markdown() -> String {
+    let mut out = "# Log fields\n\n\
+         Made by `althing reference log-fields`; do not edit.\n\n\
+         With `log.format = \"json\"`, each line is a JSON object with `timestamp`, `level`, `target`, `message`, the fields of\n\
+         the event, and `span` with the fields of the innermost span. Messages are in lower case and have a constant text;\n\
+         variable data is in the fields.\n\n\
+         | field | kind | meaning |\n|---|---|---|\n"
+        .to_owned();
+    for (name, kind, meaning) in FIELDS {
+        out.push_str(&format!("| `{name}` | {kind} | {meaning} |\n"));
+    }
+    out.push_str(
+        "\n## The way of one stanza\n\n\
+         At the level `debug`, each step of a stanza on its way through the server is logged with the field `stop`. Its span\n\
+         has the fields `kind`, `id` and `jid`. The first step has no span, and contains these fields itself. So a search for\n\
+         the `id` of a stanza finds all its steps.\n\n\
+         | stop | what happens there |\n|---|---|\n",
+    );
+    for (name, meaning) in STOPS {
+        out.push_str(&format!("| `{name}` | {meaning} |\n"));
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reference_page_is_up_to_date() {
+        let file =
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/log-fields.md");
+        assert_eq!(std::fs::read_to_string(file).unwrap(), markdown(), "run `make fix`");
+    }
+
+    #[test]
+    fn fields_are_sorted_and_unique() {
+        assert!(FIELDS.windows(2).all(|pair| pair[0].0 < pair[1].0));
+    }
+
+    #[test]
+    fn control_characters_are_escaped_and_letters_are_not() {
+        let text = "ä\n\r\u{1b}\u{7f}\u{9b}\u{2028}\u{202e}✓";
+        assert_eq!(Printable(text).to_string(), r"ä\n\r\u{1b}\u{7f}\u{9b}\u{2028}\u{202e}✓");
+        let mut out = Vec::new();
+        EscapedJson(&mut out).write_all(format!("{}\n", serde_json::json!(text)).as_bytes()).unwrap();
+        let line = String::from_utf8(out).unwrap();
+        assert!(!line.strip_suffix('\n').unwrap().contains(is_unprintable), "{line}");
+        assert_eq!(serde_json::from_str::<String>(&line).unwrap(), text);
+    }
+
+    #[test]
+    fn a_bad_filter_is_refused_before_anything_is_set() {
+        let log = Log { filter: "a=b=c".to_owned(), ..Log::default() };
+        assert!(matches!(init(&log), Err(TelemetryError::Filter(_))));
+    }
+}

@@ -1,9 +1,0 @@
-//! The sockets for other servers.
-
-pub mod dial;
-pub mod incoming;
-pub mod outgoing;
-pub mod resolve;
-pub(crate) mod targets;
-pub mod trust;
-mod writer;

@@ -1,5 +1,5 @@
 //! The cluster layer: the route table, the Raft groups, the connections between nodes, and the tasks that they carry.
-//! It knows no XEP.
+//! Many tasks serve one XEP, but this crate carries stanzas as bytes and never parses them.
 //!
 //! | module          | content                                                                     |
 //! |-----------------|-----------------------------------------------------------------------------|

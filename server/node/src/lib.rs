@@ -1,4 +1,4 @@
-//! Builds and stops a whole node from its configuration. There is no process-wide state, so several nodes can run in one process.
+//! Builds and stops a whole node from its configuration. A node is a value, so several can run in one process.
 
 pub mod acme;
 pub mod admin;

@@ -72,8 +72,8 @@ pub const WORDS: &[WordRule] = &[
     word("std::net", PROTO, &[], "proto does no I/O"),
     word("std::fs", PROTO, &[], "proto does no I/O"),
     word("std::thread", PROTO, &[], "proto starts no thread"),
-    word("jabber:", CLUSTER, &[], "cluster knows no XEP"),
-    word("xmpp:", CLUSTER, &[], "cluster knows no XEP"),
+    word("jabber:", CLUSTER, &[], "cluster parses no stanzas, so it needs no namespace"),
+    word("xmpp:", CLUSTER, &[], "cluster parses no stanzas, so it needs no namespace"),
     word("minidom", CLUSTER, &[], "cluster carries stanzas as bytes"),
     word("actix", CODE, ACTIX_PLACES, "actors are thin shells: what decides does not know them"),
     word(

@@ -74,7 +74,8 @@ pub enum Stage {
     Filter,
 }
 
-/// A part of XMPP. A module decides and returns effects, but performs none. All methods except the first have a default.
+/// A part of XMPP. A module returns effects to send stanzas and to change sessions, and uses the store itself.
+/// All methods except the first have a default.
 pub trait Module: Send + Sync {
     /// The specification that the module implements.
     fn spec(&self) -> Spec;

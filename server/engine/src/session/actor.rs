@@ -1,4 +1,4 @@
-//! The session actor. It performs the effects that the modules and `core::session` return, one stanza at a time.
+//! The session actor. It performs the effects that the modules and `session::state` return, one stanza at a time.
 //!
 //! While a stanza of the session's own client waits for something, the actor continues to process its mailbox.
 

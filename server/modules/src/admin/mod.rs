@@ -3,7 +3,7 @@
 //!
 //! Some commands of XEP-0133 are missing:
 //!
-//! * lists of servers, because there are no connections to other servers
+//! * the lists of blocked and allowed servers, which are in the configuration
 //! * messages of the day and welcome messages
 //! * the list of administrators, which is in the configuration
 //! * restart and shutdown, which are tasks of the operator

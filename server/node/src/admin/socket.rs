@@ -1,6 +1,6 @@
 //! The admin socket: a Unix socket in the data directory. Only users who can read the secrets there can open it.
 //!
-//! Limits: 16 connections, and further ones wait in the kernel; 192 KiB for a request, and after a longer one the connection ends
+//! Limits: 16 connections, and further ones wait in the kernel; 3 MiB for a request, and after a longer one the connection ends
 //! with an error; 30 s for a request; 10 minutes without a request.
 
 use std::fs;

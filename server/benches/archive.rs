@@ -83,7 +83,7 @@ impl Growth {
         Growth(memory("VmRSS"))
     }
 
-    fn said(&self) -> String {
+    fn summary(&self) -> String {
         format!("{:+.1} MiB at most", memory("VmHWM") - self.0)
     }
 }
@@ -104,7 +104,7 @@ async fn fill(storage: &Storage, messages: u64) {
     println!(
         "{messages} messages kept in {seconds:.1} s, {:.0}/s, {}",
         messages as f64 / seconds,
-        grown.said()
+        grown.summary()
     );
 }
 
@@ -122,7 +122,10 @@ async fn pages(storage: &Storage, what: &str, query: impl Fn(u64) -> ArchiveQuer
     }
     let mean = all / u32::try_from(REPEATED).unwrap();
     let found = found as f64 / REPEATED as f64;
-    println!("{what:<44} {found:>6.1} messages  mean {mean:>10.1?}  max {slowest:>10.1?}  {}", grown.said());
+    println!(
+        "{what:<44} {found:>6.1} messages  mean {mean:>10.1?}  max {slowest:>10.1?}  {}",
+        grown.summary()
+    );
 }
 
 async fn walk(storage: &Storage, messages: u64) {
@@ -142,7 +145,7 @@ async fn walk(storage: &Storage, messages: u64) {
     }
     assert_eq!(seen, messages);
     let mean = start.elapsed() / pages;
-    println!("all of it, {pages} pages of 250: mean {mean:.1?}, max {slowest:.1?}, {}", grown.said());
+    println!("all of it, {pages} pages of 250: mean {mean:.1?}, max {slowest:.1?}, {}", grown.summary());
 }
 
 async fn back_up(storage: &Storage, file: &Path) {
@@ -163,7 +166,7 @@ async fn back_up(storage: &Storage, file: &Path) {
     let (out, totals) = writer.finish().unwrap();
     out.into_inner().unwrap().sync_all().unwrap();
     let (took, mib) = (start.elapsed(), totals.bytes >> 20);
-    println!("backup of {} rows, {mib} MiB: {took:.1?}, {}", totals.rows, grown.said());
+    println!("backup of {} rows, {mib} MiB: {took:.1?}, {}", totals.rows, grown.summary());
 }
 
 async fn restore(storage: &Storage, file: &Path) {
@@ -176,7 +179,7 @@ async fn restore(storage: &Storage, file: &Path) {
         }
     }
     storage.run(FinishRestore { id: 1 }).await.unwrap();
-    println!("restored in {:.1?}, {}", start.elapsed(), grown.said());
+    println!("restored in {:.1?}, {}", start.elapsed(), grown.summary());
 }
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]

@@ -14,7 +14,7 @@ use althing_base::metrics::Dropped;
 use althing_base::rules::privacy_rules::Decision;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, SessionChange};
-use althing_engine::core::message_entry::{Way, copied, copies, is_eligible};
+use althing_engine::core::message_entry::{CopyDirection, copied, copies, is_eligible};
 use althing_engine::core::pipeline::{
     At, Effects, Interest, Outcome, Packet, Pass, Verdict, View, is_of_account,
 };
@@ -70,8 +70,10 @@ impl Module for Carbons {
             return Verdict::Block(Vec::new());
         }
         // The privacy list of this session applies to the copy too. The session that got the message may use another list.
-        let from =
-            original.attr("from").and_then(|from| jid::parse(from).ok()).filter(|_| way == Way::Received);
+        let from = original
+            .attr("from")
+            .and_then(|from| jid::parse(from).ok())
+            .filter(|_| way == CopyDirection::Received);
         let kinds = Kinds::inbound(packet.stanza.kind());
         if from.is_some_and(|from| session.decide(&from, kinds) != Decision::Allow) {
             view.node.metrics.dropped(Dropped::Blocked);
@@ -115,11 +117,11 @@ fn sent(stanza: &Stanza, session: &SessionState, node: &NodeContext) -> Outcome 
     let account = session.account();
     // A message to the own account is copied when it is received, so that each resource gets it once.
     let to = stanza.to().filter(|to| !is_of_account(to, account));
-    let Some(to) = to.filter(|_| is_eligible(stanza, Way::Sent)) else { return Outcome::Pass };
+    let Some(to) = to.filter(|_| is_eligible(stanza, CopyDirection::Sent)) else { return Outcome::Pass };
     let mut effects = Effects::new();
     // Stored messages are copied after the commit, in the order of the store (`server/engine/src/core/message_entry.rs`).
     if has_other_session(session, node) && !is_stored(node, stanza) {
-        effects = copies(&*node.routes, stanza, Way::Sent, account, |jid, _| jid == session.jid());
+        effects = copies(&*node.routes, stanza, CopyDirection::Sent, account, |jid, _| jid == session.jid());
     }
     // The message is routed last. If this fails at once, the session already knows that the message was copied, and
     // copies the error too (§6.1).
@@ -144,7 +146,7 @@ fn received_error(stanza: &Stanza, session: &SessionState, node: &NodeContext) -
     }
     let mut effects = vec![Effect::Deliver(stanza.clone())];
     let own = |jid: &_, _| jid == session.jid();
-    effects.extend(copies(&*node.routes, stanza, Way::Received, session.account(), own));
+    effects.extend(copies(&*node.routes, stanza, CopyDirection::Received, session.account(), own));
     Outcome::Done(effects)
 }
 

@@ -302,7 +302,7 @@ async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanz
                 .map_err(failed)?;
         }
     }
-    let step = Step::tell(table);
+    let step = Step::done_with(table);
     Ok(if more {
         step.note(NoteKind::Info, format!("there are more; these are the oldest {SHOWN}"))
     } else {

@@ -99,7 +99,7 @@ impl Module for Search {
         if packet.stanza.kind() == Kind::Iq(IqType::Get) {
             return Outcome::reply(packet.stanza.result(Some(fields())));
         }
-        let wanted = match Wanted::read(query) {
+        let wanted = match SearchRequest::read(query) {
             Ok(wanted) => wanted,
             Err(text) => return Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text)),
         };
@@ -146,7 +146,7 @@ fn fields() -> Element {
 }
 
 /// A search request.
-struct Wanted {
+struct SearchRequest {
     conditions: Vec<Condition>,
     /// Whether the request contains a form. The answer then contains one too.
     form: bool,
@@ -163,8 +163,8 @@ struct Condition {
     is_prefix: bool,
 }
 
-impl Wanted {
-    fn read(query: &Element) -> Result<Wanted, String> {
+impl SearchRequest {
+    fn read(query: &Element) -> Result<SearchRequest, String> {
         let form = Form::find(query).map_err(|error| error.to_string())?;
         if form.as_ref().is_some_and(|form| form.kind != FormKind::Submit) {
             return Err("a form is submitted".to_owned());
@@ -190,7 +190,7 @@ impl Wanted {
         if conditions.is_empty() {
             return Err("nothing is searched for".to_owned());
         }
-        Ok(Wanted { conditions, form: form.is_some() })
+        Ok(SearchRequest { conditions, form: form.is_some() })
     }
 }
 
@@ -258,7 +258,7 @@ pub(super) fn listing(owner: &BareJid, vcard: &Element) -> (Vec<Word>, Bytes) {
 }
 
 /// §2.1, §3: answers with the users who match in all fields.
-fn find(packet: &Packet, domain: String, wanted: Wanted, node: &Arc<NodeContext>) -> Outcome {
+fn find(packet: &Packet, domain: String, wanted: SearchRequest, node: &Arc<NodeContext>) -> Outcome {
     let (storage, results, packet) = (node.storage.clone(), node.config().search.results, packet.clone());
     Outcome::background(async move {
         let Some(first) = wanted.conditions.first().cloned() else { return Vec::new() };
@@ -332,7 +332,7 @@ mod tests {
 
     fn wanted(xml: &str) -> Result<Vec<Condition>, String> {
         let query = format!("<query xmlns='jabber:iq:search'>{xml}</query>").parse().unwrap();
-        Wanted::read(&query).map(|wanted| wanted.conditions)
+        SearchRequest::read(&query).map(|wanted| wanted.conditions)
     }
 
     #[test]

@@ -9,7 +9,7 @@ use minidom::Element;
 
 use althing_cluster::node_id::NodeId;
 use althing_cluster::task::{NodeFigure, NodeFigures, TaskReply};
-use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Simple, Step};
+use althing_engine::core::command::{Call, Command, NextStep, NoteKind, SimpleCommand, Step};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
@@ -23,27 +23,27 @@ use althing_proto::xml::name;
 use super::{Feature, Module, Spec};
 
 /// The module.
-pub(super) const MODULE: Gathering = Gathering;
+pub(super) const MODULE: StatisticsModule = StatisticsModule;
 
 const SPEC: Spec =
     Spec { name: "statistics", document: "XEP-0039", version: "0.6.0", title: "Statistics Gathering" };
 
-const COMMANDS: &[&dyn Command] = &[&Simple {
+const COMMANDS: &[&dyn Command] = &[&SimpleCommand {
     node: "urn:althing:commands:statistics",
     name: "Get Server Statistics",
     form: None,
-    act: tell_all,
+    act: list_all,
 }];
 
 /// Timeout for the answer of another node.
-const PATIENCE: Duration = Duration::from_secs(5);
+const NODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Values that are not added up, because they are the same on all nodes, or because the largest one counts.
 pub const MAX_OVER_NODES: &[&str] = &["uptime", "time/uptime", "sessions/cluster"];
 
-pub(super) struct Gathering;
+pub(super) struct StatisticsModule;
 
-impl Module for Gathering {
+impl Module for StatisticsModule {
     fn spec(&self) -> Spec {
         SPEC
     }
@@ -77,13 +77,13 @@ impl Module for Gathering {
 
 /// PURE: the values of all nodes together, by name.
 #[derive(Debug, Default)]
-struct Figures {
+struct ClusterStatistics {
     by_name: BTreeMap<String, (String, u64)>,
     /// Number of nodes that have not answered.
     silent: usize,
 }
 
-impl Figures {
+impl ClusterStatistics {
     fn add(&mut self, figure: NodeFigure) {
         let entry = self.by_name.entry(figure.name);
         let added = !MAX_OVER_NODES.contains(&entry.key().as_str());
@@ -110,8 +110,8 @@ pub async fn of_node(node: &NodeContext) -> Vec<NodeFigure> {
 }
 
 /// Collects the values of all nodes.
-async fn gather(node: &NodeContext) -> Figures {
-    let mut figures = Figures::default();
+async fn gather(node: &NodeContext) -> ClusterStatistics {
+    let mut figures = ClusterStatistics::default();
     for (_, of_node) in by_node(node).await {
         match of_node {
             Some(of_node) => of_node.into_iter().for_each(|one| figures.add(one)),
@@ -134,12 +134,12 @@ pub async fn by_node(node: &NodeContext) -> Vec<(NodeId, Option<Vec<NodeFigure>>
     // The values of this node are read directly: a node without contact to its cluster runs no tasks, not even its own.
     let own = (node.node_id, Some(of_node(node).await));
     let others = node.nodes_up().into_iter().filter(|member| *member != node.node_id);
-    let others = node.links.ask_each(others, &NodeFigures {}.into(), PATIENCE).await;
+    let others = node.links.ask_each(others, &NodeFigures {}.into(), NODE_ANSWER_TIMEOUT).await;
     std::iter::once(own).chain(others.into_iter().map(told)).collect()
 }
 
 /// PURE: returns the names of all values, or the values that were requested.
-fn answer(asked: &Stanza, figures: &Figures) -> Result<Element, StanzaError> {
+fn answer(asked: &Stanza, figures: &ClusterStatistics) -> Result<Element, StanzaError> {
     let query = asked.payload().filter(|query| query.is("query", ns::STATS));
     let query = query.ok_or(StanzaCondition::BadRequest)?;
     let stat = |called: &str| Element::builder("stat", ns::STATS).set(name!("name"), called);
@@ -166,7 +166,7 @@ fn answer(asked: &Stanza, figures: &Figures) -> Result<Element, StanzaError> {
     Ok(Element::builder("query", ns::STATS).append_all(told).build())
 }
 
-fn tell_all(call: Call, _: Answers) -> NextStep {
+fn list_all(call: Call, _: Answers) -> NextStep {
     Box::pin(async move {
         let figures = gather(&call.node).await;
         let table = Form::result()
@@ -178,7 +178,7 @@ fn tell_all(call: Call, _: Answers) -> NextStep {
         let table = rows.fold(table, |table, (called, (units, value))| {
             table.row([called.as_str(), &value.to_string(), units])
         });
-        let step = Step::tell(table);
+        let step = Step::done_with(table);
         Ok(match figures.silent {
             0 => step,
             silent => step.note(NoteKind::Warn, format!("{silent} nodes have not answered")),
@@ -190,8 +190,8 @@ fn tell_all(call: Call, _: Answers) -> NextStep {
 mod tests {
     use super::*;
 
-    fn figures(silent: usize) -> Figures {
-        let mut figures = Figures { silent, ..Figures::default() };
+    fn figures(silent: usize) -> ClusterStatistics {
+        let mut figures = ClusterStatistics { silent, ..ClusterStatistics::default() };
         for (name, value) in [("uptime", 5), ("sessions", 1), ("uptime", 3), ("sessions", 2)] {
             figures.add(NodeFigure { name: name.to_owned(), units: "u".to_owned(), value });
         }

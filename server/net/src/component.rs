@@ -59,9 +59,9 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
     let opened = node.now();
     socket::prepare(&tcp, Duration::from_secs(node.config().limits.tcp_keepalive_s))?;
     let seed = node.random::<32>().ok_or_else(|| io::Error::other("no randomness"))?;
-    let patience = Duration::from_secs(node.config().components.handshake_timeout_s);
+    let time_limit = Duration::from_secs(node.config().components.handshake_timeout_s);
     let socket = match listener {
-        Listener::ComponentTls => Socket::Tls(accept_tls(&node, tcp, listener, patience).await?.0),
+        Listener::ComponentTls => Socket::Tls(accept_tls(&node, tcp, listener, time_limit).await?.0),
         _ => Socket::Plain(tcp),
     };
     let shown = node.components().external();
@@ -127,13 +127,13 @@ impl Opening {
         while !self.machine.is_established() && !self.machine.is_ended() {
             let mut actions = Vec::new();
             let now = self.node.now();
-            let patience = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(now));
+            let time_limit = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(now));
             let input = tokio::select! {
                 count = self.socket.read(&mut self.buffer) => match count? {
                     0 => ComponentInput::PeerClosed,
                     count => ComponentInput::Bytes(self.buffer.get(..count).unwrap_or_default()),
                 },
-                () = sleep(patience) => ComponentInput::Timer,
+                () = sleep(time_limit) => ComponentInput::Timer,
                 () = self.node.lease.lost() => ComponentInput::Fail(cut_off()),
                 _ = stopping.wait_for(|stopping| *stopping) => {
                     ComponentInput::Fail(StreamCondition::SystemShutdown.into())
@@ -273,9 +273,9 @@ impl<R: AsyncRead + Unpin> Reading<R> {
     /// Processes the elements up to the first one that ends the stream. The rest is ignored (RFC 6120 §4.9.1.1).
     async fn take_all(&self, elements: &mut VecDeque<Element>) {
         for element in elements.drain(..) {
-            if !self.intake.has_room() {
+            if !self.intake.has_capacity() {
                 tokio::select! {
-                    () = self.intake.room() => {}
+                    () = self.intake.wait_for_capacity() => {}
                     () = self.node.lease.lost() => return,
                 }
             }
@@ -396,9 +396,9 @@ impl<W: AsyncWrite + Send + Unpin + 'static> External<W> {
     }
 
     /// Writes a part of the buffer. The timeout applies to each single write.
-    async fn write_some(&mut self, patience: Duration) -> io::Result<()> {
+    async fn write_some(&mut self, time_limit: Duration) -> io::Result<()> {
         let rest = self.buffer.get(self.written..).unwrap_or_default();
-        let count = timeout(patience, self.writer.write(rest)).await??;
+        let count = timeout(time_limit, self.writer.write(rest)).await??;
         if count == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }

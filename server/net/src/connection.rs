@@ -126,7 +126,7 @@ impl Connection {
         let config = Arc::clone(&node.config());
         let limits = &config.limits;
         prepare(&tcp, Duration::from_secs(limits.tcp_keepalive_s))?;
-        let patience = Duration::from_secs(limits.login_timeout_s);
+        let time_limit = Duration::from_secs(limits.login_timeout_s);
         let mut port = Some(source.port());
         let (mut socket, tls) = match listener {
             Listener::C2s
@@ -136,7 +136,7 @@ impl Connection {
             | Listener::Acme
             | Listener::Proxy65 => (Socket::Plain(tcp), None),
             Listener::C2sTls | Listener::WebTls | Listener::ComponentTls | Listener::ServerTls => {
-                let accepted = login::accept_tls(&node, tcp, listener, patience);
+                let accepted = login::accept_tls(&node, tcp, listener, time_limit);
                 let (stream, info) = BurstThrottle::here(&node.metrics.turns).each(accepted).await?;
                 (Socket::Tls(stream), Some(info))
             }
@@ -255,14 +255,14 @@ impl Connection {
         while !self.machine.is_established() && !self.machine.is_ended() {
             let mut actions = Vec::new();
             let now = self.node.now();
-            let patience = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(now));
+            let time_limit = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(now));
             tokio::select! {
                 read = read(&self.node, &mut self.socket, &mut self.machine, &mut self.kept, &mut actions) => {
                     if read? == 0 {
                         self.machine.handle(Input::PeerClosed, self.node.now(), &mut actions);
                     }
                 }
-                () = sleep(patience) => self.machine.handle(Input::Timer, self.node.now(), &mut actions),
+                () = sleep(time_limit) => self.machine.handle(Input::Timer, self.node.now(), &mut actions),
                 () = self.node.lease.lost() => {
                     // At once, so that the client tries another node.
                     let text = "this server has lost the other servers of its cluster: try another";
@@ -285,8 +285,8 @@ impl Connection {
             let mut more = Vec::new();
             match action {
                 Action::Send(bytes) => {
-                    let patience = Duration::from_secs(self.node.config().limits.login_timeout_s);
-                    timeout(patience, async {
+                    let time_limit = Duration::from_secs(self.node.config().limits.login_timeout_s);
+                    timeout(time_limit, async {
                         self.socket.write_all(&bytes).await?;
                         self.socket.flush().await
                     })
@@ -434,9 +434,9 @@ impl Connection {
         let Socket::Plain(mut tcp) = std::mem::replace(&mut self.socket, Socket::Handshaking) else {
             return Err(io::Error::other("TLS on TLS"));
         };
-        let patience = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(self.node.now()));
-        timeout(patience, skip_whitespace(&mut tcp)).await??;
-        let (stream, info) = login::accept_tls(&self.node, tcp, Listener::C2s, patience).await?;
+        let time_limit = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(self.node.now()));
+        timeout(time_limit, skip_whitespace(&mut tcp)).await??;
+        let (stream, info) = login::accept_tls(&self.node, tcp, Listener::C2s, time_limit).await?;
         self.socket = Socket::Tls(stream);
         self.machine.handle(Input::TlsEstablished(info), self.node.now(), more);
         Ok(())

@@ -74,7 +74,7 @@ fn open(address: SocketAddr, is_dual: bool) -> io::Result<TcpListener> {
 
 /// Accepts until the task is dropped.
 pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listener, workers: Workers) {
-    let places = Arc::new(Semaphore::new(MAX_WAITING_FOR_ARBITER));
+    let permits = Arc::new(Semaphore::new(MAX_WAITING_FOR_ARBITER));
     let mut is_failing = false;
     loop {
         match listener.accept().await {
@@ -89,8 +89,8 @@ pub async fn accept(node: Arc<NodeContext>, listener: TcpListener, kind: Listene
                 match admitted {
                     Ok(admitted) => {
                         // The semaphore is never closed, so this does not fail.
-                        let place = Arc::clone(&places).acquire_owned().await.ok();
-                        hand_over(&node, (tcp, place), peer, admitted, kind, &workers);
+                        let permit = Arc::clone(&permits).acquire_owned().await.ok();
+                        hand_over(&node, (tcp, permit), peer, admitted, kind, &workers);
                     }
                     // Closed without a stream error, which would cost as much as the limit is to save.
                     Err(rejection) => node.metrics.connection_rejected(rejection),
@@ -202,7 +202,7 @@ impl Drop for ConnectionGuard {
 /// Moves a connection to an arbiter and serves it there.
 fn hand_over(
     node: &Arc<NodeContext>,
-    (tcp, place): (TcpStream, Option<OwnedSemaphorePermit>),
+    (tcp, permit): (TcpStream, Option<OwnedSemaphorePermit>),
     peer: SocketAddr,
     admitted: Admitted,
     kind: Listener,
@@ -222,7 +222,7 @@ fn hand_over(
             // In this order: the permit lets the accept loop continue, which then selects the arbiter with the fewest waiting
             // connections.
             drop(on_its_way);
-            drop(place);
+            drop(permit);
             let mut tcp = match TcpStream::from_std(tcp) {
                 Ok(tcp) => tcp,
                 Err(error) => return warn!(%error, "connection not served"),
@@ -277,7 +277,7 @@ mod tests {
 
     /// P11: if an arbiter is blocked, a few connections wait for it, and the other arbiters serve all further clients.
     #[actix_rt::test]
-    async fn p11_an_arbiter_that_stands_still_does_not_take_every_place() {
+    async fn p11_an_arbiter_that_stands_still_does_not_take_every_permit() {
         const CLIENTS: usize = 40;
         let node = Arc::new(crate::testing::context());
         let arbiters = [actix_rt::Arbiter::new(), actix_rt::Arbiter::new()];

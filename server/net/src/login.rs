@@ -18,7 +18,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Mechanism, SaslCondition, TlsInfo};
 use althing_proto::stream::error::StreamCondition;
 
-/// Performs the TLS handshake as the server. `patience` is the rest of `limits.login_timeout_s`.
+/// Performs the TLS handshake as the server. `time_limit` is the rest of `limits.login_timeout_s`.
 ///
 /// # Errors
 /// The handshake has failed. This cannot be reported to the client.
@@ -26,7 +26,7 @@ pub async fn accept_tls(
     node: &NodeContext,
     tcp: TcpStream,
     listener: Listener,
-    patience: Duration,
+    time_limit: Duration,
 ) -> std::io::Result<(Box<TlsStream<TcpStream>>, TlsInfo)> {
     let context = node.tls().ok_or_else(|| std::io::Error::other("no certificate is configured"))?;
     let config = match listener {
@@ -39,7 +39,7 @@ pub async fn accept_tls(
         Listener::Web | Listener::WebTls | Listener::Acme | Listener::Proxy65 => &context.web,
     };
     let began = Instant::now();
-    let accepted = timeout(patience, TlsAcceptor::from(Arc::clone(config)).accept(tcp)).await;
+    let accepted = timeout(time_limit, TlsAcceptor::from(Arc::clone(config)).accept(tcp)).await;
     let stream = match accepted.map_err(std::io::Error::from).and_then(|result| result) {
         Ok(stream) => stream,
         Err(error) => {

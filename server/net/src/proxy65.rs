@@ -44,8 +44,8 @@ pub(super) async fn serve(node: Arc<NodeContext>, mut tcp: TcpStream, peer: IpAd
     let Ok(waiting) = streams.waiting.admit(peer, settings.waiting, settings.waiting_per_ip) else {
         return metrics.connection(ProxyConnection::Limit);
     };
-    let patience = Duration::from_secs(settings.activation_timeout_s);
-    let negotiated = timeout(patience, negotiate(streams, &mut tcp)).await;
+    let activation_timeout = Duration::from_secs(settings.activation_timeout_s);
+    let negotiated = timeout(activation_timeout, negotiate(streams, &mut tcp)).await;
     let link = match negotiated.unwrap_or(Err(Failure::Timeout)) {
         Ok(link) => link,
         Err(error) => {

@@ -51,10 +51,10 @@ pub(super) async fn client(
     peer: SocketAddr,
     listener: Listener,
 ) -> Option<SocketAddr> {
-    let patience = Duration::from_secs(node.config().limits.login_timeout_s);
+    let header_timeout = Duration::from_secs(node.config().limits.login_timeout_s);
     let mut stopping = node.stopping.subscribe();
     let header = tokio::select! {
-        header = timeout(patience, read(tcp)) => header.unwrap_or(Err(HeaderError::Timeout)),
+        header = timeout(header_timeout, read(tcp)) => header.unwrap_or(Err(HeaderError::Timeout)),
         _ = stopping.wait_for(|stopping| *stopping) => return None,
     };
     match header {

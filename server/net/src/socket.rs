@@ -126,12 +126,12 @@ impl AsyncWrite for Socket {
 }
 
 /// After the end of the stream, the peer may send data for this time and up to this number of bytes.
-pub(crate) const LINGER: Duration = Duration::from_secs(1);
+pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Closes a connection without a session in order.
 pub(crate) async fn close(socket: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
-    timeout(LINGER, socket.shutdown()).await??;
+    timeout(LINGER_TIMEOUT, socket.shutdown()).await??;
     linger(socket).await;
     Ok(())
 }
@@ -148,7 +148,7 @@ pub(crate) async fn linger(socket: &mut (impl AsyncRead + Unpin)) {
         }
     };
     // After the timeout, the connection is closed anyway.
-    let _ = timeout(LINGER, drop_all).await;
+    let _ = timeout(LINGER_TIMEOUT, drop_all).await;
 }
 
 #[cfg(test)]

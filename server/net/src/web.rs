@@ -39,7 +39,7 @@ use althing_modules::{invitations, upload};
 use super::bosh;
 use super::socket::close;
 use progress::{Progress, Tracked, TrackedBody};
-use proxy_hints::{Mistake, ProxyHints};
+use proxy_hints::{ProxyHints, ProxyMisconfiguration};
 use request::{Answer, Client};
 
 /// Maximum size of a request head, in bytes.
@@ -233,7 +233,7 @@ impl Exchange {
     async fn answer_bosh(&self, request: Request<Incoming>, client: Client) -> Response<WebBody> {
         let client = Client { secured: client.secured || self.accepted.is_tls, ..client };
         if !client.secured && !self.node.config().auth.allow_plaintext {
-            self.node.state::<ProxyHints>().report(Mistake::BoshWithoutTls, self.accepted.peer);
+            self.node.state::<ProxyHints>().report(ProxyMisconfiguration::BoshWithoutTls, self.accepted.peer);
         }
         let _held = self.progress.hold();
         let budget = self.bosh_budget.get_or_init(|| bosh::http::connection_budget(&self.node));
@@ -258,7 +258,7 @@ impl Exchange {
         let may_log_in = client.secured || config.auth.allow_plaintext;
         if !is_tls
             && let Some(mistake) =
-                Mistake::of(request.headers(), answer.response.status(), proxied, may_log_in)
+                ProxyMisconfiguration::of(request.headers(), answer.response.status(), proxied, may_log_in)
         {
             self.node.state::<ProxyHints>().report(mistake, peer);
         }
@@ -268,7 +268,7 @@ impl Exchange {
         let mut by_address = None;
         if client.address != self.accepted.peer {
             match self.node.connections.admit_address(client.address, config.limits.connections_per_ip) {
-                Ok(place) => by_address = Some(place),
+                Ok(permit) => by_address = Some(permit),
                 Err(rejection) => {
                     self.node.metrics.connection_rejected(rejection);
                     return Answer::busy();

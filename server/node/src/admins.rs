@@ -9,7 +9,7 @@ use althing_proto::jid::BareJid;
 use althing_storage::{GetAccount, StorageError};
 
 /// Delay before the next attempt if the store does not answer. A new cluster may not have a leader yet.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Logs each address in `xmpp.admins` that has no account. Retries until the store answers or the node stops.
 pub(super) async fn warn_missing_admins(node: &NodeContext) {
@@ -23,7 +23,7 @@ pub(super) async fn warn_missing_admins(node: &NodeContext) {
             }
             Err(error) => {
                 debug!(%error, "administrators' accounts not looked up");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }

@@ -12,7 +12,7 @@ use althing_cluster::controller::{MemberReply, MemberRequest, MembershipState};
 use super::{Node, stop};
 
 /// Interval at which a node renews its permission to stop.
-const RENEW: Duration = Duration::from_secs(2);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How far a node is drained. It only advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl Node {
 async fn renew_permission(cluster: &Arc<Cluster>) {
     let request = MemberRequest::Leave(cluster.links().incarnation());
     loop {
-        tokio::time::sleep(RENEW).await;
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
         // The sessions that have left cannot come back, so the node continues whatever the leader says.
         let _: MemberReply = cluster.request(request).await;
     }

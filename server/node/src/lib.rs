@@ -125,7 +125,7 @@ impl Node {
         let identity = Identity::load_or_create(&config)?;
         let node_id = NodeId::new(identity.node_id);
         let CoreServices { storage, database, executor, routes, lease, links, runtime, part } =
-            CoreServices::lay(&config, node_id, &metrics_registry).await?;
+            CoreServices::open(&config, node_id, &metrics_registry).await?;
         let mut context = NodeContext::new(NodeParts {
             config,
             node_id,

@@ -40,7 +40,7 @@ pub(super) struct CoreServices {
 }
 
 impl CoreServices {
-    pub(super) async fn lay(
+    pub(super) async fn open(
         config: &Config,
         node: NodeId,
         registry: &MetricsRegistry,

@@ -23,10 +23,10 @@ const END_SESSIONS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Transfers of sessions to other nodes start within this time. The rest of [`END_SESSIONS_TIMEOUT`] is for ending the other sessions.
 const HANDOFF_START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A drained node passes this number of sessions to each other node per [`PACE`]. Each of their clients needs a TLS handshake and a
+/// A drained node passes this number of sessions to each other node per [`DRAIN_STEP_INTERVAL`]. Each of their clients needs a TLS handshake and a
 /// login there.
-const SESSIONS_PER_PACE: usize = 25;
-const PACE: Duration = Duration::from_millis(100);
+const SESSIONS_PER_DRAIN_STEP: usize = 25;
+const DRAIN_STEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of such groups of sessions that are on their way. Slow nodes lower the pace this way.
 const GROUPS_AT_ONCE: usize = 10;
@@ -35,10 +35,10 @@ const GROUPS_AT_ONCE: usize = 10;
 const CLOSE_CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for the other nodes to accept the last tasks of this node.
-const LAST_TASKS: Duration = Duration::from_secs(3);
+const LAST_TASKS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between two checks whether the store has failed.
-const STORE_CHECK: Duration = Duration::from_secs(1);
+const STORE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the reason when the store has stopped writing. Only a new process can open it again.
 pub(super) async fn store_failure(context: &NodeContext) -> String {
@@ -46,7 +46,7 @@ pub(super) async fn store_failure(context: &NodeContext) -> String {
         if let Some(failure) = context.storage.engine.failure() {
             return failure.to_string();
         }
-        tokio::time::sleep(STORE_CHECK).await;
+        tokio::time::sleep(STORE_CHECK_INTERVAL).await;
     }
 }
 
@@ -73,8 +73,8 @@ pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
         .iter()
         .filter(|node| **node != context.node_id && !stopping.contains(node))
         .count();
-    let groups = stream::iter(sessions.chunks(SESSIONS_PER_PACE * others.max(1))).then(async |group| {
-        tokio::time::sleep(PACE).await;
+    let groups = stream::iter(sessions.chunks(SESSIONS_PER_DRAIN_STEP * others.max(1))).then(async |group| {
+        tokio::time::sleep(DRAIN_STEP_INTERVAL).await;
         group
     });
     let leaving = groups.for_each_concurrent(GROUPS_AT_ONCE, |group| async move {
@@ -98,7 +98,7 @@ pub(super) async fn wait_for_other_transfers(context: &NodeContext) {
         // Without a majority no session moves, and the timeout applies.
         let _ = context.routes.barrier().await;
         while is_busy() {
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(DRAIN_STEP_INTERVAL).await;
         }
     };
     // A node with many sessions needs longer, but its transfers to this node are over by then.
@@ -177,7 +177,7 @@ pub(super) async fn wait_for_tasks(context: &NodeContext) {
         }
         context.links.settled().await;
     };
-    if tokio::time::timeout(LAST_TASKS, taken).await.is_err() {
+    if tokio::time::timeout(LAST_TASKS_TIMEOUT, taken).await.is_err() {
         warn!("some nodes are slow: contacts there may not learn that sessions have ended");
     }
 }

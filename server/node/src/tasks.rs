@@ -29,7 +29,7 @@ use althing_cluster::task::{
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Audience, UserEvent};
-use althing_engine::core::message_entry::{Entry, Way};
+use althing_engine::core::message_entry::{CopyDirection, Entry};
 use althing_engine::routing::components::balance::lane_named;
 use althing_engine::routing::components::to_component;
 use althing_engine::routing::messages::{inbox, notifications, stored_messages};
@@ -193,7 +193,7 @@ impl TaskExecutor for NodeExecutor {
 fn notify_if_sender_lost(node: &NodeContext, source: TaskSource, presence: &Presences) {
     if node.routes.node_state(source.node) != Some(NodeState::Up(source.incarnation)) {
         let from = |xml: &Bytes| stanza(xml).ok()?.from()?.try_as_full().ok().cloned();
-        node_loss::tell(node, Lost::new(presence.as_slice().iter().filter_map(from), &node.seen_keys));
+        node_loss::notify_all(node, Lost::new(presence.as_slice().iter().filter_map(from), &node.seen_keys));
     }
 }
 
@@ -451,7 +451,7 @@ fn stanza(xml: &[u8]) -> Result<Stanza, TaskRefusal> {
 fn entry(task: NotifyMessage) -> Result<Entry, TaskRefusal> {
     let NotifyMessage { account, number, id, sent, is_pending, owed, xml } = task;
     let message = if xml.is_empty() { None } else { Some(stanza(&xml)?) };
-    let way = if sent { Way::Sent } else { Way::Received };
+    let way = if sent { CopyDirection::Sent } else { CopyDirection::Received };
     Ok(Entry { account, number: (number > 0).then_some(number), id, way, message, owed, is_pending })
 }
 

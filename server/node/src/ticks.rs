@@ -10,13 +10,13 @@ use althing_engine::core::context::NodeContext;
 use super::admin::Health;
 
 /// How often the runtime reports that it is alive (`/livez`).
-const TICK: Duration = Duration::from_secs(5);
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between two checks of the free disk space. In this time, even a fast disk writes far less than the reserve.
 const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports that the runtime is alive, and updates the metrics that are too expensive to read at each scrape.
 pub(super) async fn tick(health: Arc<Health>, context: Arc<NodeContext>) {
-    let mut interval = tokio::time::interval(TICK);
+    let mut interval = tokio::time::interval(LIVENESS_INTERVAL);
     loop {
         interval.tick().await;
         health.tick();
@@ -30,18 +30,18 @@ pub(super) async fn tick(health: Arc<Health>, context: Arc<NodeContext>) {
 /// Checks the free disk space, so that the store refuses new data if the disk is nearly full.
 pub(super) async fn watch_free_space(context: Arc<NodeContext>) {
     let mut interval = tokio::time::interval(FREE_SPACE_INTERVAL);
-    let mut told = false;
+    let mut has_warned = false;
     loop {
         interval.tick().await;
         match context.storage.engine.room().await {
-            Ok(Some(room)) => {
-                told = false;
-                context.metrics.storage_room(room.free, room.is_low);
+            Ok(Some(space)) => {
+                has_warned = false;
+                context.metrics.storage_free_space(space.free, space.is_low);
             }
             Ok(None) => return,
             Err(error) => {
-                if !std::mem::replace(&mut told, true) {
-                    warn!(%error, "nobody knows how much room the disk has");
+                if !std::mem::replace(&mut has_warned, true) {
+                    warn!(%error, "cannot determine the free disk space");
                 }
             }
         }

@@ -11,7 +11,7 @@ use althing_node::admin::protocol::{Answer, REQUEST_BYTES, Request};
 
 use super::console::Format;
 use super::session::counted;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing announce`.
 #[derive(Debug, Args)]
@@ -25,7 +25,7 @@ pub(super) struct AnnounceArgs {
     #[arg(long)]
     domain: Option<String>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -37,14 +37,14 @@ struct Announced {
 }
 
 pub(super) fn announce(args: AnnounceArgs) -> anyhow::Result<()> {
-    let AnnounceArgs { text, user, domain, door, format } = args;
+    let AnnounceArgs { text, user, domain, node_options, format } = args;
     let text = match text {
         Some(text) => text,
         None => read_text()?,
     };
     actix_rt::System::new().block_on(async {
         let request = Request::Announce { text, user, domain };
-        let Answer::Reached(reached) = door.connect().await?.ask(&request).await? else {
+        let Answer::Reached(reached) = node_options.connect().await?.ask(&request).await? else {
             bail!(OTHER_ANSWER)
         };
         format.print(&Announced { sessions: reached.sessions }, || {

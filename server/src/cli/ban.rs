@@ -7,11 +7,11 @@ use althing_node::admin::bans::{BanAnswer, BanRequest, ListedBan};
 use althing_node::admin::protocol::{Answer, Request};
 
 use super::backup::note;
-use super::console::{Format, say, say_next};
+use super::console::{Format, print_line, print_next};
 use super::invite::parse_seconds;
 use super::session::counted;
 use super::table::table;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BanCommand {
@@ -28,7 +28,7 @@ pub(super) struct NetworkArgs {
     /// An IP address, or a network such as 192.0.2.0/24 or 2001:db8::/64
     address: String,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
 }
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ pub(super) struct AddArgs {
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -61,8 +61,8 @@ pub(super) fn ban(command: BanCommand) -> anyhow::Result<()> {
     })
 }
 
-async fn ask(door: &NodeDoor, action: BanRequest) -> anyhow::Result<BanAnswer> {
-    match door.connect().await?.ask(&Request::Ban { action }).await? {
+async fn ask(node_options: &NodeOptions, action: BanRequest) -> anyhow::Result<BanAnswer> {
+    match node_options.connect().await?.ask(&Request::Ban { action }).await? {
         Answer::Ban { result } => Ok(result),
         _ => bail!(OTHER_ANSWER),
     }
@@ -70,20 +70,22 @@ async fn ask(door: &NodeDoor, action: BanRequest) -> anyhow::Result<BanAnswer> {
 
 async fn add(AddArgs { network, duration_s, reason }: AddArgs) -> anyhow::Result<()> {
     let request = BanRequest::Add { network: network.address, duration_s, reason };
-    let BanAnswer::Added { ban, reached } = ask(&network.door, request).await? else { bail!(OTHER_ANSWER) };
+    let BanAnswer::Added { ban, reached } = ask(&network.node_options, request).await? else {
+        bail!(OTHER_ANSWER)
+    };
     let until = ban.until.map(|until| format!(" until {until}")).unwrap_or_default();
-    say(format_args!("{}: banned{until}; {} ended", ban.network, counted(reached.sessions)))?;
+    print_line(format_args!("{}: banned{until}; {} ended", ban.network, counted(reached.sessions)))?;
     note_unanswered(reached.unanswered);
     Ok(())
 }
 
-async fn remove(NetworkArgs { address, door }: NetworkArgs) -> anyhow::Result<()> {
+async fn remove(NetworkArgs { address, node_options }: NetworkArgs) -> anyhow::Result<()> {
     let BanAnswer::Removed { network, unanswered } =
-        ask(&door, BanRequest::Remove { network: address }).await?
+        ask(&node_options, BanRequest::Remove { network: address }).await?
     else {
         bail!(OTHER_ANSWER)
     };
-    say(format_args!("{network}: ban removed"))?;
+    print_line(format_args!("{network}: ban removed"))?;
     note_unanswered(unanswered);
     Ok(())
 }
@@ -96,13 +98,13 @@ fn note_unanswered(nodes: usize) {
     }
 }
 
-async fn list(ListArgs { door, format }: ListArgs) -> anyhow::Result<()> {
-    let BanAnswer::Bans { bans } = ask(&door, BanRequest::List).await? else { bail!(OTHER_ANSWER) };
+async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
+    let BanAnswer::Bans { bans } = ask(&node_options, BanRequest::List).await? else { bail!(OTHER_ANSWER) };
     if format.json {
-        return bans.iter().try_for_each(|ban| say_next(serde_json::to_string(ban)?));
+        return bans.iter().try_for_each(|ban| print_next(serde_json::to_string(ban)?));
     }
     let row = |ListedBan { network, since, until, reason }: ListedBan| {
         vec![network, since, until.unwrap_or_else(|| "-".to_owned()), reason.unwrap_or_default()]
     };
-    say_next(table(&["ADDRESS", "SINCE", "UNTIL", "REASON"], bans.into_iter().map(row)).trim_end())
+    print_next(table(&["ADDRESS", "SINCE", "UNTIL", "REASON"], bans.into_iter().map(row)).trim_end())
 }

@@ -25,7 +25,7 @@ impl Format {
     /// Standard output cannot be written.
     pub(super) fn print(self, value: &impl Serialize, text: impl FnOnce() -> String) -> anyhow::Result<()> {
         let text = if self.json { serde_json::to_string(value)? } else { text() };
-        Ok(say(text.trim_end())?)
+        Ok(print_line(text.trim_end())?)
     }
 }
 
@@ -39,7 +39,7 @@ pub(super) struct OutputClosed;
 /// # Errors
 ///
 /// Standard output cannot be written.
-pub(super) fn say(line: impl Display) -> io::Result<()> {
+pub(super) fn print_line(line: impl Display) -> io::Result<()> {
     match write(line) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written,
@@ -51,7 +51,7 @@ pub(super) fn say(line: impl Display) -> io::Result<()> {
 /// # Errors
 ///
 /// [`OutputClosed`], which ends the command, or another error of standard output.
-pub(super) fn say_next(lines: impl Display) -> anyhow::Result<()> {
+pub(super) fn print_next(lines: impl Display) -> anyhow::Result<()> {
     write(lines).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => OutputClosed.into(),
         _ => error.into(),

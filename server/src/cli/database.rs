@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use althing_node::admin::protocol::{Answer, Request};
 
 use super::backup::Progress;
-use super::console::say;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::console::print_line;
+use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum DatabaseCommand {
@@ -21,7 +21,7 @@ pub(super) enum DatabaseCommand {
 #[derive(Debug, Args)]
 pub(super) struct TakeOverArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     /// Also if nodes of the former owner still use the database; they end then
     #[arg(long)]
     force: bool,
@@ -30,18 +30,18 @@ pub(super) struct TakeOverArgs {
 pub(super) fn database(command: &DatabaseCommand) -> anyhow::Result<()> {
     let DatabaseCommand::TakeOver(args) = command;
     actix_rt::System::new().block_on(async {
-        let (mut node, mut progress) = (args.door.connect().await?, Progress::default());
+        let (mut node, mut progress) = (args.node_options.connect().await?, Progress::default());
         let changed = loop {
             match node.ask(&Request::DatabaseTakeOver { force: args.force }).await? {
                 Answer::Progress { waiting_for: Some(what) } => {
-                    progress.tell(|| format!("waiting for {what}"))
+                    progress.report(|| format!("waiting for {what}"))
                 }
                 Answer::Done { changed } => break changed,
                 _ => bail!(OTHER_ANSWER),
             }
         };
         drop(progress);
-        Ok(say(match changed {
+        Ok(print_line(match changed {
             true => "the database is taken over: the nodes begin to serve",
             false => "the database belongs to this server already",
         })?)

@@ -12,9 +12,9 @@ use althing_proto::sasl::DeviceId;
 use althing_storage::{ListTokenDevices, RevokeDevices};
 
 use super::OTHER_ANSWER;
+use super::account_access::{AccountAccess, AccountOptions, AccountSource};
 use super::backup::note;
-use super::console::{Format, say_next};
-use super::door::{AccountAccess, AccountOptions, AccountSource};
+use super::console::{Format, print_next};
 use super::session::counted;
 use super::table::table;
 
@@ -59,10 +59,10 @@ struct RevokedOf<'a> {
 }
 
 async fn open(options: &AccountOptions, jid: &str) -> anyhow::Result<(BareJid, AccountSource)> {
-    let door = AccountAccess::open(options).await?;
-    match door.check(jid) {
-        Ok(user) => Ok((user, door.into_source())),
-        Err(error) => door.close().await.and(Err(error)),
+    let access = AccountAccess::open(options).await?;
+    match access.check(jid) {
+        Ok(user) => Ok((user, access.into_source())),
+        Err(error) => access.close().await.and(Err(error)),
     }
 }
 
@@ -83,11 +83,11 @@ pub(super) async fn list(ListArgs { config, jid, format }: &ListArgs) -> anyhow:
     let list = list.with_context(|| format!("{jid}: no such account"))?;
     if format.json {
         for device in &list.devices {
-            say_next(serde_json::to_string(device)?)?;
+            print_next(serde_json::to_string(device)?)?;
         }
     } else {
         let head = ["ID", "STATE", "LAST LOGIN", "TOKEN EXPIRES", "SOFTWARE", "DEVICE"];
-        say_next(table(&head, list.devices.iter().map(row)).trim_end())?;
+        print_next(table(&head, list.devices.iter().map(row)).trim_end())?;
     }
     if !list.other_resources.is_empty() {
         let sessions = counted(list.other_resources.len() as u64);

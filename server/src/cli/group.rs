@@ -9,9 +9,9 @@ use althing_node::admin::groups::{GroupAnswer, GroupRequest, ListedMember};
 use althing_node::admin::protocol::{Answer, Request};
 
 use super::backup::{Progress, note};
-use super::console::{Format, say, say_next};
+use super::console::{Format, print_line, print_next};
 use super::table::{Table, table};
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {
@@ -34,7 +34,7 @@ pub(super) struct GroupArgs {
     /// Name of the group, as users see it in their contact lists
     group: String,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
 }
 
 #[derive(Debug, Args)]
@@ -49,7 +49,7 @@ pub(super) struct MemberArgs {
 #[derive(Debug, Args)]
 pub(super) struct ListArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -96,35 +96,36 @@ async fn members(node: &mut AdminClient, group: &str) -> anyhow::Result<Vec<List
     }
 }
 
-async fn create(GroupArgs { group, door }: GroupArgs) -> anyhow::Result<()> {
-    let answer = ask(&mut door.connect().await?, GroupRequest::Create { group: group.clone() }).await?;
+async fn create(GroupArgs { group, node_options }: GroupArgs) -> anyhow::Result<()> {
+    let answer =
+        ask(&mut node_options.connect().await?, GroupRequest::Create { group: group.clone() }).await?;
     let GroupAnswer::Done { changed } = answer else { bail!(OTHER_ANSWER) };
-    Ok(say(format_args!("{group}: {}", if changed { "created" } else { "exists already" }))?)
+    Ok(print_line(format_args!("{group}: {}", if changed { "created" } else { "exists already" }))?)
 }
 
-async fn delete(GroupArgs { group, door }: GroupArgs) -> anyhow::Result<()> {
-    let (mut node, mut progress) = (door.connect().await?, Progress::default());
+async fn delete(GroupArgs { group, node_options }: GroupArgs) -> anyhow::Result<()> {
+    let (mut node, mut progress) = (node_options.connect().await?, Progress::default());
     // Another command may add a member meanwhile.
     loop {
         let members = members(&mut node, &group).await?;
         let all = members.len();
         for (done, member) in members.into_iter().enumerate() {
-            progress.tell(|| format!("{done} of {all} members removed"));
+            progress.report(|| format!("{done} of {all} members removed"));
             let remove = GroupRequest::SetMember { group: group.clone(), jid: member.jid, is_member: false };
             ask(&mut node, remove).await.context("the group is not deleted yet; repeat the command")?;
         }
         let answer = ask(&mut node, GroupRequest::Delete { group: group.clone() }).await?;
         if answer == (GroupAnswer::Done { changed: true }) {
             drop(progress);
-            return Ok(say(format_args!("{group}: deleted"))?);
+            return Ok(print_line(format_args!("{group}: deleted"))?);
         }
     }
 }
 
 /// Continues after a user that fails, so that one typing error does not stop a long list.
 async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
-    let MemberArgs { of: GroupArgs { group, door }, users } = args;
-    let (mut node, mut failed) = (door.connect().await?, 0);
+    let MemberArgs { of: GroupArgs { group, node_options }, users } = args;
+    let (mut node, mut failed) = (node_options.connect().await?, 0);
     // Reports a missing group once.
     members(&mut node, &group).await?;
     for jid in &users {
@@ -136,7 +137,7 @@ async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
                 note(format_args!("{jid}: {error:#}"));
                 failed += 1;
                 // After a timeout, the answer could still arrive on the old connection.
-                node = door.connect().await?;
+                node = node_options.connect().await?;
                 continue;
             }
         };
@@ -146,7 +147,7 @@ async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
             (false, true) => "removed from",
             (false, false) => "is not in",
         };
-        say(format_args!("{jid}: {result} {group}"))?;
+        print_line(format_args!("{jid}: {result} {group}"))?;
         if skipped > 0 {
             note(format_args!(
                 "{jid}: {skipped} members have not become contacts, because a roster is full; raise limits.roster_items \
@@ -159,19 +160,20 @@ async fn set_members(args: MemberArgs, is_member: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn list(ListArgs { door, format }: ListArgs) -> anyhow::Result<()> {
-    let (mut node, mut table, mut after) = (door.connect().await?, Table::new(&["GROUP", "MEMBERS"]), None);
+async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
+    let (mut node, mut table, mut after) =
+        (node_options.connect().await?, Table::new(&["GROUP", "MEMBERS"]), None);
     loop {
         let GroupAnswer::Groups { groups, more } = ask(&mut node, GroupRequest::List { after }).await? else {
             bail!(OTHER_ANSWER);
         };
         if format.json {
             for group in &groups {
-                say_next(serde_json::to_string(group)?)?;
+                print_next(serde_json::to_string(group)?)?;
             }
         } else {
             let rows = groups.iter().map(|group| vec![group.name.clone(), group.members.to_string()]);
-            say_next(table.part(rows).trim_end())?;
+            print_next(table.part(rows).trim_end())?;
         }
         after = groups.into_iter().next_back().map(|group| group.name);
         if !more || after.is_none() {
@@ -181,7 +183,7 @@ async fn list(ListArgs { door, format }: ListArgs) -> anyhow::Result<()> {
 }
 
 async fn show(ShowArgs { of, format }: ShowArgs) -> anyhow::Result<()> {
-    let members = members(&mut of.door.connect().await?, &of.group).await?;
+    let members = members(&mut of.node_options.connect().await?, &of.group).await?;
     format.print(&ShownGroup { name: &of.group, members: &members }, || {
         table(&["USER", "STATE"], members.iter().map(|member| vec![member.jid.clone(), member.state.clone()]))
     })

@@ -14,9 +14,9 @@ use althing_node::admin::invitations::{
 };
 use althing_node::admin::protocol::{Answer, Request};
 
-use super::console::{Format, say, say_next};
+use super::console::{Format, print_line, print_next};
 use super::table::table;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Sets black on white, with colors that the theme of a terminal does not change.
 const BLACK_ON_WHITE: &str = "\x1b[38;5;16;48;5;231m";
@@ -44,7 +44,7 @@ pub(super) struct InviteArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_seconds)]
     valid_for: Option<u64>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -57,7 +57,7 @@ enum InviteCommand {
         #[arg(long)]
         all: bool,
         #[command(flatten)]
-        door: NodeDoor,
+        node_options: NodeOptions,
         #[command(flatten)]
         format: Format,
     },
@@ -66,23 +66,27 @@ enum InviteCommand {
         /// Its id, as in the list, or its link
         invitation: String,
         #[command(flatten)]
-        door: NodeDoor,
+        node_options: NodeOptions,
         #[command(flatten)]
         format: Format,
     },
 }
 
 pub(super) fn invite(args: InviteArgs) -> anyhow::Result<()> {
-    let InviteArgs { command, user, contact, groups, domain, valid_for, door, format } = args;
+    let InviteArgs { command, user, contact, groups, domain, valid_for, node_options, format } = args;
     actix_rt::System::new().block_on(async {
         match command {
             None => {
-                create(&door, format, InvitationOptions { user, domain, contact, groups, valid_s: valid_for })
-                    .await
+                create(
+                    &node_options,
+                    format,
+                    InvitationOptions { user, domain, contact, groups, valid_s: valid_for },
+                )
+                .await
             }
-            Some(InviteCommand::List { all, door, format }) => list(&door, format, all).await,
-            Some(InviteCommand::Revoke { invitation, door, format }) => {
-                revoke(&door, format, invitation).await
+            Some(InviteCommand::List { all, node_options, format }) => list(&node_options, format, all).await,
+            Some(InviteCommand::Revoke { invitation, node_options, format }) => {
+                revoke(&node_options, format, invitation).await
             }
         }
     })
@@ -95,8 +99,12 @@ async fn ask(node: &mut AdminClient, invitations: InvitationRequest) -> anyhow::
     }
 }
 
-async fn create(door: &NodeDoor, format: Format, options: InvitationOptions) -> anyhow::Result<()> {
-    let answer = ask(&mut door.connect().await?, InvitationRequest::Create(options)).await?;
+async fn create(
+    node_options: &NodeOptions,
+    format: Format,
+    options: InvitationOptions,
+) -> anyhow::Result<()> {
+    let answer = ask(&mut node_options.connect().await?, InvitationRequest::Create(options)).await?;
     let InvitationAnswer::Created(new) = answer else { bail!(OTHER_ANSWER) };
     format.print(&new, || describe(&new))
 }
@@ -136,8 +144,8 @@ fn qr_code(text: &str) -> Option<String> {
     Some(image.dark_color(Dense1x2::Light).light_color(Dense1x2::Dark).build() + "\n")
 }
 
-async fn list(door: &NodeDoor, format: Format, all: bool) -> anyhow::Result<()> {
-    let (mut node, mut found, mut after) = (door.connect().await?, Vec::new(), None);
+async fn list(node_options: &NodeOptions, format: Format, all: bool) -> anyhow::Result<()> {
+    let (mut node, mut found, mut after) = (node_options.connect().await?, Vec::new(), None);
     loop {
         let answer = ask(&mut node, InvitationRequest::List { after }).await?;
         let InvitationAnswer::Page { invitations, next } = answer else { bail!(OTHER_ANSWER) };
@@ -149,13 +157,13 @@ async fn list(door: &NodeDoor, format: Format, all: bool) -> anyhow::Result<()> 
     }
     found.sort_by(|one, other| one.created.cmp(&other.created));
     if format.json {
-        return found.iter().try_for_each(|invitation| say_next(serde_json::to_string(invitation)?));
+        return found.iter().try_for_each(|invitation| print_next(serde_json::to_string(invitation)?));
     }
     if found.is_empty() {
-        return Ok(say(if all { "no invitations" } else { "no open invitations" })?);
+        return Ok(print_line(if all { "no invitations" } else { "no open invitations" })?);
     }
     let head = ["ID", "STATE", "EXPIRES (UTC)", "BY", "FOR", "CONTACT", "GROUPS"];
-    Ok(say(table(&head, found.into_iter().map(row)).trim_end())?)
+    Ok(print_line(table(&head, found.into_iter().map(row)).trim_end())?)
 }
 
 fn row(invitation: ListedInvitation) -> Vec<String> {
@@ -184,9 +192,9 @@ fn row(invitation: ListedInvitation) -> Vec<String> {
     ]
 }
 
-async fn revoke(door: &NodeDoor, format: Format, invitation: String) -> anyhow::Result<()> {
+async fn revoke(node_options: &NodeOptions, format: Format, invitation: String) -> anyhow::Result<()> {
     let id = Token::in_link(&invitation).map_or(invitation, |token| id_of(&token.hash()));
-    let answer = ask(&mut door.connect().await?, InvitationRequest::Revoke { id }).await?;
+    let answer = ask(&mut node_options.connect().await?, InvitationRequest::Revoke { id }).await?;
     let InvitationAnswer::Revoked(revoked) = answer else { bail!(OTHER_ANSWER) };
     let revoked = ListedInvitation { state: "revoked".to_owned(), ..revoked };
     format.print(&revoked, || format!("revoked {}", revoked.id))

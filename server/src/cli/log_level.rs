@@ -7,7 +7,7 @@ use serde::Serialize;
 use althing_node::admin::protocol::{Answer, Request};
 
 use super::console::Format;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing log-level`.
 #[derive(Debug, Args)]
@@ -16,7 +16,7 @@ pub(super) struct LogLevelArgs {
     /// info,althing_engine::session=debug; without it the present one is shown
     filter: Option<String>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -30,7 +30,8 @@ struct Shown<'a> {
 pub(super) fn log_level(args: &LogLevelArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
         let request = Request::LogFilter { filter: args.filter.clone() };
-        let Answer::LogFilter { filter } = args.door.connect_to_one().await?.ask(&request).await? else {
+        let Answer::LogFilter { filter } = args.node_options.connect_to_one().await?.ask(&request).await?
+        else {
             bail!(OTHER_ANSWER);
         };
         args.format.print(&Shown { filter: &filter }, || match &args.filter {

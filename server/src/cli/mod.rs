@@ -1,5 +1,6 @@
 //! The command line.
 
+mod account_access;
 mod accounts;
 mod announce;
 mod backup;
@@ -12,7 +13,6 @@ mod console;
 mod database;
 mod dev;
 mod devices;
-mod door;
 mod group;
 mod init;
 mod invite;
@@ -46,7 +46,7 @@ use althing_node::admin::AdminClient;
 use althing_node::admin::protocol::SOCKET;
 use althing_node::admin::remote::RemoteServer;
 
-use console::{OutputClosed, say};
+use console::{OutputClosed, print_line};
 
 /// The path of the configuration, unless an option or the environment contains another one.
 const DEFAULT_CONFIG: &str = "/etc/althing/althing.toml";
@@ -164,7 +164,7 @@ fn host_and_port(text: &str) -> Result<String, String> {
 
 /// The options that name a running node.
 #[derive(Debug, Args)]
-struct NodeDoor {
+struct NodeOptions {
     #[command(flatten)]
     config: ConfigFile,
     /// The admin socket of the node, instead of the one in the data directory that --config names
@@ -174,7 +174,7 @@ struct NodeDoor {
     server: ServerOption,
 }
 
-impl NodeDoor {
+impl NodeOptions {
     fn remote(&self) -> anyhow::Result<Option<RemoteServer>> {
         let open = |name| RemoteServer::new(name, &Config::load_for_command(&self.config.path)?);
         self.server.name().map(open).transpose()
@@ -242,8 +242,8 @@ impl Cli {
             Command::Import(args) => return moving::import(&args),
             Command::Export(args) => moving::export(&args)?,
             Command::Cert(command) => return cert::cert(&command),
-            Command::Reference { what } => say(what.text().trim_end())?,
-            Command::Completion { shell } => say(completion(shell).trim_end())?,
+            Command::Reference { what } => print_line(what.text().trim_end())?,
+            Command::Completion { shell } => print_line(completion(shell).trim_end())?,
             Command::Man(args) => man::man(&args)?,
         }
         Ok(ExitCode::SUCCESS)

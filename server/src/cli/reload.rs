@@ -8,13 +8,13 @@ use clap::Args;
 use althing_node::admin::protocol::{Answer, ReloadReport, Request};
 
 use super::console::Format;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing reload`.
 #[derive(Debug, Args)]
 pub(super) struct ReloadArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -22,7 +22,9 @@ pub(super) struct ReloadArgs {
 /// If the node refuses the configuration, this returns an error, and the exit code is 1.
 pub(super) fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
     actix_rt::System::new().block_on(async {
-        let Answer::Reloaded(report) = args.door.connect_to_one().await?.ask(&Request::Reload).await? else {
+        let Answer::Reloaded(report) =
+            args.node_options.connect_to_one().await?.ask(&Request::Reload).await?
+        else {
             bail!(OTHER_ANSWER);
         };
         args.format.print(&report, || text(&report))?;

@@ -15,17 +15,17 @@ use althing_node::admin::AdminClient;
 use althing_node::admin::protocol::{Answer, Request};
 use althing_node::backup::file::{FilePiece, Head, Reader, Totals};
 
-use super::backup::bucket::Place;
+use super::backup::bucket::BucketLocation;
 use super::backup::target::open_backup;
 use super::backup::{Progress, counted, note, number, share};
 use super::console::Format;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing restore`.
 #[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     /// Only say whether the backup is whole, and what it is of; no node is asked
     #[arg(long)]
     check: bool,
@@ -50,8 +50,8 @@ struct Checked<'a> {
 
 /// Reads the whole file to check it before anything is changed, and then reads it again to restore it.
 pub(super) fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    if let Some(place) = Place::open(&args.file)? {
-        return restore_from(place.open_backup().with_context(|| refused(&args.file))?, args);
+    if let Some(location) = BucketLocation::open(&args.file)? {
+        return restore_from(location.open_backup().with_context(|| refused(&args.file))?, args);
     }
     let file = if args.file.as_os_str() == "-" { from_input(args) } else { open_backup(&args.file) };
     restore_from(file.with_context(|| refused(&args.file))?, args)
@@ -68,7 +68,7 @@ fn restore_from(mut file: impl Read + Seek, args: &RestoreArgs) -> anyhow::Resul
     note(text);
     file.rewind()?;
     actix_rt::System::new().block_on(async {
-        let mut node = args.door.connect().await?;
+        let mut node = args.node_options.connect().await?;
         take_in(&mut node, file, totals, args).await.context("the backup is not restored")?;
         note("restored: the server serves");
         if args.format.json {
@@ -88,7 +88,7 @@ fn check(file: &mut (impl Read + Seek)) -> anyhow::Result<(Head, Totals)> {
     let mut progress = Progress::default();
     let mut reader = Reader::open(BufReader::new(file))?;
     while reader.next_rows()?.is_some() || reader.next_piece()?.is_some() {
-        progress.tell(|| format!("checking: {}", share(reader.totals().bytes, size)));
+        progress.report(|| format!("checking: {}", share(reader.totals().bytes, size)));
     }
     Ok(reader.check()?)
 }
@@ -100,10 +100,10 @@ fn refused(file: &Path) -> String {
 /// Copies standard input to a file, because the backup is read twice. The file has no name, so no other process can open it, and
 /// it is removed when this process ends.
 fn from_input(args: &RestoreArgs) -> anyhow::Result<File> {
-    let dir = match &args.door.socket {
+    let dir = match &args.node_options.socket {
         Some(socket) => socket.parent().map(Path::to_owned).unwrap_or_default(),
-        None if args.door.server.name().is_some() => std::env::temp_dir(),
-        None => match Config::data_dir(&args.door.config.path) {
+        None if args.node_options.server.name().is_some() => std::env::temp_dir(),
+        None => match Config::data_dir(&args.node_options.config.path) {
             Err(_) if args.check => std::env::temp_dir(),
             dir => dir?,
         },
@@ -135,13 +135,13 @@ fn spool(
     loop {
         ensure!(
             free()? >= SPARE + STEP,
-            "it waits beside the node's data until it was checked, and there is not enough room for that: give it as a file"
+            "it waits beside the node's data until it was checked, and there is not enough space for that: give it as a file"
         );
         match io::copy(&mut from.by_ref().take(STEP), to)? {
             0 => return Ok(()),
             copied => bytes += copied,
         }
-        progress.tell(|| format!("receiving: {} MiB", bytes >> 20));
+        progress.report(|| format!("receiving: {} MiB", bytes >> 20));
     }
 }
 
@@ -160,14 +160,14 @@ async fn take_in(
             done(node, &Request::RestoreRows { id, rows }).await?;
         }
         let read = file.totals();
-        progress.tell(|| format!("{} of {} rows: {}", read.rows, all.rows, share(read.bytes, all.bytes)));
+        progress.report(|| format!("{} of {} rows: {}", read.rows, all.rows, share(read.bytes, all.bytes)));
     }
     while let Some(piece) = file.next_piece()? {
         if !args.no_files {
             restore_piece(node, piece).await?;
         }
         let read = file.totals();
-        progress.tell(|| {
+        progress.report(|| {
             format!("{} of {} uploaded files: {}", read.files, all.files, share(read.bytes, all.bytes))
         });
     }
@@ -208,7 +208,7 @@ mod tests {
         };
         copied.clear();
         let refused = spool(&mut &bytes[..], &mut copied, less).unwrap_err().to_string();
-        assert!(refused.contains("not enough room"), "{refused}");
+        assert!(refused.contains("not enough space"), "{refused}");
         assert_eq!(copied.len(), 8 << 20);
     }
 }

@@ -9,17 +9,17 @@ use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
 
-use super::console::{Format, say_next};
+use super::console::{Format, print_next};
 use super::table::{Table, table};
 use super::user::read_password;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RoomCommand {
     /// List all rooms, also hidden ones
     List {
         #[command(flatten)]
-        door: NodeDoor,
+        node_options: NodeOptions,
         #[command(flatten)]
         format: Format,
     },
@@ -100,7 +100,7 @@ pub(super) struct Target {
     #[arg(value_parser = parse_address)]
     room: BareJid,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -159,7 +159,7 @@ fn parse_hat(text: &str) -> Result<Hat, &'static str> {
 pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
         let (target, change) = match command {
-            RoomCommand::List { door, format } => return list(&door, format).await,
+            RoomCommand::List { node_options, format } => return list(&node_options, format).await,
             RoomCommand::Show(target) => return show(target).await,
             RoomCommand::Create { target, owner, options } => {
                 (target, Change::Create { owner, options: options.read()? })
@@ -183,16 +183,16 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
 }
 
 /// Prints one page after the other, so neither side needs memory for more than one.
-async fn list(door: &NodeDoor, format: Format) -> anyhow::Result<()> {
-    let mut node = door.connect().await?;
+async fn list(node_options: &NodeOptions, format: Format) -> anyhow::Result<()> {
+    let mut node = node_options.connect().await?;
     let mut table = Table::new(SUMMARY_COLUMNS);
     let mut after = None;
     loop {
         let Answer::Rooms(page) = node.ask(&Request::RoomList { after }).await? else { bail!(OTHER_ANSWER) };
         if format.json {
-            page.rooms.iter().try_for_each(say_json)?;
+            page.rooms.iter().try_for_each(print_json)?;
         } else {
-            table.part(page.rooms.iter().map(summary_row)).lines().try_for_each(say_next)?;
+            table.part(page.rooms.iter().map(summary_row)).lines().try_for_each(print_next)?;
         }
         after = page.next;
         if after.is_none() {
@@ -201,11 +201,11 @@ async fn list(door: &NodeDoor, format: Format) -> anyhow::Result<()> {
     }
 }
 
-async fn show(Target { room, door, format }: Target) -> anyhow::Result<()> {
-    let Answer::Room(details) = door.connect().await?.ask(&Request::RoomShow { room }).await? else {
+async fn show(Target { room, node_options, format }: Target) -> anyhow::Result<()> {
+    let Answer::Room(details) = node_options.connect().await?.ask(&Request::RoomShow { room }).await? else {
         bail!(OTHER_ANSWER)
     };
-    if format.json { say_json(&details) } else { say_next(describe(&details).trim_end()) }
+    if format.json { print_json(&details) } else { print_next(describe(&details).trim_end()) }
 }
 
 /// The output with `--json` for a change.
@@ -215,10 +215,10 @@ struct Changed<'a> {
     result: &'a str,
 }
 
-async fn apply(Target { room, door, format }: Target, change: Change) -> anyhow::Result<()> {
+async fn apply(Target { room, node_options, format }: Target, change: Change) -> anyhow::Result<()> {
     let result = change.result();
     let request = Request::RoomChange { room: room.clone(), change };
-    let Answer::Done { .. } = door.connect().await?.ask(&request).await? else { bail!(OTHER_ANSWER) };
+    let Answer::Done { .. } = node_options.connect().await?.ask(&request).await? else { bail!(OTHER_ANSWER) };
     format.print(&Changed { room: room.as_str(), result }, || format!("{room}: {result}"))
 }
 
@@ -255,8 +255,8 @@ fn row(cells: &[&str]) -> Vec<String> {
     cells.iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { escape_controls(cell) }).collect()
 }
 
-fn say_json(value: &impl Serialize) -> anyhow::Result<()> {
-    say_next(escape_controls(&serde_json::to_string(value)?))
+fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
+    print_next(escape_controls(&serde_json::to_string(value)?))
 }
 
 /// Escapes the characters by which a user could control the terminal, begin a line, or reverse the direction of the text. The

@@ -10,7 +10,7 @@ use althing_node::admin::protocol::{Answer, Request, RouteReport, SessionReport}
 use althing_proto::time::Timestamp;
 
 use super::console::Format;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing route`.
 #[derive(Debug, Args)]
@@ -19,7 +19,7 @@ pub(super) struct RouteArgs {
     /// its connections
     jid: String,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -27,7 +27,7 @@ pub(super) struct RouteArgs {
 pub(super) fn route(args: &RouteArgs) -> anyhow::Result<ExitCode> {
     actix_rt::System::new().block_on(async {
         let request = Request::Route { jid: args.jid.clone() };
-        let Answer::Route(report) = args.door.connect().await?.ask(&request).await? else {
+        let Answer::Route(report) = args.node_options.connect().await?.ask(&request).await? else {
             bail!(OTHER_ANSWER);
         };
         args.format.print(&report, || text(&report))?;
@@ -112,7 +112,7 @@ seen by dev-0, which has applied the log up to 17
     }
 
     #[test]
-    fn nobody_is_said_too() {
+    fn an_absent_session_is_reported_too() {
         assert!(text(&report(vec![])).starts_with("alice@localhost: nobody\n"));
     }
 }

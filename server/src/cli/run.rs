@@ -19,7 +19,7 @@ use super::node_user::NodeUser;
 use super::signals::{EndSignals, end_at_second_interrupt, hang_ups, parent_gone};
 
 /// Timeout for stopping a node that has failed.
-const FAILED_STOP: Duration = Duration::from_secs(30);
+const FAILED_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `althing run`.
 #[derive(Debug, Args)]
@@ -117,7 +117,7 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
         }
     };
     let Some(why) = failure else { return node.stop(reason).await };
-    if !matches!(tokio::time::timeout(FAILED_STOP, node.stop(reason)).await, Ok(Ok(()))) {
+    if !matches!(tokio::time::timeout(FAILED_STOP_TIMEOUT, node.stop(reason)).await, Ok(Ok(()))) {
         tracing::warn!("the node could not be stopped in order");
     }
     tracing::error!(error = %why, "the node ends: it has failed");

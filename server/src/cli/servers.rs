@@ -8,7 +8,7 @@ use althing_node::admin::servers::{Link, ServersReport};
 
 use super::console::Format;
 use super::table::table;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing servers`.
 #[derive(Debug, Args)]
@@ -16,7 +16,7 @@ pub(super) struct ServersArgs {
     /// Show only this domain of another server, and its subdomains
     domain: Option<String>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -24,7 +24,7 @@ pub(super) struct ServersArgs {
 pub(super) fn servers(args: &ServersArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
         let request = Request::Servers { domain: args.domain.clone() };
-        let Answer::Servers(report) = args.door.connect().await?.ask(&request).await? else {
+        let Answer::Servers(report) = args.node_options.connect().await?.ask(&request).await? else {
             bail!(OTHER_ANSWER);
         };
         args.format.print(&report, || text(&report))

@@ -9,9 +9,9 @@ use serde::Serialize;
 use althing_node::admin::protocol::{Answer, ListedSession, Request};
 
 use super::backup::note;
-use super::console::{Format, say_next};
+use super::console::{Format, print_next};
 use super::table::Table;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SessionCommand {
@@ -29,7 +29,7 @@ pub(super) struct ListArgs {
     #[arg(long)]
     domain: Option<String>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -42,7 +42,7 @@ pub(super) struct KickArgs {
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -59,7 +59,7 @@ pub(super) fn session(command: SessionCommand) -> anyhow::Result<ExitCode> {
 
 /// Prints one page after the other, so neither side needs memory for more than one.
 async fn list(args: ListArgs) -> anyhow::Result<()> {
-    let mut node = args.door.connect().await?;
+    let mut node = args.node_options.connect().await?;
     let mut table = Table::new(&["SESSION", "NODE", "SINCE", "ADDRESS", "CONNECTION", "PRIORITY"]);
     let (mut after, mut all_silent) = (None, Vec::new());
     loop {
@@ -73,10 +73,10 @@ async fn list(args: ListArgs) -> anyhow::Result<()> {
         };
         if args.format.json {
             for session in &sessions {
-                say_next(serde_json::to_string(session)?)?;
+                print_next(serde_json::to_string(session)?)?;
             }
         } else {
-            say_next(table.part(sessions.iter().map(row)).trim_end())?;
+            print_next(table.part(sessions.iter().map(row)).trim_end())?;
         }
         all_silent.extend(silent);
         if !more {
@@ -124,9 +124,11 @@ struct Kicked<'a> {
 }
 
 async fn kick(args: KickArgs) -> anyhow::Result<()> {
-    let KickArgs { jid, reason, door, format } = args;
+    let KickArgs { jid, reason, node_options, format } = args;
     let request = Request::SessionKick { jid: jid.clone(), reason };
-    let Answer::Reached(ended) = door.connect().await?.ask(&request).await? else { bail!(OTHER_ANSWER) };
+    let Answer::Reached(ended) = node_options.connect().await?.ask(&request).await? else {
+        bail!(OTHER_ANSWER)
+    };
     if ended.unanswered > 0 {
         bail!(
             "{jid}: {} sessions ended, but the nodes of {} do not answer: these may have ended too",

@@ -10,7 +10,7 @@ use althing_node::admin::protocol::{Answer, NodeStatistics, Request, StatisticsR
 
 use super::console::Format;
 use super::table::table;
-use super::{NodeDoor, OTHER_ANSWER};
+use super::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing stats`.
 #[derive(Debug, Args)]
@@ -19,14 +19,15 @@ pub(super) struct StatsArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
 
 pub(super) fn stats(args: &StatsArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
-        let Answer::Statistics(report) = args.door.connect().await?.ask(&Request::Statistics).await? else {
+        let Answer::Statistics(report) = args.node_options.connect().await?.ask(&Request::Statistics).await?
+        else {
             bail!(OTHER_ANSWER);
         };
         args.format.print(&report, || text(&report, args.all))

@@ -13,9 +13,9 @@ use althing_node::admin::users::UserDetails;
 use althing_proto::sasl::Secret as Password;
 use althing_storage::PurgedSender;
 
+use super::account_access::{AccountAccess, AccountOptions};
 use super::backup::note;
-use super::console::{Format, say, say_next};
-use super::door::{AccountAccess, AccountOptions};
+use super::console::{Format, print_line, print_next};
 use super::session::counted;
 use super::table::{Table, table};
 
@@ -32,19 +32,19 @@ pub(super) enum UserCommand {
     /// Set the password of an account, and revoke the login tokens of its devices
     Passwd(NewPassword),
     /// List all accounts: a table on a terminal, otherwise one address per line
-    List(Which),
+    List(UserListArgs),
     /// Show the state of an account, and how much data it has
-    Show(Shown),
+    Show(UserShowArgs),
     /// List the devices of an account that have login tokens
     Devices(super::devices::ListArgs),
     /// Revoke the login tokens of one device or of all, and end their sessions
     Revoke(super::devices::RevokeArgs),
     /// Delete an account with everything it owns
-    Delete(Whom),
+    Delete(AccountArgs),
     /// End the sessions of an account and let nobody log in, until it is enabled again
-    Disable(Whom),
+    Disable(AccountArgs),
     /// Let the user of a disabled account log in again
-    Enable(Whom),
+    Enable(AccountArgs),
     /// Remove the messages of a sender that wait for any user, such as spam. Archives keep them
     PurgeSent(Sender),
 }
@@ -60,7 +60,7 @@ pub(super) struct Sender {
 
 /// Arguments that say which accounts.
 #[derive(Debug, Args)]
-pub(super) struct Which {
+pub(super) struct UserListArgs {
     #[command(flatten)]
     config: AccountOptions,
     /// Only those that are disabled
@@ -81,7 +81,7 @@ struct Account<'a> {
 
 /// Arguments that name an account.
 #[derive(Debug, Args)]
-pub(super) struct Whom {
+pub(super) struct AccountArgs {
     #[command(flatten)]
     config: AccountOptions,
     /// Address of the account: user@domain
@@ -90,9 +90,9 @@ pub(super) struct Whom {
 
 /// Arguments that name an account, and the form of the answer.
 #[derive(Debug, Args)]
-pub(super) struct Shown {
+pub(super) struct UserShowArgs {
     #[command(flatten)]
-    whom: Whom,
+    account: AccountArgs,
     #[command(flatten)]
     format: Format,
 }
@@ -127,7 +127,7 @@ pub(super) struct NewPassword {
 #[derive(Debug, Args)]
 pub(super) struct Secret {
     #[command(flatten)]
-    whom: Whom,
+    account: AccountArgs,
     /// Read the password from the first line of standard input instead of asking for it
     #[arg(long)]
     password_stdin: bool,
@@ -140,63 +140,63 @@ pub(super) fn user(command: &UserCommand) -> anyhow::Result<()> {
 async fn perform(command: &UserCommand) -> anyhow::Result<()> {
     match command {
         UserCommand::Add(secret) => {
-            let jid = &secret.whom.jid;
-            let mut door = AccountAccess::open(&secret.whom.config).await?;
-            let outcome = match prepare(&door, secret) {
-                Ok(password) => door.add(jid, password).await,
+            let jid = &secret.account.jid;
+            let mut access = AccountAccess::open(&secret.account.config).await?;
+            let outcome = match prepare(&access, secret) {
+                Ok(password) => access.add(jid, password).await,
                 Err(error) => Err(error),
             };
-            door.close().await?;
+            access.close().await?;
             if !outcome? {
                 bail!("{jid} exists already; `althing user passwd` sets its password");
             }
-            say(format_args!("{jid}: made"))?;
+            print_line(format_args!("{jid}: made"))?;
         }
         UserCommand::Passwd(args) => {
-            let mut door = AccountAccess::open(&args.secret.whom.config).await?;
-            let outcome = set_password(&mut door, args).await;
-            door.close().await?;
+            let mut access = AccountAccess::open(&args.secret.account.config).await?;
+            let outcome = set_password(&mut access, args).await;
+            access.close().await?;
             outcome?;
         }
-        UserCommand::List(which) => {
-            let mut door = AccountAccess::open(&which.config).await?;
-            let outcome = list(&mut door, which).await;
-            door.close().await?;
+        UserCommand::List(args) => {
+            let mut access = AccountAccess::open(&args.config).await?;
+            let outcome = list(&mut access, args).await;
+            access.close().await?;
             outcome?;
         }
         UserCommand::Show(shown) => {
-            let mut door = AccountAccess::open(&shown.whom.config).await?;
-            let outcome = show(&mut door, shown).await;
-            door.close().await?;
+            let mut access = AccountAccess::open(&shown.account.config).await?;
+            let outcome = show(&mut access, shown).await;
+            access.close().await?;
             outcome?;
         }
-        UserCommand::Delete(whom) => {
-            let mut door = AccountAccess::open(&whom.config).await?;
-            let outcome = door.delete(&whom.jid).await;
-            door.close().await?;
+        UserCommand::Delete(account) => {
+            let mut access = AccountAccess::open(&account.config).await?;
+            let outcome = access.delete(&account.jid).await;
+            access.close().await?;
             if !outcome? {
-                bail!("{}: no such account", whom.jid);
+                bail!("{}: no such account", account.jid);
             }
-            say(format_args!("{}: deleted", whom.jid))?;
+            print_line(format_args!("{}: deleted", account.jid))?;
         }
         UserCommand::Devices(args) => super::devices::list(args).await?,
         UserCommand::Revoke(args) => super::devices::revoke(args).await?,
-        UserCommand::Disable(whom) => set_disabled(whom, true).await?,
-        UserCommand::Enable(whom) => set_disabled(whom, false).await?,
+        UserCommand::Disable(account) => set_disabled(account, true).await?,
+        UserCommand::Enable(account) => set_disabled(account, false).await?,
         UserCommand::PurgeSent(sender) => purge_sent(sender).await?,
     }
     Ok(())
 }
 
-async fn set_password(door: &mut AccountAccess, args: &NewPassword) -> anyhow::Result<()> {
-    let (jid, password) = (&args.secret.whom.jid, prepare(door, &args.secret)?);
-    if !door.set_password(jid, password).await? {
+async fn set_password(access: &mut AccountAccess, args: &NewPassword) -> anyhow::Result<()> {
+    let (jid, password) = (&args.secret.account.jid, prepare(access, &args.secret)?);
+    if !access.set_password(jid, password).await? {
         bail!("{jid}: no such account");
     }
-    say(format_args!("{jid}: password set"))?;
+    print_line(format_args!("{jid}: password set"))?;
     if args.end_sessions {
-        let ended = door.end_sessions(jid, "the password was changed").await?;
-        say(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
+        let ended = access.end_sessions(jid, "the password was changed").await?;
+        print_line(format_args!("{jid}: {} ended", counted(ended.sessions)))?;
         if ended.unanswered > 0 {
             bail!(
                 "the nodes of {} sessions do not answer; repeat `althing session kick {jid}`",
@@ -207,33 +207,33 @@ async fn set_password(door: &mut AccountAccess, args: &NewPassword) -> anyhow::R
     Ok(())
 }
 
-async fn list(door: &mut AccountAccess, which: &Which) -> anyhow::Result<()> {
-    let is_json = which.format.json;
+async fn list(access: &mut AccountAccess, args: &UserListArgs) -> anyhow::Result<()> {
+    let is_json = args.format.json;
     // Without details while a node of an older release runs, unless they are requested.
     let is_long =
-        which.long || !is_json && std::io::stdout().is_terminal() && door.details(&[]).await.is_ok();
+        args.long || !is_json && std::io::stdout().is_terminal() && access.details(&[]).await.is_ok();
     if !is_long {
         let print = |jid: &str| match is_json {
-            true => say_next(serde_json::to_string(&Account { jid })?),
-            false => say_next(jid),
+            true => print_next(serde_json::to_string(&Account { jid })?),
+            false => print_next(jid),
         };
-        return door.list(which.disabled, print).await;
+        return access.list(args.disabled, print).await;
     }
     let mut jids = Vec::new();
     let collect = |jid: &str| {
         jids.push(jid.to_owned());
         Ok(())
     };
-    door.list(which.disabled, collect).await?;
+    access.list(args.disabled, collect).await?;
     let mut table = Table::new(&["USER", "STATE", "LAST LOGIN", "SESSIONS", "CONTACTS", "GROUPS"]);
     for some in jids.chunks(USERS) {
-        let users = door.details(some).await?;
+        let users = access.details(some).await?;
         if is_json {
             for user in &users {
-                say_next(serde_json::to_string(user)?)?;
+                print_next(serde_json::to_string(user)?)?;
             }
         } else if !users.is_empty() {
-            say_next(table.part(users.iter().map(cells)).trim_end())?;
+            print_next(table.part(users.iter().map(cells)).trim_end())?;
         }
     }
     Ok(())
@@ -251,13 +251,13 @@ fn cells(user: &UserDetails) -> Vec<String> {
     ]
 }
 
-async fn show(door: &mut AccountAccess, shown: &Shown) -> anyhow::Result<()> {
-    let jid = &shown.whom.jid;
-    let data = door.usage(jid).await?;
+async fn show(access: &mut AccountAccess, shown: &UserShowArgs) -> anyhow::Result<()> {
+    let jid = &shown.account.jid;
+    let data = access.usage(jid).await?;
     if data.is_empty() {
         bail!("{jid}: no such account");
     }
-    let details = match door.details(std::slice::from_ref(jid)).await {
+    let details = match access.details(std::slice::from_ref(jid)).await {
         Ok(mut details) => details.pop(),
         Err(error) => {
             note(format_args!("the state of the account is not known: {error:#}"));
@@ -284,14 +284,14 @@ fn usage_table(data: &[DataUsage]) -> String {
     table(&["DATA", "ROWS", "BYTES"], rows.chain([row("total", total.0, total.1)]))
 }
 
-async fn set_disabled(whom: &Whom, disabled: bool) -> anyhow::Result<()> {
-    let mut door = AccountAccess::open(&whom.config).await?;
-    let outcome = door.set_disabled(&whom.jid, disabled).await;
-    door.close().await?;
+async fn set_disabled(account: &AccountArgs, disabled: bool) -> anyhow::Result<()> {
+    let mut access = AccountAccess::open(&account.config).await?;
+    let outcome = access.set_disabled(&account.jid, disabled).await;
+    access.close().await?;
     if !outcome? {
-        bail!("{}: no such account", whom.jid);
+        bail!("{}: no such account", account.jid);
     }
-    say(format_args!("{}: {}", whom.jid, if disabled { "disabled" } else { "enabled" }))?;
+    print_line(format_args!("{}: {}", account.jid, if disabled { "disabled" } else { "enabled" }))?;
     Ok(())
 }
 
@@ -301,24 +301,24 @@ async fn purge_sent(Sender { config, sender }: &Sender) -> anyhow::Result<()> {
     if address.resource().is_some() {
         bail!("\"{sender}\" has a resource; a sender is user@domain, or a domain");
     }
-    let (mut door, mut shown) = (AccountAccess::open(config).await?, Instant::now());
+    let (mut access, mut shown) = (AccountAccess::open(config).await?, Instant::now());
     let show_progress = |all: &PurgedSender| {
         if let Some(at) = all.next.as_ref().filter(|_| shown.elapsed() >= PROGRESS_INTERVAL) {
             shown = Instant::now();
             // A closed output must not stop the removal.
-            let _shown = say(format_args!("at {at}: {} messages removed so far", all.messages));
+            let _shown = print_line(format_args!("at {at}: {} messages removed so far", all.messages));
         }
     };
-    let outcome = door.purge_sender(&address.into_bare(), show_progress).await;
-    door.close().await?;
+    let outcome = access.purge_sender(&address.into_bare(), show_progress).await;
+    access.close().await?;
     let PurgedSender { messages, accounts, .. } = outcome?;
-    say(format_args!("{sender}: {messages} waiting messages removed from {accounts} accounts"))?;
+    print_line(format_args!("{sender}: {messages} waiting messages removed from {accounts} accounts"))?;
     Ok(())
 }
 
 /// Checks the address before it asks for the password.
-fn prepare(door: &AccountAccess, secret: &Secret) -> anyhow::Result<Password> {
-    door.check(&secret.whom.jid)?;
+fn prepare(access: &AccountAccess, secret: &Secret) -> anyhow::Result<Password> {
+    access.check(&secret.account.jid)?;
     read_password(secret.password_stdin).map(Password::new)
 }
 

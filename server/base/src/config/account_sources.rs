@@ -190,7 +190,7 @@ impl Sources {
 }
 
 /// A mistake in a table, with the allowed values.
-type Mistake = (&'static str, &'static str);
+type InvalidSetting = (&'static str, &'static str);
 
 const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";
 
@@ -208,12 +208,12 @@ fn is_web_url(url: &str) -> bool {
     parse_url(url, ["http", "https"]).is_some()
 }
 
-fn mistakes<const N: usize>(rules: [(bool, Mistake); N]) -> Vec<Mistake> {
+fn mistakes<const N: usize>(rules: [(bool, InvalidSetting); N]) -> Vec<InvalidSetting> {
     rules.into_iter().filter_map(|(is_wrong, mistake)| is_wrong.then_some(mistake)).collect()
 }
 
 impl LdapSource {
-    fn mistakes(&self) -> Vec<Mistake> {
+    fn mistakes(&self) -> Vec<InvalidSetting> {
         let is_server = |url: &String| {
             parse_url(url, ["ldap", "ldaps"])
                 .is_some_and(|uri| uri.path().len() <= 1 && uri.query().is_none())
@@ -258,7 +258,7 @@ impl LdapSource {
 }
 
 impl JwtSource {
-    fn mistakes(&self) -> Vec<Mistake> {
+    fn mistakes(&self) -> Vec<InvalidSetting> {
         mistakes([
             (
                 self.keys_file.is_some() == self.keys_url.is_some(),
@@ -278,7 +278,7 @@ impl JwtSource {
 impl Config {
     pub(super) fn check_sources(&self, found: &mut Vec<Finding>) {
         let sources = &self.sources;
-        let mut refuse = |key: &str, domain: &str, (what, allowed): Mistake| {
+        let mut refuse = |key: &str, domain: &str, (what, allowed): InvalidSetting| {
             found.push(finding(key, format!("\"{domain}\": {what}"), allowed));
         };
         let mut seen = BTreeSet::new();

@@ -2,7 +2,7 @@
 
 use prometheus::{IntGauge, Result};
 
-use super::Maker;
+use super::MetricFactory;
 use super::labels::{AcmeOrder, Counters};
 
 /// Metrics of certificates that the server orders itself.
@@ -14,7 +14,7 @@ pub struct AcmeMetrics {
 }
 
 impl AcmeMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(AcmeMetrics {
             orders: make.by_label("althing_acme_orders_total")?,
             missing: make.gauge("althing_acme_names_missing")?,

@@ -2,7 +2,7 @@
 
 use prometheus::{IntGauge, Result};
 
-use super::Maker;
+use super::MetricFactory;
 use super::labels::{Counters, Direction, FileRequest};
 
 /// Metrics of uploaded files.
@@ -15,7 +15,7 @@ pub struct FileMetrics {
 }
 
 impl FileMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(FileMetrics {
             requests: make.by_label("althing_file_requests_total")?,
             bytes: make.by_label("althing_file_bytes_total")?,

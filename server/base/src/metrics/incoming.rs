@@ -2,7 +2,7 @@
 
 use prometheus::Result;
 
-use super::Maker;
+use super::MetricFactory;
 use super::labels::{Counters, IncomingEvent};
 
 /// Counts what happens on streams from other servers.
@@ -10,7 +10,7 @@ use super::labels::{Counters, IncomingEvent};
 pub struct IncomingMetrics(Counters<IncomingEvent>);
 
 impl IncomingMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(IncomingMetrics(make.by_label("althing_s2s_incoming_total")?))
     }
 

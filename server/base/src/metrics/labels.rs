@@ -116,7 +116,7 @@ labels! {
     pub StoreResult {
         /// The message was stored as the accounts of its sender and its receiver have configured it.
         Stored = "kept",
-        /// The store did not accept the message, because it has no room or is not available. The sender gets an error, or its
+        /// The store did not accept the message, because it has no space or is not available. The sender gets an error, or its
 /// stream ends.
 Refused = "refused",
         /// The stream of the sender had already ended, so its client sends the message again.
@@ -433,15 +433,15 @@ impl<L: Label> Counters<L> {
 
 /// One counter for each pair of label values.
 #[derive(Debug, Clone)]
-pub(super) struct Counters2<A, B> {
+pub(super) struct CounterMatrix<A, B> {
     rows: Vec<Counters<B>>,
     label: PhantomData<A>,
 }
 
-impl<A: Label, B: Label> Counters2<A, B> {
+impl<A: Label, B: Label> CounterMatrix<A, B> {
     pub(super) fn new(vec: &IntCounterVec) -> Self {
         let row = |value: &A| Counters::new(vec, &[value.word()]);
-        Counters2 { rows: A::ALL.iter().map(row).collect(), label: PhantomData }
+        CounterMatrix { rows: A::ALL.iter().map(row).collect(), label: PhantomData }
     }
 
     /// Adds one.

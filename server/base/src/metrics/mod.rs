@@ -42,7 +42,7 @@ pub use labels::{
     Listener, Login, OwnRequest, ProxyConnection, Pushed, Registration, Rejection, Reload, Report, Resumed,
     Slowed, SourceAnswer, SourceKind, StoreOp, StoreResult, WebAnswer,
 };
-use labels::{Counters, Counters2, Gauges, Label, Name};
+use labels::{CounterMatrix, Counters, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
 pub use proxy65::ProxyMetrics;
@@ -80,7 +80,7 @@ pub struct NodeMetrics {
     registrations: Counters<Registration>,
     reports: Counters<Report>,
     pushes: Counters<Pushed>,
-    stanzas: Counters2<Direction, Name>,
+    stanzas: CounterMatrix<Direction, Name>,
     deliveries: Counters<Delivery>,
     dropped: Counters<Dropped>,
     stanza_errors: Counters<StanzaCondition>,
@@ -112,7 +112,7 @@ pub struct NodeMetrics {
     pub stored_messages: StoredMessageMetrics,
     components: IntGauge,
     component_handshakes: Counters<Attachment>,
-    component_stanzas: Counters2<Direction, Name>,
+    component_stanzas: CounterMatrix<Direction, Name>,
     component_inbox_full: IntCounter,
     modules: Modules,
     storage_queue: IntGauge,
@@ -151,7 +151,7 @@ impl NodeMetrics {
     ///
     /// `registry` already has one of them.
     pub fn register(registry: &Registry, node: &str) -> Result<Self> {
-        let make = Maker(registry);
+        let make = MetricFactory(registry);
         make.gauges("althing_build_info")?.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         make.gauges("althing_node_info")?.with_label_values(&[node]).set(1);
         #[cfg(target_os = "linux")]
@@ -175,7 +175,7 @@ impl NodeMetrics {
             registrations: make.by_label("althing_registrations_total")?,
             reports: make.by_label("althing_reports_total")?,
             pushes: make.by_label("althing_push_total")?,
-            stanzas: Counters2::new(&make.counters("althing_stanzas_total")?),
+            stanzas: CounterMatrix::new(&make.counters("althing_stanzas_total")?),
             deliveries: make.by_label("althing_delivery_total")?,
             dropped: make.by_label("althing_stanzas_dropped_total")?,
             stream_errors: make.by_label("althing_stream_errors_total")?,
@@ -197,7 +197,7 @@ impl NodeMetrics {
             stored_messages: StoredMessageMetrics::new(&make)?,
             components: make.gauge("althing_components")?,
             component_handshakes: make.by_label("althing_component_handshakes_total")?,
-            component_stanzas: Counters2::new(&make.counters("althing_component_stanzas_total")?),
+            component_stanzas: CounterMatrix::new(&make.counters("althing_component_stanzas_total")?),
             component_inbox_full: make.counter("althing_component_inbox_full_total")?,
             modules: Modules::new(
                 make.counters("althing_module_handled_total")?,
@@ -412,9 +412,9 @@ impl NodeMetrics {
 }
 
 /// Registers metrics with the data of their rows in the table.
-struct Maker<'a>(&'a Registry);
+struct MetricFactory<'a>(&'a Registry);
 
-impl Maker<'_> {
+impl MetricFactory<'_> {
     fn row(name: &str) -> Result<&'static Metric> {
         METRICS
             .iter()

@@ -3,7 +3,7 @@
 use prometheus::{IntCounter, IntGauge, Result};
 
 use super::labels::{Counters, ProxyConnection};
-use super::{Maker, Waiting};
+use super::{MetricFactory, Waiting};
 
 /// Metrics of the proxy for file transfers.
 #[derive(Debug, Clone)]
@@ -14,7 +14,7 @@ pub struct ProxyMetrics {
 }
 
 impl ProxyMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(ProxyMetrics {
             connections: make.by_label("althing_proxy65_connections_total")?,
             transfers: make.gauge("althing_proxy65_transfers")?,

@@ -2,7 +2,7 @@
 
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Result};
 
-use super::Maker;
+use super::MetricFactory;
 
 /// Metrics of chat rooms. The table of metrics explains each.
 #[derive(Debug, Clone)]
@@ -26,7 +26,7 @@ pub struct RoomMetrics {
 }
 
 impl RoomMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         let mentions = make.counters("althing_room_mentions_total")?;
         // A series that begins at 0 has a rate from its first event on.
         for result in ["notified", "skipped"] {

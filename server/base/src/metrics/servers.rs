@@ -2,7 +2,7 @@
 
 use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Result};
 
-use super::Maker;
+use super::MetricFactory;
 
 /// Metrics of federation. The table of metrics explains each.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub struct ServerMetrics {
 }
 
 impl ServerMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         let metrics = ServerMetrics {
             streams: make.gauges("althing_s2s_streams")?,
             attempts: make.counters("althing_s2s_connection_attempts_total")?,

@@ -2,21 +2,21 @@
 
 use prometheus::{Histogram, Result};
 
-use super::Maker;
-use super::labels::{Counters, Counters2, SourceAnswer, SourceKind};
+use super::MetricFactory;
+use super::labels::{CounterMatrix, Counters, SourceAnswer, SourceKind};
 
 /// Metrics of sources of accounts.
 #[derive(Debug, Clone)]
 pub struct SourceMetrics {
-    requests: Counters2<SourceKind, SourceAnswer>,
+    requests: CounterMatrix<SourceKind, SourceAnswer>,
     failures: Counters<SourceKind>,
     duration: Histogram,
 }
 
 impl SourceMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(SourceMetrics {
-            requests: Counters2::new(&make.counters("althing_source_requests_total")?),
+            requests: CounterMatrix::new(&make.counters("althing_source_requests_total")?),
             failures: make.by_label("althing_source_failures_total")?,
             duration: make.histogram("althing_source_duration_seconds")?,
         })

@@ -17,7 +17,7 @@ impl NodeMetrics {
     }
 
     /// Sets the free space on the store's disk in bytes, and whether it is too low.
-    pub fn storage_room(&self, free: u64, is_low: bool) {
+    pub fn storage_free_space(&self, free: u64, is_low: bool) {
         self.storage_free.set(i64::try_from(free).unwrap_or(i64::MAX));
         self.storage_full.set(i64::from(is_low));
     }
@@ -40,6 +40,14 @@ impl Meter for NodeMetrics {
 
     fn record_unavailable(&self) {
         self.storage_unavailable.inc();
+    }
+}
+
+impl NodeMetrics {
+    /// The former name of [`NodeMetrics::storage_free_space`].
+    #[deprecated(since = "0.4.0", note = "renamed to `NodeMetrics::storage_free_space`")]
+    pub fn storage_room(&self, free: u64, is_low: bool) {
+        self.storage_free_space(free, is_low);
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prometheus::{Histogram, IntCounter, Result};
 
-use super::Maker;
+use super::MetricFactory;
 use super::labels::{Counters, StoreResult};
 
 /// Counts messages that are stored, and those that their receivers have got.
@@ -16,7 +16,7 @@ pub struct StoredMessageMetrics {
 }
 
 impl StoredMessageMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(StoredMessageMetrics {
             duration: make.histogram("althing_keep_duration_seconds")?,
             results: make.by_label("althing_keeps_total")?,

@@ -3,7 +3,7 @@
 use prometheus::{IntGauge, Result};
 
 use super::labels::{Counters, Resumed};
-use super::{Maker, Waiting};
+use super::{MetricFactory, Waiting};
 
 /// Metrics of streams with stream management (XEP-0198).
 #[derive(Debug, Clone)]
@@ -14,7 +14,7 @@ pub struct StreamMetrics {
 }
 
 impl StreamMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(StreamMetrics {
             unacknowledged: make.gauge("althing_stanzas_unacknowledged")?,
             detached: make.gauge("althing_sessions_detached")?,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use prometheus::{Histogram, IntGauge, Result};
 
 use super::labels::{BindRefused, Counters};
-use super::{Maker, Waiting};
+use super::{MetricFactory, Waiting};
 
 /// Metrics of the throttle that is used when many clients connect or disconnect at once.
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ pub struct ThrottleMetrics {
 }
 
 impl ThrottleMetrics {
-    pub(super) fn new(make: &Maker<'_>) -> Result<Self> {
+    pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(ThrottleMetrics {
             waiting: make.gauge("althing_turns_waiting")?,
             wait: make.histogram("althing_turn_wait_seconds")?,

@@ -5,13 +5,13 @@ use std::sync::OnceLock;
 
 use prometheus::{IntCounter, Result};
 
-use super::Maker;
+use super::MetricFactory;
 
 static UNREADABLE: OnceLock<IntCounter> = OnceLock::new();
 
 /// Adds the counter to the registry of a node. The first node of a process creates it.
-pub(super) fn register(make: &Maker<'_>) -> Result<()> {
-    let row = Maker::row("althing_unreadable_xml_total")?;
+pub(super) fn register(make: &MetricFactory<'_>) -> Result<()> {
+    let row = MetricFactory::row("althing_unreadable_xml_total")?;
     let created = IntCounter::new(row.name, row.help)?;
     make.0.register(Box::new(UNREADABLE.get_or_init(|| created).clone()))
 }

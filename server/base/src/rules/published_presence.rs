@@ -264,9 +264,9 @@ pub struct Avatar {
 
 /// The avatar information in a client's presence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Said<'a> {
+enum AnnouncedAvatar<'a> {
     /// None, or the client does not know the avatar yet.
-    Nothing,
+    Unknown,
     /// The client shows no avatar.
     None,
     /// The hash of an avatar.
@@ -284,15 +284,15 @@ pub fn advertise(presence: &Stanza, avatar: &Avatar) -> Stanza {
     let Some(hash) = &avatar.hash else { return presence.clone() };
     let photo = update(presence.element()).and_then(|x| x.get_child("photo", ns::VCARD_UPDATE));
     let text = photo.map(Element::text).unwrap_or_default();
-    let said = match photo {
-        None => Said::Nothing,
-        Some(_) if text.trim().is_empty() => Said::None,
-        Some(_) => Said::Hash(text.trim()),
+    let announced = match photo {
+        None => AnnouncedAvatar::Unknown,
+        Some(_) if text.trim().is_empty() => AnnouncedAvatar::None,
+        Some(_) => AnnouncedAvatar::Hash(text.trim()),
     };
-    match said {
-        Said::None => presence.clone(),
-        Said::Hash(said) if said.eq_ignore_ascii_case(hash) => presence.clone(),
-        Said::Nothing | Said::Hash(_) => with_photo(presence, hash),
+    match announced {
+        AnnouncedAvatar::None => presence.clone(),
+        AnnouncedAvatar::Hash(announced) if announced.eq_ignore_ascii_case(hash) => presence.clone(),
+        AnnouncedAvatar::Unknown | AnnouncedAvatar::Hash(_) => with_photo(presence, hash),
     }
 }
 
@@ -411,9 +411,9 @@ mod avatar_tests {
     #[test]
     fn the_hash_is_put_in_unless_the_client_shows_none() {
         let advertised = presence(&x("<photo>ab12</photo>")).to_bytes();
-        for said in [String::new(), x(""), x("<photo>cd34</photo>"), x("<photo>ab12</photo>")] {
-            let shown = advertise(&presence(&said), &avatar(Some("ab12")));
-            assert_eq!(shown.to_bytes(), advertised, "{said}");
+        for announced in [String::new(), x(""), x("<photo>cd34</photo>"), x("<photo>ab12</photo>")] {
+            let shown = advertise(&presence(&announced), &avatar(Some("ab12")));
+            assert_eq!(shown.to_bytes(), advertised, "{announced}");
         }
         let none = presence(&x("<photo/>"));
         assert_eq!(advertise(&none, &avatar(Some("ab12"))).to_bytes(), none.to_bytes());

@@ -134,8 +134,8 @@ mod tests {
         assert!(connections.admit(a, 3, 2).is_ok());
         for loopback in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
             let loopback = loopback.parse().unwrap();
-            let places: Vec<_> = (0..3).map(|_| connections.admit_address(loopback, 2)).collect();
-            assert!(places.iter().all(Result::is_ok), "{loopback}: {places:?}");
+            let permits: Vec<_> = (0..3).map(|_| connections.admit_address(loopback, 2)).collect();
+            assert!(permits.iter().all(Result::is_ok), "{loopback}: {permits:?}");
         }
     }
 }

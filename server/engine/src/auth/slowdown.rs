@@ -183,9 +183,9 @@ struct Login<'a> {
 /// PURE: the times at which debts end, by the hashes of their keys. Each key uses two slots and reads the lower one, so it
 /// suffers from the debts of other keys only if both slots collide (a count-min sketch).
 #[derive(Default)]
-struct Debts(Vec<Duration>);
+struct DebtSketch(Vec<Duration>);
 
-impl Debts {
+impl DebtSketch {
     fn slots(key: u64) -> [usize; 2] {
         [key as usize % SLOTS, (key >> 32) as usize % SLOTS]
     }
@@ -217,10 +217,10 @@ struct Counts {
     keys: RandomState,
     /// The limits with which the debts were made.
     rates: Rates,
-    addresses: Debts,
-    accounts: Debts,
+    addresses: DebtSketch,
+    accounts: DebtSketch,
     /// For each pair of account and address, by [`Rates::few_failures`].
-    pairs: Debts,
+    pairs: DebtSketch,
     /// The pairs with a successful login. When the set is full, it replaces `known_earlier`.
     known: HashSet<u64>,
     known_earlier: HashSet<u64>,
@@ -231,7 +231,8 @@ impl Counts {
     fn count(&mut self, login: &Login<'_>, rates: Rates, now: Duration) -> Option<Duration> {
         if self.rates != rates {
             // Debts are times, which would mean other numbers of passwords now.
-            (self.rates, self.addresses, self.accounts) = (rates, Debts::default(), Debts::default());
+            (self.rates, self.addresses, self.accounts) =
+                (rates, DebtSketch::default(), DebtSketch::default());
         }
         let pair = self.keys.hash_one((login.user, login.network));
         let is_known = self.known.contains(&pair) || self.known_earlier.contains(&pair);
@@ -267,7 +268,7 @@ impl Counts {
 mod tests {
     use super::*;
 
-    const AT_ONCE: Option<Duration> = Some(Duration::ZERO);
+    const NO_DELAY: Option<Duration> = Some(Duration::ZERO);
 
     fn address(number: u32) -> IpAddr {
         IpAddr::from(number.to_be_bytes())
@@ -293,7 +294,7 @@ mod tests {
         let results = (0..36_000_u64)
             .filter(|step| log_in(&mut counts, &step.to_string(), 1, true, step / 10).is_some());
         assert!((1_800..=1_800 + 111).contains(&results.count()));
-        assert_eq!(log_in(&mut counts, "kim", 2, false, 3_600), AT_ONCE);
+        assert_eq!(log_in(&mut counts, "kim", 2, false, 3_600), NO_DELAY);
     }
 
     #[test]
@@ -304,7 +305,7 @@ mod tests {
             log_in(&mut counts, &format!("user{name}"), 1, true, 0);
         }
         assert_eq!(log_in(&mut counts, "lee", 1, false, 0), None);
-        assert_eq!(log_in(&mut counts, "kim", 1, false, 0), AT_ONCE);
+        assert_eq!(log_in(&mut counts, "kim", 1, false, 0), NO_DELAY);
     }
 
     #[test]
@@ -315,7 +316,7 @@ mod tests {
             assert_eq!(log_in(&mut counts, "kim", 1, true, 0), right);
         }
         assert_eq!(log_in(&mut counts, "kim", 1, false, 0), None);
-        assert_eq!(log_in(&mut counts, "kim", 1, false, 30), AT_ONCE);
+        assert_eq!(log_in(&mut counts, "kim", 1, false, 30), NO_DELAY);
     }
 
     #[test]
@@ -327,12 +328,12 @@ mod tests {
                 log_in(&mut counts, "kim", from, true, second);
             }
         }
-        assert_eq!(log_in(&mut counts, "kim", 4, false, 600), AT_ONCE, "from a new address");
+        assert_eq!(log_in(&mut counts, "kim", 4, false, 600), NO_DELAY, "from a new address");
         for from in 100..200 {
             log_in(&mut counts, "kim", from, true, 600);
         }
         assert_eq!(log_in(&mut counts, "kim", 4, false, 600), None);
-        assert_eq!(log_in(&mut counts, "kim", 0, false, 600), AT_ONCE, "from a known address");
+        assert_eq!(log_in(&mut counts, "kim", 0, false, 600), NO_DELAY, "from a known address");
     }
 
     #[test]
@@ -343,7 +344,7 @@ mod tests {
         for _ in 0..500 {
             let delay = log_in(&mut counts, "kim", 1, true, second).unwrap();
             assert!(log_in(&mut counts, "kim", 1, false, second).is_some());
-            assert_eq!(log_in(&mut counts, "lee", 1, false, second), AT_ONCE);
+            assert_eq!(log_in(&mut counts, "lee", 1, false, second), NO_DELAY);
             second += delay.as_secs();
         }
     }

@@ -184,7 +184,7 @@ pub struct Schedule<J> {
     /// The keys with a job that is ready, running, or returning its effects, and the jobs that wait behind it.
     keys: HashMap<u64, VecDeque<(Urgency, J)>>,
     urgent: VecDeque<(u64, J)>,
-    patient: VecDeque<(u64, J)>,
+    low_urgency: VecDeque<(u64, J)>,
     in_a_row: u32,
 }
 
@@ -199,7 +199,7 @@ impl<J> Schedule<J> {
             running: 0,
             keys: HashMap::new(),
             urgent: VecDeque::new(),
-            patient: VecDeque::new(),
+            low_urgency: VecDeque::new(),
             in_a_row: 0,
         }
     }
@@ -256,7 +256,7 @@ impl<J> Schedule<J> {
     fn make_ready(&mut self, key: u64, urgency: Urgency, job: J) {
         match urgency {
             Urgency::High => self.urgent.push_back((key, job)),
-            Urgency::Low => self.patient.push_back((key, job)),
+            Urgency::Low => self.low_urgency.push_back((key, job)),
         }
     }
 
@@ -264,7 +264,7 @@ impl<J> Schedule<J> {
         if self.running >= self.workers {
             return None;
         }
-        let others_turn = self.in_a_row >= MAX_URGENT_IN_A_ROW && !self.patient.is_empty();
+        let others_turn = self.in_a_row >= MAX_URGENT_IN_A_ROW && !self.low_urgency.is_empty();
         let next = if others_turn { None } else { self.urgent.pop_front() };
         let next = match next {
             Some(urgent) => {
@@ -273,7 +273,7 @@ impl<J> Schedule<J> {
             }
             None => {
                 self.in_a_row = 0;
-                self.patient.pop_front()?
+                self.low_urgency.pop_front()?
             }
         };
         self.running += 1;

@@ -104,7 +104,7 @@ impl Step {
 
     /// The command is complete, with a result.
     #[must_use]
-    pub fn tell(form: Form) -> Step {
+    pub fn done_with(form: Form) -> Step {
         Step::Done { payload: vec![form.to_element()], notes: Vec::new() }
     }
 
@@ -125,7 +125,7 @@ impl Step {
 }
 
 /// A command with one form or none.
-pub struct Simple {
+pub struct SimpleCommand {
     /// See [`Command::node`].
     pub node: &'static str,
     /// See [`Command::name`].
@@ -136,7 +136,7 @@ pub struct Simple {
     pub act: fn(Call, Answers) -> NextStep,
 }
 
-impl Command for Simple {
+impl Command for SimpleCommand {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -150,5 +150,17 @@ impl Command for Simple {
             (Some(form), None) => Step::ask(form()).ready(),
             (_, answers) => (self.act)(call, answers.unwrap_or_default()),
         }
+    }
+}
+
+/// The former name of [`SimpleCommand`].
+#[deprecated(since = "0.4.0", note = "renamed to `SimpleCommand`")]
+pub type Simple = SimpleCommand;
+
+impl Step {
+    /// The former name of [`Step::done_with`].
+    #[deprecated(since = "0.4.0", note = "renamed to `Step::done_with`")]
+    pub fn tell(form: Form) -> Step {
+        Self::done_with(form)
     }
 }

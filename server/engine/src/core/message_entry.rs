@@ -22,7 +22,7 @@ pub struct Entry {
     /// The id of the message in the store (XEP-0359).
     pub id: StanzaId,
     /// Whether the account sent or received the message.
-    pub way: Way,
+    pub way: CopyDirection,
     /// The message as it was sent. `None` if no session needs its text.
     pub message: Option<Stanza>,
     /// The sessions chosen to receive the message itself. Other sessions may get a carbon copy.
@@ -100,18 +100,18 @@ pub fn is_id_of(child: &Element, account: &BareJid) -> bool {
 
 /// The direction of the copied message, as seen from the account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum CopyDirection {
     /// The account received it (§7).
     Received,
     /// One of the account's resources sent it (§8).
     Sent,
 }
 
-impl Way {
+impl CopyDirection {
     fn name(self) -> &'static str {
         match self {
-            Way::Received => "received",
-            Way::Sent => "sent",
+            CopyDirection::Received => "received",
+            CopyDirection::Sent => "sent",
         }
     }
 }
@@ -119,7 +119,7 @@ impl Way {
 /// Whether §6.1 permits copies of the message. Always `false` for errors: an error does not show which message it answers, so the
 /// session that has sent this message decides (`session/carbons.rs`).
 #[must_use]
-pub fn is_eligible(stanza: &Stanza, way: Way) -> bool {
+pub fn is_eligible(stanza: &Stanza, way: CopyDirection) -> bool {
     let Kind::Message(kind @ (MessageType::Chat | MessageType::Normal | MessageType::Headline)) =
         stanza.kind()
     else {
@@ -142,7 +142,7 @@ pub fn is_eligible(stanza: &Stanza, way: Way) -> bool {
     }
     // A room sends private messages of occupants to each joined resource itself.
     let by_occupant = from_room && stanza.from().is_some_and(|from| from.resource().is_some());
-    if way == Way::Received && by_occupant && !invites {
+    if way == CopyDirection::Received && by_occupant && !invites {
         return false;
     }
     kind == MessageType::Chat || spoken || invites
@@ -153,7 +153,7 @@ pub fn is_eligible(stanza: &Stanza, way: Way) -> bool {
 pub fn copies(
     routes: &dyn Routes,
     stanza: &Stanza,
-    way: Way,
+    way: CopyDirection,
     account: &BareJid,
     gets_it: impl Fn(&FullJid, BindIndex) -> bool,
 ) -> Effects {
@@ -173,7 +173,7 @@ pub fn copies(
 
 /// The copy of a message in its wrapper (XEP-0297), still without `to`.
 #[must_use]
-pub fn copy(stanza: &Stanza, way: Way, account: &BareJid) -> Stanza {
+pub fn copy(stanza: &Stanza, way: CopyDirection, account: &BareJid) -> Stanza {
     // RFC 6120 §10.3.1: a message without `to` is for the sender's own account.
     let original = match stanza.to() {
         Some(_) => stanza.to_element(),
@@ -192,7 +192,7 @@ pub fn copy(stanza: &Stanza, way: Way, account: &BareJid) -> Stanza {
 
 /// If a stanza is a copy for a resource, returns the direction and the copied message.
 #[must_use]
-pub fn copied(stanza: &Stanza) -> Option<(Way, &Element)> {
+pub fn copied(stanza: &Stanza) -> Option<(CopyDirection, &Element)> {
     let (Kind::Message(_), Some(from), Some(to)) = (stanza.kind(), stanza.from(), stanza.to()) else {
         return None;
     };
@@ -200,7 +200,7 @@ pub fn copied(stanza: &Stanza) -> Option<(Way, &Element)> {
     if to.resource().is_none() || !is_of_account(to, account) {
         return None;
     }
-    let (way, wrapping) = [Way::Received, Way::Sent]
+    let (way, wrapping) = [CopyDirection::Received, CopyDirection::Sent]
         .into_iter()
         .find_map(|way| Some((way, stanza.element().get_child(way.name(), ns::CARBONS)?)))?;
     let original = wrapping.get_child("forwarded", ns::FORWARD)?.get_child("message", ns::CLIENT)?;
@@ -210,9 +210,13 @@ pub fn copied(stanza: &Stanza) -> Option<(Way, &Element)> {
 /// If a stanza is the copy of a stored message that `account` has received, returns the id of this message.
 #[must_use]
 pub fn id_of_copied(stanza: &Stanza, account: &BareJid) -> Option<StanzaId> {
-    let (_, original) = copied(stanza).filter(|(way, _)| *way == Way::Received)?;
+    let (_, original) = copied(stanza).filter(|(way, _)| *way == CopyDirection::Received)?;
     id_in(original, account)
 }
+
+/// The former name of [`CopyDirection`].
+#[deprecated(since = "0.4.0", note = "renamed to `CopyDirection`")]
+pub type Way = CopyDirection;
 
 #[cfg(test)]
 mod carbons_tests {
@@ -260,7 +264,7 @@ mod carbons_tests {
             ("chat", &format!("{body}{OCCUPANT}"), false, true),
         ] {
             let stanza = message(kind, content);
-            let found = [Way::Received, Way::Sent].map(|way| is_eligible(&stanza, way));
+            let found = [CopyDirection::Received, CopyDirection::Sent].map(|way| is_eligible(&stanza, way));
             assert_eq!(found, [received, sent], "{kind} {content}");
             for hint in [
                 "<private xmlns='urn:xmpp:carbons:2'/>",
@@ -269,11 +273,15 @@ mod carbons_tests {
                 "<sent xmlns='urn:xmpp:carbons:2'/>",
             ] {
                 let stanza = message(kind, &format!("{content}{hint}"));
-                assert!(!is_eligible(&stanza, Way::Received) && !is_eligible(&stanza, Way::Sent), "{hint}");
+                assert!(
+                    !is_eligible(&stanza, CopyDirection::Received)
+                        && !is_eligible(&stanza, CopyDirection::Sent),
+                    "{hint}"
+                );
             }
         }
         let bare = message("chat", OCCUPANT).with_from(BareJid::new("r@rooms").unwrap());
-        assert!(is_eligible(&bare, Way::Received), "said by the room itself");
+        assert!(is_eligible(&bare, CopyDirection::Received), "said by the room itself");
     }
 
     #[tokio::test]
@@ -293,7 +301,7 @@ mod carbons_tests {
             };
             effects.into_iter().map(stanza).collect()
         };
-        let received = made(&message("chat", "<body>x</body>"), Way::Received);
+        let received = made(&message("chat", "<body>x</body>"), CopyDirection::Received);
         let to: Vec<&str> = received.iter().map(|copy| copy.to().unwrap().as_str()).collect();
         assert_eq!(to, ["a@here/y", "a@here/z"]);
         assert_eq!(
@@ -303,12 +311,15 @@ mod carbons_tests {
              to='a@here/x' type='chat'><body>x</body></message></forwarded></received></message>"
         );
         let (way, original) = copied(&received[0]).unwrap();
-        assert_eq!((way, original.attr("from")), (Way::Received, Some("r@rooms/b")));
+        assert_eq!((way, original.attr("from")), (CopyDirection::Received, Some("r@rooms/b")));
 
         let own = message("normal", "<body>x</body>").with_from(FullJid::new("a@here/z").unwrap());
-        let sent = made(&own, Way::Sent);
+        let sent = made(&own, CopyDirection::Sent);
         assert_eq!(sent.len(), 1, "not for its sender");
-        assert!(matches!(copied(&sent[0]), Some((Way::Sent, _))) && sent[0].element().attr("type").is_none());
+        assert!(
+            matches!(copied(&sent[0]), Some((CopyDirection::Sent, _)))
+                && sent[0].element().attr("type").is_none()
+        );
         for (from, to) in [("a@here/x", "a@here/y"), ("b@here", "a@here/y"), ("a@here", "a@here")] {
             let forged = received[0].with_from(jid::parse(from).unwrap()).with_to(jid::parse(to).unwrap());
             assert!(copied(&forged).is_none(), "{from} {to}");

@@ -122,7 +122,7 @@ impl Requests {
     }
 
     /// Creates a request `from` an address of this server `to` another address. Returns the stanza to send, with a new id, and
-    /// the future answer. The timeout `patience` starts now.
+    /// the future answer. The timeout `answer_timeout` starts now.
     ///
     /// # Errors
     /// [`TooMany`]: the request must not be sent.
@@ -131,7 +131,7 @@ impl Requests {
         (from, to): (Jid, Jid),
         kind: IqType,
         payload: Element,
-        patience: Duration,
+        answer_timeout: Duration,
     ) -> Result<(Stanza, Answer), TooMany> {
         let (waiter, answer) = oneshot::channel();
         let begun = self.shared.table.lock().begin(from.clone(), to.clone(), waiter);
@@ -145,8 +145,8 @@ impl Requests {
             .append(payload)
             .build();
         let iq = Stanza::from_parts(Kind::Iq(kind), Some(from), Some(to), iq);
-        let pending = Forget { number, shared: Arc::clone(&self.shared) };
-        Ok((iq, Answer { answer, pending, deadline: Instant::now() + patience }))
+        let pending = PendingGuard { number, shared: Arc::clone(&self.shared) };
+        Ok((iq, Answer { answer, pending, deadline: Instant::now() + answer_timeout }))
     }
 
     /// Processes an IQ of type result or error for the server or an account, and wakes the task that waits for it. R11: late,
@@ -201,17 +201,17 @@ pub fn is_answer_for_domain(stanza: &Stanza) -> bool {
 /// The future answer of a request. Dropping it cancels the request.
 pub struct Answer {
     answer: oneshot::Receiver<Stanza>,
-    pending: Forget,
+    pending: PendingGuard,
     deadline: Instant,
 }
 
 /// Removes the request from the table when it is dropped.
-struct Forget {
+struct PendingGuard {
     number: u64,
     shared: Arc<Shared>,
 }
 
-impl Drop for Forget {
+impl Drop for PendingGuard {
     fn drop(&mut self) {
         self.shared.table.lock().forget(self.number);
     }
@@ -244,7 +244,7 @@ mod tests {
     use crate::routing;
     use crate::routing::router::Origin;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
     fn jid(text: &str) -> Jid {
         Jid::new(text).unwrap()
@@ -257,7 +257,7 @@ mod tests {
 
     fn ask(requests: &Requests) -> (Stanza, Answer) {
         let ping = Element::bare("ping", ns::PING);
-        requests.begin((jid("d"), jid("a@d/r")), IqType::Get, ping, PATIENCE).unwrap()
+        requests.begin((jid("d"), jid("a@d/r")), IqType::Get, ping, ANSWER_TIMEOUT).unwrap()
     }
 
     /// R11: an answer wakes the waiting task once. A second answer is ignored.
@@ -314,7 +314,8 @@ mod tests {
     async fn an_answer_without_a_recipient_is_for_the_account() {
         let requests = requests();
         let ping = Element::bare("ping", ns::PING);
-        let (iq, answer) = requests.begin((jid("a@d"), jid("a@d/r")), IqType::Get, ping, PATIENCE).unwrap();
+        let (iq, answer) =
+            requests.begin((jid("a@d"), jid("a@d/r")), IqType::Get, ping, ANSWER_TIMEOUT).unwrap();
         let element = iq.result(None).element().clone();
         requests.answered(&Stanza::from_parts(Kind::Iq(IqType::Result), Some(jid("a@d/r")), None, element));
         assert!(answer.wait().await.is_ok());
@@ -334,7 +335,7 @@ mod tests {
         let node = Arc::new(crate::testing::context());
         let ping = Element::bare("ping", ns::PING);
         let addresses = (jid("localhost"), jid("a@localhost/r"));
-        let (iq, answer) = node.requests.begin(addresses, IqType::Get, ping, PATIENCE).unwrap();
+        let (iq, answer) = node.requests.begin(addresses, IqType::Get, ping, ANSWER_TIMEOUT).unwrap();
         let (told, outcome) = oneshot::channel();
         answer.then(&node, move |outcome| {
             let _ = told.send(outcome.is_ok());

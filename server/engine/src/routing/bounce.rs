@@ -41,7 +41,7 @@ pub fn too_large(node: &NodeContext, stanza: &Stanza, most: usize) -> Effects {
 }
 
 /// The message cannot be stored now, so it is not delivered either.
-pub fn no_room(node: &NodeContext, stanza: &Stanza) -> Effects {
+pub fn storage_full(node: &NodeContext, stanza: &Stanza) -> Effects {
     let text = "the server keeps no more messages now: its disks are nearly full";
     answer(node, stanza, StanzaError::new(StanzaCondition::ResourceConstraint, text))
 }
@@ -55,7 +55,7 @@ pub fn not_stored(node: &NodeContext, stanza: &Stanza, error: &StorageError) -> 
             StanzaError::new(StanzaCondition::ResourceConstraint, text)
         }
         StorageError::NoRoom { .. } | StorageError::NoRoomInGroup | StorageError::DatabaseFull => {
-            return no_room(node, stanza);
+            return storage_full(node, stanza);
         }
         error => {
             tracing::warn!(%error, "a message could not be kept");
@@ -137,6 +137,12 @@ fn error_condition(stanza: &Stanza) -> Option<StanzaCondition> {
     let error = stanza.element().get_child("error", ns::CLIENT)?;
     let condition = |name| StanzaCondition::ALL.iter().copied().find(|known| known.name() == name);
     error.children().filter(|child| child.ns() == ns::STANZA_ERRORS).find_map(|child| condition(child.name()))
+}
+
+/// The former name of [`storage_full`].
+#[deprecated(since = "0.4.0", note = "renamed to `storage_full`")]
+pub fn no_room(node: &NodeContext, stanza: &Stanza) -> Effects {
+    storage_full(node, stanza)
 }
 
 #[cfg(test)]

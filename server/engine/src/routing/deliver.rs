@@ -121,7 +121,7 @@ pub fn deliver_to(
     debug!(stop = "delivery.local", to = %session.jid);
     let presence = matches!(stanza.kind(), Kind::Presence(_));
     if is_unsolicited_presence(node, session.shown(), &stanza) {
-        let fits = has_room_for_stranger(node, session, &stanza);
+        let fits = has_capacity_for_stranger(node, session, &stanza);
         match if fits { session.deliver(stanza, share) } else { Err(Refused::Full) } {
             Ok(()) => node.metrics.delivery(Delivery::Delivered),
             Err(Refused::Full) => node.metrics.incoming.count(IncomingEvent::StrangerRefused),
@@ -152,7 +152,7 @@ const MAX_STRANGER_PRESENCE_BYTES: usize = 16 << 10;
 const STRANGER_BYTES_PER_SLOT: usize = 24;
 
 /// Whether a stranger's presence leaves most of the mailbox to others.
-fn has_room_for_stranger(node: &NodeContext, session: &SessionHandle, presence: &Stanza) -> bool {
+fn has_capacity_for_stranger(node: &NodeContext, session: &SessionHandle, presence: &Stanza) -> bool {
     let config = node.config();
     let share =
         (config.limits.mailbox_stanzas * STRANGER_BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);

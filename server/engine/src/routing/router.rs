@@ -32,7 +32,7 @@ use super::slow::Pace;
 use super::{Next, bounce, deliver, new_accounts, rooms};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::message_entry::Way;
+use crate::core::message_entry::CopyDirection;
 use crate::core::own_requests::is_answer_for_domain;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
 use crate::core::{message_entry, pipeline};
@@ -325,7 +325,7 @@ impl RoutingAttempt<'_> {
         let next = match self.deliver(stanza, &receivers) {
             Ok(_) if receivers.is_empty() => waiting_messages::no_recipient(node, stanza, &account),
             Ok(slow) => self.brake(slow),
-            // `deliver.rs` closes a session that has no room for presence.
+            // `deliver.rs` closes a session that has no space for presence.
             Err(Congested) if matches!(stanza.kind(), Kind::Presence(_)) => Next::NOTHING,
             Err(Congested) => return Next::Effects(bounce::congested(node, stanza)),
         };
@@ -339,10 +339,10 @@ impl RoutingAttempt<'_> {
         account: &BareJid,
         gets_it: impl Fn(&FullJid, BindIndex) -> bool,
     ) -> Effects {
-        if !self.is_first || !message_entry::is_eligible(stanza, Way::Received) {
+        if !self.is_first || !message_entry::is_eligible(stanza, CopyDirection::Received) {
             return Effects::new();
         }
-        message_entry::copies(&*self.node.routes, stanza, Way::Received, account, gets_it)
+        message_entry::copies(&*self.node.routes, stanza, CopyDirection::Received, account, gets_it)
     }
 }
 
@@ -568,7 +568,7 @@ impl RoutingAttempt<'_> {
             && stored_messages::needs_durable_commit(node, stanza, account, policy.archive)
         {
             // A message that cannot be stored is not delivered either.
-            return Err(Next::Effects(bounce::no_room(node, stanza)));
+            return Err(Next::Effects(bounce::storage_full(node, stanza)));
         }
         if let Some(permit) = routable.permit.take().or_else(|| node.routing().permits.free(stanza.from())) {
             return Ok(PreparedMessage::new(

@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(
             slow.pace(&receiver, now),
             pause(MAX_SENDER_DELAY),
-            "the next message shows whether there is room"
+            "the next message shows whether there is space"
         );
         slow.remove(&receiver);
         assert_eq!(slow.pace(&receiver, now), None);

@@ -336,7 +336,7 @@ impl Session {
                     _ => Next::Wait(self.commit_priority(priority)),
                 }
             }
-            SessionChange::Interested { version } => match self.state.roster_told(*version) {
+            SessionChange::Interested { version } => match self.state.roster_sent(*version) {
                 Some(since) => Next::Wait(self.missing_pushes(since)),
                 None => Next::NOTHING,
             },
@@ -478,13 +478,13 @@ impl Session {
         let mut left = std::mem::take(&mut self.unsent);
         left.extend(self.outbox.take_undelivered());
         let remaining = self.release_waiting();
-        self.outbox.close(self.outbox.last_words(error));
+        self.outbox.close(self.outbox.closing_bytes(error));
         let mut effects = self.state.shutdown();
         self.end_announcement(&mut effects);
         // An invisible session (XEP-0186) was recorded as logged out when it became invisible.
         let logout = self.state.invisible().is_none();
         let logout =
-            logout.then(|| logouts::logout(self.state.jid(), self.node.now(), &self.state.last_word()));
+            logout.then(|| logouts::logout(self.state.jid(), self.node.now(), &self.state.final_presence()));
         let pressure = Arc::clone(self.outbox.pressure());
         self.show();
         let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());

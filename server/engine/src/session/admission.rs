@@ -6,7 +6,7 @@
 //! client tries again later.
 //!
 //! One commit ends many binds at once. The next ones would then start together, and meet again in each later queue. So each of
-//! them waits for a different time first ([`SPREAD`]).
+//! them waits for a different time first ([`MAX_START_DELAY`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -19,7 +19,7 @@ use althing_base::metrics::Waiting;
 use crate::core::context::NodeContext;
 
 /// Binds that had to wait start within this time after they have got their permit.
-const SPREAD: Duration = Duration::from_millis(20);
+const MAX_START_DELAY: Duration = Duration::from_millis(20);
 
 /// Limits the binds of one node.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Admission {
 fn jitter(number: u32) -> Duration {
     /// 2^32 divided by the golden ratio.
     const STEP: u32 = 0x9e37_79b9;
-    SPREAD.mul_f64(f64::from(number.wrapping_mul(STEP)) / f64::from(u32::MAX))
+    MAX_START_DELAY.mul_f64(f64::from(number.wrapping_mul(STEP)) / f64::from(u32::MAX))
 }
 
 /// Counts a waiting bind until it is dropped.
@@ -120,15 +120,15 @@ mod tests {
                 let here = waits.iter().filter(|wait| wait.as_millis() == ms).count();
                 assert!((1..=6).contains(&here), "{here} in millisecond {ms}: {waits:?}");
             }
-            assert!(waits.iter().all(|wait| *wait <= SPREAD), "{waits:?}");
+            assert!(waits.iter().all(|wait| *wait <= MAX_START_DELAY), "{waits:?}");
         }
     }
 
     /// P11: a bind that had to wait for a permit starts some time after it was free. Others start at once.
     #[tokio::test]
-    async fn p11_those_who_get_their_places_at_once_begin_one_after_the_other() {
+    async fn p11_binds_that_get_their_permits_at_once_begin_one_after_the_other() {
         let admission = Admission::new(8, 8, Waiting::for_tests());
-        let enter = || admission.enter().now_or_never().expect("there is room").unwrap();
+        let enter = || admission.enter().now_or_never().expect("there is space").unwrap();
         let held: Vec<_> = (0..8).map(|_| enter()).collect();
         let freed = Instant::now();
         let begun = join_all((0..8).map(async |_| {

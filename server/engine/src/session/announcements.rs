@@ -167,7 +167,7 @@ async fn settle(node: &Arc<NodeContext>, row: Announcement) -> Result<(), Storag
         if route.node == node.node_id {
             check(node, &task);
         } else {
-            node.routing().overflow.tell(node, route.node, task.into());
+            node.routing().overflow.send_in_order(node, route.node, task.into());
         }
     }
     Ok(())
@@ -176,6 +176,6 @@ async fn settle(node: &Arc<NodeContext>, row: Announcement) -> Result<(), Storag
 /// Asks a session of this node to check a row with its address. If the session cannot, the next sweep asks again.
 pub fn check(node: &NodeContext, task: &CheckAnnouncement) {
     if let Some(session) = node.sessions.get(task.owner) {
-        let _ = session.tell_of_servers(ServerEvent::Row { first_bind: task.first_bind });
+        let _ = session.notify_server_event(ServerEvent::Row { first_bind: task.first_bind });
     }
 }

@@ -114,8 +114,8 @@ session_actor! {
     notify_message(NewMessage),
     notify(Notify),
     notify_room_events(RoomEvents),
-    tell_lost(LostSessions),
-    tell_of_servers(ServerEvent),
+    notify_lost(LostSessions),
+    notify_server_event(ServerEvent),
     ;
     return_effects(JobEffects) -> bool,
     can_move(CanMove) -> bool,
@@ -315,16 +315,16 @@ impl SessionHandle {
     ///
     /// # Errors
     /// [`Refused`].
-    pub fn tell_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
-        Ok(self.actor.tell_lost(LostSessions(lost))?)
+    pub fn notify_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
+        Ok(self.actor.notify_lost(LostSessions(lost))?)
     }
 
     /// Notifies the session of an event that concerns other servers.
     ///
     /// # Errors
     /// [`Refused`].
-    pub fn tell_of_servers(&self, event: ServerEvent) -> Result<(), Refused> {
-        Ok(self.actor.tell_of_servers(event)?)
+    pub fn notify_server_event(&self, event: ServerEvent) -> Result<(), Refused> {
+        Ok(self.actor.notify_server_event(event)?)
     }
 
     /// Lets the session continue with the work of its own client.
@@ -643,3 +643,17 @@ pub enum EndReason {
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct End(pub EndReason);
+
+impl SessionHandle {
+    /// The former name of [`SessionHandle::notify_lost`].
+    #[deprecated(since = "0.4.0", note = "renamed to `SessionHandle::notify_lost`")]
+    pub fn tell_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
+        self.notify_lost(lost)
+    }
+
+    /// The former name of [`SessionHandle::notify_server_event`].
+    #[deprecated(since = "0.4.0", note = "renamed to `SessionHandle::notify_server_event`")]
+    pub fn tell_of_servers(&self, event: ServerEvent) -> Result<(), Refused> {
+        self.notify_server_event(event)
+    }
+}

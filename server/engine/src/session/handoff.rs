@@ -32,7 +32,7 @@ use crate::session::pressure::Pressure;
 use crate::session::stream_management::handover::{Carried, HANDOVER_TIMEOUT, TransferredSession};
 
 /// Maximum number of sessions that are transferred at the same time.
-const AT_ONCE: usize = 128;
+const MAX_CONCURRENT_TRANSFERS: usize = 128;
 
 /// How long another node has to accept a session.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,9 +56,9 @@ pub struct Handoff {
 }
 
 impl Handoff {
-    /// Transfers sessions of this node to the others that are up and do not stop. New transfers start within `patience`.
+    /// Transfers sessions of this node to the others that are up and do not stop. New transfers start within `start_timeout`.
     #[must_use]
-    pub fn new(node: &Arc<NodeContext>, patience: Duration) -> Self {
+    pub fn new(node: &Arc<NodeContext>, start_timeout: Duration) -> Self {
         let up = |peer: NodeId| match node.routes.node_state(peer) {
             Some(NodeState::Up(incarnation)) if peer != node.node_id => Some((peer, incarnation)),
             _ => None,
@@ -66,8 +66,8 @@ impl Handoff {
         let stopping = node.routes.stopping_nodes();
         let staying = node.links.peers().into_iter().filter(|peer| !stopping.contains(peer));
         let targets = staying.filter_map(up).collect();
-        let (turns, now) = (Arc::new(Semaphore::new(AT_ONCE)), Instant::now());
-        let (until, stored) = (now + patience, now + STORE_TIMEOUT);
+        let (turns, now) = (Arc::new(Semaphore::new(MAX_CONCURRENT_TRANSFERS)), Instant::now());
+        let (until, stored) = (now + start_timeout, now + STORE_TIMEOUT);
         Handoff { node: Arc::clone(node), targets, turns, next: AtomicUsize::new(0), until, stored }
     }
 

@@ -70,7 +70,7 @@ pub async fn announce(node: Arc<NodeContext>, mut ended: mpsc::Receiver<Ended>) 
         if !is_orderly || !matches!(node.routes.node_state(lost), Some(NodeState::Up(_))) {
             let mut lost = Lost::new(sessions.clone(), &node.seen_keys);
             lost.is_crash = !is_orderly;
-            tell(&node, lost);
+            notify_all(&node, lost);
         }
         node.announced_losses().one_more();
         if !sessions.is_empty() {
@@ -81,11 +81,11 @@ pub async fn announce(node: Arc<NodeContext>, mut ended: mpsc::Receiver<Ended>) 
 
 /// Notifies all sessions and components of this node. A session with a full mailbox is closed, because its client would show the
 /// lost contacts as available forever.
-pub fn tell(node: &NodeContext, lost: Lost) {
+pub fn notify_all(node: &NodeContext, lost: Lost) {
     let lost = Arc::new(lost);
-    node.components().tell_lost(&lost);
+    node.components().notify_lost(&lost);
     for session in node.sessions.all() {
-        if session.tell_lost(Arc::clone(&lost)) == Err(Refused::Full) {
+        if session.notify_lost(Arc::clone(&lost)) == Err(Refused::Full) {
             node.metrics.mailbox_full();
             deliver::close_congested(&session);
         }
@@ -122,4 +122,10 @@ async fn close(node: Arc<NodeContext>, losses: u64) {
         );
     }
     join_all(sessions.iter().map(|session| session.end(EndReason::LeaseLost))).await;
+}
+
+/// The former name of [`notify_all`].
+#[deprecated(since = "0.4.0", note = "renamed to `notify_all`")]
+pub fn tell(node: &NodeContext, lost: Lost) {
+    notify_all(node, lost);
 }

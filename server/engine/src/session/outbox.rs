@@ -187,12 +187,12 @@ impl Outbox {
         let total = self.bytes.get() + length;
         let mut limit = self.limit.get() + self.allowance.get();
         if total > limit && self.bytes.get() <= self.limit.get() / 2 {
-            // A client that keeps up gets a single element of any size. There is still room for others after it.
+            // A client that keeps up gets a single element of any size. There is still space for others after it.
             self.allowance.set(self.allowance.get().max(length));
             limit = self.limit.get() + self.allowance.get();
         }
         if total > limit {
-            // An older presence that is replaced makes room.
+            // An older presence that is replaced makes space.
             let freed = self.queue.borrow().replaced_by(entry);
             if total - freed > limit {
                 return Err(Full);
@@ -364,7 +364,7 @@ impl Outbox {
 
     /// The final bytes of the stream: the error, if there is one, and the closing tag.
     #[must_use]
-    pub fn last_words(&self, error: Option<&StreamError>) -> Bytes {
+    pub fn closing_bytes(&self, error: Option<&StreamError>) -> Bytes {
         self.framing.last_words(error).into()
     }
 
@@ -607,6 +607,14 @@ impl Outbox {
     }
 }
 
+impl Outbox {
+    /// The former name of [`Outbox::closing_bytes`].
+    #[deprecated(since = "0.4.0", note = "renamed to `Outbox::closing_bytes`")]
+    pub fn last_words(&self, error: Option<&StreamError>) -> Bytes {
+        self.closing_bytes(error)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -652,7 +660,11 @@ mod tests {
         let outbox = outbox(100);
         let push = |length| outbox.push(Entry::Stanza(None), Bytes::from(vec![b'x'; length]));
         assert_eq!((push(50), push(1_000)), (Ok(false), Ok(false)));
-        assert_eq!((push(50), push(1)), (Ok(false), Err(Full)), "what comes meanwhile has room, and a bound");
+        assert_eq!(
+            (push(50), push(1)),
+            (Ok(false), Err(Full)),
+            "what comes meanwhile has space, and a bound"
+        );
         let mut out = Vec::new();
         assert!(outbox.take(&mut out).await);
         outbox.written(out.len());

@@ -27,7 +27,7 @@ pub struct ReorderBuffer<M, U> {
     highest: u64,
     /// The highest number of a message that the store has [assigned](Self::replace) to this session.
     assigned_to: u64,
-    /// The highest of these numbers that had no room. Up to there, only the store knows which messages are for this session:
+    /// The highest of these numbers that had no space. Up to there, only the store knows which messages are for this session:
     /// notifications may be older than the assignment.
     read_to: u64,
     /// Nothing later is passed on.
@@ -248,7 +248,7 @@ mod reorder_tests {
         assert!(buffer.pop().is_none() && buffer.gap() == Some((2, 2)));
         buffer.insert(2, 2);
         assert_eq!(pop_messages(&mut buffer), [2, 30, 40]);
-        // Messages for which the buffer has no room are read from the store, even if an older notification arrives.
+        // Messages for which the buffer has no space are read from the store, even if an older notification arrives.
         for number in 6..=200 {
             assert_eq!(buffer.replace(number, number), None);
         }

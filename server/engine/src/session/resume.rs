@@ -30,7 +30,7 @@ use crate::session::stream_management::handover::{
 use crate::session::stream_management::stream_records;
 
 /// How long to wait until this node's route table shows that the session has moved.
-const CATCH_UP: Duration = Duration::from_secs(10);
+const ROUTE_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait if another connection resumes the same session at the same time.
 const CONCURRENT_RESUME_TIMEOUT: Duration = Duration::from_secs(20);
@@ -62,7 +62,7 @@ pub async fn resume(
         node.metrics.streams.resumed(Resumed::Failed);
         return Err(UNKNOWN);
     };
-    let _place = node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?;
+    let _permit = node.admission().enter().await.map_err(|_| ResumeError::Unavailable)?;
     let claim = Claim { hash: hash(previd, &jid), handled };
     let fetched = find(node, &jid, claim).await;
     node.metrics.streams.resumed(match &fetched {
@@ -76,7 +76,7 @@ pub async fn resume(
             let closed = stream_records::close(node, &jid, &claim.hash).await;
             // The next messages of the client must arrive after those that the lost node had stored. After the timeout, the
             // client gets its answer anyway.
-            let _ = timeout(CATCH_UP, node.announced_losses().all(node)).await;
+            let _ = timeout(ROUTE_UPDATE_TIMEOUT, node.announced_losses().all(node)).await;
             return Err(closed.map_or(ResumeError::Unavailable, |handled| ResumeError::Unknown { handled }));
         }
         fetched => fetched?,
@@ -162,7 +162,7 @@ async fn fetch(
         UNKNOWN
     })?;
     // Wait until look-ups in this node's route table find the session here.
-    let _ = timeout(CATCH_UP, node.routes.wait_for(handed.index.log_index())).await;
+    let _ = timeout(ROUTE_UPDATE_TIMEOUT, node.routes.wait_for(handed.index.log_index())).await;
     Ok(handed)
 }
 

@@ -57,7 +57,7 @@ pub struct SessionState {
     /// The roster version that the client has.
     pushes: Pushes,
     /// The last presence that the client has broadcast, available or unavailable.
-    said: Option<Stanza>,
+    client_presence: Option<Stanza>,
     /// The account's avatar, which is part of the published presence.
     avatar: Avatar,
     /// Contacts with a subscription in either direction.
@@ -115,7 +115,7 @@ impl SessionState {
             index,
             presence: None,
             pushes: Pushes::new(version),
-            said: None,
+            client_presence: None,
             avatar: Avatar::default(),
             contacts: Arc::new(contacts),
             pending,
@@ -221,7 +221,7 @@ impl SessionState {
 
     /// Whether the session can remember all these receivers of directed presence.
     pub fn may_direct_to<'a>(&self, targets: impl IntoIterator<Item = &'a Jid>) -> bool {
-        self.directed.has_room_for(targets)
+        self.directed.has_capacity_for(targets)
     }
 
     /// The latest version of the roster that the session knows.
@@ -232,7 +232,7 @@ impl SessionState {
 
     /// The client was sent `version` of its roster and gets pushes from now on. If it lacks later changes, returns the version
     /// after which they have to be read.
-    pub fn roster_told(&mut self, version: u64) -> Option<u64> {
+    pub fn roster_sent(&mut self, version: u64) -> Option<u64> {
         self.pushes.record_sent(version)
     }
 
@@ -247,7 +247,7 @@ impl SessionState {
                 self.leave(&word);
                 self.forget_remote_presence();
             }
-            SessionChange::ClientPresence(presence) => self.said = Some(presence),
+            SessionChange::ClientPresence(presence) => self.client_presence = Some(presence),
             SessionChange::Directed(target) => {
                 self.remote.note_directed(&target);
                 self.directed.insert(target);
@@ -329,7 +329,7 @@ impl SessionState {
     /// The presence to publish, while the session is available and not invisible.
     #[must_use]
     pub fn visible(&self) -> Option<PresenceView> {
-        let presence = self.told_presence()?.clone();
+        let presence = self.announced_presence()?.clone();
         let visible =
             PresenceView::new(self.jid.clone(), self.account.clone(), presence, Arc::clone(&self.contacts));
         Some(visible.within(self.privacy.rules()))
@@ -342,8 +342,8 @@ impl SessionState {
             return Vec::new();
         }
         self.avatar = avatar;
-        let told = self.said.as_ref().zip(self.presence.as_ref());
-        match told.and_then(|(said, shown)| published_presence::changed(said, shown, &self.avatar)) {
+        let told = self.client_presence.as_ref().zip(self.presence.as_ref());
+        match told.and_then(|(sent, shown)| published_presence::changed(sent, shown, &self.avatar)) {
             Some(presence) => {
                 [SessionChange::Presence(presence), SessionChange::Broadcast].map(Effect::Session).into()
             }
@@ -392,7 +392,7 @@ impl SessionState {
                 self.recent.pop_front();
             }
         }
-        if let Some(presence) = self.told_presence().filter(|_| self.may_be_seen_by(&change.contact)) {
+        if let Some(presence) = self.announced_presence().filter(|_| self.may_be_seen_by(&change.contact)) {
             match (before.is_from(), change.subscription.is_from()) {
                 (false, true) => effects.push(Effect::Route(presence.with_to(change.contact))),
                 (true, false) => {
@@ -431,7 +431,7 @@ impl SessionState {
     /// The session becomes unavailable. Prepares the presence `word` for all who have seen it as available: contacts, the
     /// account's other resources, and the receivers of directed presence (RFC 6121 §4.5.2, §4.6.3).
     fn leave(&mut self, word: &Stanza) {
-        let (told, directed) = (self.told_presence().is_some(), self.directed.take());
+        let (told, directed) = (self.announced_presence().is_some(), self.directed.take());
         if told || self.took_over {
             let broadcast = self.broadcast(word.clone());
             self.untold.push(broadcast);
@@ -463,9 +463,9 @@ impl SessionState {
 
     /// The final presence of the session: the client's own unavailable presence, or one that the server creates.
     #[must_use]
-    pub fn last_word(&self) -> Stanza {
-        let gone = |said: &&Stanza| said.kind() == Kind::Presence(PresenceType::Unavailable);
-        self.said.as_ref().filter(gone).cloned().unwrap_or_else(|| self.unavailable())
+    pub fn final_presence(&self) -> Stanza {
+        let gone = |sent: &&Stanza| sent.kind() == Kind::Presence(PresenceType::Unavailable);
+        self.client_presence.as_ref().filter(gone).cloned().unwrap_or_else(|| self.unavailable())
     }
 
     /// An unavailable presence that the server creates for the session.
@@ -476,6 +476,20 @@ impl SessionState {
             .set(name!("type"), PresenceType::Unavailable.name())
             .build();
         Stanza::from_parts(kind, Some(self.jid.clone().into()), None, element)
+    }
+}
+
+impl SessionState {
+    /// The former name of [`SessionState::roster_sent`].
+    #[deprecated(since = "0.4.0", note = "renamed to `SessionState::roster_sent`")]
+    pub fn roster_told(&mut self, version: u64) -> Option<u64> {
+        self.roster_sent(version)
+    }
+
+    /// The former name of [`SessionState::final_presence`].
+    #[deprecated(since = "0.4.0", note = "renamed to `SessionState::final_presence`")]
+    pub fn last_word(&self) -> Stanza {
+        self.final_presence()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Counts the accounts of a domain (XEP-0133 §4.13), or those that are disabled (§4.14).
 
-use althing_engine::core::command::{NextStep, Simple};
+use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Field};
 use althing_proto::stanza::StanzaError;
 use althing_storage::{ListAccounts, ListDisabled};
@@ -10,14 +10,14 @@ use super::{Call, Step, failed, result};
 /// Number of accounts that are read from the store at a time.
 const ACCOUNTS_PER_PAGE: usize = 1_000;
 
-pub(super) const REGISTERED: Simple = Simple {
+pub(super) const REGISTERED: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-registered-users-num",
     name: "Get Number of Registered Users",
     form: None,
     act: registered,
 };
 
-pub(super) const DISABLED: Simple = Simple {
+pub(super) const DISABLED: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-disabled-users-num",
     name: "Get Number of Disabled Users",
     form: None,
@@ -48,7 +48,7 @@ async fn count(call: Call, disabled: bool, field: Field) -> Result<Step, StanzaE
         let page = page.map_err(|error| failed(&error))?;
         count += page.len();
         if page.len() < ACCOUNTS_PER_PAGE {
-            return Ok(Step::tell(result().with(field.value(count.to_string()))));
+            return Ok(Step::done_with(result().with(field.value(count.to_string()))));
         }
         last = page.into_iter().next_back();
     }

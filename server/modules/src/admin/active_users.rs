@@ -5,28 +5,28 @@
 
 use std::collections::BTreeSet;
 
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_engine::routing::nodes::usage::usage;
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, form, listed, max_items, result};
 
-pub(super) const ACTIVE_NUM: Simple = Simple {
+pub(super) const ACTIVE_NUM: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-active-users-num",
     name: "Get Number of Active Users",
     form: None,
     act: |call, _| count(call, true, "activeusersnum", "The number of active users"),
 };
 
-pub(super) const IDLE_NUM: Simple = Simple {
+pub(super) const IDLE_NUM: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-idle-users-num",
     name: "Get Number of Idle Users",
     form: None,
     act: |call, _| count(call, false, "idleusersnum", "The number of idle users"),
 };
 
-pub(super) const ACTIVE: Simple = Simple {
+pub(super) const ACTIVE: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-active-users",
     name: "Get List of Active Users",
     form: Some(|| ask("Requesting List of Active Users", "active")),
@@ -34,7 +34,7 @@ pub(super) const ACTIVE: Simple = Simple {
 };
 
 // XEP-0133 uses the same field name for active and idle users, in its registry and in its examples.
-pub(super) const IDLE: Simple = Simple {
+pub(super) const IDLE: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-idle-users",
     name: "Get List of Idle Users",
     form: Some(|| ask("Requesting List of Idle Users", "idle")),
@@ -50,7 +50,7 @@ fn count(call: Call, active: bool, var: &'static str, label: &'static str) -> Ne
     Box::pin(async move {
         let (users, silent) = users(&call, active).await?;
         let field = Field::text(var).labelled(label).value(users.len().to_string());
-        Ok(with_silent_nodes_note(Step::tell(result().with(field)), silent))
+        Ok(with_silent_nodes_note(Step::done_with(result().with(field)), silent))
     })
 }
 

@@ -2,15 +2,19 @@
 //! are names, which belong to the vCard of the user.
 
 use althing_engine::auth::{CreateError, create_account};
-use althing_engine::core::command::{NextStep, Simple};
+use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::sasl::Secret;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, account, account_field, form, not_acceptable};
 
-pub(super) const COMMAND: Simple =
-    Simple { node: "http://jabber.org/protocol/admin#add-user", name: "Add User", form: Some(ask), act };
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
+    node: "http://jabber.org/protocol/admin#add-user",
+    name: "Add User",
+    form: Some(ask),
+    act,
+};
 
 fn ask() -> Form {
     form("Adding a User", "Fill out this form to add a user.")

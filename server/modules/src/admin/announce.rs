@@ -1,6 +1,6 @@
 //! Sends a message once to each session of a domain, on all nodes (XEP-0133 §4.23; C10).
 
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_engine::routing::nodes::account_events;
 use althing_engine::routing::nodes::account_events::Announced;
 use althing_proto::form::{Answers, Field, Form};
@@ -8,7 +8,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, form};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#announce",
     name: "Send Announcement to Online Users",
     form: Some(ask),

@@ -1,14 +1,14 @@
 //! Changes the password of an account (XEP-0133 §4.7).
 
 use althing_engine::auth::{CreateError, set_password};
-use althing_engine::core::command::{NextStep, Simple};
+use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::sasl::Secret;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
 use super::{Call, Step, account, account_field, form, not_acceptable};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#change-user-password",
     name: "Change User Password",
     form: Some(ask),

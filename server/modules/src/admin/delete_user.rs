@@ -1,12 +1,12 @@
 //! Deletes accounts with all their data, and ends their sessions (XEP-0133 §4.2).
 
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Form};
 
 use super::{Call, Step, accounts, accounts_field, failed, form};
 use crate::remove_account;
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#delete-user",
     name: "Delete User",
     form: Some(ask),

@@ -2,12 +2,12 @@
 //! again. Their data stays.
 
 use althing_engine::auth::disable_account;
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Form};
 
 use super::{Call, Step, accounts, accounts_field, failed, form};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#disable-user",
     name: "Disable User",
     form: Some(ask),

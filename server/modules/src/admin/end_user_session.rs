@@ -1,13 +1,13 @@
 //! Ends one session by its full JID, or all sessions of an account by its bare JID, on any node (XEP-0133 §4.5).
 
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_engine::session::ending;
 use althing_engine::session::ending::Ending;
 use althing_proto::form::{Answers, Form};
 
 use super::{Call, MAX_ADDRESSES, Step, accounts_field, form, not_acceptable};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#end-user-session",
     name: "End User Session",
     form: Some(ask),

@@ -198,7 +198,7 @@ fn listed(node: &NodeContext, answers: &Answers, var: &str, label: &str, users: 
     }
     let cut = users.len() > most;
     let field = Field::jids(var).labelled(label).all(users.into_iter().take(most));
-    let step = Step::tell(result().with(field));
+    let step = Step::done_with(result().with(field));
     if cut { step.note(NoteKind::Info, format!("there are more; these are the first {most}")) } else { step }
 }
 

@@ -1,11 +1,11 @@
 //! Lists the users of a domain that have sessions on any node, sorted by name (XEP-0133 §4.20).
 
-use althing_engine::core::command::{NextStep, Simple};
+use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Form};
 
 use super::{Call, form, listed, max_items, online};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-online-users-list",
     name: "Get List of Online Users",
     form: Some(ask),

@@ -1,11 +1,11 @@
 //! Counts the users of a domain that have sessions on any node (XEP-0133 §4.15).
 
-use althing_engine::core::command::{NextStep, Simple};
+use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Field};
 
 use super::{Call, Step, online, result};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-online-users-num",
     name: "Get Number of Online Users",
     form: None,
@@ -16,6 +16,6 @@ fn act(call: Call, _: Answers) -> NextStep {
     Box::pin(async move {
         let count = online(&call).await?.len();
         let field = Field::text("onlineusersnum").labelled("The number of online users");
-        Ok(Step::tell(result().with(field.value(count.to_string()))))
+        Ok(Step::done_with(result().with(field.value(count.to_string()))))
     })
 }

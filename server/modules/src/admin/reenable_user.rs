@@ -1,12 +1,12 @@
 //! Enables disabled accounts, so that their users can log in again (XEP-0133 §4.4).
 
 use althing_engine::auth::enable_account;
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Form};
 
 use super::{Call, Step, accounts, accounts_field, failed, form};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#reenable-user",
     name: "Re-Enable User",
     form: Some(ask),

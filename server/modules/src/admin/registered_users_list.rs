@@ -1,12 +1,12 @@
 //! Lists the accounts of a domain, sorted by name (XEP-0133 §4.18).
 
-use althing_engine::core::command::{NextStep, Simple};
+use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Form};
 use althing_storage::ListAccounts;
 
 use super::{Call, failed, form, listed, max_items, requested_list_length};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-registered-users-list",
     name: "Get List of Registered Users",
     form: Some(ask),

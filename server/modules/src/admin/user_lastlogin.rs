@@ -1,6 +1,6 @@
 //! Shows when users have logged in last (XEP-0133 §4.9).
 
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::jid::BareJid;
 use althing_proto::stanza::StanzaError;
@@ -9,7 +9,7 @@ use althing_storage::{Query, SummarizeAccounts};
 
 use super::{Call, Step, accounts, accounts_field, failed, form, known, result, sessions};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-user-lastlogin",
     name: "Get User Last Login Time",
     form: Some(ask),

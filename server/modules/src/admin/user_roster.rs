@@ -1,7 +1,7 @@
 //! Shows the rosters of accounts (XEP-0133 §4.8). The answer contains one form for each account, with the roster
 //! inside. If a roster does not fit into the answer, a note names the account instead.
 
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_engine::session::state::roster_pushes::item_element;
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::ns;
@@ -16,7 +16,7 @@ use super::{
 /// Maximum number of rosters in one answer, because each can be large.
 const MAX_ROSTERS: usize = 10;
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-user-roster",
     name: "Get User Roster",
     form: Some(ask),

@@ -1,12 +1,12 @@
 //! Shows the IP addresses, the roster size and the resources of a user (XEP-0133 §4.10).
 
-use althing_engine::core::command::{NextStep, NoteKind, Simple};
+use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Field, FieldKind, Form};
 use althing_storage::LoadRoster;
 
 use super::{Call, Step, account, account_field, failed, form, known, result, sessions};
 
-pub(super) const COMMAND: Simple = Simple {
+pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#user-stats",
     name: "Get User Statistics",
     form: Some(ask),
@@ -39,7 +39,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
             .with(Field::text("rostersize").labelled("Roster size").value(size.to_string()))
             .with(Field::text("onlineresources").labelled("Online resources").all(resources));
         let silent = sessions.iter().filter(|(_, info)| info.is_none()).count();
-        let step = Step::tell(form);
+        let step = Step::done_with(form);
         Ok(match silent {
             0 => step,
             _ => step.note(NoteKind::Warn, format!("{silent} sessions did not answer")),

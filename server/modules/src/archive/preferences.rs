@@ -23,8 +23,8 @@ pub(super) fn get(packet: &Packet, session: &SessionState, node: &Arc<NodeContex
         match storage.ask(GetArchivePreferences { user: account.clone() }).await {
             Ok(preferences) => {
                 let nothing = || ArchivePreferences { default, always: Vec::new(), never: Vec::new() };
-                let said = written(&preferences.unwrap_or_else(nothing));
-                vec![Effect::Route(packet.stanza.result(Some(said)))]
+                let payload = written(&preferences.unwrap_or_else(nothing));
+                vec![Effect::Route(packet.stanza.result(Some(payload)))]
             }
             Err(error) => storage_failed(&packet, &error),
         }
@@ -34,11 +34,11 @@ pub(super) fn get(packet: &Packet, session: &SessionState, node: &Arc<NodeContex
 /// §2.1: replaces all preferences, and answers with the new ones.
 pub(super) fn set(
     packet: &Packet,
-    said: &Element,
+    payload: &Element,
     session: &SessionState,
     node: &Arc<NodeContext>,
 ) -> Outcome {
-    let preferences = match read(said) {
+    let preferences = match read(payload) {
         Ok(preferences) => preferences,
         Err(error) => return Outcome::refuse(packet, error),
     };
@@ -63,8 +63,8 @@ pub(super) fn set(
 }
 
 /// Parses `<prefs/>`.
-pub fn read(said: &Element) -> Result<ArchivePreferences, StanzaError> {
-    let default = match said.attr("default") {
+pub fn read(payload: &Element) -> Result<ArchivePreferences, StanzaError> {
+    let default = match payload.attr("default") {
         Some("always") => ArchiveDefault::Always,
         Some("never") => ArchiveDefault::Never,
         Some("roster") => ArchiveDefault::Roster,
@@ -74,7 +74,7 @@ pub fn read(said: &Element) -> Result<ArchivePreferences, StanzaError> {
         }
     };
     let list = |name| -> Result<Vec<Jid>, StanzaError> {
-        let Some(list) = said.get_child(name, ns::MAM) else { return Ok(Vec::new()) };
+        let Some(list) = payload.get_child(name, ns::MAM) else { return Ok(Vec::new()) };
         let jids = list.children().filter(|child| child.is("jid", ns::MAM));
         let mut jids: Vec<Jid> = jids
             .map(|child| jid::parse(child.text().trim()))
@@ -118,12 +118,15 @@ mod tests {
 
     #[test]
     fn preferences_are_written_as_they_were_read() {
-        let said = parsed(
+        let requested = parsed(
             "<prefs default='roster'><never><jid>b@c</jid><jid>a@c/r</jid><jid>b@c</jid></never></prefs>",
         );
-        let said = said.unwrap();
-        assert_eq!((said.default, said.always.len(), said.never.len()), (ArchiveDefault::Roster, 0, 2));
-        assert_eq!(read(&written(&said)).map_err(|error| error.condition), Ok(said));
+        let requested = requested.unwrap();
+        assert_eq!(
+            (requested.default, requested.always.len(), requested.never.len()),
+            (ArchiveDefault::Roster, 0, 2)
+        );
+        assert_eq!(read(&written(&requested)).map_err(|error| error.condition), Ok(requested));
     }
 
     #[test]

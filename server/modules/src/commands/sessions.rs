@@ -188,7 +188,7 @@ mod tests {
         );
         assert!(
             table.put("c".into(), owner("c@a"), waiting("x"), NOW.after(SESSION_TIMEOUT), 1),
-            "time makes room"
+            "time makes space"
         );
     }
 }

@@ -26,20 +26,20 @@ impl Command for TwoWords {
 
     fn next(&self, call: Call) -> command::NextStep {
         let word = |var: &str| Form::ask(var).with(Field::text(var).required());
-        let said: Vec<&str> =
+        let entered: Vec<&str> =
             call.answers.iter().zip(["one", "two"]).filter_map(|(answers, var)| answers.get(var)).collect();
-        match said[..] {
+        match entered[..] {
             [] => Step::Ask { form: word("one"), last: false }.ready(),
             [_] => Step::ask(word("two")).ready(),
             ["fail", ..] => Box::pin(std::future::ready(Err(StanzaCondition::Conflict.into()))),
-            _ => Step::done().note(command::NoteKind::Info, said.join(" ")).ready(),
+            _ => Step::done().note(command::NoteKind::Info, entered.join(" ")).ready(),
         }
     }
 }
 
-struct Words;
+struct TwoWordsModule;
 
-impl Module for Words {
+impl Module for TwoWordsModule {
     fn spec(&self) -> Spec {
         Spec { name: "words", document: "", version: "", title: "" }
     }
@@ -51,7 +51,7 @@ impl Module for Words {
 
 fn node() -> Arc<NodeContext> {
     let mut node = crate::testing::context();
-    node.modules = Registry::new(REGISTRY.iter().copied().chain([&Words as &'static dyn Module]));
+    node.modules = Registry::new(REGISTRY.iter().copied().chain([&TwoWordsModule as &'static dyn Module]));
     Arc::new(node)
 }
 

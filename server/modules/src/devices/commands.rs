@@ -102,7 +102,7 @@ impl DeviceCommand {
         })?;
         Ok(match self.action {
             _ if list.devices.is_empty() => Step::done().note(NoteKind::Info, "No device has a login token."),
-            Action::List => warn_of(list.unanswered, Step::tell(table(&list))),
+            Action::List => warn_of(list.unanswered, Step::done_with(table(&list))),
             Action::Revoke => Step::ask(choice(&list)),
         })
     }

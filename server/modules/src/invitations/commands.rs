@@ -106,5 +106,5 @@ async fn invite(node: &NodeContext, draft: Draft) -> Result<Step, StanzaError> {
     }
     let uri = Field::text("uri").labelled("Link for XMPP clients").value(links.uri);
     let expire = Field::text("expire").labelled("Valid until").value(invitation.expires.to_xep0082());
-    Ok(Step::tell(form.with(uri).with(expire)))
+    Ok(Step::done_with(form.with(uri).with(expire)))
 }

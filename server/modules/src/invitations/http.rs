@@ -20,7 +20,7 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::sasl::Secret;
 use althing_storage::{InvitationPurpose, InvitationRefusal};
 
-use super::page::{self, Correction, Landing, Notice, Platform};
+use super::page::{self, Correction, LandingPage, Notice, Platform};
 use super::registration::{Preauth, counted_as, register};
 use super::{InvitationError, Links, Token, find_open};
 use crate::register::new_address;
@@ -58,7 +58,7 @@ async fn respond(
     let links = Links::new(&node.config(), &invitation, &token);
     let agent = request.headers().get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
     let platform = Platform::of(agent.unwrap_or_default());
-    let landing = Landing { invitation: &invitation, links: &links, platform };
+    let landing = LandingPage { invitation: &invitation, links: &links, platform };
     let has_form = invitation.purpose != InvitationPurpose::Contact;
     if request.method() == Method::GET || request.method() == Method::HEAD {
         let mut response = html(StatusCode::OK, landing.page());
@@ -71,8 +71,9 @@ async fn respond(
         set(&mut response, header::ALLOW, if has_form { "GET, HEAD, POST" } else { "GET, HEAD" });
         return Ok(response);
     }
-    let patience = Duration::from_secs(node.config().limits.login_timeout_s);
-    let Ok(Ok(body)) = timeout(patience, Limited::new(request.into_body(), MAX_FORM_BYTES).collect()).await
+    let body_timeout = Duration::from_secs(node.config().limits.login_timeout_s);
+    let Ok(Ok(body)) =
+        timeout(body_timeout, Limited::new(request.into_body(), MAX_FORM_BYTES).collect()).await
     else {
         return Ok(html(StatusCode::BAD_REQUEST, page::notice(Notice::BadRequest)));
     };
@@ -84,7 +85,7 @@ async fn submit(
     node: &Arc<NodeContext>,
     peer: IpAddr,
     preauth: Preauth,
-    landing: &Landing<'_>,
+    landing: &LandingPage<'_>,
     form: &[u8],
 ) -> Result<Response<String>, InvitationError> {
     let field = |wanted: &str| {

@@ -84,7 +84,7 @@ const APPS: &[App] = &[
 ];
 
 /// An open invitation, for one visitor.
-pub(super) struct Landing<'a> {
+pub(super) struct LandingPage<'a> {
     pub(super) invitation: &'a Invitation,
     pub(super) links: &'a Links,
     pub(super) platform: Platform,
@@ -98,7 +98,7 @@ pub(super) struct Correction<'a> {
     pub(super) problem: &'a str,
 }
 
-impl Landing<'_> {
+impl LandingPage<'_> {
     /// The page that the link opens.
     pub(super) fn page(&self) -> Markup {
         let Invitation { purpose, domain, user, expires, .. } = self.invitation;

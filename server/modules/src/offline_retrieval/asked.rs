@@ -12,7 +12,7 @@ const MAX_ITEMS: usize = 250;
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum RetrievalRequest {
     /// Send these messages (§2.4).
     View(Vec<InboxPosition>),
     /// Remove these messages (§2.5).
@@ -23,7 +23,7 @@ pub(super) enum Asked {
     Purge,
 }
 
-impl Asked {
+impl RetrievalRequest {
     /// Reads the `<offline/>` of an IQ.
     pub(super) fn read(kind: IqType, payload: &Element) -> Result<Self, StanzaError> {
         let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
@@ -33,8 +33,8 @@ impl Asked {
         let has = |name| payload.has_child(name, OFFLINE);
         let items: Vec<&Element> = payload.children().filter(|child| child.is("item", OFFLINE)).collect();
         match (kind, items.is_empty()) {
-            (IqType::Get, true) if has("fetch") && !has("purge") => return Ok(Asked::Fetch),
-            (IqType::Set, true) if has("purge") && !has("fetch") => return Ok(Asked::Purge),
+            (IqType::Get, true) if has("fetch") && !has("purge") => return Ok(RetrievalRequest::Fetch),
+            (IqType::Set, true) if has("purge") && !has("fetch") => return Ok(RetrievalRequest::Purge),
             (_, true) => return Err(bad("neither items nor <fetch/> in a get nor <purge/> in a set")),
             (_, false) => {}
         }
@@ -50,7 +50,11 @@ impl Asked {
         let positions: Option<Vec<InboxPosition>> = items.iter().map(position).collect();
         let positions = positions
             .ok_or_else(|| StanzaError::new(StanzaCondition::ItemNotFound, "no such message waits"))?;
-        Ok(if kind == IqType::Get { Asked::View(positions) } else { Asked::Remove(positions) })
+        Ok(if kind == IqType::Get {
+            RetrievalRequest::View(positions)
+        } else {
+            RetrievalRequest::Remove(positions)
+        })
     }
 }
 
@@ -88,9 +92,9 @@ mod tests {
 
     use super::*;
 
-    fn read(kind: IqType, content: &str) -> Result<Asked, StanzaCondition> {
+    fn read(kind: IqType, content: &str) -> Result<RetrievalRequest, StanzaCondition> {
         let xml = format!("<offline xmlns='{OFFLINE}'>{content}</offline>");
-        Asked::read(kind, &xml.parse().unwrap()).map_err(|error| error.condition)
+        RetrievalRequest::read(kind, &xml.parse().unwrap()).map_err(|error| error.condition)
     }
 
     #[test]
@@ -100,10 +104,10 @@ mod tests {
             let item = |position: &InboxPosition| format!("<item action='{action}' node='{position}'/>");
             positions.iter().map(item).collect::<String>()
         };
-        assert_eq!(read(IqType::Get, &items("view")), Ok(Asked::View(positions.into())));
-        assert_eq!(read(IqType::Set, &items("remove")), Ok(Asked::Remove(positions.into())));
-        assert_eq!(read(IqType::Get, "<fetch/>"), Ok(Asked::Fetch));
-        assert_eq!(read(IqType::Set, "<purge/>"), Ok(Asked::Purge));
+        assert_eq!(read(IqType::Get, &items("view")), Ok(RetrievalRequest::View(positions.into())));
+        assert_eq!(read(IqType::Set, &items("remove")), Ok(RetrievalRequest::Remove(positions.into())));
+        assert_eq!(read(IqType::Get, "<fetch/>"), Ok(RetrievalRequest::Fetch));
+        assert_eq!(read(IqType::Set, "<purge/>"), Ok(RetrievalRequest::Purge));
         let bad = Err(StanzaCondition::BadRequest);
         for (kind, content) in [
             (IqType::Get, ""),

@@ -22,7 +22,7 @@ use althing_storage::{InboxEntry, StorageError};
 
 use super::roster::storage_failed;
 use super::{Discovered, Feature, Module, Spec, is_info};
-use asked::{Asked, Headers};
+use asked::{Headers, RetrievalRequest};
 
 /// The namespace. It is also the feature, the disco node and the `FORM_TYPE`.
 const OFFLINE: &str = "http://jabber.org/protocol/offline";
@@ -98,7 +98,7 @@ impl Module for OfflineRetrieval {
         let (Some(session), Kind::Iq(kind)) = (view.session, packet.stanza.kind()) else {
             return Outcome::Pass;
         };
-        match Asked::read(kind, payload) {
+        match RetrievalRequest::read(kind, payload) {
             Ok(asked) => perform(packet, asked, session, view.node),
             Err(error) => Outcome::refuse(packet, error),
         }
@@ -109,22 +109,27 @@ fn stop_automatic_delivery() -> Effect {
     Effect::Session(SessionChange::Fetches)
 }
 
-fn perform(packet: &Packet, asked: Asked, session: &SessionState, node: &Arc<NodeContext>) -> Outcome {
+fn perform(
+    packet: &Packet,
+    asked: RetrievalRequest,
+    session: &SessionState,
+    node: &Arc<NodeContext>,
+) -> Outcome {
     let (reader, packet) = (Reader::new(node, session), packet.clone());
     match asked {
-        Asked::View(positions) => Outcome::First(
+        RetrievalRequest::View(positions) => Outcome::First(
             vec![stop_automatic_delivery()],
             Box::pin(async move { done(&packet, view(&reader, &packet, &positions).await) }),
         ),
-        Asked::Fetch => Outcome::First(
+        RetrievalRequest::Fetch => Outcome::First(
             vec![stop_automatic_delivery()],
             Box::pin(async move { done(&packet, fetch(&reader, &packet).await) }),
         ),
-        Asked::Remove(positions) => {
+        RetrievalRequest::Remove(positions) => {
             Outcome::later(async move { done(&packet, remove(&reader, &packet, &positions).await) })
         }
         // Later requests of the client wait until the messages are removed.
-        Asked::Purge => Outcome::later(async move {
+        RetrievalRequest::Purge => Outcome::later(async move {
             let purged = reader.purge().await;
             done(&packet, purged.map(|_count| vec![Effect::Route(packet.stanza.result(None))]))
         }),

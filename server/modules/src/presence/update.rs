@@ -25,8 +25,9 @@ pub(super) fn decide(session: &SessionState, stanza: &Stanza) -> Effects {
     }
     let initial = session.presence().is_none();
     let shown = session.advertised(stanza);
-    let tell = if initial { SessionChange::Arrive } else { SessionChange::Broadcast };
-    let changes = [SessionChange::ClientPresence(stanza.clone()), SessionChange::Presence(shown), tell];
+    let announcement = if initial { SessionChange::Arrive } else { SessionChange::Broadcast };
+    let changes =
+        [SessionChange::ClientPresence(stanza.clone()), SessionChange::Presence(shown), announcement];
     let mut effects = Effects::from(changes.map(Effect::Session));
     if initial {
         // §3.1.3: pending subscription requests are delivered at every login until the user answers them.

@@ -25,7 +25,7 @@ use althing_storage::{ChangePrivacy, LoadPrivacy, LoadRoster, StorageError, Whic
 use super::blocking::{changed_effects, refused};
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
-use rules::{Asked, Wanted};
+use rules::{GetRequest, SetRequest};
 
 /// The module.
 pub(super) const MODULE: Privacy = Privacy;
@@ -58,8 +58,8 @@ impl Module for Privacy {
         }
         let outcome = if packet.stanza.kind() == Kind::Iq(IqType::Get) {
             rules::asked(payload).map(|asked| match asked {
-                Asked::Names => names(packet, owner, session, view),
-                Asked::List(name) => list(packet, owner, name, view),
+                GetRequest::Names => names(packet, owner, session, view),
+                GetRequest::List(name) => list(packet, owner, name, view),
             })
         } else {
             rules::wanted(payload).map(|wanted| change(packet, owner, session, wanted, view))
@@ -118,19 +118,19 @@ fn change(
     packet: &Packet,
     owner: &BareJid,
     session: &SessionState,
-    wanted: Wanted,
+    wanted: SetRequest,
     view: &View<'_>,
 ) -> Outcome {
     let sessions = connected(view.node, session);
     let groups = match &wanted {
-        Wanted::List(_, rules) => groups(rules),
+        SetRequest::List(_, rules) => groups(rules),
         _ => HashSet::new(),
     };
     let change = match wanted {
-        Wanted::Active(name) => PrivacyChange::SetActive { name, sessions },
-        Wanted::Default(name) => PrivacyChange::SetDefault { name, sessions },
-        Wanted::List(name, rules) => PrivacyChange::SetList { name, rules },
-        Wanted::NoList(name) => PrivacyChange::RemoveList { name, sessions },
+        SetRequest::Active(name) => PrivacyChange::SetActive { name, sessions },
+        SetRequest::Default(name) => PrivacyChange::SetDefault { name, sessions },
+        SetRequest::List(name, rules) => PrivacyChange::SetList { name, rules },
+        SetRequest::NoList(name) => PrivacyChange::RemoveList { name, sessions },
     };
     if change.size() > PrivacyChange::MAX_BYTES {
         let error = StanzaError::new(StanzaCondition::NotAcceptable, "too much for one request");

@@ -12,7 +12,7 @@ use althing_proto::xml::{Element, name};
 
 /// A request of type `get`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum GetRequest {
     /// The names of all lists.
     Names,
     /// One list.
@@ -21,7 +21,7 @@ pub(super) enum Asked {
 
 /// A request of type `set`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum SetRequest {
     /// Changes the active list of the session. `None`: no list is active.
     Active(Option<String>),
     /// Changes the default list of the user. `None`: there is no default list.
@@ -52,27 +52,27 @@ fn bad(text: &str) -> StanzaError {
 }
 
 /// §2.3: reads a `get`. It is empty or names one list.
-pub(super) fn asked(query: &Element) -> Result<Asked, StanzaError> {
+pub(super) fn asked(query: &Element) -> Result<GetRequest, StanzaError> {
     let mut children = query.children();
     match (children.next(), children.next()) {
-        (None, _) => Ok(Asked::Names),
-        (Some(list), None) if list.is("list", ns::PRIVACY) => Ok(Asked::List(named(list)?)),
+        (None, _) => Ok(GetRequest::Names),
+        (Some(list), None) if list.is("list", ns::PRIVACY) => Ok(GetRequest::List(named(list)?)),
         (Some(_), None) => Err(bad("a <list/> can be asked for")),
         (Some(_), Some(_)) => Err(bad("one list at a time")),
     }
 }
 
 /// §2.1: reads a `set`. It has exactly one child element.
-pub(super) fn wanted(query: &Element) -> Result<Wanted, StanzaError> {
+pub(super) fn wanted(query: &Element) -> Result<SetRequest, StanzaError> {
     let mut children = query.children();
     let (Some(child), None) = (children.next(), children.next()) else {
         return Err(bad("one of <active/>, <default/> and <list/>"));
     };
     if child.is("active", ns::PRIVACY) {
-        return Ok(Wanted::Active(child.attr("name").map(str::to_owned)));
+        return Ok(SetRequest::Active(child.attr("name").map(str::to_owned)));
     }
     if child.is("default", ns::PRIVACY) {
-        return Ok(Wanted::Default(child.attr("name").map(str::to_owned)));
+        return Ok(SetRequest::Default(child.attr("name").map(str::to_owned)));
     }
     if !child.is("list", ns::PRIVACY) {
         return Err(bad("one of <active/>, <default/> and <list/>"));
@@ -81,19 +81,19 @@ pub(super) fn wanted(query: &Element) -> Result<Wanted, StanzaError> {
     let rules = child.children().map(rule).collect::<Result<Vec<Item>, StanzaError>>()?;
     if rules.is_empty() {
         // §2.8: a list without rules is removed.
-        return Ok(Wanted::NoList(name));
+        return Ok(SetRequest::NoList(name));
     }
     let mut places = HashSet::with_capacity(rules.len());
     if !rules.iter().all(|rule| places.insert(rule.order)) {
         return Err(bad("two items have the same 'order'"));
     }
-    Ok(Wanted::List(name, rules))
+    Ok(SetRequest::List(name, rules))
 }
 
 /// Reads a `<list/>`: its name and its rules. `None` if it has no rules.
 pub fn list(list: Element) -> Result<Option<(String, Vec<Item>)>, StanzaError> {
     Ok(match wanted(&Element::builder("query", ns::PRIVACY).append(list).build())? {
-        Wanted::List(name, rules) => Some((name, rules)),
+        SetRequest::List(name, rules) => Some((name, rules)),
         _ => None,
     })
 }
@@ -177,11 +177,11 @@ mod tests {
         format!("<query xmlns='jabber:iq:privacy'>{inner}</query>").parse().unwrap()
     }
 
-    fn set(inner: &str) -> Result<Wanted, StanzaCondition> {
+    fn set(inner: &str) -> Result<SetRequest, StanzaCondition> {
         wanted(&query(inner)).map_err(|error| error.condition)
     }
 
-    fn items(inner: &str) -> Result<Wanted, StanzaCondition> {
+    fn items(inner: &str) -> Result<SetRequest, StanzaCondition> {
         set(&format!("<list name='l'>{inner}</list>"))
     }
 
@@ -195,7 +195,7 @@ mod tests {
             "<item action='deny' order='666'/>",
             "<item action='deny' order='7'><message/><iq/><presence-in/><presence-out/></item>",
         ] {
-            let Ok(Wanted::List(name, rules)) = items(xml) else { panic!("{xml}") };
+            let Ok(SetRequest::List(name, rules)) = items(xml) else { panic!("{xml}") };
             let back = query(&String::from(&item(&rules[0])));
             assert_eq!((name.as_str(), rules.len()), ("l", 1));
             let again = rule(back.children().next().unwrap());
@@ -204,7 +204,7 @@ mod tests {
             assert_eq!(written.matches("/>").count(), xml.matches("/>").count(), "{written}");
         }
         // A rule that names all four kinds does not apply to all stanzas: subscription requests still pass.
-        let Ok(Wanted::List(_, rules)) =
+        let Ok(SetRequest::List(_, rules)) =
             items("<item action='deny' order='7'><message/><iq/><presence-in/><presence-out/></item>")
         else {
             panic!()
@@ -237,11 +237,11 @@ mod tests {
     #[test]
     fn a_request_is_about_one_thing() {
         let own = |text: &str| text.to_owned();
-        assert_eq!(set("<active name='a'/>"), Ok(Wanted::Active(Some(own("a")))));
-        assert_eq!(set("<active/>"), Ok(Wanted::Active(None)));
-        assert_eq!(set("<default name='a'/>"), Ok(Wanted::Default(Some(own("a")))));
-        assert_eq!(set("<default/>"), Ok(Wanted::Default(None)));
-        assert_eq!(set("<list name='a'/>"), Ok(Wanted::NoList(own("a"))));
+        assert_eq!(set("<active name='a'/>"), Ok(SetRequest::Active(Some(own("a")))));
+        assert_eq!(set("<active/>"), Ok(SetRequest::Active(None)));
+        assert_eq!(set("<default name='a'/>"), Ok(SetRequest::Default(Some(own("a")))));
+        assert_eq!(set("<default/>"), Ok(SetRequest::Default(None)));
+        assert_eq!(set("<list name='a'/>"), Ok(SetRequest::NoList(own("a"))));
         let long = format!("<list name='{}'/>", "x".repeat(MAX_NAME_BYTES + 1));
         for (xml, condition) in [
             ("", StanzaCondition::BadRequest),
@@ -255,8 +255,8 @@ mod tests {
             assert_eq!(set(xml), Err(condition), "{xml}");
         }
         let get = |xml| asked(&query(xml)).map_err(|error| error.condition);
-        assert_eq!(get(""), Ok(Asked::Names));
-        assert_eq!(get("<list name='a'/>"), Ok(Asked::List(own("a"))));
+        assert_eq!(get(""), Ok(GetRequest::Names));
+        assert_eq!(get("<list name='a'/>"), Ok(GetRequest::List(own("a"))));
         for xml in ["<list/>", "<list name='a'/><list name='b'/>", "<active/>"] {
             assert_eq!(get(xml), Err(StanzaCondition::BadRequest), "{xml}");
         }

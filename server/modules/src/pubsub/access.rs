@@ -9,7 +9,7 @@ use althing_storage::PubsubNode;
 
 /// A user who sends a request, as the owner of the node sees this user.
 #[derive(Debug, Clone)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) account: BareJid,
     /// Whether the nodes belong to this user.
     pub(super) is_owner: bool,
@@ -34,10 +34,10 @@ pub(super) fn error(condition: StanzaCondition, detail: &str) -> StanzaError {
     StanzaError { application: Some(Box::new(detail)), ..StanzaError::from(condition) }
 }
 
-impl Asker {
+impl Requester {
     /// A user of whom the owner of the node knows nothing.
     pub(super) fn new(account: BareJid) -> Self {
-        Asker {
+        Requester {
             account,
             is_owner: false,
             sees_presence: false,
@@ -119,9 +119,9 @@ mod tests {
 
     use super::*;
 
-    fn user(is_owner: bool, sees_presence: bool) -> Asker {
+    fn user(is_owner: bool, sees_presence: bool) -> Requester {
         let (account, groups) = (BareJid::new("romeo@montague.lit").unwrap(), vec!["Friends".to_owned()]);
-        Asker { is_owner, sees_presence, groups, ..Asker::new(account) }
+        Requester { is_owner, sees_presence, groups, ..Requester::new(account) }
     }
 
     fn node(access: AccessModel) -> PubsubNode {
@@ -141,12 +141,13 @@ mod tests {
             (AccessModel::Whitelist, Some(NotAllowed), Some(ItemNotFound)),
         ] {
             let node = node(access);
-            let refused = |asker: Asker| asker.check_read(&node).err().map(|error| error.condition);
+            let refused =
+                |requester: Requester| requester.check_read(&node).err().map(|error| error.condition);
             assert_eq!(refused(user(true, false)), None, "{access:?}");
             assert_eq!(refused(user(false, true)), contact, "{access:?}");
             assert_eq!(refused(user(false, false)), stranger, "{access:?}");
         }
-        let other_group = Asker { groups: Vec::new(), ..user(false, true) };
+        let other_group = Requester { groups: Vec::new(), ..user(false, true) };
         let refused = other_group.check_read(&node(AccessModel::Roster)).unwrap_err();
         assert_eq!(refused, error(NotAuthorized, "not-in-roster-group"));
     }
@@ -172,9 +173,9 @@ mod tests {
         subscribed.config.publish = PublishModel::Subscribers;
         assert!(!stranger.may_publish(&subscribed));
         assert!(user(false, true).may_discover(&subscribed) && !stranger.may_discover(&subscribed));
-        let subscriber = Asker { is_subscribed: true, ..stranger };
+        let subscriber = Requester { is_subscribed: true, ..stranger };
         assert!(subscriber.may_publish(&subscribed) && subscriber.check_read(&subscribed).is_ok());
-        let blocked = Asker { is_blocked: true, ..subscriber };
+        let blocked = Requester { is_blocked: true, ..subscriber };
         assert!(
             [subscribed, member, node(AccessModel::Open)]
                 .iter()

@@ -241,7 +241,7 @@ async fn publish_all(request: &Request, list: &Element) -> Result<Effects, Refus
             changed.push(new_item(request, id, Some(&item)));
         }
     }
-    // First, because this makes room for the others.
+    // First, because this makes space for the others.
     if !known.is_empty() {
         let gone: Vec<String> = known.into_values().map(|room| room.id).collect();
         let (state, how) = (request.find(NODE).await?, Retraction { publisher: None, notifies: true });

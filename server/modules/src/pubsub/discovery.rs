@@ -43,9 +43,9 @@ pub(super) async fn answer(request: &Request) -> Result<Element, Refused> {
 
 /// §5.3, §5.4: what a node is.
 async fn about(request: &Request, name: &str) -> Result<Element, Refused> {
-    let (asker, state) = request.look(name).await?;
-    if !asker.may_discover(&state) {
-        asker.check_read(&state)?;
+    let (requester, state) = request.existing_node(name).await?;
+    if !requester.may_discover(&state) {
+        requester.check_read(&state)?;
     }
     let info = Info {
         identities: vec![Identity::new("pubsub", "leaf")],
@@ -83,8 +83,8 @@ fn page(query: &Element) -> Result<PageRequest, Refused> {
 
 /// §5.5: the ids of a node's items.
 async fn items(request: &Request, name: &str, query: &Element) -> Result<Element, Refused> {
-    let (asker, state) = request.look(name).await?;
-    asker.check_read(&state)?;
+    let (requester, state) = request.existing_node(name).await?;
+    requester.check_read(&state)?;
     let state = expiry::before_reading(request.stored(name), state).await?;
     let page = page(query)?;
     let limit = page.max.unwrap_or(MAX_PAGE).min(MAX_PAGE);
@@ -119,14 +119,14 @@ async fn nodes(request: &Request, query: &Element) -> Result<Element, Refused> {
         return Err(StanzaError::new(StanzaCondition::FeatureNotImplemented, text).into());
     }
     let limit = page.max.unwrap_or(MAX_PAGE).min(MAX_PAGE) as usize;
-    let asker = peer(&request.node, &request.owner, &request.from).await?;
+    let requester = peer(&request.node, &request.owner, &request.from).await?;
     let (mut found, mut after) = (Vec::new(), page.after);
     // One more than is returned, to know whether there are more.
     while found.len() <= limit {
         let nodes = request.nodes_after(after).await?;
         let Some((last, _)) = nodes.last() else { break };
         after = Some(last.clone());
-        found.extend(nodes.into_iter().filter(|(_, state)| asker.may_discover(state)));
+        found.extend(nodes.into_iter().filter(|(_, state)| requester.may_discover(state)));
     }
     let is_part = found.len() > limit;
     found.truncate(limit);
@@ -139,9 +139,9 @@ async fn nodes(request: &Request, query: &Element) -> Result<Element, Refused> {
 /// The nodes of an account that the sender may know (XEP-0163 §5.2). Empty if the store does not answer.
 pub(super) async fn nodes_of_account(request: &Request) -> Vec<Item> {
     let found = async {
-        let asker = peer(&request.node, &request.owner, &request.from).await?;
+        let requester = peer(&request.node, &request.owner, &request.from).await?;
         let nodes = request.node.storage.list(ListPubsubNodes::of(&request.owner)).await?;
-        let known = nodes.iter().filter(|(_, state)| asker.may_discover(state));
+        let known = nodes.iter().filter(|(_, state)| requester.may_discover(state));
         Ok(known.map(|(name, state)| node_item(&request.owner, name, state)).collect())
     };
     found.await.unwrap_or_else(|error: StorageError| {

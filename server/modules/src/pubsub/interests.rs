@@ -46,7 +46,7 @@ const MAX_NODES: usize = 100;
 const MAX_NODE_BYTES: usize = 8 << 10;
 
 /// How long a client may take to answer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const DISCO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The ending of a feature that asks for notifications.
 const NOTIFY: &str = "+notify";
@@ -161,7 +161,7 @@ impl Client {
         let query =
             Element::builder("query", ns::DISCO_INFO).set(name!("node"), &self.capabilities.node).build();
         let addresses = (server, Jid::from(self.jid.clone()));
-        let Ok((iq, answer)) = node.requests.begin(addresses, IqType::Get, query, PATIENCE) else {
+        let Ok((iq, answer)) = node.requests.begin(addresses, IqType::Get, query, DISCO_TIMEOUT) else {
             node.state::<KnownClients>().asked.lock().remove(&self.index);
             return Effects::new();
         };

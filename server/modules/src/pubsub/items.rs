@@ -56,8 +56,8 @@ fn item_element(item: &PubsubItem, config: &NodeConfig) -> Result<Element, Stora
 /// §6.5: reads items, all of them, the last ones, those with certain ids, or a page (§6.5.4).
 pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) -> Result<Answer, Refused> {
     let name = name_of(wanted)?;
-    let (asker, state) = request.look(name).await?;
-    asker.check_read(&state)?;
+    let (requester, state) = request.existing_node(name).await?;
+    requester.check_read(&state)?;
     let state = expiry::before_reading(request.stored(name), state).await?;
     let page = PageRequest::find(pubsub)
         .map_err(|error| StanzaError::new(StanzaCondition::BadRequest, error.to_string()))?;
@@ -243,16 +243,16 @@ pub(super) async fn stored_items(
 /// §7.2: deletes items. Owners and publishers can delete all, others only their own (§4.1).
 pub(super) async fn retract(request: &Request, wanted: &Element) -> Result<Answer, Refused> {
     let name = name_of(wanted)?;
-    let (asker, state) = request.look(name).await?;
-    if !asker.may_publish(&state) {
-        asker.check_read(&state)?;
+    let (requester, state) = request.existing_node(name).await?;
+    if !requester.may_publish(&state) {
+        requester.check_read(&state)?;
         return Err(StanzaCondition::Forbidden.into());
     }
     let ids: Vec<String> = wanted.children().filter_map(|item| item.attr("id").map(str::to_owned)).collect();
     if ids.is_empty() {
         return Err(error(StanzaCondition::BadRequest, "item-required").into());
     }
-    let publisher = (!asker.may_change_all(&state)).then(|| asker.account.clone());
+    let publisher = (!requester.may_change_all(&state)).then(|| requester.account.clone());
     let is_limited = publisher.is_some();
     let notifies = matches!(wanted.attr("notify"), Some("1" | "true")) || state.config.notifies_retract;
     match retract_items(request, (name, &state), &ids, Retraction { publisher, notifies }).await? {

@@ -28,7 +28,7 @@ use super::items::{event_of, load_payload};
 use super::order::{self, Order};
 use super::request::peer;
 use super::store::{self, StoredNode};
-use super::{asker, bookmarks, remote_presence};
+use super::{bookmarks, remote_presence, requester};
 
 /// Maximum number of accounts whose nodes one query reads.
 const OWNERS_PER_QUERY: usize = 100;
@@ -129,15 +129,15 @@ impl Reader {
         found.retain(|last| is_sent(&last.node.config));
         let names = found.iter().map(|last| NodeName { owner: last.owner.clone(), node: last.name.clone() });
         let options = store::options(&self.node, names.collect()).await?;
-        let askers: Vec<_> = found
+        let requesters: Vec<_> = found
             .iter()
-            .map(|last| asker(&self.node, &last.owner, &self.to, (&last.name, &last.node)))
+            .map(|last| requester(&self.node, &last.owner, &self.to, (&last.name, &last.node)))
             .collect();
-        let askers = try_join_all(askers).await?;
+        let requesters = try_join_all(requesters).await?;
         let readable =
-            found.into_iter().zip(options).zip(askers).filter_map(|((mut last, options), asker)| {
+            found.into_iter().zip(options).zip(requesters).filter_map(|((mut last, options), requester)| {
                 last.node.config.options = options;
-                asker.check_read(&last.node).is_ok().then_some(last)
+                requester.check_read(&last.node).is_ok().then_some(last)
             });
         self.page = readable.collect::<Vec<_>>().into_iter();
         Ok(())

@@ -154,12 +154,12 @@ pub(super) async fn set_affiliations(request: &Request, wanted: &Element) -> Res
 
 /// §5.7: the sender's affiliations with the nodes of the account or service, or with one of them.
 pub(super) async fn own_affiliations(request: &Request, wanted: &Element) -> Result<Answer, Refused> {
-    let asker = super::peer(&request.node, &request.owner, &request.from).await?;
+    let requester = super::peer(&request.node, &request.owner, &request.from).await?;
     let mut found = Vec::new();
     let mut add = |nodes: &[(String, PubsubNode)]| {
         let own = nodes.iter().filter_map(|(name, state)| {
             let owner = request.is_from_owner().then_some(Affiliation::Owner);
-            let affiliation = owner.or_else(|| asker.affiliation(state))?;
+            let affiliation = owner.or_else(|| requester.affiliation(state))?;
             let element = Element::builder("affiliation", ns::PUBSUB).set(name!("node"), name);
             Some(element.set(name!("affiliation"), affiliation.name()).build())
         });
@@ -167,8 +167,8 @@ pub(super) async fn own_affiliations(request: &Request, wanted: &Element) -> Res
     };
     if let Some(name) = wanted.attr("node") {
         let state = request.find(name).await?;
-        if !asker.may_discover(&state) {
-            asker.check_read(&state)?;
+        if !requester.may_discover(&state) {
+            requester.check_read(&state)?;
         }
         add(&[(name.to_owned(), state)]);
         return Ok(for_node(ns::PUBSUB, "affiliations", name, found));

@@ -17,7 +17,7 @@ use althing_proto::roster::RosterItem;
 use althing_proto::stanza::Stanza;
 use althing_storage::{ListSubscriptions, LoadPrivacy, LoadRoster, PubsubNode, StorageError, WhichList};
 
-use super::access::Asker;
+use super::access::Requester;
 use super::order::{Order, with_order};
 use super::remote_clients::{self, RemoteClients};
 use super::{Refused, Request};
@@ -125,10 +125,10 @@ impl Relations {
     }
 
     /// A subscriber as the owner sees this user.
-    fn subscriber(&self, owner: &BareJid, jid: &Jid) -> Asker {
+    fn subscriber(&self, owner: &BareJid, jid: &Jid) -> Requester {
         let account = jid.to_bare();
         let sees = self.roster.get(&account).is_some_and(|item| item.subscription.is_from());
-        Asker {
+        Requester {
             is_owner: account == *owner,
             sees_presence: sees && self.allows(jid, Kinds::PRESENCE_OUT),
             is_blocked: !self.allows(jid, Kinds::OTHER),
@@ -178,7 +178,7 @@ pub(super) async fn subscribers(
     with_pending: bool,
 ) -> Result<Receivers, StorageError> {
     let is_notified = |(jid, subscription): &(Jid, SubscriptionState)| {
-        let reader = Asker { is_subscribed: true, sees_presence: true, ..Asker::new(jid.to_bare()) };
+        let reader = Requester { is_subscribed: true, sees_presence: true, ..Requester::new(jid.to_bare()) };
         (*subscription == SubscriptionState::Subscribed || with_pending) && reader.check_read(state).is_ok()
     };
     let all = match state.subscriptions {
@@ -211,7 +211,7 @@ pub(super) async fn receivers(
     let mut audience = request.audience.clone().unwrap_or_else(|| relations.audience(owner));
     audience.retain(|user| {
         let (is_owner, groups) = (user == owner, relations.groups(user));
-        let reader = Asker { is_owner, groups, sees_presence: true, ..Asker::new(user.clone()) };
+        let reader = Requester { is_owner, groups, sees_presence: true, ..Requester::new(user.clone()) };
         reader.check_read(state).is_ok()
     });
     let subscriptions = match state.subscriptions {

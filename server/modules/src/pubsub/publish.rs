@@ -11,7 +11,7 @@ use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name, writer};
 use althing_storage::{PublishItem, PubsubChange, PubsubItem, PubsubNode, StorageError};
 
-use super::access::{Asker, error};
+use super::access::{Requester, error};
 use super::items::{event_of, stored_items};
 use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, changes_too_often, name_of, store};
 
@@ -88,9 +88,9 @@ pub(super) async fn publish_item(
             request.create(name, config).await?;
             continue;
         };
-        let asker = request.asker(name, &state).await?;
-        if !asker.may_publish(&state) {
-            asker.check_read(&state)?;
+        let requester = request.requester(name, &state).await?;
+        if !requester.may_publish(&state) {
+            requester.check_read(&state)?;
             return Err(StanzaCondition::Forbidden.into());
         }
         // §7.1.5: the options are conditions for a node that exists.
@@ -100,7 +100,7 @@ pub(super) async fn publish_item(
         check_event_type(&state.config, item)?;
         let mut position = None;
         if let Some(item) = item.filter(|_| state.config.persists) {
-            check_replaced(request, (name, &state), &asker, item).await?;
+            check_replaced(request, (name, &state), &requester, item).await?;
             let change = PublishItem {
                 owner: request.owner.clone(),
                 node: name.to_owned(),
@@ -133,16 +133,16 @@ pub(super) async fn publish_item(
 async fn check_replaced(
     request: &Request,
     (name, state): (&str, &PubsubNode),
-    asker: &Asker,
+    requester: &Requester,
     item: &PubsubItem,
 ) -> Result<(), Refused> {
-    let (most, is_limited) = (request.most_items(), !asker.may_change_all(state));
+    let (most, is_limited) = (request.most_items(), !requester.may_change_all(state));
     let is_full = name == bookmarks::NODE && state.items >= most && state.config.max_items >= most;
     if !is_full && !is_limited {
         return Ok(());
     }
     match stored_items(request, name, vec![item.id.clone()]).await?.first() {
-        Some(old) if is_limited && old.publisher.to_bare() != asker.account => {
+        Some(old) if is_limited && old.publisher.to_bare() != requester.account => {
             Err(StanzaCondition::Forbidden.into())
         }
         None if is_full => Err(error(StanzaCondition::Conflict, "node-full").into()),

@@ -27,7 +27,7 @@ const MAX_OF_CONTACT: usize = 16;
 const MAX_OF_ACCOUNT: usize = 1_000;
 const MAX_ACCOUNT_BYTES: u64 = 1 << 20;
 
-/// How many rows are deleted when an account has no room for another.
+/// How many rows are deleted when an account has no space for another.
 const EVICTED_ROWS: usize = 16;
 
 /// The nodes with the devices of a user (XEP-0384 0.3 and 0.8). A contact who misses a change encrypts for the wrong devices.

@@ -42,7 +42,7 @@ const MAX_WAITING_CLIENTS: usize = 10_000;
 const MAX_CAPABILITIES_BYTES: usize = 1_024;
 
 /// A client that was recorded within this time before a probe belongs to the login that has sent the probe.
-const SAME_LOGIN: Duration = Duration::from_secs(5);
+const SAME_LOGIN_WINDOW: Duration = Duration::from_secs(5);
 
 /// The state of a node.
 pub(super) struct RemotePresence {
@@ -249,7 +249,8 @@ async fn follow_probe(node: &Arc<NodeContext>, owner: &BareJid, from: Jid) -> Re
     let mut clients = RemoteClients { node, owner }.of_contact(&from.to_bare()).await?;
     let now = node.now();
     clients.retain(|jid, client| {
-        now.since(client.since) > SAME_LOGIN && (from.resource().is_none() || jid.as_str() == from.as_str())
+        now.since(client.since) > SAME_LOGIN_WINDOW
+            && (from.resource().is_none() || jid.as_str() == from.as_str())
     });
     if item.subscription.is_to() && clients.is_empty() {
         return Ok(Effects::new());
@@ -305,7 +306,8 @@ impl Client {
             Element::builder("query", ns::DISCO_INFO).set(name!("node"), &self.capabilities.node).build();
         // Some clients answer only their contacts.
         let addresses = (Jid::from(self.owner.clone()), Jid::from(self.jid.clone()));
-        let Ok((iq, answer)) = node.requests.begin(addresses, IqType::Get, query, interests::PATIENCE) else {
+        let Ok((iq, answer)) = node.requests.begin(addresses, IqType::Get, query, interests::DISCO_TIMEOUT)
+        else {
             return self.conclude(node, &subject, None);
         };
         let own = Arc::clone(node);

@@ -19,7 +19,7 @@ use althing_storage::{
     CheckPeer, FindSubscriptions, ListPubsubNodes, PubsubNode, PutPubsubNode, StorageError,
 };
 
-use super::access::{Asker, error};
+use super::access::{Requester, error};
 use super::notify::Audience;
 use super::order::Order;
 use super::store::{self, StoredNode};
@@ -186,21 +186,21 @@ impl Request {
     }
 
     /// The sender as the owner of the node sees this user.
-    pub(super) async fn asker(&self, name: &str, state: &PubsubNode) -> Result<Asker, Refused> {
-        Ok(asker(&self.node, &self.owner, &self.from, (name, state)).await?)
+    pub(super) async fn requester(&self, name: &str, state: &PubsubNode) -> Result<Requester, Refused> {
+        Ok(requester(&self.node, &self.owner, &self.from, (name, state)).await?)
     }
 
     /// A node that exists, and the sender as its owner sees this user.
-    pub(super) async fn look(&self, name: &str) -> Result<(Asker, PubsubNode), Refused> {
+    pub(super) async fn existing_node(&self, name: &str) -> Result<(Requester, PubsubNode), Refused> {
         let state = self.find(name).await?;
-        Ok((self.asker(name, &state).await?, state))
+        Ok((self.requester(name, &state).await?, state))
     }
 
     /// A node that the sender may configure.
     pub(super) async fn find_own(&self, name: &str) -> Result<PubsubNode, Refused> {
-        let (asker, state) = self.look(name).await?;
-        if !asker.owns(&state) {
-            asker.check_read(&state)?;
+        let (requester, state) = self.existing_node(name).await?;
+        if !requester.owns(&state) {
+            requester.check_read(&state)?;
             return Err(StanzaCondition::Forbidden.into());
         }
         Ok(state)
@@ -333,37 +333,37 @@ pub(super) fn name_of(element: &Element) -> Result<&str, Refused> {
 }
 
 /// A user as the owner of a node sees this user.
-pub(super) async fn asker(
+pub(super) async fn requester(
     node: &NodeContext,
     owner: &BareJid,
     from: &Jid,
     (name, state): (&str, &PubsubNode),
-) -> Result<Asker, StorageError> {
-    let mut asker = peer(node, owner, from).await?;
-    if !asker.is_owner && state.subscriptions > 0 && access::depends_on_subscription(state) {
-        let (owner, nodes, user) = (owner.clone(), vec![name.to_owned()], asker.account.clone());
+) -> Result<Requester, StorageError> {
+    let mut requester = peer(node, owner, from).await?;
+    if !requester.is_owner && state.subscriptions > 0 && access::depends_on_subscription(state) {
+        let (owner, nodes, user) = (owner.clone(), vec![name.to_owned()], requester.account.clone());
         let own = node.storage.ask(FindSubscriptions { owner, nodes, user }).await?;
-        asker.is_subscribed = own.iter().any(|own| own.state == SubscriptionState::Subscribed);
+        requester.is_subscribed = own.iter().any(|own| own.state == SubscriptionState::Subscribed);
     }
-    Ok(asker)
+    Ok(requester)
 }
 
 /// A user as the owner of nodes sees this user, without subscriptions.
-pub(super) async fn peer(node: &NodeContext, owner: &BareJid, from: &Jid) -> Result<Asker, StorageError> {
-    let asker = Asker::new(from.to_bare());
+pub(super) async fn peer(node: &NodeContext, owner: &BareJid, from: &Jid) -> Result<Requester, StorageError> {
+    let requester = Requester::new(from.to_bare());
     if owner.node().is_none() {
         // A service has no presence, and hides no node. The administrators can remove what users have created there.
-        return Ok(Asker { is_owner: node.is_admin(from), sees_presence: true, ..asker });
+        return Ok(Requester { is_owner: node.is_admin(from), sees_presence: true, ..requester });
     }
     if is_of_account(from, owner) {
-        return Ok(Asker { is_owner: true, sees_presence: true, ..asker });
+        return Ok(Requester { is_owner: true, sees_presence: true, ..requester });
     }
     let judged = node.storage.ask(CheckPeer { owner: owner.clone(), peer: from.clone() }).await?;
     let item = judged.item.filter(|item| item.subscription.is_from());
     let sees_presence = item.is_some() && !judged.denied.meets(Kinds::PRESENCE_OUT);
     let is_blocked = judged.denied.meets(Kinds::OTHER);
     let groups = item.map(|item| item.groups).unwrap_or_default();
-    Ok(Asker { sees_presence, is_blocked, groups, ..asker })
+    Ok(Requester { sees_presence, is_blocked, groups, ..requester })
 }
 
 /// Whether the client has caused the error, and not the store.

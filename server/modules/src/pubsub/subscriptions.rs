@@ -140,9 +140,9 @@ pub(super) async fn subscribe(request: &Request, wanted: &Element) -> Result<Ans
         return Err(StanzaCondition::Forbidden.into());
     }
     for _ in 0..ATTEMPTS {
-        let (asker, state) = request.look(name).await?;
-        let needs_approval = state.config.access == AccessModel::Authorize && asker.may_discover(&state);
-        let subscribed = match (asker.check_read(&state), needs_approval) {
+        let (requester, state) = request.existing_node(name).await?;
+        let needs_approval = state.config.access == AccessModel::Authorize && requester.may_discover(&state);
+        let subscribed = match (requester.check_read(&state), needs_approval) {
             (Ok(()), _) => SubscriptionState::Subscribed,
             (Err(_), true) => SubscriptionState::Pending,
             (Err(error), false) => return Err(error.into()),
@@ -176,10 +176,10 @@ pub(super) async fn unsubscribe(request: &Request, wanted: &Element) -> Result<A
     // §6.2.3.3
     let jid = subscriber(request, wanted)?.ok_or(StanzaCondition::Forbidden)?;
     for _ in 0..ATTEMPTS {
-        let (asker, state) = request.look(name).await?;
+        let (requester, state) = request.existing_node(name).await?;
         let own = request.subscriptions_of(&request.from, vec![name.to_owned()]).await?;
         if !own.iter().any(|own| own.jid == jid) {
-            asker.check_read(&state)?;
+            requester.check_read(&state)?;
             return Err(error(StanzaCondition::UnexpectedRequest, "not-subscribed").into());
         }
         if request.change_subscriptions(name, &state, vec![(jid.clone(), None)]).await? {

@@ -88,21 +88,21 @@ impl Module for Push {
             return Outcome::refuse(packet, StanzaCondition::BadRequest);
         };
         match decide(payload) {
-            Ok(Asked::Enable { to, .. }) if is_somebody_else(view.node, &to, owner) => {
+            Ok(PushRequest::Enable { to, .. }) if is_somebody_else(view.node, &to, owner) => {
                 let text = format!("{} is another user's address, and no push service", to.jid);
                 Outcome::refuse(packet, StanzaError::new(StanzaCondition::NotAllowed, text))
             }
-            Ok(Asked::Enable { to, options }) if is_reachable(view.node, &to, owner) => {
+            Ok(PushRequest::Enable { to, options }) if is_reachable(view.node, &to, owner) => {
                 enable(packet, owner.clone(), &to, options, view)
             }
-            Ok(Asked::Enable { to, .. }) => {
+            Ok(PushRequest::Enable { to, .. }) => {
                 let text = format!(
                     "{} is no component here, and no server that this account may reach",
                     to.jid.domain()
                 );
                 Outcome::refuse(packet, StanzaError::new(StanzaCondition::RemoteServerNotFound, text))
             }
-            Ok(Asked::Disable { service, node }) => disable(packet, owner.clone(), service, node, view),
+            Ok(PushRequest::Disable { service, node }) => disable(packet, owner.clone(), service, node, view),
             Err(error) => Outcome::refuse(packet, error),
         }
     }
@@ -144,14 +144,14 @@ struct Registration {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Asked {
+enum PushRequest {
     /// Registers a service (§6).
     Enable { to: PushService, options: Vec<u8> },
     /// Removes registrations (§7).
     Disable { service: jid::Jid, node: Option<String> },
 }
 
-fn decide(payload: &Element) -> Result<Asked, StanzaError> {
+fn decide(payload: &Element) -> Result<PushRequest, StanzaError> {
     let refuse = |condition, text: &str| Err(StanzaError::new(condition, text.to_owned()));
     let Some(service) = payload.attr("jid") else {
         return refuse(StanzaCondition::BadRequest, "the jid of the push service is missing");
@@ -161,7 +161,7 @@ fn decide(payload: &Element) -> Result<Asked, StanzaError> {
     };
     let node = payload.attr("node").map(str::to_owned).filter(|node| !node.is_empty());
     match payload.name() {
-        "disable" => Ok(Asked::Disable { service, node }),
+        "disable" => Ok(PushRequest::Disable { service, node }),
         "enable" => {
             let mut options = Vec::new();
             if let Some(form) = payload.get_child("x", ns::DATA_FORMS) {
@@ -179,7 +179,7 @@ fn decide(payload: &Element) -> Result<Asked, StanzaError> {
                     return refuse(StanzaCondition::NotAcceptable, "the publish options are too long");
                 }
             }
-            Ok(Asked::Enable { to: PushService { jid: service, node }, options })
+            Ok(PushRequest::Enable { to: PushService { jid: service, node }, options })
         }
         _ => refuse(StanzaCondition::BadRequest, "it is to be enabled or disabled"),
     }
@@ -266,7 +266,7 @@ fn disable(
 mod tests {
     use super::*;
 
-    fn asked(xml: &str) -> Result<Asked, StanzaCondition> {
+    fn asked(xml: &str) -> Result<PushRequest, StanzaCondition> {
         decide(&xml.parse().unwrap()).map_err(|error| error.condition)
     }
 
@@ -276,10 +276,10 @@ mod tests {
             jid: jid::parse("p.d").unwrap(),
             node: node.map(str::to_owned),
         };
-        let enable = |node| Ok(Asked::Enable { to: service(node), options: Vec::new() });
+        let enable = |node| Ok(PushRequest::Enable { to: service(node), options: Vec::new() });
         assert_eq!(asked("<enable xmlns='urn:xmpp:push:0' jid='p.d' node='n'/>"), enable(Some("n")));
         assert_eq!(asked("<enable xmlns='urn:xmpp:push:0' jid='p.d'/>"), enable(None));
-        let disable = Asked::Disable { service: jid::parse("p.d").unwrap(), node: None };
+        let disable = PushRequest::Disable { service: jid::parse("p.d").unwrap(), node: None };
         assert_eq!(asked("<disable xmlns='urn:xmpp:push:0' jid='p.d'/>"), Ok(disable));
         assert_eq!(asked("<enable xmlns='urn:xmpp:push:0'/>"), Err(StanzaCondition::BadRequest));
         assert_eq!(asked("<enable xmlns='urn:xmpp:push:0' jid='@'/>"), Err(StanzaCondition::JidMalformed));
@@ -290,7 +290,9 @@ mod tests {
                  var='FORM_TYPE'><value>{form_type}</value></field><field var='secret'><value>{value}</value></field></x></enable>"
             )
         };
-        let Ok(Asked::Enable { options, .. }) = asked(&form(PUBLISH_OPTIONS, "s")) else { panic!("refused") };
+        let Ok(PushRequest::Enable { options, .. }) = asked(&form(PUBLISH_OPTIONS, "s")) else {
+            panic!("refused")
+        };
         assert!(String::from_utf8(options).unwrap().contains("<value>s</value>"));
         assert_eq!(asked(&form("other", "s")), Err(StanzaCondition::BadRequest));
         assert_eq!(asked(&form(PUBLISH_OPTIONS, &"s".repeat(5_000))), Err(StanzaCondition::NotAcceptable));

@@ -39,7 +39,7 @@ const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 const SUMMARY: &str = "urn:xmpp:push:summary";
 
 /// Timeout for the answer of a service. A missing answer does not count as an error.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SERVICE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum length of the message text in a notification, in bytes.
 const MAX_TEXT: usize = 500;
@@ -61,18 +61,18 @@ const OMEMO: [&str; 2] = ["eu.siacs.conversations.axolotl", "urn:xmpp:omemo:2"];
 
 /// The messages that a notification is about.
 #[derive(Default)]
-struct News {
+struct MessageSummary {
     /// The latest urgent one, or else the latest one. `None` if it is not known.
     message: Option<Stanza>,
     /// Whether the user wants an alert for one of them.
     is_urgent: bool,
 }
 
-impl News {
+impl MessageSummary {
     /// An unknown message counts as urgent: a missing alert is worse than a needless one.
     fn of(message: Option<&Stanza>) -> Self {
         let is_urgent = message.is_none_or(|message| message.element().children().any(is_urgent_content));
-        News { message: message.cloned(), is_urgent }
+        MessageSummary { message: message.cloned(), is_urgent }
     }
 }
 
@@ -112,7 +112,7 @@ enum Services {
 #[derive(Default)]
 pub(super) struct Pushes {
     /// The notifications that wait in the module's queue. The capacity of the queue limits their number.
-    waiting: Mutex<HashMap<NotificationTarget, News>>,
+    waiting: Mutex<HashMap<NotificationTarget, MessageSummary>>,
     /// The services that have not answered yet. The maximum number of pending requests of the node limits their number.
     asked: Mutex<HashMap<Registered, Unanswered>>,
     pub(super) known: KnownResources,
@@ -152,7 +152,7 @@ pub(super) fn notify(node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
         return;
     }
     let services = resource.map_or(Services::All, |resource| Services::Of(resource.to_owned()));
-    notify_at(node, (account.clone(), services), News::of(message));
+    notify_at(node, (account.clone(), services), MessageSummary::of(message));
 }
 
 /// Notifies the devices without a session of a message that another device has received. They find it in the archive.
@@ -164,7 +164,7 @@ pub(super) fn notify_absent(node: &Arc<NodeContext>, account: &BareJid, message:
     }
     let is_absent = |resource: &str| !has_session(node, account, resource);
     if node.state::<Pushes>().known.should_read(account, Instant::now(), is_absent) {
-        notify_at(node, (account.clone(), Services::Absent), News::of(Some(message)));
+        notify_at(node, (account.clone(), Services::Absent), MessageSummary::of(Some(message)));
     }
 }
 
@@ -174,7 +174,7 @@ fn has_session(node: &NodeContext, account: &BareJid, resource: &str) -> bool {
     is_found
 }
 
-fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, news: News) {
+fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, news: MessageSummary) {
     let (account, message) = (who.0.clone(), news.message.clone());
     match node.state::<Pushes>().waiting.lock().entry(who.clone()) {
         Entry::Vacant(free) => _ = free.insert(news),
@@ -211,7 +211,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn take(&mut self) -> News {
+    fn take(&mut self) -> MessageSummary {
         self.taken = true;
         self.node.state::<Pushes>().waiting.lock().remove(&self.who).unwrap_or_default()
     }
@@ -279,8 +279,12 @@ async fn publish(mut waiting: Waiting) -> Effects {
             continue;
         }
         let payload = notification(&service, &registration, &form);
-        let begun =
-            node.requests.begin((server.clone(), service.jid.clone()), IqType::Set, payload, PATIENCE);
+        let begun = node.requests.begin(
+            (server.clone(), service.jid.clone()),
+            IqType::Set,
+            payload,
+            SERVICE_ANSWER_TIMEOUT,
+        );
         let Ok((iq, answer)) = begun else {
             node.state::<Pushes>().end(&registered);
             node.metrics.pushed(Pushed::Dropped);
@@ -303,7 +307,7 @@ async fn publish(mut waiting: Waiting) -> Effects {
 }
 
 /// §8: creates the summary. By default, it contains the number of pending messages and their urgency, but no senders and no text (§10).
-fn summary(config: &config::Push, waits: Option<u32>, news: &News) -> Form {
+fn summary(config: &config::Push, waits: Option<u32>, news: &MessageSummary) -> Form {
     let (mut form, message) = (Form::submit().typed(SUMMARY), news.message.as_ref());
     if let Some(waits) = waits {
         form = form.with(Field::text("message-count").value(waits.to_string()));
@@ -377,7 +381,7 @@ fn notify_of_later_messages(
                 .await
                 .is_ok_and(|waits| waits.messages > 0)
         {
-            notify_at(&node, (account, Services::One(key)), News { message: None, is_urgent });
+            notify_at(&node, (account, Services::One(key)), MessageSummary { message: None, is_urgent });
         }
         Effects::new()
     })))

@@ -18,7 +18,7 @@ use super::remove_account;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Number of accounts that are read from the store at a time.
-const LOOK: usize = 200;
+const ACCOUNTS_PER_PAGE: usize = 200;
 
 /// Must be called when a session of `user` has ended. If it was the last one of an anonymous user, removes the account.
 pub fn remove_if_ended(node: &Arc<NodeContext>, user: BareJid) {
@@ -46,16 +46,17 @@ pub async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
 async fn round(node: &Arc<NodeContext>, now: Timestamp) -> Result<(), StorageError> {
     let config = Arc::clone(&node.config());
     let login = config.limits.login_timeout_s.max(config.limits.registration_timeout_s);
-    let patience = CLEANUP_INTERVAL + Duration::from_secs(login);
+    let min_age = CLEANUP_INTERVAL + Duration::from_secs(login);
     let Ok(first) = NodePart::new(PREFIX) else { return Ok(()) };
     for domain in &config.xmpp.domains {
         let Ok(domain) = BareJid::new(domain) else { continue };
         let mut after = BareJid::from_parts(Some(&first), domain.domain());
         while node.lease.holds() && node.routes.first_up() == Some(node.node_id) {
-            let users = node.storage.list(ListAccounts::of(domain.as_str(), Some(&after), LOOK)).await?;
+            let users =
+                node.storage.list(ListAccounts::of(domain.as_str(), Some(&after), ACCOUNTS_PER_PAGE)).await?;
             for user in users.iter().filter(|user| is_anonymous(user)) {
                 let account = node.storage.ask(GetAccount { user: user.clone() }).await?;
-                let is_old = account.is_some_and(|account| account.created.after(patience) <= now);
+                let is_old = account.is_some_and(|account| account.created.after(min_age) <= now);
                 if is_old && node.routes.locate_account(user).is_empty() {
                     remove_account(node, user).await?;
                 }
@@ -63,7 +64,7 @@ async fn round(node: &Arc<NodeContext>, now: Timestamp) -> Result<(), StorageErr
             let is_prefixed =
                 |user: &&BareJid| user.node().is_some_and(|node| node.as_str().starts_with(PREFIX));
             match users.last().filter(is_prefixed) {
-                Some(last) if users.len() == LOOK => after = last.clone(),
+                Some(last) if users.len() == ACCOUNTS_PER_PAGE => after = last.clone(),
                 _ => break,
             }
         }

@@ -1,6 +1,6 @@
 //! Ad-hoc commands (XEP-0050) by which administrators list, inspect, configure and destroy rooms, and change affiliations.
 
-use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Simple, Step};
+use althing_engine::core::command::{Call, Command, NextStep, NoteKind, SimpleCommand, Step};
 use althing_proto::form::{Answers, Field, FieldKind, Form};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::Affiliation;
@@ -13,16 +13,26 @@ use crate::admin::{max_answer_bytes, not_acceptable, size_of};
 
 /// The commands, in the order in which they are listed.
 pub(super) const COMMANDS: &[&dyn Command] = &[
-    &Simple { node: "urn:althing:commands:room-list", name: "List Rooms", form: Some(list_form), act: list },
-    &Simple { node: "urn:althing:commands:room-show", name: "Show Room", form: Some(show_form), act: show },
+    &SimpleCommand {
+        node: "urn:althing:commands:room-list",
+        name: "List Rooms",
+        form: Some(list_form),
+        act: list,
+    },
+    &SimpleCommand {
+        node: "urn:althing:commands:room-show",
+        name: "Show Room",
+        form: Some(show_form),
+        act: show,
+    },
     &Configure,
-    &Simple {
+    &SimpleCommand {
         node: "urn:althing:commands:room-affiliate",
         name: "Change Room Affiliation",
         form: Some(affiliate_form),
         act: affiliate,
     },
-    &Simple {
+    &SimpleCommand {
         node: "urn:althing:commands:room-destroy",
         name: "Destroy Room",
         form: Some(destroy_form),
@@ -100,7 +110,7 @@ fn list(call: Call, answers: Answers) -> NextStep {
         // A field, because some clients show no notes beside a form.
         form.fields
             .extend(next.map(|room| Field::jid("after").labelled("More rooms follow after").value(room)));
-        Ok(Step::tell(form))
+        Ok(Step::done_with(form))
     })
 }
 
@@ -132,8 +142,8 @@ fn show(call: Call, answers: Answers) -> NextStep {
             .with(members)
             .with(occupants);
         Ok(match is_shortened {
-            true => Step::tell(form.instruct("The lists are shortened: `althing room show` has all.")),
-            false => Step::tell(form),
+            true => Step::done_with(form.instruct("The lists are shortened: `althing room show` has all.")),
+            false => Step::done_with(form),
         })
     })
 }

@@ -41,9 +41,9 @@ impl NotifiedUsers {
         if users.len() >= MAX_NOTIFIED_USERS {
             users.retain(|_, at| at.elapsed() < NOTIFICATION_INTERVAL);
         }
-        let has_room = users.len() < MAX_NOTIFIED_USERS;
-        users.extend(has_room.then(|| (user.clone(), Instant::now())));
-        has_room
+        let has_capacity = users.len() < MAX_NOTIFIED_USERS;
+        users.extend(has_capacity.then(|| (user.clone(), Instant::now())));
+        has_capacity
     }
 }
 

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use althing_base::rules::own_xml;
 use althing_engine::core::context::NodeContext;
-use althing_engine::core::message_entry::{Entry, Way};
+use althing_engine::core::message_entry::{CopyDirection, Entry};
 use althing_engine::routing::messages::notifications::notify_sessions;
 use althing_engine::routing::messages::stored_messages::{device, needs_durable_commit};
 use althing_engine::routing::messages::waiting_messages::spawn_find_next_recipient;
@@ -111,7 +111,7 @@ fn announce(node: &Arc<NodeContext>, copy: &PrivateCopy, number: u64, has_sessio
         account: copy.account.clone(),
         number: Some(number),
         id: copy.id,
-        way: Way::Received,
+        way: CopyDirection::Received,
         message: None,
         owed: Vec::new(),
         is_pending: false,

@@ -1,7 +1,7 @@
 //! Messages for users who are online: they are in the store until the client has received them.
 
 use althing_base::config::Durability;
-use althing_engine::core::message_entry::{Entry, Way};
+use althing_engine::core::message_entry::{CopyDirection, Entry};
 use althing_engine::routing::messages::notifications;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
@@ -226,7 +226,7 @@ async fn notifications_for_the_previous_session_do_not_change_the_order() {
             account: user("b"),
             number: Some(number),
             id,
-            way: Way::Received,
+            way: CopyDirection::Received,
             message: Some(Stanza::from_own(&xml).unwrap()),
             owed: vec![ended],
             is_pending: true,

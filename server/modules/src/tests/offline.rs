@@ -304,9 +304,9 @@ async fn s14_what_begins_to_wait_while_others_are_handed_out_comes_behind_them()
 #[actix_rt::test]
 async fn r18_r19_what_a_session_without_a_connection_has_no_room_for_is_bounded_as_an_inbox_is() {
     const WAIT: u32 = 12;
-    const ROOM: u32 = 1_024;
+    const CAPACITY: u32 = 1_024;
     let node = Arc::new(crate::testing::context());
-    node.configure(|config| config.offline.messages = WAIT + ROOM + 4);
+    node.configure(|config| config.offline.messages = WAIT + CAPACITY + 4);
     let user = BareJid::new("b@localhost").unwrap();
     node.has_account(&user).await;
     let at_sender = outbox();
@@ -330,13 +330,13 @@ async fn r18_r19_what_a_session_without_a_connection_has_no_room_for_is_bounded_
     done(&session, work("<presence xmlns='jabber:client'/>")).await;
     turns(50).await;
     assert!(session.pressure().is_congested() && session.detach().await);
-    for number in WAIT..WAIT + ROOM + 20 {
+    for number in WAIT..WAIT + CAPACITY + 20 {
         send(number).await;
     }
     let refused = written(&sender, &at_sender).await.matches("<resource-constraint ").count();
     node.routing().acks.flush(&user).await;
     let waits = node.storage.ask(GetInboxSummary { user: user.clone() }).await.unwrap().messages;
-    assert_eq!((waits, refused), (WAIT + ROOM + 4, 16));
+    assert_eq!((waits, refused), (WAIT + CAPACITY + 4, 16));
     session.end(EndReason::ClientGone).await;
     while node.routing().in_flight.contains_receiver(&user) {
         turns(1).await;
@@ -345,7 +345,8 @@ async fn r18_r19_what_a_session_without_a_connection_has_no_room_for_is_bounded_
     let session = bind(&node, "s", &own).await;
     done(&session, work("<presence xmlns='jabber:client'/>")).await;
     let text = until_messages(&own, 1_040).await;
-    let places: Vec<_> = (0..WAIT + ROOM + 4).map(|number| text.find(&format!(" id='{number}'"))).collect();
+    let places: Vec<_> =
+        (0..WAIT + CAPACITY + 4).map(|number| text.find(&format!(" id='{number}'"))).collect();
     assert!(places.is_sorted() && places[0].is_some(), "{:?}", places.iter().position(Option::is_none));
 }
 

@@ -20,7 +20,7 @@ use althing_storage::{Answer, Command, GetStream, Query, Reply, StorageBackend, 
 const HASH: [u8; 32] = [7; 32];
 
 /// Longer than the store ever takes.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A store that refuses the next changes, as if it had no leader, and executes none while `held` is locked.
 struct Late {
@@ -83,7 +83,7 @@ impl Stream {
     /// A stream with a record in the store.
     async fn known() -> Self {
         let stream = Stream::recorded(0).await;
-        timeout(PATIENCE, stream.received.all_recorded()).await.expect("the record is made");
+        timeout(TEST_TIMEOUT, stream.received.all_recorded()).await.expect("the record is made");
         stream
     }
 
@@ -108,7 +108,7 @@ async fn r1_r2_a_client_is_told_no_more_than_the_store_has() {
     drop(received.begin());
     assert_eq!(received.take_due(), None);
     drop(holds);
-    timeout(PATIENCE, stream.writer.notified()).await.expect("it is told");
+    timeout(TEST_TIMEOUT, stream.writer.notified()).await.expect("it is told");
     let told = received.take_due().unwrap();
     assert!([Count(2), Count(3)].contains(&told), "{told:?}");
     let record = stream.stored().await.unwrap();
@@ -123,7 +123,7 @@ async fn r2_what_the_store_refuses_is_told_later() {
     stream.refuses.store(1, Ordering::SeqCst);
     drop(received.begin());
     assert_eq!(received.answer_request(), Count(0));
-    timeout(PATIENCE, stream.writer.notified()).await.expect("it is told");
+    timeout(TEST_TIMEOUT, stream.writer.notified()).await.expect("it is told");
     assert_eq!(received.take_due(), Some(Count(1)));
     assert_eq!(stream.refuses.load(Ordering::SeqCst), 0);
     assert_eq!(stream.stored().await.unwrap().handled, Count(1));
@@ -141,7 +141,7 @@ async fn r1_nothing_is_told_of_a_stream_that_the_store_does_not_know() {
         (received.handled(), received.answer_request(), received.take_due()),
         (Count(3), Count(0), None)
     );
-    timeout(PATIENCE, stream.writer.notified()).await.expect("nothing is told");
+    timeout(TEST_TIMEOUT, stream.writer.notified()).await.expect("nothing is told");
     assert_eq!(received.take_due(), Some(Count(3)));
     let record = stream.stored().await.unwrap();
     assert_eq!((record.bind, record.handled), (stream.bind, Count(3)));

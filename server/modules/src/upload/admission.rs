@@ -24,11 +24,11 @@ pub(super) const MAX_UPLOADS_PER_USER: usize = 100;
 /// The same while the node receives more than half of [`MAX_UPLOADS`], so that a few owners cannot take all places.
 const FAIR_UPLOADS_PER_USER: usize = 8;
 
-/// How long an upload waits for a place. Less than the time after which the uploads that it holds up are given up.
+/// How long an upload waits to be admitted. Less than the time after which the uploads that it holds up are given up.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// PURE: whether another upload begins, if its owner has `own` of `all` running ones.
-fn has_place(own: usize, all: usize) -> bool {
+fn can_admit(own: usize, all: usize) -> bool {
     let share = if all < MAX_UPLOADS / 2 { MAX_UPLOADS_PER_USER } else { FAIR_UPLOADS_PER_USER };
     own < share && all < MAX_UPLOADS
 }
@@ -116,7 +116,7 @@ impl Admission {
             other.replaced.notify_one();
             return Ok(None);
         }
-        if !has_place(ledger.shares.get(&slot.user).map_or(0, |share| share.running), ledger.running.len()) {
+        if !can_admit(ledger.shares.get(&slot.user).map_or(0, |share| share.running), ledger.running.len()) {
             return Ok(None);
         }
         let replaced = Arc::new(Notify::new());
@@ -190,11 +190,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_owners_leave_half_of_the_places_to_others() {
-        assert!(has_place(MAX_UPLOADS_PER_USER - 1, MAX_UPLOADS / 2 - 1));
-        assert!(!has_place(MAX_UPLOADS_PER_USER, MAX_UPLOADS_PER_USER));
-        assert!(!has_place(FAIR_UPLOADS_PER_USER, MAX_UPLOADS / 2));
-        assert!(has_place(FAIR_UPLOADS_PER_USER - 1, MAX_UPLOADS - 1));
-        assert!(!has_place(0, MAX_UPLOADS));
+    fn a_few_owners_leave_half_of_the_capacity_to_others() {
+        assert!(can_admit(MAX_UPLOADS_PER_USER - 1, MAX_UPLOADS / 2 - 1));
+        assert!(!can_admit(MAX_UPLOADS_PER_USER, MAX_UPLOADS_PER_USER));
+        assert!(!can_admit(FAIR_UPLOADS_PER_USER, MAX_UPLOADS / 2));
+        assert!(can_admit(FAIR_UPLOADS_PER_USER - 1, MAX_UPLOADS - 1));
+        assert!(!can_admit(0, MAX_UPLOADS));
     }
 }

@@ -109,7 +109,7 @@ impl FileRestore {
 /// asks again.
 ///
 /// # Errors
-/// A majority is down, or has no room.
+/// A majority is down, or has no space.
 pub async fn copy_restored(node: &NodeContext, file: DiskFile) -> anyhow::Result<bool> {
     // A node without a seat deletes its copies after the restore.
     node.state::<Uploads>().repair.request_round();
@@ -121,8 +121,8 @@ pub async fn copy_restored(node: &NodeContext, file: DiskFile) -> anyhow::Result
 
 fn explain(refusal: Refusal) -> anyhow::Error {
     match refusal {
-        Refusal::NoRoom => anyhow!(
-            "a disk has no room for the uploaded files (twice storage.reserve_mib stays free): make room, or use --no-files"
+        Refusal::DiskFull => anyhow!(
+            "a disk has no space for the uploaded files (twice storage.reserve_mib stays free): free some space, or use --no-files"
         ),
         Refusal::Unavailable => {
             anyhow!("too few replicas take the uploaded files: see `althing cluster status` and the log")

@@ -60,8 +60,8 @@ pub(super) fn is_replica(node: &NodeContext) -> bool {
 /// Why a copy was not made.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum CopyError {
-    #[error("the disk has no room for them: twice storage.reserve_mib stays free")]
-    NoRoom,
+    #[error("the disk has no space for them: twice storage.reserve_mib stays free")]
+    DiskFull,
     #[error("too many files are being copied")]
     Busy,
     #[error("the other node has lost the file, or cannot read it")]
@@ -75,7 +75,7 @@ pub(super) enum CopyError {
 impl From<Refusal> for CopyError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::NoRoom => CopyError::NoRoom,
+            Refusal::DiskFull => CopyError::DiskFull,
             Refusal::Busy => CopyError::Busy,
             Refusal::Io(error) => CopyError::Disk(error.to_string()),
             other => CopyError::Disk(other.to_string()),
@@ -172,7 +172,7 @@ pub async fn copy_here(node: &Arc<NodeContext>, source: NodeId, task: &CopyUploa
     node.state::<Uploads>().repair.request_round();
     match error {
         CopyError::Busy => UploadCopy::Pending,
-        CopyError::NoRoom => UploadCopy::NoRoom,
+        CopyError::DiskFull => UploadCopy::NoRoom,
         other => UploadCopy::Failed(other.to_string()),
     }
 }
@@ -185,7 +185,7 @@ fn is_majority(replicas: &[NodeId], nodes: &[NodeId]) -> bool {
 /// Makes all replicas that are up copy a file of this node. Returns when a majority has flushed it; the others go on.
 ///
 /// # Errors
-/// [`Refusal::Used`] if a replica has another content than `digest`, [`Refusal::NoRoom`], [`Refusal::Unavailable`].
+/// [`Refusal::Used`] if a replica has another content than `digest`, [`Refusal::DiskFull`], [`Refusal::Unavailable`].
 pub(super) async fn to_majority(
     node: &NodeContext,
     file: DiskFile,
@@ -228,7 +228,7 @@ async fn attempt(
                 return Err(Refusal::Used);
             }
             UploadCopy::Stored { .. } => stored.push(other),
-            UploadCopy::NoRoom => refusal = Refusal::NoRoom,
+            UploadCopy::NoRoom => refusal = Refusal::DiskFull,
             UploadCopy::Failed(error) => {
                 warn!(member = node.links.name(other), %error, "a replica has not copied an uploaded file");
             }

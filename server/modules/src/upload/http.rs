@@ -23,7 +23,7 @@ use althing_base::runtime::web_body::{SendBudget, WebBody, whole};
 use althing_engine::core::context::NodeContext;
 use althing_storage::{GetUploads, IN_BUCKET, StorageError, Upload, UploadId};
 
-use super::range::Wanted;
+use super::range::RequestedRange;
 use super::{Uploads, content, headers, receive, slot};
 
 const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, HEAD, GET, PUT");
@@ -59,8 +59,8 @@ pub(super) enum Refusal {
     Incomplete,
     #[error("the client has sent nothing for too long")]
     Timeout,
-    #[error("the server has no room for the file")]
-    NoRoom,
+    #[error("the server has no space for the file")]
+    DiskFull,
     #[error("this part is behind the end of the file")]
     Range { size: u64 },
     #[error("the server cannot answer now")]
@@ -80,7 +80,7 @@ impl Refusal {
             Refusal::Size { .. } | Refusal::Incomplete => StatusCode::BAD_REQUEST,
             Refusal::Type { .. } => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Refusal::Used | Refusal::Replaced => StatusCode::CONFLICT,
-            Refusal::Quota | Refusal::NoRoom => StatusCode::INSUFFICIENT_STORAGE,
+            Refusal::Quota | Refusal::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
             Refusal::Busy | Refusal::Unavailable | Refusal::HolderDown => StatusCode::SERVICE_UNAVAILABLE,
             Refusal::Timeout => StatusCode::REQUEST_TIMEOUT,
             Refusal::Range { .. } => StatusCode::RANGE_NOT_SATISFIABLE,
@@ -121,7 +121,7 @@ impl From<StorageError> for Refusal {
             StorageError::Full { .. } => Refusal::Quota,
             StorageError::UnknownUser { .. } => Refusal::Forbidden,
             StorageError::NoRoom { .. } | StorageError::NoRoomInGroup | StorageError::DatabaseFull => {
-                Refusal::NoRoom
+                Refusal::DiskFull
             }
             _ => Refusal::Unavailable,
         }
@@ -225,10 +225,10 @@ async fn get<B>(
     // RFC 9110 §13.1.5: the rest of another file is of no use.
     let is_same = header(asked, IF_RANGE).is_none_or(|known| known.trim() == tag);
     let range = header(asked, RANGE).filter(|_| is_same && request.method() == Method::GET);
-    let (first, length) = match Wanted::read(range, file.size) {
-        Wanted::Whole => (0, file.size),
-        Wanted::Nothing => return Err(Refusal::Range { size: file.size }),
-        Wanted::Part { first, last } => {
+    let (first, length) = match RequestedRange::read(range, file.size) {
+        RequestedRange::Whole => (0, file.size),
+        RequestedRange::Nothing => return Err(Refusal::Range { size: file.size }),
+        RequestedRange::Part { first, last } => {
             *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
             let range = format!("bytes {first}-{last}/{}", file.size);
             set_text(answer.headers_mut(), CONTENT_RANGE, &range);

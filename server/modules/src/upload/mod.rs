@@ -9,7 +9,7 @@
 //! | `http.rs`       | answers to HTTP requests: refusals and downloads                |
 //! | `receive.rs`    | uploads                                                         |
 //! | `admission.rs`  | which uploads run and wait                                      |
-//! | `writer.rs`     | writes a new file, if the disk has room for it                  |
+//! | `writer.rs`     | writes a new file, if the disk has space for it                 |
 //! | `headers.rs`    | PURE: the headers of downloads                                  |
 //! | `range.rs`      | PURE: which part of a file is wanted                            |
 //! | `content.rs`    | reads a file in pieces, wherever it is                          |

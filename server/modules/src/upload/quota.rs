@@ -27,7 +27,7 @@ pub(super) const CLOSED_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) struct Exceeded {
     /// The limit in bytes.
     pub(super) bytes: u64,
-    /// When there may be room again, if that is known.
+    /// When there may be space again, if that is known.
     pub(super) retry_at: Option<Timestamp>,
 }
 

@@ -121,7 +121,7 @@ impl<B: Body<Data = Bytes, Error: Display>> Incoming<'_, B> {
         }
     }
 
-    /// Writes the file to the disk, if the disk and the limit of its owner have room for it and the other running uploads.
+    /// Writes the file to the disk, if the disk and the limit of its owner have space for it and the other running uploads.
     async fn store(&mut self, slot: &Slot) -> Result<Digest, Refusal> {
         let node = self.node;
         if quota::check(node, &slot.user, self.running.owner_bytes, slot.is_lasting).await?.is_some() {
@@ -153,7 +153,7 @@ impl<B: Body<Data = Bytes, Error: Display>> Incoming<'_, B> {
 }
 
 /// Copies a file of this node to the replicas, and records it. This goes on if the client leaves: a file without a record would
-/// take room on all replicas and count towards no limit.
+/// take space on all replicas and count towards no limit.
 async fn copy_and_record(node: &Arc<NodeContext>, slot: &Slot, digest: Digest) -> Result<(), Refusal> {
     let (node, slot) = (Arc::clone(node), slot.clone());
     let work = tokio::spawn(async move {
@@ -162,7 +162,7 @@ async fn copy_and_record(node: &Arc<NodeContext>, slot: &Slot, digest: Digest) -
             copies::to_majority(&node, DiskFile { id: slot.id, size: slot.size }, Some(digest)).await;
         // After `Used` the replicas have another content, and this copy must not be served in its place.
         if matches!(copied, Err(Refusal::Used))
-            || (matches!(copied, Err(Refusal::NoRoom)) && find(&node, slot.id).await?.is_none())
+            || (matches!(copied, Err(Refusal::DiskFull)) && find(&node, slot.id).await?.is_none())
         {
             uploads.files.delete(&slot.id).await;
         }

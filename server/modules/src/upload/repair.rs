@@ -25,13 +25,13 @@ use super::copies::{self, CopyError};
 use super::{Uploads, remote};
 
 /// How often the node looks whether a round is due.
-const TICK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between the round after a change and the next one, which finds the uploads that were running then. Each further delay is
 /// four times as long, up to [`ROUND_INTERVAL`].
 const FIRST_DELAY: Duration = Duration::from_secs(5);
 /// After a round, the node rests four times as long as it has taken, within these limits.
-const MIN_REST: Duration = Duration::from_secs(1);
-const MAX_REST: Duration = Duration::from_secs(60);
+const MIN_ROUND_PAUSE: Duration = Duration::from_secs(1);
+const MAX_ROUND_PAUSE: Duration = Duration::from_secs(60);
 /// Delay between two pages of the list of files.
 const STEP_DELAY: Duration = Duration::from_millis(20);
 /// Number of files that a round copies at the same time.
@@ -215,7 +215,7 @@ pub(super) async fn run(node: &Arc<NodeContext>) {
     let (mut seen, mut delay) = (None, FIRST_DELAY);
     let (mut rested_at, mut due_at) = (Instant::now(), Instant::now());
     loop {
-        let _ = timeout(TICK, repair.asked.notified()).await;
+        let _ = timeout(CHECK_INTERVAL, repair.asked.notified()).await;
         let (view, began) = (View::of(node), Instant::now());
         if repair.is_requested.swap(false, Ordering::Relaxed) || view != seen {
             seen.clone_from(&view);
@@ -228,7 +228,7 @@ pub(super) async fn run(node: &Arc<NodeContext>) {
         };
         let Some(view) = view.filter(|_| is_awaited || began >= due_at) else { continue };
         let result = round(node, &view, began).await;
-        rested_at = Instant::now() + (began.elapsed() * 4).clamp(MIN_REST, MAX_REST);
+        rested_at = Instant::now() + (began.elapsed() * 4).clamp(MIN_ROUND_PAUSE, MAX_ROUND_PAUSE);
         due_at = rested_at.max(Instant::now() + delay);
         match result {
             // The store is being restored, or has no leader. Others report that.
@@ -328,14 +328,14 @@ async fn copy_missing(node: &Arc<NodeContext>) -> Result<(), RoundError> {
 }
 
 /// A missing file and the nodes that have it.
-struct Wanted {
+struct MissingFile {
     file: DiskFile,
     sources: Vec<NodeId>,
     /// Whether all nodes that are up have answered.
     is_certain: bool,
 }
 
-async fn find_sources(node: &NodeContext, files: Vec<DiskFile>) -> Vec<Wanted> {
+async fn find_sources(node: &NodeContext, files: Vec<DiskFile>) -> Vec<MissingFile> {
     if files.is_empty() {
         return Vec::new();
     }
@@ -347,12 +347,12 @@ async fn find_sources(node: &NodeContext, files: Vec<DiskFile>) -> Vec<Wanted> {
         // The nodes share the work.
         let first = index.checked_rem(sources.len()).unwrap_or(0);
         sources.rotate_left(first);
-        Wanted { file, sources, is_certain: answers.len() == others.len() }
+        MissingFile { file, sources, is_certain: answers.len() == others.len() }
     };
     files.into_iter().enumerate().map(wanted).collect()
 }
 
-impl Wanted {
+impl MissingFile {
     /// Tries one source after the other. The error is [`CopyError::Unreadable`] if no node that is up can send the file.
     async fn copy(self, node: &Arc<NodeContext>) -> (DiskFile, Result<(), CopyError>) {
         let mut failure = match self.is_certain {
@@ -442,8 +442,8 @@ mod tests {
         progress.missing = Amount { files: 412, bytes: 1_300_000_000 };
         assert_eq!(progress.lack().unwrap(), "412 uploaded files (1.2 GiB) are still to copy");
         progress.missing = Amount { files: 1, bytes: 5 };
-        progress.last_round = Some(Round { began: at(1), problem: Some("no room".to_owned()) });
-        assert_eq!(progress.lack().unwrap(), "1 uploaded file (1 MiB) is still to copy: no room");
+        progress.last_round = Some(Round { began: at(1), problem: Some("no space".to_owned()) });
+        assert_eq!(progress.lack().unwrap(), "1 uploaded file (1 MiB) is still to copy: no space");
         progress.last_round = Some(Round { began: at(2), problem: None });
         for second in 2..60 {
             progress.note_call(at(second), Default::default());

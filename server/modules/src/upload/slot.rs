@@ -25,7 +25,7 @@ use super::media_type;
 pub const PATH: &str = "/upload/";
 
 /// The time in which the upload has to begin. §8 recommends 300 s.
-const VALIDITY: Duration = Duration::from_secs(300);
+const SLOT_VALIDITY: Duration = Duration::from_secs(300);
 
 /// The purpose of the key. The number changes with the fields of [`Slot`].
 const KEY_PURPOSE: &[u8] = b"upload slots 1";
@@ -95,7 +95,7 @@ impl SlotRequest {
     /// The slot for this request.
     pub(super) fn grant(self, id: UploadId, user: BareJid, now: Timestamp) -> Slot {
         let SlotRequest { name, size, media_type, expires, is_lasting } = self;
-        Slot { id, user, name, size, media_type, valid_until: now.after(VALIDITY), expires, is_lasting }
+        Slot { id, user, name, size, media_type, valid_until: now.after(SLOT_VALIDITY), expires, is_lasting }
     }
 }
 

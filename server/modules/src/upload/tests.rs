@@ -358,7 +358,7 @@ async fn many_files_at_once_all_arrive() {
 
 #[tokio::test]
 async fn a_repeated_request_replaces_a_silent_one() {
-    // The quota has room for one of the two.
+    // The quota has space for one of the two.
     let site = Site::new(|config| config.upload.max_bytes_per_user = 100_000).await;
     let slot = site.slot("a", 5, "a/b").await;
     let silent = site.begin_put(&slot, 5);

@@ -1,4 +1,4 @@
-//! Writes a new file: an upload, a copy from another node, or a file of a backup. All of them share the room on the disk.
+//! Writes a new file: an upload, a copy from another node, or a file of a backup. All of them share the space on the disk.
 
 use std::io;
 use std::sync::Arc;
@@ -36,27 +36,32 @@ struct Sums {
 
 impl DiskLedger {
     /// Promises `bytes`, if `reserve_bytes` stay free when all files are complete.
-    async fn promise(&self, files: &Files, bytes: u64, reserve_bytes: u64) -> Result<Promise, Refusal> {
+    async fn promise(
+        &self,
+        files: &Files,
+        bytes: u64,
+        reserve_bytes: u64,
+    ) -> Result<SpaceReservation, Refusal> {
         let written_before = self.0.lock().written_bytes;
         let free = files.free().await?;
         let mut sums = self.0.lock();
         // Data that was written meanwhile is no longer promised, and may not show in `free` yet.
         let taken = sums.promised_bytes + (sums.written_bytes - written_before);
         if free.saturating_sub(taken) < reserve_bytes.saturating_add(bytes) {
-            return Err(Refusal::NoRoom);
+            return Err(Refusal::DiskFull);
         }
         sums.promised_bytes += bytes;
-        Ok(Promise { sums: Arc::clone(&self.0), bytes })
+        Ok(SpaceReservation { sums: Arc::clone(&self.0), bytes })
     }
 }
 
-/// Room on the disk, until it is written or this value is dropped.
-struct Promise {
+/// Space on the disk, until it is written or this value is dropped.
+struct SpaceReservation {
     sums: Arc<Mutex<Sums>>,
     bytes: u64,
 }
 
-impl Promise {
+impl SpaceReservation {
     fn note_written(&mut self, bytes: u64) {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
@@ -66,7 +71,7 @@ impl Promise {
     }
 }
 
-impl Drop for Promise {
+impl Drop for SpaceReservation {
     fn drop(&mut self) {
         self.sums.lock().promised_bytes -= self.bytes;
     }
@@ -76,7 +81,7 @@ impl Drop for Promise {
 pub(super) struct FileWriter {
     id: UploadId,
     file: NewFile,
-    promise: Promise,
+    promise: SpaceReservation,
     hash: Context,
     reserve_bytes: u64,
     /// Bytes since the last look at the free space.
@@ -84,10 +89,10 @@ pub(super) struct FileWriter {
 }
 
 impl FileWriter {
-    /// Begins a file, if the disk has room for it and for the others that are being written.
+    /// Begins a file, if the disk has space for it and for the others that are being written.
     ///
     /// # Errors
-    /// [`Refusal::NoRoom`], [`Refusal::Busy`] without a file descriptor, or an error of the file system.
+    /// [`Refusal::DiskFull`], [`Refusal::Busy`] without a file descriptor, or an error of the file system.
     pub(super) async fn begin(node: &NodeContext, new: DiskFile) -> Result<Self, Refusal> {
         let uploads = node.state::<Uploads>();
         // The store refuses new messages when only the reserve is left, so files leave as much again.
@@ -110,7 +115,7 @@ impl FileWriter {
     /// Appends bytes.
     ///
     /// # Errors
-    /// [`Refusal::NoRoom`], or an error of the file system.
+    /// [`Refusal::DiskFull`], or an error of the file system.
     pub(super) async fn write(&mut self, node: &NodeContext, bytes: &[u8]) -> Result<(), Refusal> {
         self.file.write(bytes).await?;
         self.hash.update(bytes);
@@ -119,7 +124,7 @@ impl FileWriter {
         if self.unchecked_bytes >= DISK_CHECK_BYTES {
             self.unchecked_bytes = 0;
             if node.state::<Uploads>().files.free().await? < self.reserve_bytes {
-                return Err(Refusal::NoRoom);
+                return Err(Refusal::DiskFull);
             }
         }
         Ok(())

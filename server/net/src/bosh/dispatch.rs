@@ -277,10 +277,10 @@ fn send(
     failed: impl FnOnce(LinkError) + Send + 'static,
 ) -> Result<(), LinkError> {
     let cost = u32::try_from(bytes.clamp(MIN_TASK_BYTES, MAX_LINK_BYTES)).unwrap_or(u32::MAX);
-    let room = Arc::clone(&node.state::<Bosh>().on_links).try_acquire_many_owned(cost);
-    let room = room.map_err(|_| LinkError::Full)?;
+    let permit = Arc::clone(&node.state::<Bosh>().on_links).try_acquire_many_owned(cost);
+    let permit = permit.map_err(|_| LinkError::Full)?;
     node.links.ask_then(to, task, move |reply| {
-        drop(room);
+        drop(permit);
         if let Err(error) = reply {
             failed(error);
         }

@@ -85,8 +85,8 @@ async fn post(
     budget: &SendBudget,
     body: Incoming,
 ) -> (WebAnswer, Answer) {
-    let patience = Duration::from_secs(node.config().limits.login_timeout_s);
-    let Ok(Some(body)) = timeout(patience, read(node, budget, body)).await else {
+    let body_timeout = Duration::from_secs(node.config().limits.login_timeout_s);
+    let Ok(Some(body)) = timeout(body_timeout, read(node, budget, body)).await else {
         return (WebAnswer::BoshBusy, Answer::busy());
     };
     let head = match Head::read(&body) {

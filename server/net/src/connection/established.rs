@@ -77,18 +77,18 @@ impl Established {
     pub(super) async fn run(mut self: Box<Self>) {
         while self.elements.is_empty() || self.pass_elements().await {
             let Some(actions) = self.next_actions().await else { break };
-            let mut last_words = self.perform(actions);
+            let mut closing_bytes = self.perform(actions);
             if self.machine.is_ended() {
                 self.pass_elements().await;
                 if self.in_order || !self.outbox.is_managed() {
-                    self.outbox.close(last_words.freeze());
+                    self.outbox.close(closing_bytes.freeze());
                 } else {
-                    self.outbox.detach(last_words.freeze());
+                    self.outbox.detach(closing_bytes.freeze());
                 }
                 break;
             }
             // The machine's answer to a ping of the WebSocket.
-            if !last_words.is_empty() && self.outbox.push_ready(last_words.split().freeze()).is_err() {
+            if !closing_bytes.is_empty() && self.outbox.push_ready(closing_bytes.split().freeze()).is_err() {
                 self.outbox.hang_up();
             }
         }
@@ -110,7 +110,7 @@ impl Established {
             biased;
             () = outbox.ended() => return None,
             read = read(node, reader, machine, kept, &mut actions) => {
-                silence.heard();
+                silence.note_activity();
                 if read.unwrap_or(0) == 0 {
                     // All clients may lose their connections at the same moment.
                     BurstThrottle::here(&node.metrics.turns).next().await;
@@ -120,7 +120,7 @@ impl Established {
             noticed = silence.noticed(node) => {
                 // A suspended node reads nothing, so it does not know whether the client is silent.
                 if !node.lease.holds() {
-                    silence.heard();
+                    silence.note_activity();
                 } else if !Box::pin(ask(node, session, outbox, noticed)).await {
                     return None;
                 }

@@ -32,36 +32,36 @@ const DISABLED_PING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// PURE: measures how long a client has been silent, and decides what to do.
 struct Watch {
-    heard: tokio::time::Instant,
+    last_activity: tokio::time::Instant,
     asked: Option<tokio::time::Instant>,
 }
 
 impl Watch {
-    fn heard(&mut self, now: tokio::time::Instant) {
-        self.heard = now;
+    fn note_activity(&mut self, now: tokio::time::Instant) {
+        self.last_activity = now;
         self.asked = None;
     }
 
-    /// Returns when to check again, and what to do now. A ping is due after `patience` without data, or never if that is `None`.
-    /// The client has the time `answer` to react.
-    fn look(
+    /// Returns when to check again, and what to do now. A ping is due after `ping_interval` without data, or never if that is `None`.
+    /// The client has the time `ping_timeout` to react.
+    fn check(
         &mut self,
         now: tokio::time::Instant,
-        patience: Option<Duration>,
-        answer: Duration,
+        ping_interval: Option<Duration>,
+        ping_timeout: Duration,
     ) -> (tokio::time::Instant, Option<SilenceAction>) {
-        let Some(patience) = patience else {
+        let Some(ping_interval) = ping_interval else {
             self.asked = None;
             return (now + DISABLED_PING_INTERVAL, None);
         };
-        let due = self.asked.map_or(self.heard + patience, |asked| asked + answer);
+        let due = self.asked.map_or(self.last_activity + ping_interval, |asked| asked + ping_timeout);
         if now < due {
             (due, None)
         } else if self.asked.is_some() {
             (due, Some(SilenceAction::Gone))
         } else {
             self.asked = Some(now);
-            (now + answer, Some(SilenceAction::Silent))
+            (now + ping_timeout, Some(SilenceAction::Silent))
         }
     }
 }
@@ -75,13 +75,13 @@ pub(super) struct Silence {
 impl Silence {
     /// Starts now, with `limits.client_ping_s` and `limits.client_ping_timeout_s`.
     pub(super) fn new(limits: &Limits) -> Self {
-        let watch = Watch { heard: tokio::time::Instant::now(), asked: None };
+        let watch = Watch { last_activity: tokio::time::Instant::now(), asked: None };
         Silence { watch, timer: Box::pin(sleep(limits.client_ping().unwrap_or(DISABLED_PING_INTERVAL))) }
     }
 
     /// Called when the client has sent anything. Even an error as the answer to a ping shows that it is there.
-    pub(super) fn heard(&mut self) {
-        self.watch.heard(tokio::time::Instant::now());
+    pub(super) fn note_activity(&mut self) {
+        self.watch.note_activity(tokio::time::Instant::now());
     }
 
     /// Returns when there is something to do. Reads the configuration when the timer fires, so a reload applies from the next
@@ -89,11 +89,11 @@ impl Silence {
     pub(super) async fn noticed(&mut self, node: &NodeContext) -> SilenceAction {
         loop {
             self.timer.as_mut().await;
-            let (patience, answer) = {
+            let (ping_interval, ping_timeout) = {
                 let config = node.config();
                 (config.limits.client_ping(), Duration::from_secs(config.limits.client_ping_timeout_s))
             };
-            let (again, noticed) = self.watch.look(tokio::time::Instant::now(), patience, answer);
+            let (again, noticed) = self.watch.check(tokio::time::Instant::now(), ping_interval, ping_timeout);
             self.timer.as_mut().reset(again);
             if let Some(noticed) = noticed {
                 return noticed;
@@ -136,7 +136,7 @@ pub(super) async fn ask(
             if outbox.is_managed() {
                 // The client may resume the stream.
                 node.metrics.stream_error(error.condition);
-                outbox.detach(outbox.last_words(Some(&error)));
+                outbox.detach(outbox.closing_bytes(Some(&error)));
             } else {
                 session.end(EndReason::Error(error)).await;
             }
@@ -153,15 +153,19 @@ mod tests {
     fn silence_is_asked_about_and_then_the_end() {
         let begun = tokio::time::Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);
-        let (patience, answer) = (Some(Duration::from_secs(180)), Duration::from_secs(60));
-        let mut watch = Watch { heard: begun, asked: None };
-        assert_eq!(watch.look(at(179), patience, answer), (at(180), None));
-        assert_eq!(watch.look(at(181), patience, answer), (at(241), Some(SilenceAction::Silent)));
-        assert_eq!(watch.look(at(240), patience, answer), (at(241), None));
-        watch.heard(at(240));
-        assert_eq!(watch.look(at(241), patience, answer), (at(420), None), "a word begins the wait anew");
-        assert_eq!(watch.look(at(420), patience, answer), (at(480), Some(SilenceAction::Silent)));
-        assert_eq!(watch.look(at(480), patience, answer).1, Some(SilenceAction::Gone));
+        let (ping_interval, ping_timeout) = (Some(Duration::from_secs(180)), Duration::from_secs(60));
+        let mut watch = Watch { last_activity: begun, asked: None };
+        assert_eq!(watch.check(at(179), ping_interval, ping_timeout), (at(180), None));
+        assert_eq!(watch.check(at(181), ping_interval, ping_timeout), (at(241), Some(SilenceAction::Silent)));
+        assert_eq!(watch.check(at(240), ping_interval, ping_timeout), (at(241), None));
+        watch.note_activity(at(240));
+        assert_eq!(
+            watch.check(at(241), ping_interval, ping_timeout),
+            (at(420), None),
+            "a word begins the wait anew"
+        );
+        assert_eq!(watch.check(at(420), ping_interval, ping_timeout), (at(480), Some(SilenceAction::Silent)));
+        assert_eq!(watch.check(at(480), ping_interval, ping_timeout).1, Some(SilenceAction::Gone));
     }
 
     /// Changed times apply to open streams: longer ones, disabled pings, and pings that are enabled again.
@@ -175,8 +179,15 @@ mod tests {
         assert_eq!(silence.noticed(&node).await, SilenceAction::Silent);
         assert!(began.elapsed() >= Duration::from_secs(2), "by the old time");
         let at = |seconds| began + Duration::from_secs(seconds);
-        let answer = Duration::from_secs(9);
-        assert_eq!(silence.watch.look(at(100), None, answer), (at(700), None), "nobody is asked any more");
-        assert_eq!(silence.watch.look(at(700), Some(answer), answer).1, Some(SilenceAction::Silent));
+        let ping_timeout = Duration::from_secs(9);
+        assert_eq!(
+            silence.watch.check(at(100), None, ping_timeout),
+            (at(700), None),
+            "nobody is asked any more"
+        );
+        assert_eq!(
+            silence.watch.check(at(700), Some(ping_timeout), ping_timeout).1,
+            Some(SilenceAction::Silent)
+        );
     }
 }

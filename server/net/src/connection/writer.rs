@@ -13,7 +13,7 @@ use althing_engine::session::outbox::Outbox;
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
 /// Timeout for sending the end of the stream and closing TLS.
-const GOODBYE: Duration = Duration::from_secs(5);
+const STREAM_END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes until the outbox is closed and empty, or the client reads nothing for `limits.outbox_stall_s`. Waits while the node is
 /// suspended, because only the owner of the session may write.
@@ -25,11 +25,11 @@ pub async fn run(node: &NodeContext, mut socket: impl AsyncWrite + Unpin, outbox
             continue;
         }
         let stall = Duration::from_secs(node.config().limits.outbox_stall_s);
-        let patience = if outbox.is_open() { stall } else { GOODBYE.min(stall) };
-        if let Err(error) = write(&mut socket, &buffer, &outbox, patience).await {
+        let write_timeout = if outbox.is_open() { stall } else { STREAM_END_TIMEOUT.min(stall) };
+        if let Err(error) = write(&mut socket, &buffer, &outbox, write_timeout).await {
             // This timeout is the server's, not the kernel's. After the latter, the host is unreachable, not slow.
-            let out_of_patience = error.kind() == ErrorKind::TimedOut && error.raw_os_error().is_none();
-            if out_of_patience && outbox.is_open() {
+            let has_timed_out = error.kind() == ErrorKind::TimedOut && error.raw_os_error().is_none();
+            if has_timed_out && outbox.is_open() {
                 node.metrics.slow_consumer();
             }
             outbox.hang_up();
@@ -37,7 +37,7 @@ pub async fn run(node: &NodeContext, mut socket: impl AsyncWrite + Unpin, outbox
         }
     }
     // The peer may be gone already.
-    let _ = timeout(GOODBYE, socket.shutdown()).await;
+    let _ = timeout(STREAM_END_TIMEOUT, socket.shutdown()).await;
 }
 
 /// Takes the next data to write. Returns `None` if there will be no more. Also asks the client for acknowledgements (XEP-0198
@@ -52,17 +52,17 @@ async fn take(node: &NodeContext, outbox: &Outbox, alarm: &mut Alarm) -> Option<
         if !outbox.is_open() {
             return None;
         }
-        let patience = Duration::from_secs(node.config().limits.ack_timeout_s);
-        alarm.set(outbox.next_check(patience));
+        let ack_timeout = Duration::from_secs(node.config().limits.ack_timeout_s);
+        alarm.set(outbox.next_check(ack_timeout));
         tokio::select! {
             () = outbox.filled() => {}
             () = alarm.rings() => {
-                if !outbox.is_overdue(patience) {
+                if !outbox.is_overdue(ack_timeout) {
                 } else if node.lease.holds() {
                     let text = "nothing was acknowledged in limits.ack_timeout_s";
                     let error = StreamError::new(StreamCondition::ConnectionTimeout, text);
                     node.metrics.stream_error(error.condition);
-                    outbox.detach(outbox.last_words(Some(&error)));
+                    outbox.detach(outbox.closing_bytes(Some(&error)));
                 } else {
                     // A suspended node receives nothing.
                     outbox.restart_timeout();
@@ -100,16 +100,16 @@ async fn write(
     socket: &mut (impl AsyncWrite + Unpin),
     mut rest: &[u8],
     outbox: &Outbox,
-    patience: Duration,
+    write_timeout: Duration,
 ) -> std::io::Result<()> {
     while !rest.is_empty() {
-        let count = timeout(patience, socket.write(rest)).await??;
+        let count = timeout(write_timeout, socket.write(rest)).await??;
         if count == 0 {
             return Err(ErrorKind::WriteZero.into());
         }
         outbox.written(count);
         rest = rest.get(count..).unwrap_or_default();
     }
-    timeout(patience, socket.flush()).await??;
+    timeout(write_timeout, socket.flush()).await??;
     Ok(())
 }

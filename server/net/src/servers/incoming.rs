@@ -197,7 +197,7 @@ impl Connection {
                 .await?;
         }
         while !self.machine.is_ended() {
-            let may_read = self.paused_until.is_none() && self.intake.has_room();
+            let may_read = self.paused_until.is_none() && self.intake.has_capacity();
             let idle_at =
                 self.active_at + Duration::from_secs(IDLE_TIMEOUTS * node.config().federation.idle_timeout_s);
             bytes.clear();
@@ -234,7 +234,7 @@ impl Connection {
                     self.paused_until = None;
                     continue;
                 }
-                () = self.intake.room(), if !may_read && self.paused_until.is_none() => continue,
+                () = self.intake.wait_for_capacity(), if !may_read && self.paused_until.is_none() => continue,
                 count = read(&mut self.socket, &mut bytes, &self.registration), if may_read => {
                     (count.unwrap_or(0) == 0).then_some(IncomingInput::PeerClosed)
                 }
@@ -393,7 +393,7 @@ impl Connection {
         let received = Arc::clone(self.intake.received());
         let node = Arc::clone(&self.node);
         let has_sessions_to_move = || *node.stopping.borrow() && !node.sessions.is_empty();
-        let patience = async {
+        let grace_period = async {
             let deadline = Instant::now() + HANDOFF_TIMEOUT;
             while has_sessions_to_move() && Instant::now() < deadline {
                 sleep(HANDOFF_CHECK_INTERVAL).await;
@@ -403,7 +403,7 @@ impl Connection {
         tokio::select! {
             () = received.all_handled() => {}
             // The peer sends the unacknowledged stanzas again.
-            () = patience => {}
+            () = grace_period => {}
         }
         let words = self.machine.last_words(received.handled());
         self.deadline = Some(Instant::now());

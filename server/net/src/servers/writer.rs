@@ -344,15 +344,15 @@ impl Writer {
     }
 
     /// `federation.request_timeout_s`.
-    fn patience(&self) -> Duration {
+    fn request_timeout(&self) -> Duration {
         Duration::from_secs(self.node.config().federation.request_timeout_s)
     }
 
     /// The next time at which [`Writer::handle_timer`] has work.
     fn deadline(&self) -> Instant {
-        let patience = self.patience();
-        let write = self.written_at + if self.is_flushed { self.keepalive } else { patience };
-        let confirmation = self.confirmations.is_waiting().then(|| self.progress_at + patience);
+        let request_timeout = self.request_timeout();
+        let write = self.written_at + if self.is_flushed { self.keepalive } else { request_timeout };
+        let confirmation = self.confirmations.is_waiting().then(|| self.progress_at + request_timeout);
         match self.phase {
             Phase::Open => [confirmation, self.retry_at].into_iter().flatten().fold(write, Instant::min),
             Phase::Draining(until) | Phase::Closing(until) => until,
@@ -360,16 +360,16 @@ impl Writer {
     }
 
     fn handle_timer(&mut self) -> Result<(), Abort> {
-        let (now, patience) = (Instant::now(), self.patience());
+        let (now, request_timeout) = (Instant::now(), self.request_timeout());
         match self.phase {
             _ if now < self.deadline() => {}
             Phase::Closing(_) if self.is_overdue => return Err(Abort::Unconfirmed),
             Phase::Closing(_) => return Err(Abort::NotClosed),
             Phase::Draining(_) => self.close(),
-            Phase::Open if !self.is_flushed && now >= self.written_at + patience => {
+            Phase::Open if !self.is_flushed && now >= self.written_at + request_timeout => {
                 return Err(Abort::Stalled);
             }
-            Phase::Open if self.confirmations.is_waiting() && now >= self.progress_at + patience => {
+            Phase::Open if self.confirmations.is_waiting() && now >= self.progress_at + request_timeout => {
                 if !self.is_flushed {
                     return Err(Abort::Unconfirmed);
                 }

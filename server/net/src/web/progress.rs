@@ -16,7 +16,7 @@ use althing_base::config::Limits;
 use althing_base::runtime::web_body::WebBody;
 
 use crate::bosh::dispatch::ANSWER_TIMEOUT;
-use crate::socket::LINGER;
+use crate::socket::LINGER_TIMEOUT;
 
 /// Measures the progress of one connection.
 #[derive(Debug)]
@@ -48,13 +48,13 @@ impl Progress {
     /// When the connection is closed, unless there is progress until then. Between requests, received bytes are no progress: the
     /// next request must be complete in time. `is_finishing` is true if the connection accepts no further requests.
     pub(super) fn deadline(&self, limits: &Limits, is_finishing: bool) -> Instant {
-        let patience = match (self.is_idle(), is_finishing) {
+        let time_limit = match (self.is_idle(), is_finishing) {
             (false, _) if self.held.get() > 0 => Duration::from_secs(limits.outbox_stall_s) + ANSWER_TIMEOUT,
             (false, _) => Duration::from_secs(limits.outbox_stall_s),
             (true, false) => Duration::from_secs(limits.login_timeout_s),
-            (true, true) => LINGER,
+            (true, true) => LINGER_TIMEOUT,
         };
-        self.last.get() + patience
+        self.last.get() + time_limit
     }
 
     /// Notes a request that has arrived.
@@ -193,6 +193,6 @@ mod tests {
         // The client has read a part of the answer that was still buffered.
         socket.write_u8(b'x').await.unwrap();
         assert_eq!(seconds(), 30);
-        assert_eq!(progress.deadline(&limits, true), progress.last.get() + LINGER);
+        assert_eq!(progress.deadline(&limits, true), progress.last.get() + LINGER_TIMEOUT);
     }
 }

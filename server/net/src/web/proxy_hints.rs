@@ -13,7 +13,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A mistake in the settings of a proxy in front of `listen.web`, or in those for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mistake {
+pub(super) enum ProxyMisconfiguration {
     /// The peer is not in `web.trusted_proxies`, so the stream counts as one without TLS.
     Untrusted,
     /// A trusted proxy does not report TLS.
@@ -24,22 +24,23 @@ pub(super) enum Mistake {
     BoshWithoutTls,
 }
 
-impl Mistake {
+impl ProxyMisconfiguration {
     /// PURE: the mistake that shows in a request to `listen.web` with these fields, which is answered with `status`.
     pub(super) fn of(
         fields: &HeaderMap,
         status: StatusCode,
         is_trusted: bool,
         may_log_in: bool,
-    ) -> Option<Mistake> {
+    ) -> Option<ProxyMisconfiguration> {
         match status {
             StatusCode::SWITCHING_PROTOCOLS if may_log_in => None,
-            StatusCode::SWITCHING_PROTOCOLS if is_trusted => Some(Mistake::NoScheme),
-            StatusCode::SWITCHING_PROTOCOLS => Some(Mistake::Untrusted),
+            StatusCode::SWITCHING_PROTOCOLS if is_trusted => Some(ProxyMisconfiguration::NoScheme),
+            StatusCode::SWITCHING_PROTOCOLS => Some(ProxyMisconfiguration::Untrusted),
             // 404 is the answer to HTTP/1.0, which is the default of nginx.
             StatusCode::UPGRADE_REQUIRED | StatusCode::NOT_FOUND => {
                 let is_stripped = !fields.contains_key(hyper::header::UPGRADE);
-                (is_stripped && fields.contains_key(SEC_WEBSOCKET_KEY)).then_some(Mistake::NoUpgrade)
+                (is_stripped && fields.contains_key(SEC_WEBSOCKET_KEY))
+                    .then_some(ProxyMisconfiguration::NoUpgrade)
             }
             _ => None,
         }
@@ -52,7 +53,7 @@ pub struct ProxyHints(Mutex<[Option<Instant>; 4]>);
 
 impl ProxyHints {
     /// Logs the mistake with its cure, unless that was done a short time ago.
-    pub(super) fn report(&self, mistake: Mistake, peer: IpAddr) {
+    pub(super) fn report(&self, mistake: ProxyMisconfiguration, peer: IpAddr) {
         {
             let last = &mut self.0.lock()[mistake as usize];
             if last.is_some_and(|last| last.elapsed() < WARNING_INTERVAL) {
@@ -61,16 +62,16 @@ impl ProxyHints {
             *last = Some(Instant::now());
         }
         match mistake {
-            Mistake::Untrusted => {
+            ProxyMisconfiguration::Untrusted => {
                 warn!(%peer, "websocket without tls offers no login: if the peer is a proxy that ends tls, add it to web.trusted_proxies");
             }
-            Mistake::NoScheme => {
+            ProxyMisconfiguration::NoScheme => {
                 warn!(%peer, "websocket without tls offers no login: the proxy has to end tls and send the header x-forwarded-proto: https");
             }
-            Mistake::BoshWithoutTls => {
+            ProxyMisconfiguration::BoshWithoutTls => {
                 warn!(%peer, "bosh without tls offers no login: a proxy that ends tls has to be in web.trusted_proxies and send the header x-forwarded-proto: https");
             }
-            Mistake::NoUpgrade => {
+            ProxyMisconfiguration::NoUpgrade => {
                 warn!(%peer, "websocket refused: the proxy has to use http/1.1 and pass on the headers upgrade and connection");
             }
         }

@@ -53,10 +53,11 @@ pub fn check_files(config: &Config) -> anyhow::Result<()> {
 
 /// Keeps the certificates of this node current, and orders them while it is the first node. Runs until it is dropped.
 pub(super) async fn run(node: Arc<NodeContext>, health: Arc<Health>, copies: Copies) {
-    let mut keeper = Keeper { node, health, copies, rows: Rows::default(), unused: BTreeSet::new() };
+    let mut manager =
+        CertificateManager { node, health, copies, rows: Rows::default(), unused: BTreeSet::new() };
     let mut failures = 0_u32;
     loop {
-        match Box::pin(keeper.round()).await {
+        match Box::pin(manager.round()).await {
             Ok(true) => {
                 failures = 0;
                 continue;
@@ -73,7 +74,7 @@ pub(super) async fn run(node: Arc<NodeContext>, health: Arc<Health>, copies: Cop
     }
 }
 
-struct Keeper {
+struct CertificateManager {
     node: Arc<NodeContext>,
     health: Arc<Health>,
     copies: Copies,
@@ -82,7 +83,7 @@ struct Keeper {
     unused: BTreeSet<String>,
 }
 
-impl Keeper {
+impl CertificateManager {
     /// Returns whether this node has made an attempt, whose result the next round takes up at once.
     async fn round(&mut self) -> Result<bool, RowError> {
         let config = Arc::clone(&self.node.config());

@@ -13,7 +13,7 @@ use super::line;
 use super::protocol::{ANSWER_BYTES, Answer, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
 
 /// Timeout for an answer. It is longer than the node's own timeout for a request.
-const PATIENCE: Duration = Duration::from_secs(40);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A stream of bytes in both directions: a Unix socket, TCP or TLS.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
@@ -72,7 +72,7 @@ impl AdminClient {
             ANSWER_BYTES
         };
         let request = serde_json::to_vec(request)?;
-        let answer = timeout(PATIENCE, async {
+        let answer = timeout(ANSWER_TIMEOUT, async {
             line::write(&mut self.stream, request).await?;
             line::read(&mut self.stream, limit).await
         });

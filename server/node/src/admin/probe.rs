@@ -11,14 +11,14 @@ use tokio::time::timeout;
 /// Maximum number of bytes that are read of an answer.
 const ANSWER_BYTES: u64 = 1 << 20;
 
-/// Requests `path` from `address` by HTTP/1.0, and returns the status and the body. `patience` is the timeout.
+/// Requests `path` from `address` by HTTP/1.0, and returns the status and the body. `time_limit` is the timeout.
 ///
 /// # Errors
 ///
 /// There is no answer in time, or it is not HTTP.
-pub async fn get(address: SocketAddr, path: &str, patience: Duration) -> Result<(u16, String)> {
+pub async fn get(address: SocketAddr, path: &str, time_limit: Duration) -> Result<(u16, String)> {
     let answer =
-        timeout(patience, ask(address, path)).await.map_err(|_| Error::from(ErrorKind::TimedOut))??;
+        timeout(time_limit, ask(address, path)).await.map_err(|_| Error::from(ErrorKind::TimedOut))??;
     let (head, body) = answer.split_once("\r\n\r\n").ok_or_else(|| Error::from(ErrorKind::InvalidData))?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     Ok((status.ok_or_else(|| Error::from(ErrorKind::InvalidData))?, body.to_owned()))

@@ -12,7 +12,7 @@ use super::protocol::Answer;
 use crate::backup::file::Head;
 
 /// How long a step is retried if the store does not accept it. This is shorter than the socket's timeout for a request.
-const PATIENCE: Duration = Duration::from_secs(15);
+const STEP_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Begins a restore if the backup fits this server.
 pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::Result<Answer> {
@@ -61,7 +61,7 @@ pub(crate) async fn step(
         match node.storage.run(step.clone()).await {
             Ok(changed) => return Ok(Answer::Done { changed }),
             Err(StorageError::Busy | StorageError::Unavailable { .. } | StorageError::Unknown)
-                if began.elapsed() < PATIENCE => {}
+                if began.elapsed() < STEP_RETRY_TIMEOUT => {}
             Err(error) => return Err(error.into()),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -28,9 +28,9 @@ use super::{line, operator};
 /// Maximum number of connections at the same time.
 const CONNECTIONS: usize = 16;
 /// Timeout for a request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a connection may be silent, or not read its answer. The operator may be typing a password.
-const IDLE: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// An open admin socket. Dropping it closes the socket and removes its file.
 #[derive(Debug)]
@@ -128,12 +128,15 @@ pub(super) async fn serve_connection(
     let mut stream = BufReader::new(stream);
     let mut left = BackupGuard { backend, backup: None };
     loop {
-        let request = match timeout(IDLE, line::read(&mut stream, REQUEST_BYTES)).await.map_err(silent)? {
+        let request = match timeout(IDLE_TIMEOUT, line::read(&mut stream, REQUEST_BYTES))
+            .await
+            .map_err(silent)?
+        {
             Ok(Some(request)) => request,
             Ok(None) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 let answer = failed(format!("the request is too long: {error}"));
-                timeout(IDLE, line::write(&mut stream, encode(&answer)?)).await.map_err(silent)??;
+                timeout(IDLE_TIMEOUT, line::write(&mut stream, encode(&answer)?)).await.map_err(silent)??;
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -143,16 +146,16 @@ pub(super) async fn serve_connection(
                 if let Request::BackupBegin { id } = request {
                     left.backup = Some(id);
                 }
-                timeout(PATIENCE, backend.answer(request)).await.unwrap_or_else(|_| {
+                timeout(REQUEST_TIMEOUT, backend.answer(request)).await.unwrap_or_else(|_| {
                 failed(format!(
                     "not done within {} s; it may still happen. `althing cluster status` says what is missing",
-                    PATIENCE.as_secs()
+                    REQUEST_TIMEOUT.as_secs()
                 ))
             })
             }
             Err(error) => failed(format!("{UNKNOWN_REQUEST}: {error}")),
         };
-        timeout(IDLE, line::write(&mut stream, encode(&answer)?)).await.map_err(silent)??;
+        timeout(IDLE_TIMEOUT, line::write(&mut stream, encode(&answer)?)).await.map_err(silent)??;
     }
 }
 
@@ -247,7 +250,7 @@ mod tests {
                     tokio::task::yield_now().await;
                 }
             };
-            timeout(PATIENCE, left).await.expect("it is left");
+            timeout(REQUEST_TIMEOUT, left).await.expect("it is left");
             assert_eq!(*echo.0.lock(), [7]);
         });
     }

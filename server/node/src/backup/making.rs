@@ -17,7 +17,7 @@ use althing_storage::{Engine, StorageError};
 use super::file::Head;
 
 /// Timeout after which a backup is abandoned. While it is read, the store has to keep the old values of all changed rows.
-const PATIENCE: Duration = Duration::from_secs(60);
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rows, or the reason why there are none.
 type Part = Result<Option<Bytes>, String>;
@@ -45,7 +45,7 @@ impl CurrentBackup {
             // The task ends as soon as it notices that its client has gone. If it has panicked, its snapshot is closed too.
             let _ = over.reading.await;
         }
-        has_room(&node.storage.engine).await?;
+        ensure_free_space(&node.storage.engine).await?;
         let reader = node.storage.engine.read_rows().await?;
         let config = node.config();
         let head = Head {
@@ -88,13 +88,13 @@ impl CurrentBackup {
 
 /// Refuses a backup if the disk is nearly full. The old values of changed rows need space while a backup is made, and so may the
 /// backup itself. This space is reserved for the data of the node.
-async fn has_room(engine: &Engine) -> Result<(), StorageError> {
+async fn ensure_free_space(engine: &Engine) -> Result<(), StorageError> {
     match engine.room().await? {
-        Some(room) if room.is_low => {
-            let mib = room.free >> 20;
+        Some(space) if space.is_low => {
+            let mib = space.free >> 20;
             let why = format!(
                 "the disk of this node's data is nearly full ({mib} MiB are free, storage.reserve_mib are to stay so), and a backup takes \
-                 room there: make room, write it to another disk, or ask another node"
+                 space there: free some space, write it to another disk, or ask another node"
             );
             Err(StorageError::Backup { why })
         }
@@ -118,8 +118,8 @@ async fn read(
     engine: Engine,
     mut asked: mpsc::Receiver<oneshot::Sender<Part>>,
 ) {
-    while let Ok(Some(answer)) = timeout(PATIENCE, asked.recv()).await {
-        let part = match has_room(&engine).await {
+    while let Ok(Some(answer)) = timeout(ABANDON_TIMEOUT, asked.recv()).await {
+        let part = match ensure_free_space(&engine).await {
             Ok(()) => next_rows(&mut reader).await,
             Err(full) => Err(full.to_string()),
         };
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn one_that_nobody_asks_for_any_more_makes_room_for_the_next_at_once() {
+    async fn an_abandoned_backup_lets_the_next_one_start_at_once() {
         let dir = tempfile::tempdir().unwrap();
         let (node, making) = (node(dir.path(), 0), CurrentBackup::default());
         making.begin(&node, 1).await.unwrap();

@@ -18,7 +18,7 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::jid::FullJid;
 
 /// Interval between two decisions.
-const TICK: Duration = Duration::from_secs(1);
+const DECISION_INTERVAL: Duration = Duration::from_secs(1);
 /// A node closes connections if it has more sessions than this, in percent of the mean.
 const LIMIT_PERCENT: usize = 120;
 /// A node with at most this number of sessions closes none: they cost too little.
@@ -152,7 +152,7 @@ impl Closer {
             let sessions = next.into_iter().filter_map(|index| self.node.sessions.get(index));
             let closing = sessions.map(|session| async move {
                 // A session that is too busy to answer may still close its connection.
-                let is_closed = timeout(TICK, session.close_if_idle()).await.unwrap_or(true);
+                let is_closed = timeout(DECISION_INTERVAL, session.close_if_idle()).await.unwrap_or(true);
                 is_closed.then(|| Closed { jid: session.jid.clone(), index: session.index, at: now })
             });
             for closed in join_all(closing).await.into_iter().flatten() {
@@ -195,7 +195,7 @@ pub(crate) async fn run(node: Arc<NodeContext>, cluster: Arc<Cluster>, metrics: 
     let (mut balance, mut is_closing) = (Balance::default(), false);
     let mut closer =
         Closer { node, candidates: Vec::new(), next_search: Instant::now(), pending: Vec::new() };
-    let mut ticks = tokio::time::interval(TICK);
+    let mut ticks = tokio::time::interval(DECISION_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -227,22 +227,22 @@ mod tests {
     use super::*;
 
     /// A node whose clients resume their streams within a tick.
-    struct Scene {
+    struct Fixture {
         balance: Balance,
         load: Load,
         now: Instant,
     }
 
-    impl Scene {
-        fn new(own: usize, total: usize, nodes: usize) -> Scene {
-            Scene { balance: Balance::default(), load: Load { own, total, nodes }, now: Instant::now() }
+    impl Fixture {
+        fn new(own: usize, total: usize, nodes: usize) -> Fixture {
+            Fixture { balance: Balance::default(), load: Load { own, total, nodes }, now: Instant::now() }
         }
 
         /// The number of closed connections in each second. `moves` gets the number of a closed connection.
         fn run(&mut self, seconds: usize, moves: impl Fn(usize) -> bool) -> Vec<usize> {
             let mut all = 0;
             let tick = |_| {
-                self.now += TICK;
+                self.now += DECISION_INTERVAL;
                 let closed = self.balance.decide(self.load, 0, self.now);
                 let moved = (all..all + closed).filter(|number| moves(*number)).count();
                 all += closed;
@@ -260,45 +260,45 @@ mod tests {
 
     #[test]
     fn a_crowded_node_closes_half_a_percent_a_second_down_to_the_limit() {
-        let mut scene = Scene::new(10_000, 30_000, 6);
-        let closed = scene.run(300, |number| number % 2 == 0);
+        let mut fixture = Fixture::new(10_000, 30_000, 6);
+        let closed = fixture.run(300, |number| number % 2 == 0);
         assert_eq!(closed[..11], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 50]);
         assert_eq!((closed.iter().max(), closed.last()), (Some(&50), Some(&0)));
-        assert_eq!(scene.load.own, 6_000);
+        assert_eq!(fixture.load.own, 6_000);
     }
 
     #[test]
     fn small_and_even_clusters_and_single_nodes_are_left_alone() {
         for (own, total, nodes) in [(100, 100, 3), (1_200, 3_000, 3), (50_000, 50_000, 1), (0, 0, 0)] {
-            assert_eq!(Scene::new(own, total, nodes).closed_within(600, |_| true), 0, "{own} of {total}");
+            assert_eq!(Fixture::new(own, total, nodes).closed_within(600, |_| true), 0, "{own} of {total}");
         }
     }
 
     #[test]
     fn fractions_of_a_connection_add_up() {
-        assert_eq!(Scene::new(150, 150, 3).run(14, |_| true)[10..], [0, 1, 1, 0]);
+        assert_eq!(Fixture::new(150, 150, 3).run(14, |_| true)[10..], [0, 1, 1, 0]);
     }
 
     #[test]
     fn clients_that_come_back_lead_to_longer_pauses_until_a_node_is_added() {
-        let mut scene = Scene::new(2_000, 2_000, 3);
-        let closed = scene.run(500, |_| false);
+        let mut fixture = Fixture::new(2_000, 2_000, 3);
+        let closed = fixture.run(500, |_| false);
         let seconds: Vec<usize> = (0..closed.len()).filter(|second| closed[*second] > 0).collect();
         assert_eq!(seconds, [10, 70, 190, 430]);
-        scene.run(20_000, |_| false);
-        assert_eq!(scene.closed_within(36_000, |_| false), 100, "ten an hour");
-        scene.load.nodes += 1;
-        assert!(scene.closed_within(15, |_| true) > 40);
+        fixture.run(20_000, |_| false);
+        assert_eq!(fixture.closed_within(36_000, |_| false), 100, "ten an hour");
+        fixture.load.nodes += 1;
+        assert!(fixture.closed_within(15, |_| true) > 40);
     }
 
     #[test]
     fn few_connections_are_closed_while_their_clients_are_away() {
-        let mut scene = Scene::new(10_000, 10_000, 3);
-        scene.run(10, |_| true);
+        let mut fixture = Fixture::new(10_000, 10_000, 3);
+        fixture.run(10, |_| true);
         let mut pending = 0;
         for _ in 0..30 {
-            scene.now += TICK;
-            pending += scene.balance.decide(scene.load, pending, scene.now);
+            fixture.now += DECISION_INTERVAL;
+            pending += fixture.balance.decide(fixture.load, pending, fixture.now);
         }
         assert_eq!(pending, 500);
     }

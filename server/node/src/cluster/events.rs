@@ -26,13 +26,13 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
     let (sender, ended) = mpsc::channel::<Ended>(LOSSES);
     actix_rt::spawn(node_loss::announce(Arc::clone(&node), ended));
     let lease = cluster.lease().clone();
-    let (mut serves, mut told) = (Box::pin(lease.held()), NodeStateLog::default());
+    let (mut serves, mut state_log) = (Box::pin(lease.held()), NodeStateLog::default());
     let mut fences = Fences::default();
     loop {
         let event = tokio::select! {
             biased;
-            () = &mut serves, if !told.has_begun => {
-                told.has_begun = true;
+            () = &mut serves, if !state_log.has_begun => {
+                state_log.has_begun = true;
                 continue;
             }
             event = events.next() => event,
@@ -42,7 +42,7 @@ pub(crate) async fn follow(node: Arc<NodeContext>, cluster: Arc<Cluster>) {
             RouteEvent::Ended(ended) => {
                 if ended.node != node.node_id
                     && let Some(state) = node.routes.node_state(ended.node)
-                    && told.note(ended.node, state)
+                    && state_log.note(ended.node, state)
                 {
                     let (member, sessions) = (cluster.links().name(ended.node), ended.sessions.len());
                     match state {

@@ -20,7 +20,7 @@ use althing_proto::time::Timestamp;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a certificate is valid.
-const VALIDITY: Duration = DAY.saturating_mul(90);
+const CERTIFICATE_VALIDITY: Duration = DAY.saturating_mul(90);
 /// The age at which it is replaced.
 const RENEWAL_AGE: Duration = DAY.saturating_mul(30);
 
@@ -44,7 +44,7 @@ pub(super) fn issue(bundle: &[u8], key_file: &Path, name: &str, now: Timestamp) 
     let mut params = CertificateParams::new([name.to_owned()]).context("node.name")?;
     params.distinguished_name.push(DnType::CommonName, name);
     // Valid since yesterday, because clocks differ.
-    (params.not_before, params.not_after) = (now - DAY, now + VALIDITY);
+    (params.not_before, params.not_after) = (now - DAY, now + CERTIFICATE_VALIDITY);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

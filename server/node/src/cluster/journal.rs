@@ -28,7 +28,7 @@ pub(crate) async fn log_changes(cluster: Arc<Cluster>) {
         if !cluster.lease().holds() {
             continue;
         }
-        for event in journal.look(own, &cluster.members(), &cluster.groups()) {
+        for event in journal.observe(own, &cluster.members(), &cluster.groups()) {
             match event {
                 Event::Lost { member, error } => {
                     warn!(member, error, "connection to another node lost: it is tried again");
@@ -65,7 +65,7 @@ struct Contact {
 
 impl Journal {
     /// Returns what has changed since the last check.
-    fn look(&mut self, own: NodeId, members: &[MemberView], groups: &[GroupNumbers]) -> Vec<Event> {
+    fn observe(&mut self, own: NodeId, members: &[MemberView], groups: &[GroupNumbers]) -> Vec<Event> {
         let mut events = Vec::new();
         for member in members.iter().filter(|member| member.id != own) {
             let contact = self.contacts.entry(member.id).or_default();
@@ -198,19 +198,19 @@ mod tests {
     #[test]
     fn each_change_is_told_once() {
         let (own, mut journal) = (NodeId::new(0), Journal::default());
-        let mut look = |members: [bool; 2], leader: Option<u64>| {
+        let mut observe = |members: [bool; 2], leader: Option<u64>| {
             let members = [member(0, true), member(1, members[0]), member(2, members[1])];
-            journal.look(own, &members, &[routes(leader)])
+            journal.observe(own, &members, &[routes(leader)])
         };
         let leader = |id: u64| Event::Leader { group: "routes", member: format!("a-{id}") };
-        assert_eq!(look([true, true], Some(1)), [leader(1)]);
-        assert_eq!(look([true, true], Some(1)), []);
-        let gone: Vec<Event> = (0..100).flat_map(|_| look([false, true], None)).collect();
+        assert_eq!(observe([true, true], Some(1)), [leader(1)]);
+        assert_eq!(observe([true, true], Some(1)), []);
+        let gone: Vec<Event> = (0..100).flat_map(|_| observe([false, true], None)).collect();
         let error = ConnectError::Silent.to_string();
         assert_eq!(gone, [Event::Lost { member: "a-1".to_owned(), error }]);
-        assert_eq!(look([true, true], Some(1)), [Event::Restored { member: "a-1".to_owned() }]);
-        assert_eq!(look([false, true], Some(1)), [], "a moment");
-        assert_eq!(look([true, true], Some(2)), [leader(2)]);
+        assert_eq!(observe([true, true], Some(1)), [Event::Restored { member: "a-1".to_owned() }]);
+        assert_eq!(observe([false, true], Some(1)), [], "a moment");
+        assert_eq!(observe([true, true], Some(2)), [leader(2)]);
     }
 
     #[test]

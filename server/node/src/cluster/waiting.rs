@@ -11,7 +11,7 @@ use althing_cluster::cluster::{Cluster, MemberView};
 /// Interval between two checks. A start that takes less logs nothing.
 const PERIOD: Duration = Duration::from_secs(3);
 /// Interval between two messages with the same reason.
-const REPEAT: Duration = Duration::from_secs(60);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns when the node serves for the first time.
 pub(crate) async fn log_waiting(cluster: Arc<Cluster>) {
@@ -26,7 +26,10 @@ pub(crate) async fn log_waiting(cluster: Arc<Cluster>) {
         }
         let reason =
             [awaited].into_iter().chain(members.iter().filter_map(unreached)).collect::<Vec<_>>().join("; ");
-        if logged.as_ref().is_none_or(|(at, said)| *said != reason || at.elapsed() >= REPEAT) {
+        if logged
+            .as_ref()
+            .is_none_or(|(at, last_reason)| *last_reason != reason || at.elapsed() >= LOG_REPEAT_INTERVAL)
+        {
             info!(reason, "this node does not serve yet: it waits");
             logged = Some((Instant::now(), reason));
         }

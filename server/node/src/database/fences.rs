@@ -52,7 +52,7 @@ async fn fence(
     {
         let mut late = Lost::new(Vec::new(), &node.seen_keys);
         late.is_crash = true;
-        node_loss::tell(&node, late);
+        node_loss::notify_all(&node, late);
     }
 }
 

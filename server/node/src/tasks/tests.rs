@@ -318,7 +318,7 @@ async fn resources_on_two_nodes_see_each_other_and_the_loss_of_one_once() {
     here.until("from='b@localhost/there' type='unavailable'", 1).await;
     // A second notification of the same loss changes nothing. A stanza that is sent after it arrives after it.
     let again = Lost::new([there.session.jid.clone()], &nodes[0].context.seen_keys);
-    here.session.tell_lost(Arc::new(again)).unwrap();
+    here.session.notify_lost(Arc::new(again)).unwrap();
     here.send(&message("b@localhost/here", "normal", 1)).await;
     here.until("id='n1'", 1).await;
     let told = here.read.matches("from='b@localhost/there' type='unavailable'").count();
@@ -421,7 +421,7 @@ async fn presence_for_a_full_link_waits_until_its_node_is_down() {
     let (account, from) = (BareJid::new("b@localhost").unwrap(), a.session.jid.clone());
     let mut told = 0;
     while !overflow.holds(target) {
-        overflow.tell(
+        overflow.send_in_order(
             &context,
             target,
             ProbeAccount { account: account.clone(), from: from.clone().into() }.into(),

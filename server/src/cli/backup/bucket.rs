@@ -46,19 +46,19 @@ fn folder(path: &str) -> String {
 }
 
 /// A backup or a prefix in a bucket.
-pub(in crate::cli) struct Place {
+pub(in crate::cli) struct BucketLocation {
     address: Address,
     client: Client,
 }
 
-impl Place {
+impl BucketLocation {
     /// `None` if the argument of the command does not begin with `s3://`.
     pub(in crate::cli) fn open(argument: &Path) -> anyhow::Result<Option<Self>> {
         let Some(text) = argument.to_str().and_then(|text| text.strip_prefix("s3://")) else {
             return Ok(None);
         };
         let address = Address::parse(text)?;
-        Ok(Some(Place { client: Client::from_environment(&address.bucket)?, address }))
+        Ok(Some(BucketLocation { client: Client::from_environment(&address.bucket)?, address }))
     }
 
     /// The argument that names the object `key`.

@@ -21,8 +21,8 @@ use althing_node::admin::protocol::{Answer, Request};
 use althing_node::backup::file::{FilePiece, Head, Totals, Writer};
 use althing_storage::{DiskFile, UploadList};
 
-use super::{NodeDoor, OTHER_ANSWER};
-use bucket::Place;
+use super::{NodeOptions, OTHER_ANSWER};
+use bucket::BucketLocation;
 use target::PartialFile;
 
 /// How often the progress is shown on a terminal, where one line is overwritten.
@@ -36,7 +36,7 @@ const NOT_WRITTEN: &str = "the backup cannot be written";
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     /// Replace FILE if it exists, when the new backup is complete
     #[arg(long, conflicts_with = "keep")]
     replace: bool,
@@ -54,8 +54,8 @@ pub(super) struct BackupArgs {
 
 /// Writes its messages to standard error, because the backup may go to standard output.
 pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
-    if let Some(place) = Place::open(&args.file)? {
-        return actix_rt::System::new().block_on(backup_to_bucket(&place, args));
+    if let Some(location) = BucketLocation::open(&args.file)? {
+        return actix_rt::System::new().block_on(backup_to_bucket(&location, args));
     }
     let is_output = args.file.as_os_str() == "-";
     ensure!(
@@ -63,7 +63,7 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
         "--replace and --keep need a path, not \"-\""
     );
     actix_rt::System::new().block_on(async {
-        let mut node = args.door.connect().await?;
+        let mut node = args.node_options.connect().await?;
         if is_output {
             return copy(&mut node, BufWriter::new(io::stdout()), args).await?.report(args);
         }
@@ -88,14 +88,14 @@ pub(super) fn backup(args: &BackupArgs) -> anyhow::Result<()> {
     })
 }
 
-/// Writes a backup with a dated name below `place`.
-async fn backup_to_bucket(place: &Place, args: &BackupArgs) -> anyhow::Result<()> {
+/// Writes a backup with a dated name below `location`.
+async fn backup_to_bucket(location: &BucketLocation, args: &BackupArgs) -> anyhow::Result<()> {
     ensure!(
         !args.replace,
         "a backup in a bucket has the date in its name: use --keep 1 instead of --replace"
     );
-    let mut node = args.door.connect().await?;
-    let mut upload = place.begin_backup().context(NOT_WRITTEN)?;
+    let mut node = args.node_options.connect().await?;
+    let mut upload = location.begin_backup().context(NOT_WRITTEN)?;
     // The default action of these signals would leave the uploaded parts in the bucket.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let copied = tokio::select! {
@@ -105,10 +105,10 @@ async fn backup_to_bucket(place: &Place, args: &BackupArgs) -> anyhow::Result<()
         copied = copy(&mut node, &mut upload, args) => copied?,
     };
     let new = upload.finish().context(NOT_WRITTEN)?;
-    note(format_args!("written to {}", place.url(&new.key)));
+    note(format_args!("written to {}", location.url(&new.key)));
     copied.report(args)?;
     match args.keep {
-        Some(keep) => place
+        Some(keep) => location
             .delete_old(&new, keep.get())
             .context("the backup is complete, but older ones cannot be deleted"),
         None => Ok(()),
@@ -182,7 +182,7 @@ async fn copy(node: &mut AdminClient, out: impl Write, args: &BackupArgs) -> any
         }
         writer.rows(&rows).context(NOT_WRITTEN)?;
         uploads.add_rows(&rows, now).map_err(|why| anyhow!("{NOT_WRITTEN}: {why}"))?;
-        progress.tell(|| format!("{} so far", counted(&writer.totals())));
+        progress.report(|| format!("{} so far", counted(&writer.totals())));
     }
     let files = if args.no_files { &[] } else { uploads.files.as_slice() };
     let absent = copy_files(node, &mut writer, files, &mut progress).await?;
@@ -201,7 +201,7 @@ async fn copy_files(
     for (index, &file) in files.iter().enumerate() {
         let mut from = 0;
         loop {
-            progress.tell(|| {
+            progress.report(|| {
                 format!(
                     "uploaded file {} of {}: {}",
                     index + 1,
@@ -283,7 +283,7 @@ impl Default for Progress {
 
 impl<W: Write> Progress<W> {
     /// Writes a report if the last one is long enough ago. The work goes on if that fails.
-    pub(super) fn tell(&mut self, text: impl FnOnce() -> String) {
+    pub(super) fn report(&mut self, text: impl FnOnce() -> String) {
         if self.told_at.elapsed() < if self.is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
             return;
         }
@@ -311,7 +311,7 @@ mod tests {
             let mut out = Vec::new();
             let told_at = Instant::now() - silent_for;
             Progress { out: &mut out, is_terminal, told_at, is_shown: false }
-                .tell(|| share(3 << 20, 12 << 20));
+                .report(|| share(3 << 20, 12 << 20));
             String::from_utf8(out).unwrap()
         };
         assert_eq!(shown(true, TERMINAL_INTERVAL), "\r\x1b[K3 of 12 MiB (25 %)\r\x1b[K");

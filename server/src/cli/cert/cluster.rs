@@ -12,7 +12,7 @@ use althing_node::cluster::NodeCertificate;
 
 use super::authority;
 use super::authority::{Authority, Purpose, Signer};
-use crate::cli::console::say;
+use crate::cli::console::print_line;
 use crate::cli::node_user::create_shared_dir;
 
 /// Validity of a node's certificate in days.
@@ -43,19 +43,19 @@ pub(in crate::cli) struct ClusterCertificate {
 pub(super) fn run(args: &CertClusterArgs) -> anyhow::Result<()> {
     let made = ensure(&args.dir, &args.names)?;
     if let Some(first) = made.first() {
-        say(format_args!("CA certificate, for all nodes (cluster.ca): {}", first.ca.display()))?;
-        say("its key, ca.key, lets whoever has it join: keep it away from the nodes")?;
+        print_line(format_args!("CA certificate, for all nodes (cluster.ca): {}", first.ca.display()))?;
+        print_line("its key, ca.key, lets whoever has it join: keep it away from the nodes")?;
     } else {
         let (ca, key) = (args.dir.join("ca.pem"), args.dir.join("ca.key"));
-        say(format_args!(
+        print_line(format_args!(
             "for all nodes: {} (cluster.ca), {} (cluster.ca_key)",
             ca.display(),
             key.display()
         ))?;
-        say("whoever has the key can join the cluster: keep it secret")?;
+        print_line("whoever has the key can join the cluster: keep it secret")?;
     }
     for (name, files) in args.names.iter().zip(&made) {
-        say(format_args!(
+        print_line(format_args!(
             "{name}: {} (cluster.certificate), {} (cluster.key)",
             files.certificate.display(),
             files.key.display()

@@ -10,7 +10,7 @@ use time::OffsetDateTime;
 
 use super::authority;
 use super::authority::{Authority, Purpose};
-use crate::cli::console::say;
+use crate::cli::console::print_line;
 use crate::cli::node_user::create_shared_dir;
 
 /// Validity of the server certificate in days. Clients refuse more than 398.
@@ -42,9 +42,9 @@ pub(in crate::cli) struct DevCertificates {
 
 pub(super) fn run(args: &CertDevArgs) -> anyhow::Result<()> {
     let files = ensure(&args.dir, &args.domains)?;
-    say(format_args!("CA certificate, for clients:  {}", files.ca.display()))?;
-    say(format_args!("server certificate:           {}", files.server.display()))?;
-    say(format_args!("server key:                   {}", files.server_key.display()))?;
+    print_line(format_args!("CA certificate, for clients:  {}", files.ca.display()))?;
+    print_line(format_args!("server certificate:           {}", files.server.display()))?;
+    print_line(format_args!("server key:                   {}", files.server_key.display()))?;
     Ok(())
 }
 

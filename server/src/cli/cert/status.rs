@@ -15,7 +15,7 @@ use althing_node::admin::protocol::{Answer, Request};
 use crate::cli::backup::note;
 use crate::cli::console::Format;
 use crate::cli::table::table;
-use crate::cli::{NodeDoor, OTHER_ANSWER};
+use crate::cli::{NodeOptions, OTHER_ANSWER};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 #[derive(Debug, Args)]
 pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -37,7 +37,7 @@ pub(in crate::cli) struct RenewArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 180)]
     timeout: u64,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -45,7 +45,7 @@ pub(in crate::cli) struct RenewArgs {
 /// The exit code is 1 if a name has no valid certificate.
 pub(super) fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     actix_rt::System::new().block_on(async {
-        let report = ask(&mut args.door.connect().await?, &Request::Certificates).await?;
+        let report = ask(&mut args.node_options.connect().await?, &Request::Certificates).await?;
         args.format.print(&report, || text(&report))?;
         Ok(exit_code(report.names.iter().all(|name| name.valid)))
     })
@@ -54,7 +54,7 @@ pub(super) fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
 /// The exit code is 1 if an order has failed or is not complete.
 pub(super) fn renew(args: &RenewArgs) -> anyhow::Result<ExitCode> {
     actix_rt::System::new().block_on(async {
-        let (mut node, began) = (args.door.connect().await?, Instant::now());
+        let (mut node, began) = (args.node_options.connect().await?, Instant::now());
         let mut report = ask(&mut node, &Request::RenewCertificates { name: args.name.clone() }).await?;
         let chosen = args.name.as_deref().and_then(althing_base::config::dns_name);
         let is_chosen = |name: &&NameReport| chosen.as_ref().is_none_or(|chosen| *chosen == name.name);

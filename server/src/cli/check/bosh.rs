@@ -40,10 +40,10 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Option<Fin
     let features = timeout(TIMEOUT, Box::pin(features(&context.http, url, &domain.name))).await;
     Some(match features.map_err(anyhow::Error::from).and_then(|features| features) {
         Ok(features) if features.has_child("mechanisms", ns::SASL) => Verdict::Ok.of(STEP, url),
-        Ok(_) => Verdict::Warning.of(STEP, format!("{url} offers no login")).cure(NO_LOGIN_CURE),
+        Ok(_) => Verdict::Warning.of(STEP, format!("{url} offers no login")).with_cure(NO_LOGIN_CURE),
         Err(error) => Verdict::Warning
             .of(STEP, format!("{url}: {}", reason(&error)))
-            .cure("Let this URL lead to the path /http-bind of the node, or set web.bosh_url."),
+            .with_cure("Let this URL lead to the path /http-bind of the node, or set web.bosh_url."),
     })
 }
 

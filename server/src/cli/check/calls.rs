@@ -129,7 +129,7 @@ async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
     if service.is_udp && service.has_tls() {
         let finding =
             Verdict::Warning.of(step, format!("{host} needs DTLS, which clients do not have for it"));
-        return vec![finding.cure("Set transport = \"tcp\" in services.external.")];
+        return vec![finding.with_cure("Set transport = \"tcp\" in services.external.")];
     }
     let addresses: Vec<SocketAddr> = match timeout(TIMEOUT, lookup_host((&*host, service.port))).await {
         Ok(Ok(addresses)) => addresses.take(MAX_ADDRESSES).collect(),
@@ -137,7 +137,7 @@ async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
     };
     if addresses.is_empty() {
         let finding = Verdict::Unconfirmed.of(step, format!("no address is found for {host}"));
-        return vec![finding.cure(format!(
+        return vec![finding.with_cure(format!(
             "Correct the host in services.external, or add to DNS:\n  {host}. A (its address)"
         ))];
     }
@@ -148,7 +148,7 @@ async fn test(context: &Context, service: &Service<'_>) -> Vec<Finding> {
                 "Start the {step} server, and open {transport} port {port} in the firewall.{}",
                 if service.has_tls() { " It has to read a trusted certificate for this name." } else { "" }
             );
-            verdict_of(&error).of(step, reason(&error)).cure(cure)
+            verdict_of(&error).of(step, reason(&error)).with_cure(cure)
         });
         let tls = if service.has_tls() { " and TLS" } else { "" };
         finding.text = format!("{} at {address} over {transport}{tls}: {}", service.host, finding.text);
@@ -166,7 +166,7 @@ async fn visit(context: &Context, service: &Service<'_>, address: SocketAddr) ->
     Ok(match (response.refusal, response.mapped) {
         (Some(Refusal { code, reason }), _) => {
             let finding = Verdict::Failed.of("STUN", format!("refuses a binding with {code} {reason}"));
-            finding.cure("Clients do not log in for STUN. For coturn, remove secure-stun and no-stun.")
+            finding.with_cure("Clients do not log in for STUN. For coturn, remove secure-stun and no-stun.")
         }
         (None, Some(mapped)) => Verdict::Ok.of("STUN", format!("sees this machine at {}", mapped.ip())),
         (None, None) => Verdict::Failed.of("STUN", "the response has no address"),
@@ -180,13 +180,13 @@ async fn allocate(link: &mut Link, service: &Service<'_>, address: SocketAddr) -
         // An allocation that stays ends with its lifetime.
         let _released = link.ask(Request::Release, None).await;
         let finding = Verdict::Warning.of("TURN", "relays for everybody, without credentials");
-        return Ok(finding.cure(
+        return Ok(finding.with_cure(
             "For coturn, set use-auth-secret and static-auth-secret, and check that it can read its file.",
         ));
     }
     let (Some(username), Some(password)) = (service.username, service.password) else {
         let finding = Verdict::Failed.of("TURN", "needs credentials, but users get none");
-        return Ok(finding.cure("Set secret_file in its table of services.external."));
+        return Ok(finding.with_cure("Set secret_file in its table of services.external."));
     };
     let mut has_realm = true;
     for expected in [UNAUTHENTICATED, STALE_NONCE] {
@@ -220,7 +220,7 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
             }
             _ => "See the log of the TURN server.",
         };
-        return Verdict::Failed.of("TURN", format!("refuses a relay with {code} {reason}")).cure(cure);
+        return Verdict::Failed.of("TURN", format!("refuses a relay with {code} {reason}")).with_cure(cure);
     }
     let Some(relayed) = response.relayed else {
         return Verdict::Failed.of("TURN", "the response has no address");
@@ -229,11 +229,11 @@ fn judge(response: &Response, server: IpAddr, has_realm: bool) -> Finding {
     if !is_reachable {
         let finding =
             Verdict::Warning.of("TURN", format!("relays at {relayed}, which the internet cannot reach"));
-        return finding.cure("Behind NAT, set external-ip of coturn to the public address.");
+        return finding.with_cure("Behind NAT, set external-ip of coturn to the public address.");
     }
     if !has_realm {
         let finding = Verdict::Warning.of("TURN", "has no realm, which some clients require");
-        return finding.cure("Set realm of coturn to your domain.");
+        return finding.with_cure("Set realm of coturn to your domain.");
     }
     Verdict::Ok.of("TURN", format!("accepts the credentials, and relays at {relayed}"))
 }

@@ -58,7 +58,7 @@ async fn served(context: &Context, step: &'static str, name: &str, protocols: &[
                 let text =
                     format!("{} for {name} fails at {}: {}", port.method(), port.address, reason(&error));
                 let cure = "Run the check on the machine of the node, and see its log.";
-                findings.push(verdict_of(&error).of(step, text).cure(cure));
+                findings.push(verdict_of(&error).of(step, text).with_cure(cure));
             }
         }
     }
@@ -97,28 +97,28 @@ fn judge(
     let is_named = uncovered(&parsed, &[name.to_owned()]).is_empty()
         || is_for_servers && has_xmpp_server_name(&parsed, name);
     if !is_named {
-        return Verdict::Failed.of(step, "the certificate does not have this name").cure(renewal);
+        return Verdict::Failed.of(step, "the certificate does not have this name").with_cure(renewal);
     }
     let ((from, until), now) = (validity(&parsed), clock::now());
     if now > until {
-        return Verdict::Failed.of(step, format!("expired on {}", day(until))).cure(renewal);
+        return Verdict::Failed.of(step, format!("expired on {}", day(until))).with_cure(renewal);
     }
     if now < from {
         let finding = Verdict::Failed.of(step, format!("not valid before {}", from.to_xep0082()));
-        return finding.cure("Check the clock of this machine.");
+        return finding.with_cure("Check the clock of this machine.");
     }
     let issuer = parsed.issuer().iter_common_name().find_map(|name| name.as_str().ok());
     let issuer = issuer.map_or_else(|| parsed.issuer().to_string(), str::to_owned);
     let expiry = format!("valid until {}, issued by {issuer}", day(until));
     if until.since(now) < EXPIRY_WARNING_PERIOD.min(until.since(from) / 4) {
-        return Verdict::Warning.of(step, format!("expires soon: {expiry}")).cure(renewal);
+        return Verdict::Warning.of(step, format!("expires soon: {expiry}")).with_cure(renewal);
     }
     // Only a warning: the clients may trust an authority that this machine does not know.
     let Err(error) = verify_chain(context.http.authorities(), leaf, intermediates, UnixTime::now()) else {
         return Verdict::Ok.of(step, expiry);
     };
     if parsed.issuer().as_raw() == parsed.subject().as_raw() {
-        return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").cure(renewal);
+        return Verdict::Warning.of(step, "self-signed, so clients warn or refuse").with_cure(renewal);
     }
     let cure = match (context.http.has_authorities(), intermediates.is_empty()) {
         (false, _) => {
@@ -130,7 +130,7 @@ fn judge(
         }
         (true, false) => "Get a certificate of a public authority. For your own authority, use --ca FILE.",
     };
-    Verdict::Warning.of(step, format!("{expiry}, but not trusted ({error})")).cure(cure)
+    Verdict::Warning.of(step, format!("{expiry}, but not trusted ({error})")).with_cure(cure)
 }
 
 /// The state of ACME for the names of `domain`. The first domain also has the names that belong to none.
@@ -158,14 +158,14 @@ fn orders(context: &Context, domain: &DomainSetup) -> Vec<Finding> {
                 verdict.of("ACME", format!("{host}: {error}"))
             }
             (Some(error), _) => {
-                verdict.of("ACME", format!("{host}: {error}")).cure("Then run `althing cert renew`.")
+                verdict.of("ACME", format!("{host}: {error}")).with_cure("Then run `althing cert renew`.")
             }
             (None, _) if name.ordering && name.valid => {
                 Verdict::Ok.of("ACME", format!("{host} is being renewed"))
             }
             (None, _) if name.ordering => verdict
                 .of("ACME", format!("the order for {host} is not complete"))
-                .cure("`althing cert renew` waits for it."),
+                .with_cure("`althing cert renew` waits for it."),
             (None, Some(next)) => Verdict::Ok
                 .of("ACME", format!("next order for {host} on {}", next.split('T').next().unwrap_or(next))),
             (None, None) => return None,

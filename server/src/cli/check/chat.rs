@@ -22,9 +22,9 @@ use althing_proto::sasl::Secret;
 
 use super::client::{Client, Target};
 use crate::cli::backup::{note, number};
-use crate::cli::console::say;
+use crate::cli::console::print_line;
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
-use crate::cli::{NodeDoor, OTHER_ANSWER, host_and_port};
+use crate::cli::{NodeOptions, OTHER_ANSWER, host_and_port};
 
 /// Timeout for each step of a client.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -43,7 +43,7 @@ pub(super) struct ChatArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     timeout: u64,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
 }
 
 /// One run of the command. All its attempts use the same account.
@@ -72,21 +72,26 @@ pub(super) fn check_chat(args: &ChatArgs) -> anyhow::Result<()> {
             note(format_args!("{error:#}"));
         }
         outcome.and(deleted)?;
-        Ok(say("users can log in and chat")?)
+        Ok(print_line("users can log in and chat")?)
     })
 }
 
 impl<'a> Check<'a> {
     /// Fails for mistakes in the configuration, which no later attempt would mend.
     fn new(args: &'a ChatArgs) -> anyhow::Result<Self> {
-        let config = Config::load_for_command(&args.door.config.path)?;
+        let config = Config::load_for_command(&args.node_options.config.path)?;
         let is_local =
             |domain: &&String| !config.auth.anonymous_hosts.contains(domain) && !config.sources.has(domain);
         let none = "xmpp.domains has no domain with accounts of its own; for one of [sources], run `althing check login USER`";
         let domain = config.xmpp.domains.iter().find(is_local).context(none)?.clone();
         Ok(Check {
             args,
-            remote: args.door.server.name().map(|name| RemoteServer::new(name, &config)).transpose()?,
+            remote: args
+                .node_options
+                .server
+                .name()
+                .map(|name| RemoteServer::new(name, &config))
+                .transpose()?,
             tls: connector(&config, &domain)?,
             config,
             domain,
@@ -104,7 +109,7 @@ impl<'a> Check<'a> {
     fn show(&mut self, step: &str, text: &str) -> anyhow::Result<()> {
         let line = format!("{step:<9}{text}");
         if !self.shown.contains(&line) {
-            say(&line)?;
+            print_line(&line)?;
             self.shown.push(line);
         }
         Ok(())
@@ -135,7 +140,7 @@ impl<'a> Check<'a> {
     async fn node(&self) -> anyhow::Result<(AdminClient, Option<IpAddr>)> {
         match &self.remote {
             Some(remote) => remote.connect().await.map(|node| (node.client, Some(node.address.ip()))),
-            None => Ok((self.args.door.connect().await?, None)),
+            None => Ok((self.args.node_options.connect().await?, None)),
         }
     }
 

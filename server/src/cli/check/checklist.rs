@@ -19,7 +19,7 @@ use super::login::Account;
 use super::{Options, bosh, calls, certificates, database, login, records, upload, websocket};
 use crate::cli::OTHER_ANSWER;
 use crate::cli::backup::note;
-use crate::cli::console::{Format, say};
+use crate::cli::console::{Format, print_line};
 use crate::cli::signals::{EndSignals, end_at_second_interrupt};
 
 /// Number of parts that run at the same time: those of one domain.
@@ -107,12 +107,13 @@ struct Line {
 
 /// Runs all parts, or only one. Returns an error if a step has failed.
 pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result<()> {
-    let (mut node, host) = match options.door.remote()? {
+    let (mut node, host) = match options.node_options.remote()? {
         Some(remote) => remote.connect().await.map(|node| (node.client, Some(node.address.ip())))?,
-        None => match options.door.connect().await {
+        None => match options.node_options.connect().await {
             Ok(node) => (node, None),
-            Err(error) if only == Some(Part::Database) && options.door.socket.is_none() => {
-                let postgres = Config::load(&options.door.config.path)?.storage.postgres().ok_or(error)?;
+            Err(error) if only == Some(Part::Database) && options.node_options.socket.is_none() => {
+                let postgres =
+                    Config::load(&options.node_options.config.path)?.storage.postgres().ok_or(error)?;
                 return Box::pin(database::check_alone(&postgres, options.format)).await;
             }
             Err(error) => return Err(error),
@@ -126,8 +127,12 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
         // A node of release 0.2.0 knows this part.
         Err(error) if only.is_none_or(|part| part == Part::Upload) => {
             note(format_args!("only file upload is tested: {error:#}"));
-            return Box::pin(upload::check_alone(&mut options.door.connect().await?, &http, options.format))
-                .await;
+            return Box::pin(upload::check_alone(
+                &mut options.node_options.connect().await?,
+                &http,
+                options.format,
+            ))
+            .await;
         }
         Err(error) => return Err(error),
     };
@@ -164,7 +169,7 @@ pub(super) async fn run(options: &Options, only: Option<Part>) -> anyhow::Result
     };
     let outcome: anyhow::Result<()> = Box::pin(outcome).await;
     for account in &context.accounts {
-        if let Err(error) = Box::pin(account.delete(&options.door)).await {
+        if let Err(error) = Box::pin(account.delete(&options.node_options)).await {
             note(format_args!("{error:#}"));
         }
     }
@@ -244,7 +249,7 @@ async fn test(context: &Context, parts: &[Part], format: Format) -> anyhow::Resu
                 report.checks.push(Line { part, finding });
             }
             if !format.json {
-                say(text)?;
+                print_line(text)?;
             }
         }
         if format.json {
@@ -262,7 +267,7 @@ async fn test(context: &Context, parts: &[Part], format: Format) -> anyhow::Resu
     ensure!(count(Verdict::Failed) == 0, "{summary}");
     ensure!(count(Verdict::Off) < verdicts.len(), "this part is off, so nothing was tested");
     if !format.json {
-        say(format_args!("\n{summary}"))?;
+        print_line(format_args!("\n{summary}"))?;
     }
     Ok(())
 }

@@ -61,10 +61,10 @@ fn findings(report: &DatabaseReport) -> Vec<Finding> {
     }
     if primaries == 0 && answers > 0 {
         let cure = "Promote a standby, or add the primary to storage.url.";
-        findings.push(Verdict::Failed.of("primary", "no host accepts changes").cure(cure));
+        findings.push(Verdict::Failed.of("primary", "no host accepts changes").with_cure(cure));
     } else if primaries > 1 {
         let cure = "Unless these are names of one distributed database, stop the former primary: nodes can write to either.";
-        findings.push(Verdict::Warning.of("primary", "several hosts accept changes").cure(cure));
+        findings.push(Verdict::Warning.of("primary", "several hosts accept changes").with_cure(cure));
     }
     if findings.iter().all(|finding| finding.verdict != Verdict::Failed) {
         findings.extend(report.problem.iter().map(|problem| Verdict::Failed.of("node", problem.clone())));
@@ -90,7 +90,7 @@ fn unreached(address: &str, failure: &Failure) -> Finding {
         true => failure.text.clone(),
         false => format!("{address}: {}", failure.text),
     };
-    Verdict::Failed.of(step, text).cure(cure)
+    Verdict::Failed.of(step, text).with_cure(cure)
 }
 
 fn role(address: &str, server: &Server) -> Finding {
@@ -101,7 +101,7 @@ fn role(address: &str, server: &Server) -> Finding {
     match server.round_trip_us > SLOW_ROUND_TRIP_US {
         true => Verdict::Warning
             .of(step, text)
-            .cure("Run the nodes close to the database, or give it more capacity."),
+            .with_cure("Run the nodes close to the database, or give it more capacity."),
         false => Verdict::Ok.of(step, text),
     }
 }
@@ -117,7 +117,7 @@ fn tls(address: &str, server: &Server) -> Finding {
     } else {
         Verdict::Warning
             .of("TLS", "messages and password hashes cross the network without encryption")
-            .cure("Set ssl = on in PostgreSQL, and name the authority of its certificate in storage.ca.")
+            .with_cure("Set ssl = on in PostgreSQL, and name the authority of its certificate in storage.ca.")
     }
 }
 
@@ -126,21 +126,21 @@ fn tables(server: &Server) -> Finding {
     match (server.format, server.can_create_tables) {
         (Some(format), _) if format > FORMAT => Verdict::Failed
             .of("tables", format!("they have format {format}, and this release reads up to {FORMAT}"))
-            .cure("Start the release that has written them."),
+            .with_cure("Start the release that has written them."),
         (Some(_), true) => Verdict::Ok.of("tables", ""),
         (None, true) => Verdict::Ok.of("tables", "there are none yet, and the user may create them"),
-        (Some(_), false) => {
-            Verdict::Warning.of("tables", "the user may not create tables, as an upgrade can need").cure(CURE)
-        }
+        (Some(_), false) => Verdict::Warning
+            .of("tables", "the user may not create tables, as an upgrade can need")
+            .with_cure(CURE),
         (None, false) => {
-            Verdict::Failed.of("tables", "there are none, and the user may not create them").cure(CURE)
+            Verdict::Failed.of("tables", "there are none, and the user may not create them").with_cure(CURE)
         }
     }
 }
 
 fn owner(ownership: Ownership) -> Option<Finding> {
     match ownership.obstacle() {
-        Some((what, cure)) => Some(Verdict::Failed.of("owner", what).cure(format!("{cure}."))),
+        Some((what, cure)) => Some(Verdict::Failed.of("owner", what).with_cure(format!("{cure}."))),
         None => (ownership == Ownership::Own).then(|| Verdict::Ok.of("owner", "this server")),
     }
 }

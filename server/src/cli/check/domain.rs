@@ -7,8 +7,8 @@ use serde::Serialize;
 use althing_node::admin::domain_check::{Part, Step, Verdict};
 use althing_node::admin::protocol::{Answer, Request};
 
-use crate::cli::console::{Format, say};
-use crate::cli::{NodeDoor, OTHER_ANSWER};
+use crate::cli::console::{Format, print_line};
+use crate::cli::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing check domain`.
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ pub(super) struct DomainArgs {
     #[arg(long, value_name = "DOMAIN")]
     from: Option<String>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
@@ -36,7 +36,7 @@ struct Report<'a> {
 /// Returns an error if a step has failed.
 pub(super) fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
-        let mut client = args.door.connect().await?;
+        let mut client = args.node_options.connect().await?;
         let mut report = Report { domain: &args.domain, works: true, steps: Vec::new() };
         for part in [Part::Targets, Part::Stream, Part::WayBack, Part::Own] {
             // The own records and certificates may explain a failure.
@@ -47,7 +47,7 @@ pub(super) fn check_domain(args: &DomainArgs) -> anyhow::Result<()> {
             let Answer::DomainCheck { steps } = client.ask(&request).await? else { bail!(OTHER_ANSWER) };
             for step in steps {
                 if !args.format.json {
-                    say(line(&step))?;
+                    print_line(line(&step))?;
                 }
                 report.works &= step.verdict != Verdict::Failed;
                 report.steps.push(step);

@@ -42,7 +42,7 @@ impl Verdict {
 }
 
 impl Finding {
-    pub(super) fn cure(self, cure: impl Into<String>) -> Finding {
+    pub(super) fn with_cure(self, cure: impl Into<String>) -> Finding {
         Finding { cure: Some(cure.into()), ..self }
     }
 
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_problem_has_its_cure_below_and_no_control_character() {
-        let finding = Verdict::Failed.of("relay", "a\x1b[2J\nb").cure("Do this:\n  that");
+        let finding = Verdict::Failed.of("relay", "a\x1b[2J\nb").with_cure("Do this:\n  that");
         let indent = " ".repeat(21);
         assert_eq!(
             finding.lines(),

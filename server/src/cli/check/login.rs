@@ -13,7 +13,7 @@ use super::checklist::Context;
 use super::client::Client;
 use super::finding::{Finding, Verdict};
 use super::port::{Port, Protocol, reason, verdict_of};
-use crate::cli::NodeDoor;
+use crate::cli::NodeOptions;
 
 /// An account that exists while the checklist runs.
 pub(super) struct Account {
@@ -35,10 +35,10 @@ impl Account {
     }
 
     /// Deletes the account, on a new connection.
-    pub(super) async fn delete(&self, door: &NodeDoor) -> anyhow::Result<()> {
+    pub(super) async fn delete(&self, node_options: &NodeOptions) -> anyhow::Result<()> {
         let jid = format!("{}@{}", self.user, self.domain);
         let request = Request::UserDelete { jid: jid.clone() };
-        let deleted = async { door.connect().await?.ask(&request).await }.await;
+        let deleted = async { node_options.connect().await?.ask(&request).await }.await;
         deleted.map(drop).with_context(|| format!("the account may be left: run `althing user delete {jid}`"))
     }
 }
@@ -72,7 +72,7 @@ pub(super) async fn open_session(context: &Context, domain: &DomainSetup) -> Res
     }
     if let Some(problem) = &account.problem {
         let finding = Verdict::Failed.of(STEP, format!("no temporary account can be created: {problem}"));
-        return Err(finding.cure("See `althing cluster status` and the log."));
+        return Err(finding.with_cure("See `althing cluster status` and the log."));
     }
     let session = async {
         let trust = domain.sha256.clone().map(Trust::Reported);
@@ -82,7 +82,9 @@ pub(super) async fn open_session(context: &Context, domain: &DomainSetup) -> Res
     };
     Box::pin(session).await.map_err(|error| {
         let text = format!("the login at {} fails: {}", port.address, reason(&error));
-        verdict_of(&error).of(STEP, text).cure("Run the check on the machine of the node, and see its log.")
+        verdict_of(&error)
+            .of(STEP, text)
+            .with_cure("Run the check on the machine of the node, and see its log.")
     })
 }
 
@@ -102,7 +104,7 @@ pub(super) async fn check(context: &Context, domain: &DomainSetup) -> Finding {
         }
         Err(error) => Verdict::Failed
             .of("message", format!("{error:#}"))
-            .cure("See `althing cluster status` and the log."),
+            .with_cure("See `althing cluster status` and the log."),
     };
     // The deletion of the account ends the sessions anyway.
     let _closed = tokio::join!(limited(sender.client.close()), limited(receiver.client.close()));

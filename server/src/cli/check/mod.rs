@@ -37,7 +37,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::NodeDoor;
+use super::NodeOptions;
 use super::console::Format;
 use checklist::Part;
 
@@ -58,7 +58,7 @@ struct Options {
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }

@@ -109,12 +109,12 @@ async fn addresses(context: &Context, step: &'static str, host: &str) -> Result<
         (false, true) => Verdict::Unconfirmed.of(step, format!("{host} has no address in DNS")),
         (false, false) => Verdict::Failed.of(step, format!("{host} has no address in DNS")),
     };
-    Err(finding.cure(format!("Add to DNS:{}", address_records(&context.setup, host))))
+    Err(finding.with_cure(format!("Add to DNS:{}", address_records(&context.setup, host))))
 }
 
 fn lookup_failure(step: &'static str, name: &str, error: &str) -> Finding {
     let finding = Verdict::Unconfirmed.of(step, format!("{name} cannot be looked up: {error}"));
-    finding.cure("Check the name servers in /etc/resolv.conf, and those of the domain.")
+    finding.with_cure("Check the name servers in /etc/resolv.conf, and those of the domain.")
 }
 
 /// PURE: the records that lead `host` to the node, each on a new line.
@@ -224,7 +224,7 @@ impl Search<'_> {
             let finding =
                 Verdict::Failed.of(step, format!("the SRV records of {name} say that it has no service"));
             let records = self.service_records(self.parent_host.unwrap_or(name));
-            return vec![finding.cure(format!("Replace them by:{records}"))];
+            return vec![finding.with_cure(format!("Replace them by:{records}"))];
         }
         let ways = join_all(records.iter().map(|record| Box::pin(self.follow(record, true)))).await;
         alternatives(ways.concat())
@@ -239,7 +239,8 @@ impl Search<'_> {
             let finding =
                 Verdict::Failed.of(step, format!("{owner} has the address {host} instead of a host name"));
             return vec![vec![
-                finding.cure(format!("The records for this node are:{}", self.service_records(own_host))),
+                finding
+                    .with_cure(format!("The records for this node are:{}", self.service_records(own_host))),
             ]];
         }
         let (found, is_alias) =
@@ -253,7 +254,7 @@ impl Search<'_> {
             let text = format!("{owner} leads to {host}, which is a CNAME; RFC 2782 forbids that");
             let finding = Verdict::Warning
                 .of(step, text)
-                .cure("Let the SRV record name the host that has the address.");
+                .with_cure("Let the SRV record name the host that has the address.");
             if let Some(way) = ways.first_mut() {
                 way.push(finding);
             }
@@ -269,20 +270,22 @@ impl Search<'_> {
         match (meant.filter(|meant| is_srv && meant.ends_with(&*zone)), self.parent_host) {
             (Some(meant), _) => {
                 let records = self.service_records(meant);
-                finding.cure(format!(
+                finding.with_cure(format!(
                     "The host in the SRV record lacks its last dot. The records for this node are:{records}"
                 ))
             }
-            (None, Some(parent)) if !is_srv && self.listens_at(record) => finding.cure(format!(
+            (None, Some(parent)) if !is_srv && self.listens_at(record) => finding.with_cure(format!(
                 "Users of other servers need it for this service. Add to DNS:\n  {name}. CNAME {parent}."
             )),
             (None, Some(parent)) if !is_srv => {
                 let records = self.service_records(parent);
-                finding.cure(format!("Users of other servers need it for this service. Add to DNS:{records}"))
+                finding.with_cure(format!(
+                    "Users of other servers need it for this service. Add to DNS:{records}"
+                ))
             }
             (None, None) if !is_srv && !self.listens_at(record) => {
                 let records = address_records(&self.context.setup, host) + &self.service_records(host);
-                finding.cure(format!("Add to DNS:{records}"))
+                finding.with_cure(format!("Add to DNS:{records}"))
             }
             _ => finding,
         }
@@ -303,7 +306,7 @@ impl Search<'_> {
                 let verdict = verdict_of(&error);
                 let finding =
                     verdict.of(step, format!("{place}, where {} fails: {}", port.method(), reason(&error)));
-                return vec![finding.cure(self.cure_for_port(record, ip, verdict))];
+                return vec![finding.with_cure(self.cure_for_port(record, ip, verdict))];
             }
         };
         let mut findings = vec![Verdict::Ok.of(step, place)];
@@ -312,14 +315,17 @@ impl Search<'_> {
         }
         if chain.first().map(|leaf| fingerprint(leaf)) != self.domain.sha256 {
             let finding = Verdict::Warning.of(step, format!("{ip} has another certificate than this node"));
-            findings.push(
-                finding
-                    .cure(format!("If that is another server, correct DNS:{}", address_records(setup, host))),
-            );
+            findings.push(finding.with_cure(format!(
+                "If that is another server, correct DNS:{}",
+                address_records(setup, host)
+            )));
         } else if !is_public(ip) && !is_private_name(self.name) {
             let finding = Verdict::Warning.of(step, format!("{host} has the private address {ip}"));
             findings.push(
-                finding.cure(format!("For the internet, public DNS needs:{}", address_records(setup, host))),
+                finding.with_cure(format!(
+                    "For the internet, public DNS needs:{}",
+                    address_records(setup, host)
+                )),
             );
         }
         findings

@@ -68,7 +68,7 @@ impl Report {
         } else {
             let finding = Verdict::Unconfirmed
                 .of("slot", "users cannot upload files, since there is no address for them");
-            finding.cure("Set upload.url to the URL whose path /upload/ leads to this server, or upload.enabled = false.")
+            finding.with_cure("Set upload.url to the URL whose path /upload/ leads to this server, or upload.enabled = false.")
         };
         vec![finding]
     }

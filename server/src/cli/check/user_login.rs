@@ -30,7 +30,7 @@ pub(super) fn check_user(jid: &str, is_from_stdin: bool, options: &Options) -> a
         false => read_password(is_from_stdin)?,
     });
     let request = Request::CheckLogin { jid: jid.to_owned(), password };
-    let asked = Box::pin(async { options.door.connect().await?.ask(&request).await });
+    let asked = Box::pin(async { options.node_options.connect().await?.ask(&request).await });
     let Answer::LoginCheck { steps } = actix_rt::System::new().block_on(asked)? else { bail!(OTHER_ANSWER) };
     let works = steps.last().is_some_and(|step| step.result == StepResult::Passed);
     options.format.print(&Report { jid, works, steps: &steps }, || {
@@ -42,7 +42,7 @@ pub(super) fn check_user(jid: &str, is_from_stdin: bool, options: &Options) -> a
                 StepResult::Refused | StepResult::Unavailable if works => Verdict::Warning,
                 StepResult::Refused | StepResult::Unavailable => Verdict::Failed,
             };
-            let finding = verdict.of("", step.text.as_str()).cure(step.cure.as_str());
+            let finding = verdict.of("", step.text.as_str()).with_cure(step.cure.as_str());
             text += &format!("\n{}", finding.lines_as(&step.name));
         }
         text

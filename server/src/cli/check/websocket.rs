@@ -79,10 +79,10 @@ async fn stream(context: &Context, domain: &str, url: &str) -> Vec<Finding> {
     let features = timeout(TIMEOUT, Box::pin(features(response, domain))).await;
     let login = match features.map_err(anyhow::Error::from).and_then(|features| features) {
         Ok(features) if features.has_child("mechanisms", ns::SASL) => Verdict::Ok.of("login", "is offered"),
-        Ok(_) => Verdict::Failed.of("login", "the stream offers no login").cure(NO_LOGIN_CURE),
+        Ok(_) => Verdict::Failed.of("login", "the stream offers no login").with_cure(NO_LOGIN_CURE),
         Err(error) => {
             let finding = Verdict::Failed.of("login", format!("no XMPP stream begins: {}", reason(&error)));
-            finding.cure("Let the URL lead to this server, and see its log.")
+            finding.with_cure("Let the URL lead to this server, and see its log.")
         }
     };
     vec![Verdict::Ok.of("WebSocket", url), login]
@@ -128,7 +128,7 @@ fn refused(url: &str, error: &anyhow::Error, is_configured: bool) -> Finding {
         _ => (Verdict::Failed, "Correct web.websocket_url."),
     };
     let verdict = if is_configured { verdict } else { Verdict::Unconfirmed };
-    verdict.of("WebSocket", format!("{url}: {error}")).cure(cure)
+    verdict.of("WebSocket", format!("{url}: {error}")).with_cure(cure)
 }
 
 /// Opens a stream, and returns its features (RFC 7395 §3.4).
@@ -207,20 +207,23 @@ async fn host_meta(context: &Context, domain: &str, url: &str) -> Finding {
     let fetched = timeout(TIMEOUT, Box::pin(fetch(&context.http, &address))).await;
     let response = match fetched.map_err(anyhow::Error::from).and_then(|response| response) {
         Ok(response) => response,
-        Err(error) => return Verdict::Warning.of(STEP, format!("{address}: {}", reason(&error))).cure(cure),
+        Err(error) => {
+            return Verdict::Warning.of(STEP, format!("{address}: {}", reason(&error))).with_cure(cure);
+        }
     };
     let forms = [url.to_owned(), url.replacen(":443/", "/", 1)];
     if !forms
         .iter()
         .any(|form| response.body().contains(form.as_str()) || response.body().contains(&escaped(form)))
     {
-        return Verdict::Warning.of(STEP, format!("{address} does not name {url}")).cure(cure);
+        return Verdict::Warning.of(STEP, format!("{address} does not name {url}")).with_cure(cure);
     }
     // XEP-0156 §3. Browsers refuse two such fields too.
     if response.headers().get_all(header::ACCESS_CONTROL_ALLOW_ORIGIN).iter().count() != 1 {
         let finding = Verdict::Warning.of(STEP, format!("pages of other hosts cannot read {address}"));
-        return finding
-            .cure("It needs the header `Access-Control-Allow-Origin: *` exactly once. The node sends it.");
+        return finding.with_cure(
+            "It needs the header `Access-Control-Allow-Origin: *` exactly once. The node sends it.",
+        );
     }
     Verdict::Ok.of(STEP, address)
 }

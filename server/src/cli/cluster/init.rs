@@ -5,21 +5,22 @@ use clap::Args;
 
 use althing_node::admin::protocol::{Answer, Request};
 
-use crate::cli::console::say;
-use crate::cli::{NodeDoor, OTHER_ANSWER};
+use crate::cli::console::print_line;
+use crate::cli::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing cluster init`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct InitArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
 }
 
 pub(super) async fn init(args: &InitArgs) -> anyhow::Result<()> {
-    let Answer::Done { .. } = args.door.connect_to_one().await?.ask(&Request::ClusterInit).await? else {
+    let Answer::Done { .. } = args.node_options.connect_to_one().await?.ask(&Request::ClusterInit).await?
+    else {
         bail!(OTHER_ANSWER);
     };
-    Ok(say(
+    Ok(print_line(
         "the cluster is founded; it depends on this node until `althing cluster status` says that a replica may fail",
     )?)
 }

@@ -12,13 +12,13 @@ use althing_node::admin::protocol::{Answer, Request};
 use althing_node::admin::status::{ClusterStatus, MemberStatus, Role};
 
 use super::status::{read, summary};
-use crate::cli::console::say;
-use crate::cli::{NodeDoor, OTHER_ANSWER};
+use crate::cli::console::print_line;
+use crate::cli::{NodeOptions, OTHER_ANSWER};
 
 /// Interval between two requests.
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum interval between two lines of progress.
-const PROGRESS: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `althing cluster replicas`.
 #[derive(Debug, Args)]
@@ -50,7 +50,7 @@ pub(in crate::cli) struct DrainArgs {
 #[derive(Debug, Args)]
 struct Waiting {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     /// Stop waiting after this time, with exit code 1; a change that has begun continues
     #[arg(long, value_name = "SECONDS")]
     timeout: Option<u64>,
@@ -74,17 +74,17 @@ impl Waiting {
                     "not done within {seconds} s: still waiting for {what}"
                 );
             }
-            if what != shown && (shown.is_empty() || shown_at.elapsed() >= PROGRESS) {
-                say(format_args!("waiting for {what}"))?;
+            if what != shown && (shown.is_empty() || shown_at.elapsed() >= PROGRESS_INTERVAL) {
+                print_line(format_args!("waiting for {what}"))?;
                 (shown, shown_at) = (what, Instant::now());
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
-    let mut node = args.waiting.door.connect().await?;
+    let mut node = args.waiting.node_options.connect().await?;
     if let Some(replicas) = args.number {
         args.waiting.until_done(&mut node, &Request::SetReplicas { replicas }).await?;
     }
@@ -95,22 +95,22 @@ pub(super) async fn replicas(args: &ReplicasArgs) -> anyhow::Result<()> {
     )?;
     let seated = status.members.iter().filter(|member| member.role == Some(Role::Replica));
     let names: Vec<&str> = seated.map(|member| member.name.as_str()).collect();
-    say(format_args!("{replicas} replicas; copies are on {}", names.join(", ")))?;
+    print_line(format_args!("{replicas} replicas; copies are on {}", names.join(", ")))?;
     if status.members.len() < usize::from(replicas) {
-        say(format_args!("the number applies in full once the cluster has {replicas} members"))?;
+        print_line(format_args!("the number applies in full once the cluster has {replicas} members"))?;
     }
     Ok(())
 }
 
 pub(super) async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
-    let mut node = args.waiting.door.connect().await?;
+    let mut node = args.waiting.node_options.connect().await?;
     let before = read(&mut node).await?;
     // By its id, since a node of the same name may join while this command waits.
     let id = find(&before, &args.name)?.id.clone();
     args.waiting.until_done(&mut node, &Request::RemoveMember { id: id.clone() }).await?;
-    say(format_args!("{} is removed; if it is started again, it joins as a new member", args.name))?;
+    print_line(format_args!("{} is removed; if it is started again, it joins as a new member", args.name))?;
     if id != before.node.id {
-        say(summary(&read(&mut node).await?))?;
+        print_line(summary(&read(&mut node).await?))?;
     }
     Ok(())
 }
@@ -126,8 +126,8 @@ fn find<'a>(status: &'a ClusterStatus, name: &str) -> anyhow::Result<&'a MemberS
 
 pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
-        let mut node = args.waiting.door.connect_to_one().await?;
+        let mut node = args.waiting.node_options.connect_to_one().await?;
         args.waiting.until_done(&mut node, &Request::Drain).await?;
-        Ok(say("the node is drained and can be stopped; it serves again after a restart")?)
+        Ok(print_line("the node is drained and can be stopped; it serves again after a restart")?)
     })
 }

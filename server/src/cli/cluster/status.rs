@@ -12,19 +12,19 @@ use althing_node::admin::status::{ClusterStatus, MemberState, MemberStatus, Role
 
 use crate::cli::console::Format;
 use crate::cli::table::table;
-use crate::cli::{NodeDoor, OTHER_ANSWER};
+use crate::cli::{NodeOptions, OTHER_ANSWER};
 
 /// Arguments of `althing cluster status`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
-    door: NodeDoor,
+    node_options: NodeOptions,
     #[command(flatten)]
     format: Format,
 }
 
 pub(super) async fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    let status = read(&mut args.door.connect().await?).await?;
+    let status = read(&mut args.node_options.connect().await?).await?;
     args.format.print(&status, || text(&status))?;
     Ok(if status.settled() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

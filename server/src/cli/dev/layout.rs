@@ -127,7 +127,7 @@ fn prepare_node(
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     let mut table = configuration(args, index, &name, certificates)?;
     table.extend(cluster_section(members, index)?);
-    lay_over(&mut table, overlay);
+    merge_overlay(&mut table, overlay);
     let from = args.overlay.as_ref().map(|file| format!(" with {} laid over it", file.display()));
     let head = format!("# Written by `althing dev`{} at each start.\n\n", from.unwrap_or_default());
     let config_file = dir.join("althing.toml");
@@ -235,10 +235,10 @@ fn read_overlay(file: &Path) -> anyhow::Result<Table> {
 }
 
 /// Merges `overlay` into `table`. Its keys take precedence, tables are merged, and lists are replaced.
-fn lay_over(table: &mut Table, overlay: &Table) {
+fn merge_overlay(table: &mut Table, overlay: &Table) {
     for (key, value) in overlay {
         match (table.get_mut(key), value) {
-            (Some(Value::Table(below)), Value::Table(above)) => lay_over(below, above),
+            (Some(Value::Table(below)), Value::Table(above)) => merge_overlay(below, above),
             _ => {
                 table.insert(key.clone(), value.clone());
             }

@@ -18,8 +18,8 @@ use althing_node::admin::AdminClient;
 use althing_node::admin::protocol::{Answer, Request};
 use althing_proto::sasl::Secret;
 
-use super::console::say;
-use super::door::AccountAccess;
+use super::account_access::AccountAccess;
+use super::console::print_line;
 use super::signals::EndSignals;
 use child::Child;
 use layout::NodeFiles;
@@ -31,15 +31,15 @@ const DEMO_PASSWORD: &str = "althing-demo";
 /// Maximum number of nodes.
 const MAX_NODES: usize = 9;
 /// Timeout for all nodes to become ready.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before a node of a cluster that has ended is started again.
-const RESTART: Duration = Duration::from_secs(5);
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// A node that ends sooner than this after its start is not started again, because it would probably end again.
 const LEAST_AGE: Duration = Duration::from_secs(5);
 /// Interval between two attempts to found a cluster from a single node.
-const INIT_RETRY: Duration = Duration::from_millis(100);
+const INIT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for stopping a node. After it, the node is killed.
-const STOP: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Arguments of `althing dev`.
 #[derive(Debug, Args)]
@@ -124,7 +124,7 @@ async fn serve(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<ExitCode> 
         _ = signals.next() => Ok(ExitCode::SUCCESS),
         outcome = watch(args, nodes, &mut children) => outcome,
     };
-    let deadline = Instant::now() + STOP;
+    let deadline = Instant::now() + STOP_TIMEOUT;
     for child in &mut children {
         child.ask_to_end();
     }
@@ -161,8 +161,12 @@ async fn watch(args: &DevArgs, nodes: &[NodeFiles], children: &mut [Child]) -> a
         if nodes.len() == 1 || child.age() < LEAST_AGE {
             return Err(error);
         }
-        say(format_args!("{} has ended: it is started again in {} s", node.name, RESTART.as_secs()))?;
-        tokio::time::sleep(RESTART).await;
+        print_line(format_args!(
+            "{} has ended: it is started again in {} s",
+            node.name,
+            RESTART_DELAY.as_secs()
+        ))?;
+        tokio::time::sleep(RESTART_DELAY).await;
         *child = Child::start(node)?;
     }
 }
@@ -176,7 +180,7 @@ async fn one_ended(children: &mut [Child]) -> (anyhow::Error, usize) {
 
 async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
     tokio::select! {
-        ready = ready::wait(nodes, START) => ready?,
+        ready = ready::wait(nodes, START_TIMEOUT) => ready?,
         never = init_cluster(nodes) => match never {},
     }
     if args.demo && !has_own_store(nodes) {
@@ -184,10 +188,10 @@ async fn begin(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
     }
     introduce(args, nodes)?;
     if nodes.len() > 1 {
-        say(format_args!("leaders: {}", leaders(nodes).await?))?;
+        print_line(format_args!("leaders: {}", leaders(nodes).await?))?;
     }
-    say("Ctrl-C stops it.")?;
-    Ok(say("ready")?)
+    print_line("Ctrl-C stops it.")?;
+    Ok(print_line("ready")?)
 }
 
 /// Does what `althing cluster init` does, if the first node was a single server. Failures need no report: either the
@@ -200,7 +204,7 @@ async fn init_cluster(nodes: &[NodeFiles]) -> Infallible {
             {
                 break;
             }
-            tokio::time::sleep(INIT_RETRY).await;
+            tokio::time::sleep(INIT_RETRY_DELAY).await;
         }
     }
     std::future::pending().await
@@ -237,15 +241,15 @@ fn check_loopback(nodes: &[NodeFiles]) -> anyhow::Result<()> {
 /// Creates the demo accounts. Existing accounts are not changed.
 async fn make_demo_accounts(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
     let Some(first) = nodes.first() else { return Ok(()) };
-    let mut door = AccountAccess::by(&first.config).await?;
+    let mut access = AccountAccess::by(&first.config).await?;
     let made = async {
         for user in DEMO_USERS {
-            door.add(&format!("{user}@{}", args.domain), Secret::new(DEMO_PASSWORD)).await?;
+            access.add(&format!("{user}@{}", args.domain), Secret::new(DEMO_PASSWORD)).await?;
         }
         Ok(())
     }
     .await;
-    door.close().await?;
+    access.close().await?;
     made
 }
 
@@ -255,37 +259,37 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
         |addresses: &[SocketAddr]| addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
     for node in nodes {
         let listen = &node.config.listen;
-        say(format_args!("{}", node.name))?;
-        say(format_args!(
+        print_line(format_args!("{}", node.name))?;
+        print_line(format_args!(
             "  XMPP     {} (STARTTLS), {} (direct TLS)",
             list(&listen.c2s),
             list(&listen.c2s_tls)
         ))?;
         for (scheme, http, addresses) in [("wss", "https", &listen.web_tls), ("ws", "http", &listen.web)] {
             for address in addresses {
-                say(format_args!("  browsers {scheme}://{address}/xmpp-websocket"))?;
-                say(format_args!("  BOSH     {http}://{address}/http-bind"))?;
+                print_line(format_args!("  browsers {scheme}://{address}/xmpp-websocket"))?;
+                print_line(format_args!("  BOSH     {http}://{address}/http-bind"))?;
             }
         }
         let federation = &node.config.federation;
         if federation.enabled {
             let (starttls, direct) = (list(&federation.listen), list(&federation.listen_tls));
-            say(format_args!("  servers  {starttls} (STARTTLS), {direct} (direct TLS)"))?;
+            print_line(format_args!("  servers  {starttls} (STARTTLS), {direct} (direct TLS)"))?;
         }
-        say(format_args!("  metrics  http://{}/metrics", listen.http))?;
-        say(format_args!("  health   http://{}/readyz?verbose", listen.http))?;
-        say(format_args!("  config   {}", node.config_file.display()))?;
-        say(format_args!("  log      {}", node.log.display()))?;
+        print_line(format_args!("  metrics  http://{}/metrics", listen.http))?;
+        print_line(format_args!("  health   http://{}/readyz?verbose", listen.http))?;
+        print_line(format_args!("  config   {}", node.config_file.display()))?;
+        print_line(format_args!("  log      {}", node.log.display()))?;
     }
     if let Some(first) = nodes.first() {
-        say(format_args!("trust this CA in your client: {}", first.ca.display()))?;
+        print_line(format_args!("trust this CA in your client: {}", first.ca.display()))?;
     }
     if args.demo {
         let users = DEMO_USERS.map(|user| format!("{user}@{}", args.domain)).join(" or ");
-        say(format_args!("log in as {users}, password {DEMO_PASSWORD}"))?;
+        print_line(format_args!("log in as {users}, password {DEMO_PASSWORD}"))?;
     }
     if args.registration {
-        say("clients may make accounts (XEP-0077)")?;
+        print_line("clients may make accounts (XEP-0077)")?;
     }
     Ok(())
 }

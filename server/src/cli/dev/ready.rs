@@ -8,14 +8,14 @@ use futures_util::future::join_all;
 use althing_node::admin::probe;
 
 use super::layout::NodeFiles;
-use crate::cli::console::say;
+use crate::cli::console::print_line;
 
 /// Interval between two checks of the starting nodes.
-const LOOK: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Minimum interval between two reports.
-const SAY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a probe.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until every node is ready.
 ///
@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// A node is not ready after `limit`. The text says what is missing.
 pub(super) async fn wait(nodes: &[NodeFiles], limit: Duration) -> anyhow::Result<()> {
     let began = Instant::now();
-    let (mut said, mut said_at) = (String::new(), began);
+    let (mut reported, mut reported_at) = (String::new(), began);
     loop {
         let missing: Vec<String> = join_all(nodes.iter().map(missing)).await.into_iter().flatten().collect();
         if missing.is_empty() {
@@ -33,17 +33,17 @@ pub(super) async fn wait(nodes: &[NodeFiles], limit: Duration) -> anyhow::Result
         if began.elapsed() > limit {
             bail!("not ready after {} s: {missing}", limit.as_secs());
         }
-        if said_at.elapsed() >= SAY && missing != said {
-            say(format_args!("waiting: {missing}"))?;
-            (said, said_at) = (missing, Instant::now());
+        if reported_at.elapsed() >= REPORT_INTERVAL && missing != reported {
+            print_line(format_args!("waiting: {missing}"))?;
+            (reported, reported_at) = (missing, Instant::now());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Returns what the node waits for, as text. `None` if the node is ready.
 async fn missing(node: &NodeFiles) -> Option<String> {
-    let why = match probe::get(node.config.listen.http, "/readyz?verbose", PATIENCE).await {
+    let why = match probe::get(node.config.listen.http, "/readyz?verbose", PROBE_TIMEOUT).await {
         Ok((200, _)) => return None,
         Ok((status, body)) => failed_checks(&body).unwrap_or_else(|| format!("HTTP status {status}")),
         Err(error) => format!("not reachable ({error})"),
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_checks_are_said_in_their_words() {
+    fn failed_checks_are_reported_with_their_text() {
         let body = r#"{"ok":false,"checks":[{"name":"started","ok":false,"why":"not bound"},
             {"name":"storage","ok":true,"why":""},{"name":"listening","ok":false,"why":"no client"}]}"#;
         assert_eq!(failed_checks(body).unwrap(), "not bound, no client");

@@ -14,8 +14,8 @@ use clap::Args;
 use althing_base::config::Config;
 use althing_proto::sasl::Secret;
 
-use super::console::say;
-use super::door::AccountAccess;
+use super::account_access::AccountAccess;
+use super::console::print_line;
 use super::node_user::{NodeUser, create_dir, create_shared_dir, directory_of, share};
 use super::user::read_password;
 use super::{ConfigFile, check_config};
@@ -90,16 +90,16 @@ pub(super) fn init(args: &InitArgs) -> anyhow::Result<()> {
     let is_new = add_administrator(&config, &plan.admin, args.password_stdin)?;
 
     if exists {
-        say(format_args!("{}: the former configuration", keep_copy(file)?.display()))?;
+        print_line(format_args!("{}: the former configuration", keep_copy(file)?.display()))?;
     }
     fs::rename(&draft.path, file).with_context(|| format!("{} cannot be written", file.display()))?;
-    say(format_args!("{}: written", file.display()))?;
+    print_line(format_args!("{}: written", file.display()))?;
     let account = if is_new { "made" } else { "exists already and keeps its password" };
-    say(format_args!("{}: {account}; this is the administrator", plan.admin))?;
+    print_line(format_args!("{}: {account}; this is the administrator", plan.admin))?;
     for warning in warnings {
-        say(format_args!("warning: {warning}"))?;
+        print_line(format_args!("warning: {warning}"))?;
     }
-    Ok(say(next_steps::text(&plan, &config, file, exists))?)
+    Ok(print_line(next_steps::text(&plan, &config, file, exists))?)
 }
 
 /// A configuration under a temporary name. Dropping it removes the file.

@@ -29,9 +29,9 @@ use althing_storage::{
 
 use super::messages::{is_id_by, remove_children};
 use super::store::Store;
+use crate::cli::account_access::AccountOptions;
 use crate::cli::backup::target::PartialFile;
 use crate::cli::backup::{Progress, note};
-use crate::cli::door::AccountOptions;
 
 const PIE: &str = "urn:xmpp:pie:0";
 const SCRAM: &str = "urn:xmpp:pie:0#scram";
@@ -98,7 +98,7 @@ fn write_all(store: &mut Store, out: &mut dyn Write, only: Option<&BareJid>) -> 
                     None => continue,
                 }
                 accounts += 1;
-                progress.tell(|| format!("{accounts} accounts"));
+                progress.report(|| format!("{accounts} accounts"));
             }
             users = match only {
                 Some(_) => Vec::new(),

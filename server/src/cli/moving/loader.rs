@@ -453,7 +453,7 @@ impl Sink for Loader<'_> {
 
     fn progress(&mut self, done: u64, total: u64) {
         let report = &self.report;
-        self.progress.tell(|| {
+        self.progress.report(|| {
             let percent = done.saturating_mul(100).checked_div(total).unwrap_or(0).min(100);
             let messages = report.total(Kind::ArchivedMessages) + report.total(Kind::RoomMessages);
             format!(

@@ -28,9 +28,9 @@ use clap::Args;
 use althing_moving::readers;
 use althing_proto::jid::BareJid;
 
+use super::account_access::AccountOptions;
 use super::backup::note;
 use super::console::Format;
-use super::door::AccountOptions;
 pub(super) use export::{ExportArgs, export};
 use loader::Loader;
 use store::Store;

@@ -97,7 +97,7 @@ struct Count {
 
 /// How often something has happened, and where it did first.
 #[derive(Debug, Default, Serialize)]
-struct Places {
+struct Occurrences {
     count: u64,
     places: Vec<String>,
 }
@@ -107,9 +107,9 @@ struct Places {
 pub(super) struct Report {
     dry_run: bool,
     imported: BTreeMap<Kind, Count>,
-    skipped: BTreeMap<String, Places>,
-    warnings: BTreeMap<String, Places>,
-    broken: Places,
+    skipped: BTreeMap<String, Occurrences>,
+    warnings: BTreeMap<String, Occurrences>,
+    broken: Occurrences,
     #[serde(skip)]
     is_verbose: bool,
     /// The account or room that is being read.
@@ -130,7 +130,7 @@ fn place(origin: &Origin, owner: Option<&BareJid>) -> String {
     owner.map_or_else(|| origin.clone(), |owner| format!("{origin} ({owner})"))
 }
 
-fn add(list: &mut BTreeMap<String, Places>, reason: &str, place: Option<String>) {
+fn add(list: &mut BTreeMap<String, Occurrences>, reason: &str, place: Option<String>) {
     let mut reason = printable(reason);
     if list.len() >= MAX_REASONS && !list.contains_key(&reason) {
         "other reasons, which --verbose names".clone_into(&mut reason);
@@ -220,7 +220,7 @@ impl Report {
             if !list.is_empty() {
                 let _ = writeln!(text, "{title}:");
             }
-            for (reason, Places { count, places }) in list {
+            for (reason, Occurrences { count, places }) in list {
                 let shown = if places.is_empty() { String::new() } else { count.to_string() };
                 let _ = writeln!(text, "{shown:>9} {reason}");
                 for place in places {

@@ -12,7 +12,7 @@ use althing_storage as storage;
 use althing_storage::{Asked, Command, Import, Imported, Paged, Query};
 
 use crate::cli::OTHER_ANSWER;
-use crate::cli::door::{AccountAccess, AccountOptions, AccountSource};
+use crate::cli::account_access::{AccountAccess, AccountOptions, AccountSource};
 
 /// The store. Its methods block, since the readers are not asynchronous.
 pub(super) struct Store {

@@ -74,7 +74,7 @@ impl Callback {
         &self,
         user: &BareJid,
         password: Option<&Secret>,
-        patience: Duration,
+        time_limit: Duration,
         steps: &mut Vec<Step>,
     ) -> Result<(), Step> {
         let failed = |error: anyhow::Error| {
@@ -82,7 +82,7 @@ impl Callback {
             Step::unavailable("request", error.to_string(), cure)
         };
         let request = self.request(user, password).map_err(failed)?;
-        let body = web::fetch(&self.client, request, patience).await.map_err(failed)?;
+        let body = web::fetch(&self.client, request, time_limit).await.map_err(failed)?;
         steps.push(Step::passed("request", "the service answers"));
         // The answer is not quoted, since an error page can repeat the password.
         let answer = serde_json::from_slice(&body).and_then(|object: serde_json::Map<_, _>| {

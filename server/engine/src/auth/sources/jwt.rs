@@ -57,12 +57,12 @@ impl Issuer {
         &self,
         user: &BareJid,
         token: &str,
-        patience: Duration,
+        time_limit: Duration,
         steps: &mut Vec<Step>,
     ) -> Result<(), Step> {
         let header = Header::read(token).ok_or_else(malformed)?;
         let id = header.kid.as_deref();
-        let Some(keys) = self.keys.find(id, patience, steps).await? else {
+        let Some(keys) = self.keys.find(id, time_limit, steps).await? else {
             let text = format!("the issuer has no usable key \"{}\"", quote(id.unwrap_or_default()));
             return Err(Step::refused(
                 "keys",

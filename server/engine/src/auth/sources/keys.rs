@@ -24,7 +24,7 @@ const REFRESH_AGE: Duration = Duration::from_secs(5 * 60);
 /// Keys of this age are not used, even if they cannot be read again.
 const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Minimum time between two reads after a failure or for an unknown key, which everybody can name.
-const PAUSE: Duration = Duration::from_secs(5);
+const MIN_READ_INTERVAL: Duration = Duration::from_secs(5);
 /// The size of the smallest RSA key (RFC 7518 §3.3), in bytes.
 const MIN_RSA_BYTES: usize = 256;
 /// The size of the smallest shared secret (RFC 7518 §3.2), in bytes.
@@ -95,7 +95,7 @@ fn parse(json: &[u8], may_be_secret: bool) -> anyhow::Result<Arc<[Key]>> {
     Ok(keys)
 }
 
-enum Place {
+enum KeyLocation {
     File(PathBuf),
     /// A published secret would let everybody sign, so only public keys count here.
     Url(Uri, HttpClient),
@@ -121,7 +121,7 @@ impl Cache {
 
 /// The keys of one issuer.
 pub(super) struct KeySet {
-    place: Place,
+    location: KeyLocation,
     cache: Mutex<Cache>,
     /// Permits one read at a time.
     reading: tokio::sync::Mutex<()>,
@@ -131,24 +131,25 @@ impl KeySet {
     /// Reads the files of the source. A URL is read at the first login, so a node starts while the issuer is down.
     pub(super) fn load(config: &JwtSource) -> anyhow::Result<Self> {
         let mut cache = Cache::default();
-        let place = match &config.keys_file {
+        let location = match &config.keys_file {
             Some(file) => {
                 let key = || format!("keys_file: {}", file.display());
                 let keys = parse(&std::fs::read(file).with_context(key)?, true).with_context(key)?;
                 cache.keys = Some((keys, Instant::now()));
-                Place::File(file.clone())
+                KeyLocation::File(file.clone())
             }
             None => {
                 let url = config.keys_url.as_deref().unwrap_or_default().parse().context("keys_url")?;
-                Place::Url(url, web::client(config.ca.as_deref())?)
+                KeyLocation::Url(url, web::client(config.ca.as_deref())?)
             }
         };
-        Ok(KeySet { place, cache: Mutex::new(cache), reading: tokio::sync::Mutex::new(()) })
+        Ok(KeySet { location, cache: Mutex::new(cache), reading: tokio::sync::Mutex::new(()) })
     }
 
     /// Takes over the keys from the same URL, so that logins go on if a reload happens while the issuer is down.
     pub(super) fn inherit(&self, old: &KeySet) {
-        if matches!((&self.place, &old.place), (Place::Url(new, _), Place::Url(old, _)) if new == old) {
+        if matches!((&self.location, &old.location), (KeyLocation::Url(new, _), KeyLocation::Url(old, _)) if new == old)
+        {
             let keys = old.cache.lock().keys.clone();
             self.cache.lock().keys = keys;
         }
@@ -162,7 +163,7 @@ impl KeySet {
     pub(super) async fn find(
         &self,
         id: Option<&str>,
-        patience: Duration,
+        time_limit: Duration,
         steps: &mut Vec<Step>,
     ) -> Result<Option<Arc<[Key]>>, Step> {
         let before = self.cached();
@@ -179,7 +180,7 @@ impl KeySet {
         let is_paused = now.paused_until.is_some_and(|until| Instant::now() < until);
         let mut failure = None;
         if !is_paused && now.matching(id, REFRESH_AGE).is_none() {
-            failure = self.refresh(id, patience).await;
+            failure = self.refresh(id, time_limit).await;
         }
         let after = self.cached();
         match (after.matching(id, MAX_AGE), after.failure) {
@@ -193,8 +194,8 @@ impl KeySet {
     }
 
     /// Reads the keys into the cache. Returns the failure, if there is one.
-    async fn refresh(&self, id: Option<&str>, patience: Duration) -> Option<Step> {
-        let read = self.read(patience).await;
+    async fn refresh(&self, id: Option<&str>, time_limit: Duration) -> Option<Step> {
+        let read = self.read(time_limit).await;
         let mut cache = self.cache.lock();
         cache.failure = match read {
             Ok(keys) => {
@@ -207,17 +208,17 @@ impl KeySet {
             }
         };
         if cache.failure.is_some() || cache.matching(id, REFRESH_AGE).is_none() {
-            cache.paused_until = Some(Instant::now() + PAUSE);
+            cache.paused_until = Some(Instant::now() + MIN_READ_INTERVAL);
         }
         cache.failure.clone()
     }
 
-    async fn read(&self, patience: Duration) -> anyhow::Result<Arc<[Key]>> {
-        match &self.place {
-            Place::File(file) => parse(&timeout(patience, tokio::fs::read(file)).await??, true),
-            Place::Url(url, client) => {
+    async fn read(&self, time_limit: Duration) -> anyhow::Result<Arc<[Key]>> {
+        match &self.location {
+            KeyLocation::File(file) => parse(&timeout(time_limit, tokio::fs::read(file)).await??, true),
+            KeyLocation::Url(url, client) => {
                 let request = Request::get(url.clone()).body(empty())?;
-                parse(&web::fetch(client, request, patience).await?, false)
+                parse(&web::fetch(client, request, time_limit).await?, false)
             }
         }
     }

@@ -62,11 +62,11 @@ impl Directory {
         &self,
         user: &BareJid,
         password: Option<&Secret>,
-        patience: Duration,
+        time_limit: Duration,
         steps: &mut Vec<Step>,
     ) -> Result<(), Step> {
         let servers = &self.config.servers;
-        let share = patience.div_f64(servers.len().max(1) as f64);
+        let share = time_limit.div_f64(servers.len().max(1) as f64);
         let first = self.preferred.load(Ordering::Relaxed);
         let mut last_failure = None;
         for offset in 0..servers.len() {

@@ -50,7 +50,7 @@ pub use steps::{Step, StepResult};
 const LOOKUPS_AT_ONCE: usize = 4;
 
 /// The time that a request may take beyond `sources.timeout_s`, so that the source's own, more exact error comes first.
-const GRACE: Duration = Duration::from_millis(200);
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(200);
 
 /// The error text for attempts to create an account or to set a password on a domain with a source.
 pub const MANAGED_ELSEWHERE: &str =
@@ -66,7 +66,7 @@ enum Backend {
 pub struct Source {
     domain: String,
     backend: Backend,
-    patience: Duration,
+    time_limit: Duration,
     logins: Semaphore,
     lookups: Semaphore,
 }
@@ -86,7 +86,7 @@ impl AccountSources {
             all.push(Arc::new(Source {
                 domain: domain.to_owned(),
                 backend: backend.with_context(|| format!("sources.{key}: \"{domain}\""))?,
-                patience: Duration::from_secs(settings.timeout_s),
+                time_limit: Duration::from_secs(settings.timeout_s),
                 logins: Semaphore::new(settings.logins_at_once),
                 lookups: Semaphore::new(LOOKUPS_AT_ONCE),
             }));
@@ -142,7 +142,8 @@ impl Source {
     async fn ask(&self, user: &BareJid, password: Option<&Secret>) -> (StepResult, Vec<Step>) {
         let mut steps = Vec::new();
         let answer =
-            timeout(self.patience + GRACE, Box::pin(self.ask_backend(user, password, &mut steps))).await;
+            timeout(self.time_limit + TIMEOUT_MARGIN, Box::pin(self.ask_backend(user, password, &mut steps)))
+                .await;
         let Err(failure) = answer.unwrap_or_else(|_| Err(self.overloaded())) else {
             return (StepResult::Passed, steps);
         };
@@ -152,7 +153,7 @@ impl Source {
     }
 
     fn overloaded(&self) -> Step {
-        let text = format!("none within {} s, with the wait for other requests", self.patience.as_secs());
+        let text = format!("none within {} s, with the wait for other requests", self.time_limit.as_secs());
         Step::unavailable("answer", text, "Check the load of the source, and sources.logins_at_once.")
     }
 
@@ -173,19 +174,19 @@ impl Source {
                 "Use another name.",
             ));
         }
-        let places = if password.is_some() { &self.logins } else { &self.lookups };
+        let permits = if password.is_some() { &self.logins } else { &self.lookups };
         match &self.backend {
             Backend::Ldap(directory) => {
-                let _place = places.acquire().await;
-                directory.ask(user, password, self.patience, steps).await
+                let _permit = permits.acquire().await;
+                directory.ask(user, password, self.time_limit, steps).await
             }
             Backend::Http(callback) => {
-                let _place = places.acquire().await;
-                callback.ask(user, password, self.patience, steps).await
+                let _permit = permits.acquire().await;
+                callback.ask(user, password, self.time_limit, steps).await
             }
-            // Tokens take no place: those with an unknown key would delay the others while the issuer is slow.
+            // Tokens take no permit: those with an unknown key would delay the others while the issuer is slow.
             Backend::Jwt(issuer) => {
-                issuer.check(user, password.map_or("", Secret::expose), self.patience, steps).await
+                issuer.check(user, password.map_or("", Secret::expose), self.time_limit, steps).await
             }
         }
     }

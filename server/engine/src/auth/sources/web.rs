@@ -37,20 +37,20 @@ pub(super) fn read_secret(key: &'static str, file: Option<&Path>) -> anyhow::Res
 pub(super) async fn fetch(
     client: &HttpClient,
     mut request: Request<RequestBody>,
-    patience: Duration,
+    time_limit: Duration,
 ) -> anyhow::Result<Bytes> {
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("althing"));
-    let answer = timeout(patience, Box::pin(exchange(client, request, patience))).await;
-    answer.map_err(|_| HttpError::Timeout(patience))?
+    let answer = timeout(time_limit, Box::pin(exchange(client, request, time_limit))).await;
+    answer.map_err(|_| HttpError::Timeout(time_limit))?
 }
 
 async fn exchange(
     client: &HttpClient,
     request: Request<RequestBody>,
-    patience: Duration,
+    time_limit: Duration,
 ) -> anyhow::Result<Bytes> {
-    let answer = client.send(request, patience).await?;
+    let answer = client.send(request, time_limit).await?;
     ensure!(answer.status() == StatusCode::OK, HttpError::Status(answer.status()));
     match Limited::new(answer.into_body(), MAX_ANSWER_BYTES).collect().await {
         Ok(body) => Ok(body.to_bytes()),

@@ -16,7 +16,7 @@ use crate::routing;
 
 /// A module that consists of functions. By default, they do nothing.
 #[derive(Clone, Copy)]
-pub(crate) struct MadeUp {
+pub(crate) struct FakeModule {
     pub(crate) interests: &'static [Interest],
     pub(crate) capacity: Capacity,
     pub(crate) preprocess: fn(&Packet) -> Verdict,
@@ -25,7 +25,7 @@ pub(crate) struct MadeUp {
     pub(crate) filter: fn(&Stanza) -> bool,
 }
 
-pub(crate) const NOTHING: MadeUp = MadeUp {
+pub(crate) const NOTHING: FakeModule = FakeModule {
     interests: &[],
     capacity: Capacity { jobs: 1_000, workers: 8 },
     preprocess: |_| Verdict::Pass,
@@ -34,7 +34,7 @@ pub(crate) const NOTHING: MadeUp = MadeUp {
     filter: |_| true,
 };
 
-impl Module for MadeUp {
+impl Module for FakeModule {
     fn spec(&self) -> Spec {
         Spec { name: "made-up", document: "", version: "", title: "" }
     }
@@ -97,7 +97,7 @@ fn view(node: &Arc<NodeContext>) -> View<'_> {
     View { node, session: None, now: node.now() }
 }
 
-pub(crate) fn said(id: &str) -> Effect {
+pub(crate) fn routed_message(id: &str) -> Effect {
     Effect::Route(stanza(&format!("<message id='{id}' from='localhost' to='a@localhost/x'/>")))
 }
 
@@ -128,9 +128,9 @@ fn ids(effects: &[Effect]) -> Vec<&str> {
 /// S1: a processor gets only stanzas with the declared element, namespace, type and place.
 #[actix_rt::test]
 async fn s1_only_declared_interests_reach_a_module() {
-    static PICKY: MadeUp = MadeUp {
+    static PICKY: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER), Interest::presence(At::OTHER_ACCOUNT)] },
-        process: |_| Outcome::Done(vec![said("mine")]),
+        process: |_| Outcome::Done(vec![routed_message("mine")]),
         ..NOTHING
     };
     let node = node(&[&PICKY]);
@@ -159,7 +159,7 @@ async fn s1_only_declared_interests_reach_a_module() {
 /// S2: a stanza that no module processes reaches its destination unchanged.
 #[actix_rt::test]
 async fn s2_an_unknown_payload_goes_on_untouched() {
-    static OTHERS: MadeUp = MadeUp {
+    static OTHERS: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |_| Outcome::Done(Vec::new()),
         ..NOTHING
@@ -177,18 +177,20 @@ async fn s2_an_unknown_payload_goes_on_untouched() {
 /// S3: all interested modules handle the packet at the same time. Effects that are available at once do not wait for others.
 #[actix_rt::test]
 async fn s3_results_of_all_interested_modules_appear() {
-    static SLOW: MadeUp = MadeUp {
+    static SLOW: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |_| {
             Outcome::later(async {
                 tokio::task::yield_now().await;
-                vec![said("slow")]
+                vec![routed_message("slow")]
             })
         },
         ..NOTHING
     };
-    static ASIDE: MadeUp = MadeUp { process: |_| Outcome::background(async { vec![said("aside")] }), ..SLOW };
-    static QUICK: MadeUp = MadeUp { process: |_| Outcome::Done(vec![said("quick")]), ..SLOW };
+    static ASIDE: FakeModule =
+        FakeModule { process: |_| Outcome::background(async { vec![routed_message("aside")] }), ..SLOW };
+    static QUICK: FakeModule =
+        FakeModule { process: |_| Outcome::Done(vec![routed_message("quick")]), ..SLOW };
     let node = node(&[&SLOW, &ASIDE, &SLOW, &QUICK]);
     let get = packet(GET, Pass::Server);
     let effects = run(&node.modules, &get, &view(&node));
@@ -203,18 +205,18 @@ async fn s3_results_of_all_interested_modules_appear() {
 #[actix_rt::test]
 async fn s4_s8_a_preprocessor_blocks_before_anyone_processes() {
     static PROCESSED: AtomicUsize = AtomicUsize::new(0);
-    static GUARD: MadeUp = MadeUp {
+    static GUARD: FakeModule = FakeModule {
         preprocess: |packet| match packet.stanza.id() {
             Some("1") => Verdict::Block(refusal(packet, StanzaCondition::NotAcceptable)),
             _ => Verdict::Pass,
         },
         ..NOTHING
     };
-    static HANDLER: MadeUp = MadeUp {
+    static HANDLER: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |_| {
             PROCESSED.fetch_add(1, Ordering::Relaxed);
-            Outcome::Done(vec![said("handled")])
+            Outcome::Done(vec![routed_message("handled")])
         },
         ..NOTHING
     };
@@ -235,7 +237,7 @@ async fn s4_s8_a_preprocessor_blocks_before_anyone_processes() {
 /// S6, S9: a postprocessor gets only packets that no processor has handled. The default follows after the last postprocessor.
 #[actix_rt::test]
 async fn s6_postprocessors_see_what_nobody_handled() {
-    static HANDLER: MadeUp = MadeUp {
+    static HANDLER: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |packet| match packet.stanza.id() {
             Some("1") => Outcome::Done(Vec::new()),
@@ -243,10 +245,10 @@ async fn s6_postprocessors_see_what_nobody_handled() {
         },
         ..NOTHING
     };
-    static LAST: MadeUp = MadeUp {
+    static LAST: FakeModule = FakeModule {
         postprocess: |packet| match packet.stanza.id() {
             Some("3") => Outcome::Pass,
-            _ => Outcome::Done(vec![said("post")]),
+            _ => Outcome::Done(vec![routed_message("post")]),
         },
         ..NOTHING
     };
@@ -263,21 +265,21 @@ async fn s6_postprocessors_see_what_nobody_handled() {
 #[actix_rt::test]
 async fn s7_s8_filters_see_the_results_of_every_stage() {
     static SEEN: AtomicUsize = AtomicUsize::new(0);
-    static SOURCE: MadeUp = MadeUp {
+    static SOURCE: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         preprocess: |packet| match packet.stanza.id() {
-            Some("pre") => Verdict::Block(vec![said("bad"), said("good")]),
+            Some("pre") => Verdict::Block(vec![routed_message("bad"), routed_message("good")]),
             _ => Verdict::Pass,
         },
         process: |packet| match packet.stanza.id() {
-            Some("process") => Outcome::Done(vec![said("bad"), said("good")]),
-            Some("later") => Outcome::later(async { vec![said("bad"), said("good")] }),
+            Some("process") => Outcome::Done(vec![routed_message("bad"), routed_message("good")]),
+            Some("later") => Outcome::later(async { vec![routed_message("bad"), routed_message("good")] }),
             _ => Outcome::Pass,
         },
-        postprocess: |_| Outcome::Done(vec![said("bad"), said("good")]),
+        postprocess: |_| Outcome::Done(vec![routed_message("bad"), routed_message("good")]),
         ..NOTHING
     };
-    static FILTER: MadeUp = MadeUp {
+    static FILTER: FakeModule = FakeModule {
         filter: |stanza| {
             SEEN.fetch_add(1, Ordering::Relaxed);
             stanza.id() != Some("bad")
@@ -301,7 +303,7 @@ async fn s7_s8_filters_see_the_results_of_every_stage() {
 #[actix_rt::test]
 async fn s7_a_filtered_result_is_not_sent() {
     static RESULTS: AtomicUsize = AtomicUsize::new(0);
-    static FILTER: MadeUp = MadeUp {
+    static FILTER: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |_| {
             RESULTS.fetch_add(1, Ordering::Relaxed);
@@ -319,7 +321,7 @@ async fn s7_a_filtered_result_is_not_sent() {
 /// S10: a packet does not change while it is processed. A changed stanza is a new value, and all modules get the original.
 #[actix_rt::test]
 async fn s10_a_packet_is_immutable_while_it_is_processed() {
-    static CHANGER: MadeUp = MadeUp {
+    static CHANGER: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |packet| {
             let other = FullJid::new("c@localhost/z").unwrap();
@@ -327,8 +329,8 @@ async fn s10_a_packet_is_immutable_while_it_is_processed() {
         },
         ..NOTHING
     };
-    static READER: MadeUp =
-        MadeUp { process: |packet| Outcome::Done(vec![Effect::Route(packet.stanza.clone())]), ..CHANGER };
+    static READER: FakeModule =
+        FakeModule { process: |packet| Outcome::Done(vec![Effect::Route(packet.stanza.clone())]), ..CHANGER };
     let node = node(&[&CHANGER, &READER]);
     let sent = packet(GET, Pass::Server);
     let before = sent.stanza.to_bytes();
@@ -348,15 +350,15 @@ async fn s10_a_packet_is_immutable_while_it_is_processed() {
 #[actix_rt::test]
 async fn s11_each_stage_yields_any_number_of_results() {
     fn many(packet: &Packet) -> Effects {
-        (0..packet.stanza.id().unwrap().len() - 1).map(|number| said(&number.to_string())).collect()
+        (0..packet.stanza.id().unwrap().len() - 1).map(|number| routed_message(&number.to_string())).collect()
     }
-    static PRE: MadeUp = MadeUp { preprocess: |packet| Verdict::Block(many(packet)), ..NOTHING };
-    static PROCESS: MadeUp = MadeUp {
+    static PRE: FakeModule = FakeModule { preprocess: |packet| Verdict::Block(many(packet)), ..NOTHING };
+    static PROCESS: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |packet| Outcome::Done(many(packet)),
         ..NOTHING
     };
-    static POST: MadeUp = MadeUp { postprocess: |packet| Outcome::Done(many(packet)), ..NOTHING };
+    static POST: FakeModule = FakeModule { postprocess: |packet| Outcome::Done(many(packet)), ..NOTHING };
     for module in [&PRE, &PROCESS, &POST] {
         let node = node(&[module]);
         for (id, expected) in [("x", &[][..]), ("xx", &["0"]), ("xxxx", &["0", "1", "2"])] {
@@ -369,7 +371,7 @@ async fn s11_each_stage_yields_any_number_of_results() {
 /// T17: the running time of modules is measured in one pass of 61.
 #[actix_rt::test]
 async fn t17_the_time_of_modules_that_compute_is_sampled() {
-    static BUSY: MadeUp = MadeUp {
+    static BUSY: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:q", At::SERVER)] },
         process: |_| {
             let began = std::time::Instant::now();

@@ -18,7 +18,7 @@ use crate::core::background::Capacity;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::module::Module;
-use crate::core::pipeline::tests::{MadeUp, NOTHING, said, stanza, with_modules};
+use crate::core::pipeline::tests::{FakeModule, NOTHING, routed_message, stanza, with_modules};
 use crate::core::pipeline::{At, Interest, Outcome, Packet};
 use crate::routing;
 use crate::session::bind::bind;
@@ -42,8 +42,11 @@ fn at_once(packet: &Packet) -> Outcome {
     Outcome::reply(packet.stanza.result(None))
 }
 
-static QUICK: MadeUp =
-    MadeUp { interests: const { &[Interest::iq_get("urn:quick", At::SERVER)] }, process: at_once, ..NOTHING };
+static QUICK: FakeModule = FakeModule {
+    interests: const { &[Interest::iq_get("urn:quick", At::SERVER)] },
+    process: at_once,
+    ..NOTHING
+};
 
 /// A client that is connected to a single node.
 struct Client {
@@ -116,13 +119,13 @@ fn gets(ids: impl IntoIterator<Item = u32>, namespace: &str) -> Vec<String> {
 async fn s3_t2_a_slow_module_delays_nothing_else() {
     static GATE: Semaphore = Semaphore::const_new(0);
     static OTHER_GATE: Semaphore = Semaphore::const_new(0);
-    static SLOW: MadeUp = MadeUp {
+    static SLOW: FakeModule = FakeModule {
         interests: &[WAITS],
         capacity: Capacity { jobs: 10, workers: 1 },
         process: |packet| answer_behind(&GATE, packet),
         ..NOTHING
     };
-    static OTHER: MadeUp = MadeUp {
+    static OTHER: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:other", At::SERVER)] },
         process: |packet| answer_behind(&OTHER_GATE, packet),
         ..SLOW
@@ -142,7 +145,7 @@ async fn s3_t2_a_slow_module_delays_nothing_else() {
 /// S5: requests from one sender to one receiver are handled in order, although more jobs could run at the same time.
 #[actix_rt::test]
 async fn s5_one_pair_is_served_in_order() {
-    static SLOW: MadeUp = MadeUp {
+    static SLOW: FakeModule = FakeModule {
         interests: &[WAITS],
         process: |packet| {
             let (answer, id) = (packet.stanza.result(None), packet.stanza.id().unwrap().to_owned());
@@ -168,7 +171,7 @@ async fn s5_one_pair_is_served_in_order() {
 #[actix_rt::test]
 async fn s5_t13_a_full_queue_refuses_and_counts() {
     static GATE: Semaphore = Semaphore::const_new(0);
-    static SLOW: MadeUp = MadeUp {
+    static SLOW: FakeModule = FakeModule {
         interests: const { &[WAITS, Interest::presence(At::OTHER_ACCOUNT)] },
         capacity: Capacity { jobs: 2, workers: 1 },
         process: |packet| answer_behind(&GATE, packet),
@@ -199,8 +202,8 @@ async fn s5_t13_a_full_queue_refuses_and_counts() {
 #[actix_rt::test]
 async fn t13_a_client_with_many_asides_waits() {
     static GATE: Semaphore = Semaphore::const_new(0);
-    static SLOW: MadeUp =
-        MadeUp { interests: &[WAITS], process: |packet| answer_behind(&GATE, packet), ..NOTHING };
+    static SLOW: FakeModule =
+        FakeModule { interests: &[WAITS], process: |packet| answer_behind(&GATE, packet), ..NOTHING };
     let node = node(&[&SLOW, &QUICK]);
     let mut client = Client::new(&node, "r").await;
     let mut all = gets(1..=65, "urn:waits");
@@ -226,7 +229,7 @@ async fn t13_a_client_with_many_asides_waits() {
 /// A panic is answered with an error, and the jobs behind it run.
 #[actix_rt::test]
 async fn a_panic_is_answered_and_holds_nobody_up() {
-    static CLUMSY: MadeUp = MadeUp {
+    static CLUMSY: FakeModule = FakeModule {
         interests: &[WAITS],
         process: |packet| {
             let (answer, id) = (packet.stanza.result(None), packet.stanza.id().unwrap().to_owned());
@@ -251,8 +254,8 @@ async fn a_panic_is_answered_and_holds_nobody_up() {
 #[actix_rt::test]
 async fn what_began_before_a_lease_was_lost_ends_with_it() {
     static GATE: Semaphore = Semaphore::const_new(0);
-    static SLOW: MadeUp =
-        MadeUp { interests: &[WAITS], process: |packet| answer_behind(&GATE, packet), ..NOTHING };
+    static SLOW: FakeModule =
+        FakeModule { interests: &[WAITS], process: |packet| answer_behind(&GATE, packet), ..NOTHING };
     let mut node = crate::testing::context();
     with_modules(&mut node, &[&SLOW]);
     node.lease = Lease::new(LeaseTimes { suspend: LONG, close: LONG * 2, down: LONG * 3 });
@@ -284,7 +287,7 @@ fn message(id: &str, from: &str) -> String {
 #[actix_rt::test]
 async fn effects_for_others_outlive_the_session() {
     static GATE: Semaphore = Semaphore::const_new(0);
-    static SLOW: MadeUp = MadeUp {
+    static SLOW: FakeModule = FakeModule {
         interests: &[WAITS],
         process: |packet| {
             let answer = packet.stanza.result(None);
@@ -307,7 +310,7 @@ async fn effects_for_others_outlive_the_session() {
 /// T14: a result of a module passes the modules again, and may start another background job, with or without a session.
 #[actix_rt::test]
 async fn t14_a_result_is_handled_in_its_turn() {
-    static FIRST: MadeUp = MadeUp {
+    static FIRST: FakeModule = FakeModule {
         interests: &[WAITS],
         process: |packet| {
             let next = Stanza::from_parts(
@@ -320,7 +323,7 @@ async fn t14_a_result_is_handled_in_its_turn() {
         },
         ..NOTHING
     };
-    static NEXT: MadeUp = MadeUp {
+    static NEXT: FakeModule = FakeModule {
         interests: const { &[Interest::iq_get("urn:next", At::SERVER)] },
         process: |packet| {
             let answer = packet.stanza.result(None);
@@ -365,8 +368,8 @@ fn with_body(id: &str, from: &str) -> String {
 #[actix_rt::test]
 async fn p8_deliveries_of_one_sender_keep_their_order() {
     static GATE: Semaphore = Semaphore::const_new(0);
-    static LOOKS: MadeUp =
-        MadeUp { interests: &[MESSAGES], process: |packet| look_behind(&GATE, packet), ..NOTHING };
+    static LOOKS: FakeModule =
+        FakeModule { interests: &[MESSAGES], process: |packet| look_behind(&GATE, packet), ..NOTHING };
     let node = node(&[&LOOKS]);
     let mut client = Client::new(&node, "r").await;
     let (one, two) = ("b@localhost/x", "c@localhost/x");
@@ -393,8 +396,8 @@ async fn p8_deliveries_of_one_sender_keep_their_order() {
 #[actix_rt::test]
 async fn what_is_held_back_is_routed_anew_when_the_session_ends() {
     static GATE: Semaphore = Semaphore::const_new(0);
-    static LOOKS: MadeUp =
-        MadeUp { interests: &[MESSAGES], process: |packet| look_behind(&GATE, packet), ..NOTHING };
+    static LOOKS: FakeModule =
+        FakeModule { interests: &[MESSAGES], process: |packet| look_behind(&GATE, packet), ..NOTHING };
     let node = node(&[&LOOKS]);
     let (client, mut other) = (Client::new(&node, "r").await, Client::new(&node, "s").await);
     node.routes.set_priority(&other.session.jid, other.session.index, Some(0)).await.unwrap();
@@ -411,9 +414,9 @@ async fn what_is_held_back_is_routed_anew_when_the_session_ends() {
 /// Effects are also performed if there is no session.
 #[actix_rt::test]
 async fn what_belongs_to_no_session_is_driven() {
-    static SLOW: MadeUp = MadeUp {
+    static SLOW: FakeModule = FakeModule {
         interests: &[WAITS],
-        process: |_| Outcome::background(async { vec![said("done")] }),
+        process: |_| Outcome::background(async { vec![routed_message("done")] }),
         ..NOTHING
     };
     let node = node(&[&SLOW]);

@@ -27,7 +27,7 @@ const ADDRESS_BYTES: usize = 12;
 const REROUTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a new component waits until the node has a lease.
-const LEASE: Duration = Duration::from_secs(5);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Attaches a component of `domain` to this node. From now on its inbox receives stanzas, and the caller has to run it.
 ///
@@ -45,7 +45,7 @@ pub async fn attach(
     let address = node.random::<ADDRESS_BYTES>().ok_or_else(internal)?;
     let address: String = address.iter().map(|byte| format!("{byte:02x}")).collect();
     let jid = domain.bare().with_resource_str(&address).map_err(|_| internal())?;
-    if !node.lease.holds() && !matches!(timeout(LEASE, node.lease.serving()).await, Ok(true)) {
+    if !node.lease.holds() && !matches!(timeout(LEASE_TIMEOUT, node.lease.serving()).await, Ok(true)) {
         return Err(cut_off());
     }
     let losses = node.lease.losses();

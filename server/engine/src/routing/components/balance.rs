@@ -120,7 +120,7 @@ pub(super) mod tests {
 
     #[test]
     fn connections_share_the_lanes_and_only_those_of_one_that_goes_move() {
-        // Bind indices are far apart: a batch has room for 4,096.
+        // Bind indices are far apart: a batch has space for 4,096.
         let three = [4_096, 8_192, 8_193];
         for connection in three {
             let share = (0..LANES).filter(|lane| owner(*lane, &three) == connection).count();

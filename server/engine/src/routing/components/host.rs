@@ -88,13 +88,13 @@ struct Host<'a> {
 impl Host<'_> {
     /// Handles one event: stanzas, a notification from the server, or the timeout for a tick.
     async fn step(&mut self, component: &mut impl Component) -> Result<(), Ending> {
-        let patience = component.patience().unwrap_or(NEVER);
+        let tick_interval = component.patience().unwrap_or(NEVER);
         let handed = if self.items.is_empty() || self.is_stuck {
             tokio::select! {
                 biased;
                 reason = self.handle.asked_to_end() => return Err(reason),
                 handed = self.handle.inbox.take() => Some(handed),
-                () = sleep(patience) => None,
+                () = sleep(tick_interval) => None,
             }
         } else {
             self.handle.inbox.take_now()

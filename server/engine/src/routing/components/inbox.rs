@@ -120,7 +120,7 @@ impl Inbox {
     }
 
     /// Adds a notification from the server, in order with the stanzas. Returns `false` if the component has ended.
-    pub fn tell(&self, what: InboxItem) -> bool {
+    pub fn push_notification(&self, what: InboxItem) -> bool {
         let mut state = self.state.lock();
         if state.closed {
             return false;
@@ -230,6 +230,14 @@ impl Inbox {
     }
 }
 
+impl Inbox {
+    /// The former name of [`Inbox::push_notification`].
+    #[deprecated(since = "0.4.0", note = "renamed to `Inbox::push_notification`")]
+    pub fn tell(&self, what: InboxItem) -> bool {
+        self.push_notification(what)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -285,10 +293,10 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn what_the_server_tells_keeps_its_place_and_has_room() {
+    async fn a_notification_of_the_server_keeps_its_order_and_always_fits() {
         let inbox = Inbox::new(1, 1);
         inbox.put(item(1)).unwrap();
-        assert!(inbox.tell(InboxItem::Configured(Arc::default())));
+        assert!(inbox.push_notification(InboxItem::Configured(Arc::default())));
         assert!(matches!(inbox.take().await, InboxItem::StanzaBatch(_)));
         inbox.done(1, item(1).bytes());
         inbox.put(item(2)).unwrap();
@@ -307,6 +315,6 @@ mod tests {
         inbox.close(taken, |item| back.push_back(item));
         assert_eq!(ids(&back), ["1", "2", "3"]);
         assert_eq!(inbox.put(item(4)), Err(Refused::Ending));
-        assert!(!inbox.tell(InboxItem::Configured(Arc::default())));
+        assert!(!inbox.push_notification(InboxItem::Configured(Arc::default())));
     }
 }

@@ -28,7 +28,7 @@ use super::{Ending, Inbox, QueuedStanza, Refused, Statistic};
 use crate::core::context::NodeContext;
 
 /// How long a component may take to report its counters.
-const ANSWER: Duration = Duration::from_secs(2);
+const STATISTICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One attached component.
 #[derive(Debug)]
@@ -173,8 +173,8 @@ impl ComponentHandle {
             number("bytes_waiting", bytes as u64),
         ];
         let (answer, own) = oneshot::channel();
-        if self.inbox.tell(InboxItem::Asked(answer))
-            && let Ok(Ok(own)) = timeout(ANSWER, own).await
+        if self.inbox.push_notification(InboxItem::Asked(answer))
+            && let Ok(Ok(own)) = timeout(STATISTICS_TIMEOUT, own).await
         {
             numbers.extend(own);
         }
@@ -332,14 +332,22 @@ impl ComponentRegistry {
     /// Sends a new configuration to all components (T15).
     pub fn configure(&self, config: &Arc<Config>) {
         for handle in self.all() {
-            handle.inbox.tell(InboxItem::Configured(Arc::clone(config)));
+            handle.inbox.push_notification(InboxItem::Configured(Arc::clone(config)));
         }
     }
 
     /// Notifies all components of sessions that were lost together with their node.
-    pub fn tell_lost(&self, lost: &Arc<Lost>) {
+    pub fn notify_lost(&self, lost: &Arc<Lost>) {
         for handle in self.all() {
-            handle.inbox.tell(InboxItem::Lost(Arc::clone(lost)));
+            handle.inbox.push_notification(InboxItem::Lost(Arc::clone(lost)));
         }
+    }
+}
+
+impl ComponentRegistry {
+    /// The former name of [`ComponentRegistry::notify_lost`].
+    #[deprecated(since = "0.4.0", note = "renamed to `ComponentRegistry::notify_lost`")]
+    pub fn tell_lost(&self, lost: &Arc<Lost>) {
+        self.notify_lost(lost);
     }
 }

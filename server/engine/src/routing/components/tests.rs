@@ -1,4 +1,4 @@
-//! Tests of components inside the process, on one node. `Echo` and `Ear` exist only for these tests.
+//! Tests of components inside the process, on one node. `Echo` and `Recorder` exist only for these tests.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::routing;
 use crate::routing::components::to_component;
 use crate::routing::drive;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends each message back to its sender, one for each permit.
 struct Echo {
@@ -76,10 +76,10 @@ impl Component for Echo {
 }
 
 /// Passes its stanzas to the test.
-struct Ear(mpsc::UnboundedSender<QueuedStanza>);
+struct Recorder(mpsc::UnboundedSender<QueuedStanza>);
 
 #[async_trait]
-impl Component for Ear {
+impl Component for Recorder {
     async fn receive(
         &mut self,
         items: &mut VecDeque<QueuedStanza>,
@@ -91,9 +91,9 @@ impl Component for Ear {
 }
 
 async fn ear(node: &Arc<NodeContext>, domain: &str) -> mpsc::UnboundedReceiver<QueuedStanza> {
-    let (sender, heard) = mpsc::unbounded_channel();
-    start(node, domain, Ear(sender)).await.unwrap();
-    heard
+    let (sender, recorded) = mpsc::unbounded_channel();
+    start(node, domain, Recorder(sender)).await.unwrap();
+    recorded
 }
 
 /// The router looks for a component for each stanza to a foreign domain, and most of these domains have none.
@@ -132,8 +132,8 @@ async fn send(node: &Arc<NodeContext>, stanza: Stanza) {
     drive(node, routing::from_peer(node, stanza, routing::router::Origin::Elsewhere).into()).await;
 }
 
-async fn next(heard: &mut mpsc::UnboundedReceiver<QueuedStanza>) -> Stanza {
-    timeout(PATIENCE, heard.recv()).await.expect("nothing came").unwrap().stanza
+async fn next(recorded: &mut mpsc::UnboundedReceiver<QueuedStanza>) -> Stanza {
+    timeout(TEST_TIMEOUT, recorded.recv()).await.expect("nothing came").unwrap().stanza
 }
 
 /// T3, T5, T14: a stanza that arrives starts the component, and its results go through the router.
@@ -141,9 +141,9 @@ async fn next(heard: &mut mpsc::UnboundedReceiver<QueuedStanza>) -> Stanza {
 async fn t3_a_component_is_driven_by_what_arrives_and_answers_through_the_router() {
     let node = Arc::new(crate::testing::context());
     echo(&node, "echo.localhost", 100).await;
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     send(&node, message("a@ear.localhost/x", "hall@echo.localhost/y", 1)).await;
-    let answer = next(&mut heard).await;
+    let answer = next(&mut recorded).await;
     assert_eq!(answer.from().map(Jid::as_str), Some("hall@echo.localhost/y"));
     assert_eq!(answer.to().map(Jid::as_str), Some("a@ear.localhost/x"));
 }
@@ -154,15 +154,15 @@ async fn t2_a_component_that_stands_still_does_not_delay_another() {
     let node = Arc::new(crate::testing::context());
     let permits = echo(&node, "slow.localhost", 0).await;
     echo(&node, "fast.localhost", 100).await;
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     for id in 0..10 {
         send(&node, message("a@ear.localhost/x", "slow.localhost", id)).await;
         send(&node, message("a@ear.localhost/x", "fast.localhost", 100 + id)).await;
-        assert_eq!(next(&mut heard).await.id(), Some((100 + id).to_string().as_str()));
+        assert_eq!(next(&mut recorded).await.id(), Some((100 + id).to_string().as_str()));
     }
     permits.add_permits(10);
     for id in 0..10 {
-        assert_eq!(next(&mut heard).await.id(), Some(id.to_string().as_str()), "in order");
+        assert_eq!(next(&mut recorded).await.id(), Some(id.to_string().as_str()), "in order");
     }
 }
 
@@ -170,9 +170,9 @@ async fn t2_a_component_that_stands_still_does_not_delay_another() {
 #[actix_rt::test]
 async fn t6_what_has_no_component_goes_back_and_errors_do_not() {
     let node = Arc::new(crate::testing::context());
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     send(&node, message("a@ear.localhost/x", "nobody.localhost", 1)).await;
-    let error = next(&mut heard).await;
+    let error = next(&mut recorded).await;
     assert_eq!(error.error_condition(), Some(StanzaCondition::RemoteServerNotFound));
     // An error that cannot be delivered is not answered: the next stanza is the error for the ping.
     send(
@@ -183,7 +183,7 @@ async fn t6_what_has_no_component_goes_back_and_errors_do_not() {
     let ping = "<iq xmlns='jabber:client' type='get' id='p' from='a@ear.localhost' to='nobody.localhost'>\
                 <ping xmlns='urn:xmpp:ping'/></iq>";
     send(&node, stanza(ping)).await;
-    assert_eq!(next(&mut heard).await.id(), Some("p"));
+    assert_eq!(next(&mut recorded).await.id(), Some("p"));
 }
 
 /// R12, P4: a ping to a component is routed to it, and not answered by the server's own handlers. Users, components and remote
@@ -191,7 +191,7 @@ async fn t6_what_has_no_component_goes_back_and_errors_do_not() {
 #[actix_rt::test]
 async fn r12_p4_the_component_is_asked_and_not_the_servers_own_handlers() {
     let node = Arc::new(crate::testing::context());
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     let ping = |to: &str| {
         stanza(&format!(
             "<iq xmlns='jabber:client' type='get' id='p' from='me@ear.localhost' to='{to}'>\
@@ -199,12 +199,12 @@ async fn r12_p4_the_component_is_asked_and_not_the_servers_own_handlers() {
         ))
     };
     send(&node, ping("ear.localhost")).await;
-    let asked = next(&mut heard).await;
+    let asked = next(&mut recorded).await;
     assert!(asked.payload().is_some_and(|ping| ping.is("ping", "urn:xmpp:ping")), "the component is asked");
     let mut ways = Vec::new();
     for to in ["localhost", "user@localhost", "example.org"] {
         send(&node, ping(to)).await;
-        ways.push(next(&mut heard).await.error_condition());
+        ways.push(next(&mut recorded).await.error_condition());
     }
     let user = Some(StanzaCondition::ServiceUnavailable);
     assert_eq!(ways, [None, user, Some(StanzaCondition::RemoteServerNotFound)]);
@@ -214,9 +214,9 @@ async fn r12_p4_the_component_is_asked_and_not_the_servers_own_handlers() {
 #[actix_rt::test]
 async fn t8_a_letter_bears_its_lane_beside_the_stanzas_own_addresses() {
     let node = Arc::new(crate::testing::context());
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     send(&node, message("a@ear.localhost/x", "room@ear.localhost/nick", 1)).await;
-    let item = timeout(PATIENCE, heard.recv()).await.unwrap().unwrap();
+    let item = timeout(TEST_TIMEOUT, recorded.recv()).await.unwrap().unwrap();
     assert_eq!(item.lane, crate::routing::components::balance::lane_of(item.stanza.from()));
     assert_eq!(item.stanza.to().map(Jid::as_str), Some("room@ear.localhost/nick"));
 }
@@ -227,19 +227,19 @@ async fn t13_a_full_inbox_answers_messages_and_drops_presence() {
     let node = Arc::new(crate::testing::context());
     node.configure(|config| config.components.inbox_stanzas = 16);
     let permits = echo(&node, "slow.localhost", 0).await;
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     for id in 0..16 {
         send(&node, message("a@ear.localhost/x", "slow.localhost", id)).await;
     }
     send(&node, stanza("<presence xmlns='jabber:client' from='a@ear.localhost/x' to='slow.localhost'/>"))
         .await;
     send(&node, message("a@ear.localhost/x", "slow.localhost", 16)).await;
-    let refused = next(&mut heard).await;
+    let refused = next(&mut recorded).await;
     assert_eq!(refused.kind(), Kind::Message(MessageType::Error));
     assert_eq!(refused.error_condition(), Some(StanzaCondition::ResourceConstraint));
     permits.add_permits(100);
     for id in 0..16 {
-        assert_eq!(next(&mut heard).await.id(), Some(id.to_string().as_str()));
+        assert_eq!(next(&mut recorded).await.id(), Some(id.to_string().as_str()));
     }
     let numbers = statistics(&node).await;
     let (_, slow) = numbers.iter().find(|(domain, _)| domain == "slow.localhost").unwrap();
@@ -266,7 +266,7 @@ async fn t16_a_component_is_listed_and_tells_what_it_is() {
     assert_eq!(listed(&node, "localhost"), []);
     echo(&node, "echo.localhost", 100).await;
     echo(&node, "echo.elsewhere", 100).await;
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     let echo = |domain: &str| (domain.to_owned(), Some("Echo".to_owned()));
     let ear = ("ear.localhost".to_owned(), None);
     assert_eq!(listed(&node, "localhost"), [ear, echo("echo.elsewhere"), echo("echo.localhost")]);
@@ -281,7 +281,7 @@ async fn t16_a_component_is_listed_and_tells_what_it_is() {
              <query xmlns='http://jabber.org/protocol/disco#{query}'/></iq>"
         );
         send(&node, stanza(&ask)).await;
-        let answer = String::from_utf8(next(&mut heard).await.to_bytes().to_vec()).unwrap();
+        let answer = String::from_utf8(next(&mut recorded).await.to_bytes().to_vec()).unwrap();
         assert!(answer.contains(expected), "{answer}");
     }
 }
@@ -293,7 +293,7 @@ async fn t15_a_component_takes_a_new_configuration_while_it_runs() {
     node.configure(|config| config.components.inbox_stanzas = 16);
     let permits = echo(&node, "slow.localhost", 0).await;
     let handle = node.components().all().pop().unwrap();
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     let mut config = Config::clone(&node.config());
     config.components.inbox_stanzas = 1_000;
     node.components().configure(&Arc::new(config.clone()));
@@ -304,13 +304,13 @@ async fn t15_a_component_takes_a_new_configuration_while_it_runs() {
     }
     permits.add_permits(200);
     for id in 0..100 {
-        assert_eq!(next(&mut heard).await.id(), Some(id.to_string().as_str()), "none was refused");
+        assert_eq!(next(&mut recorded).await.id(), Some(id.to_string().as_str()), "none was refused");
     }
     config.node.name = "without-echo".to_owned();
     node.components().configure(&Arc::new(config));
-    timeout(PATIENCE, handle.detached()).await.expect("it still runs");
+    timeout(TEST_TIMEOUT, handle.detached()).await.expect("it still runs");
     send(&node, message("a@ear.localhost/x", "slow.localhost", 1)).await;
-    assert_eq!(next(&mut heard).await.error_condition(), Some(StanzaCondition::RemoteServerNotFound));
+    assert_eq!(next(&mut recorded).await.error_condition(), Some(StanzaCondition::RemoteServerNotFound));
 }
 
 /// T7: one of two connections gets the stanzas of a sender. If it ends, the other one gets the unhandled stanzas first.
@@ -320,7 +320,7 @@ async fn t7_what_a_connection_leaves_goes_to_the_other_in_order() {
     let node = Arc::new(crate::testing::context());
     // Both are blocked. The connection that serves the lane is the one for which stanzas are waiting.
     let permits = [echo(&node, "twin.localhost", 0).await, echo(&node, "twin.localhost", 0).await];
-    let mut heard = ear(&node, "ear.localhost").await;
+    let mut recorded = ear(&node, "ear.localhost").await;
     for id in 0..COUNT {
         send(&node, message("a@ear.localhost/x", "twin.localhost", id)).await;
     }
@@ -337,6 +337,6 @@ async fn t7_what_a_connection_leaves_goes_to_the_other_in_order() {
     owner.detached().await;
     permits.iter().for_each(|permits| permits.add_permits(3 * COUNT));
     for id in 0..2 * COUNT {
-        assert_eq!(next(&mut heard).await.id(), Some(id.to_string().as_str()));
+        assert_eq!(next(&mut recorded).await.id(), Some(id.to_string().as_str()));
     }
 }

@@ -191,8 +191,8 @@ impl StorePermits {
     /// The permits of a sender's group. All sessions of an account belong to the same group.
     fn of(&self, sender: Option<&Jid>) -> Arc<Semaphore> {
         let hash = self.hashes.hash_one(sender.map(|jid| (jid.node(), jid.domain())));
-        let place = usize::try_from(hash % SENDER_GROUPS as u64).unwrap_or(0);
-        self.shares.get(place).map_or_else(|| Arc::clone(&self.all), Arc::clone)
+        let index = usize::try_from(hash % SENDER_GROUPS as u64).unwrap_or(0);
+        self.shares.get(index).map_or_else(|| Arc::clone(&self.all), Arc::clone)
     }
 
     /// Returns a permit if one is free.
@@ -237,13 +237,13 @@ mod in_flight_tests {
 }
 
 #[cfg(test)]
-mod places_tests {
+mod permit_tests {
     use futures_util::FutureExt;
 
     use super::*;
 
     #[tokio::test]
-    async fn a_place_that_becomes_free_is_given_to_one_of_those_who_wait() {
+    async fn a_released_permit_is_given_to_one_waiter() {
         let node = crate::testing::context();
         let many = u32::try_from(MAX_PERMITS).unwrap();
         let mut taken = Arc::clone(&node.routing().permits.all).acquire_many_owned(many).await.unwrap();
@@ -251,19 +251,19 @@ mod places_tests {
         tokio::pin!(first, second);
         assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
         drop(taken.split(1));
-        let place = first.await;
-        assert!(place.is_some());
+        let permit = first.await;
+        assert!(permit.is_some());
         assert!(
             second.as_mut().now_or_never().is_none(),
-            "the place is the first one's until its message is kept"
+            "the permit is the first one's until its message is kept"
         );
-        drop(place);
+        drop(permit);
         assert!(second.await.is_some());
     }
 
     /// A client that sends faster than the store can write slows down only itself.
     #[tokio::test]
-    async fn a_sender_leaves_places_to_others() {
+    async fn a_sender_leaves_permits_to_others() {
         let node = crate::testing::context();
         let [phone, desk] = ["a@localhost/phone", "a@localhost/desk"].map(|jid| Jid::new(jid).unwrap());
         let permits = &node.routing().permits;

@@ -317,7 +317,7 @@ impl Reader {
     }
 
     /// Lets the session perform these effects.
-    pub async fn tell(&self, effects: Vec<Effect>) {
+    pub async fn return_effects(&self, effects: Vec<Effect>) {
         if let (Some(own), false) = (self.node.sessions.get(self.bind), effects.is_empty()) {
             // If the session has ended, the effects are dropped.
             drop(own.return_effects(effects, (None, None), ()).await);
@@ -395,6 +395,14 @@ pub fn delayed(stanza: &Stanza, account: &BareJid, stamp: Timestamp) -> Stanza {
         .set(name!("stamp"), stamp.to_xep0082())
         .build();
     stanza.with_child(delay)
+}
+
+impl Reader {
+    /// The former name of [`Reader::return_effects`].
+    #[deprecated(since = "0.4.0", note = "renamed to `Reader::return_effects`")]
+    pub async fn tell(&self, effects: Vec<Effect>) {
+        self.return_effects(effects).await;
+    }
 }
 
 #[cfg(test)]

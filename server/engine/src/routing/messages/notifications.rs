@@ -14,7 +14,7 @@ use althing_cluster::task::{NotifyMessage, SessionFound, TaskReply};
 use super::waiting_messages;
 use crate::core::context::NodeContext;
 use crate::core::message_entry;
-use crate::core::message_entry::{Entry, Way};
+use crate::core::message_entry::{CopyDirection, Entry};
 use crate::routing::deliver;
 use crate::routing::deliver::Receiver;
 use crate::session::handle::SessionHandle;
@@ -79,7 +79,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
             account: entry.account.clone(),
             number: entry.number.unwrap_or(0),
             id: entry.id,
-            sent: entry.way == Way::Sent,
+            sent: entry.way == CopyDirection::Sent,
             is_pending: entry.is_pending,
             owed: entry.owed.clone(),
             xml: xml.map_or_else(Bytes::new, |message| message.to_standalone().into()),
@@ -88,7 +88,7 @@ pub fn notify_sessions(node: &Arc<NodeContext>, entry: &Arc<Entry>) -> Notified 
         let (answer, answered) = oneshot::channel();
         match node.links.ask_then(target, &task, move |reply| drop(answer.send(reply))) {
             Ok(()) => elsewhere.push(answered),
-            Err(LinkError::Full) => node.routing().overflow.tell(node, target, task),
+            Err(LinkError::Full) => node.routing().overflow.send_in_order(node, target, task),
             // The node is down.
             Err(_) => {}
         }

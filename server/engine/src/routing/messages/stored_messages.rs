@@ -39,7 +39,7 @@ use super::waiting_messages;
 use super::waiting_messages::find_next_recipient;
 use crate::core::context::NodeContext;
 use crate::core::faults::Fault;
-use crate::core::message_entry::{Entry, Way, id_of};
+use crate::core::message_entry::{CopyDirection, Entry, id_of};
 use crate::core::{faults, message_entry};
 use crate::routing::bounce;
 use crate::routing::deliver::Receiver;
@@ -509,13 +509,14 @@ impl PreparedMessage {
         let is_for_both = outcome.len() > usize::from(self.account.is_some());
         let entry = |account, outcome, way, owed: Vec<_>| {
             let number = number(outcome);
-            let is_pending = number.is_some() && way == Way::Received && self.policy.is_pending;
+            let is_pending = number.is_some() && way == CopyDirection::Received && self.policy.is_pending;
             let message = Some(self.stanza.clone());
             Arc::new(Entry { account, number, id: self.id, way, message, owed, is_pending })
         };
         if let Some(sender) = self.sender(node) {
-            let entry = entry(sender, outcome.first().filter(|_| is_for_both), Way::Sent, Vec::new());
-            if entry.number.is_some() || message_entry::is_eligible(&self.stanza, Way::Sent) {
+            let entry =
+                entry(sender, outcome.first().filter(|_| is_for_both), CopyDirection::Sent, Vec::new());
+            if entry.number.is_some() || message_entry::is_eligible(&self.stanza, CopyDirection::Sent) {
                 drop(notify_sessions(node, &entry));
             }
         }
@@ -528,7 +529,7 @@ impl PreparedMessage {
             node.metrics.dropped(Dropped::Rule);
             return None;
         }
-        let entry = entry(self.account.clone()?, outcome, Way::Received, owed);
+        let entry = entry(self.account.clone()?, outcome, CopyDirection::Received, owed);
         let notified = notify_sessions(node, &entry);
         // `Refused` includes messages from blocked senders: each session applies its own privacy list.
         (outcome != Some(&OwnerOutcome::Refused)).then_some((entry, notified))
@@ -559,15 +560,15 @@ pub fn storage_policy(node: &NodeContext, stanza: &Stanza) -> delivery_rules::St
     }
 }
 
-/// Waits until everything that a session of this node has sent is delivered or stored, `patience` at most. The stream or the
+/// Waits until everything that a session of this node has sent is delivered or stored, `max_wait` at most. The stream or the
 /// address may then continue on another node, and stanzas sent from there overtake nothing.
-pub async fn flush_sender(node: &NodeContext, sender: &FullJid, patience: Duration) {
+pub async fn flush_sender(node: &NodeContext, sender: &FullJid, max_wait: Duration) {
     let all = async {
         sending::flush_sender(node, &sender.clone().into()).await;
         node.routing().in_flight.wait_until_clear(Some(&sender.clone().into()), None).await;
         node.routing().transit.flush_sender(sender).await;
     };
-    if timeout(patience, all).await.is_err() {
+    if timeout(max_wait, all).await.is_err() {
         debug!(jid = %sender, "not all that a session has sent is with its receivers");
     }
 }

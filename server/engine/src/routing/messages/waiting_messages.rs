@@ -159,12 +159,12 @@ async fn notify_available_and_wait(node: &Arc<NodeContext>, account: &BareJid) {
     });
     notify_available_here(node, account);
     let task = || ClusterTask::from(DrainInbox { account: account.clone() });
-    let tell = async |target| match node.links.ask(target, task(), NOTIFICATION_TIMEOUT).await {
-        Err(LinkError::Full) => node.routing().overflow.tell(node, target, task()),
+    let notify = async |target| match node.links.ask(target, task(), NOTIFICATION_TIMEOUT).await {
+        Err(LinkError::Full) => node.routing().overflow.send_in_order(node, target, task()),
         Err(error) => debug!(jid = %account, %error, "whoever came is not known to be told"),
         Ok(_) => {}
     };
-    join_all(elsewhere.into_iter().map(tell)).await;
+    join_all(elsewhere.into_iter().map(notify)).await;
 }
 
 /// As [`notify_available_now`], but only for sessions of this node.

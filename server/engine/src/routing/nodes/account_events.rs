@@ -58,7 +58,7 @@ pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
         Err(problem) => return cannot_send(node, account, &problem),
     };
     for target in elsewhere {
-        node.routing().overflow.tell(node, target, task.clone());
+        node.routing().overflow.send_in_order(node, target, task.clone());
     }
 }
 
@@ -78,16 +78,16 @@ pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: 
     }
     let here = join_all(here.iter().map(|session| session.caught_up()));
     let elsewhere = elsewhere.into_iter().map(async |(target, sessions)| match to_task(account, event) {
-        Ok(task) => tell_and_wait(node, target, task, sessions).await,
+        Ok(task) => send_and_wait(node, target, task, sessions).await,
         Err(problem) => cannot_send(node, account, &problem),
     });
     let _in_time = join(timeout(ANSWER_TIMEOUT, here), join_all(elsewhere)).await;
 }
 
-async fn tell_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTask, sessions: Vec<FullJid>) {
+async fn send_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTask, sessions: Vec<FullJid>) {
     if node.links.ask(target, task.clone(), ANSWER_TIMEOUT).await.is_err() {
         // The node may have handled the first task. Handling an event twice does no harm.
-        node.routing().overflow.tell(node, target, task);
+        node.routing().overflow.send_in_order(node, target, task);
         return;
     }
     // A session answers this question after it has handled the event.
@@ -113,7 +113,7 @@ pub async fn notify_session(node: &Arc<NodeContext>, jid: &FullJid, event: &User
         return;
     }
     match to_task(&jid.to_bare(), event) {
-        Ok(task) => node.routing().overflow.tell(node, route.node, task),
+        Ok(task) => node.routing().overflow.send_in_order(node, route.node, task),
         Err(problem) => cannot_send(node, &jid.to_bare(), &problem),
     }
 }

@@ -1,7 +1,7 @@
 //! Queues for presence and roster events to nodes whose link is full.
 //!
 //! These events cannot return to a sender, and a session that misses one would show a wrong state forever. So if the link is
-//! full, they wait in a queue for their node and are sent in order as soon as the link has room. Until then, messages to the node
+//! full, they wait in a queue for their node and are sent in order as soon as the link has space. Until then, messages to the node
 //! are refused as if by the full link, so that none overtakes presence. If the node is declared down, its queue is dropped,
 //! because its sessions have ended.
 //!
@@ -29,7 +29,7 @@ pub const MAX_TASKS: usize = 4_096;
 /// The maximum size of these tasks as they are sent, in bytes.
 pub const MAX_BYTES: usize = 32 << 20;
 
-/// The interval between two attempts to send over a full link. A link does not report when it has room.
+/// The interval between two attempts to send over a full link. A link does not report when it has space.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The queues, one for each node whose link is full.
@@ -71,7 +71,7 @@ impl Overflow {
 
     /// Sends a task that needs no reply to `target`, after all tasks that wait for it. Normally none waits, and no lock is
     /// needed. This keeps the order: a caller that sends two tasks has seen the first one queued before it sends the second.
-    pub fn tell(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
+    pub fn send_in_order(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
         if !self.holds(target) && !Self::is_full(node, target, &task) {
             return;
         }
@@ -93,7 +93,7 @@ impl Overflow {
         }
     }
 
-    /// Gives a task to the link. Returns whether the link has no room for it.
+    /// Gives a task to the link. Returns whether the link has no space for it.
     fn is_full(node: &NodeContext, target: NodeId, task: &ClusterTask) -> bool {
         match node.links.post(target, task) {
             Ok(()) => {}
@@ -151,6 +151,14 @@ impl Overflow {
 async fn drain(node: Arc<NodeContext>, target: NodeId) {
     while node.routing().overflow.send_waiting(&node, target) {
         tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+impl Overflow {
+    /// The former name of [`Overflow::send_in_order`].
+    #[deprecated(since = "0.4.0", note = "renamed to `Overflow::send_in_order`")]
+    pub fn tell(&self, node: &Arc<NodeContext>, target: NodeId, task: ClusterTask) {
+        self.send_in_order(node, target, task);
     }
 }
 

@@ -15,7 +15,7 @@ use althing_cluster::task::{FindUsed, TaskReply};
 use crate::core::context::NodeContext;
 
 /// The maximum number of sessions in one question to a node. It then has at most 90 KB.
-const AT_ONCE: usize = 10_000;
+const MAX_SESSIONS_PER_REQUEST: usize = 10_000;
 
 /// How long a node may take to answer one question.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ async fn ask(
     sessions: &[(BindIndex, String)],
 ) -> Option<HashSet<BindIndex>> {
     let mut used = HashSet::new();
-    for some in sessions.chunks(AT_ONCE) {
+    for some in sessions.chunks(MAX_SESSIONS_PER_REQUEST) {
         let sessions = some.iter().map(|(index, _)| *index).collect();
         match node.links.ask(owner, FindUsed { sessions }.into(), ANSWER_TIMEOUT).await {
             Ok(TaskReply::FindUsed(some)) => used.extend(some),

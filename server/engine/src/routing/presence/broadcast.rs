@@ -39,12 +39,12 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
     debug!(stop = "delivery.fan_out", receivers = to.len());
     let broadcast = Broadcast::new(stanza);
     let mut elsewhere: BTreeMap<NodeId, Recipients> = BTreeMap::new();
-    let (mut here, mut told) = (Vec::new(), EndNotices::of(broadcast.stanza()));
+    let (mut here, mut notices) = (Vec::new(), EndNotices::of(broadcast.stanza()));
     // RFC 6121 §8.5.2.1.1: a headline for an account is for sessions with a priority that is not negative. Notifications of
     // contacts are for each client that wants them, which its own node knows. This node's route table may not show yet that it is
     // available, although it has already got the last items.
     let least_priority = match broadcast.stanza().kind() {
-        _ if told.pubsub_node.is_some() => None,
+        _ if notices.pubsub_node.is_some() => None,
         Kind::Message(_) => Some(0),
         _ => Some(i8::MIN),
     };
@@ -74,11 +74,11 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
         for index in &here {
             if let Some(session) = node.sessions.get(*index) {
                 // `deliver_to` handles a full mailbox. A session that has ended misses nothing.
-                let _ = told.tell(node, &session, copy.clone());
+                let _ = notices.deliver(node, &session, copy.clone());
             }
         }
     }
-    told.probe_successor(node);
+    notices.probe_successor(node);
     if elsewhere.is_empty() {
         return;
     }
@@ -86,7 +86,7 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
     for (target, recipients) in elsewhere {
         for recipients in split(recipients) {
             let task = FanOutPresence { recipients, xml: xml.clone() };
-            node.routing().overflow.tell(node, target, task.into());
+            node.routing().overflow.send_in_order(node, target, task.into());
         }
     }
 }
@@ -96,7 +96,7 @@ pub fn to_accounts(node: &Arc<NodeContext>, stanza: Stanza, to: &[BareJid], hidd
 pub fn to_sessions(node: &Arc<NodeContext>, stanza: Stanza, recipients: &[(FullJid, BindIndex)]) -> u64 {
     let broadcast = Broadcast::new(stanza);
     let mut copy: Option<(BareJid, Stanza)> = None;
-    let (mut met, mut told) = (0, EndNotices::of(broadcast.stanza()));
+    let (mut met, mut notices) = (0, EndNotices::of(broadcast.stanza()));
     for (jid, owner) in recipients {
         let Some(session) = node.sessions.get(*owner).filter(|session| session.jid == *jid) else { continue };
         let account = jid.to_bare();
@@ -108,9 +108,9 @@ pub fn to_sessions(node: &Arc<NodeContext>, stanza: Stanza, recipients: &[(FullJ
                 fresh
             }
         };
-        met += u64::from(told.tell(node, &session, stanza).is_ok());
+        met += u64::from(notices.deliver(node, &session, stanza).is_ok());
     }
-    told.probe_successor(node);
+    notices.probe_successor(node);
     met
 }
 
@@ -137,7 +137,7 @@ impl EndNotices {
         EndNotices { gone, sessions: Vec::new(), pubsub_node }
     }
 
-    fn tell(
+    fn deliver(
         &mut self,
         node: &Arc<NodeContext>,
         session: &Arc<SessionHandle>,

@@ -44,7 +44,7 @@ const STEP: usize = 1_024;
 
 /// Asks for presence on behalf of the session `from` with the bind index `asker`: that of the accounts in `targets`, and of the
 /// sessions `here` on this node. Sessions of this node are asked until their presences have [`ANSWER_BYTES`]. Returns the others.
-/// The caller passes them as `here` when the session has room for more.
+/// The caller passes them as `here` when the session has space for more.
 #[must_use]
 pub fn ask(
     node: &Arc<NodeContext>,
@@ -74,7 +74,7 @@ pub fn ask(
     for (target, sessions) in elsewhere {
         for sessions in sessions.chunks(MAX_ASKED) {
             let task = ProbeSessions { from: from.clone(), asker, sessions: sessions.to_vec() };
-            node.routing().overflow.tell(node, target, task.into());
+            node.routing().overflow.send_in_order(node, target, task.into());
         }
     }
     let Some(session) = node.sessions.get(asker).filter(|_| !here.is_empty()) else { return Vec::new() };
@@ -106,7 +106,7 @@ pub fn ask_one(node: &Arc<NodeContext>, asker: &Arc<SessionHandle>, route: &Rout
     if route.node != node.node_id {
         let sessions = vec![route.index];
         let task = ProbeSessions { from: asker.jid.clone(), asker: asker.index, sessions };
-        node.routing().overflow.tell(node, route.node, task.into());
+        node.routing().overflow.send_in_order(node, route.node, task.into());
         return;
     }
     let from = Jid::from(asker.jid.clone());
@@ -124,7 +124,7 @@ pub fn answer(node: &Arc<NodeContext>, to: NodeId, task: &ProbeSessions) -> u64 
         let (mut bytes, mut count) = (0, 0);
         let send = |presences: Vec<Bytes>| {
             let answer = ShowPresence { to: task.from.clone(), owner: task.asker, presences };
-            node.routing().overflow.tell(node, to, answer.into());
+            node.routing().overflow.send_in_order(node, to, answer.into());
         };
         for xml in shown.iter().filter_map(|(_, visible)| visible.as_ref()?.answer_elsewhere(&from)) {
             count += 1;

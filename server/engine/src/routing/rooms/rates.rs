@@ -20,7 +20,7 @@ const MAX_SIGNAL_BYTES: usize = 1 << 10;
 /// The limits for signals and requests are this many times those for content.
 const AUTOMATIC_FACTOR: u64 = 10;
 /// The room accepts stanzas this much too early, because they need different times to get there.
-const TOLERANCE: Duration = Duration::from_secs(1);
+const ARRIVAL_TOLERANCE: Duration = Duration::from_secs(1);
 /// A burst is delayed this long in all. A client whose socket is not read for longer would miss its timeouts.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// Full buckets are removed when there are this many buckets, or twice as many as after the last removal.
@@ -117,14 +117,14 @@ impl<K: Hash + Eq + Clone> Rates<K> {
     #[must_use]
     pub fn has_credit(&self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
         self.charge(&(sender, cost.traffic), cost, limits, now)
-            .is_none_or(|charge| charge.excess <= TOLERANCE)
+            .is_none_or(|charge| charge.excess <= ARRIVAL_TOLERANCE)
     }
 
     /// For the room: counts a stanza. Returns `false` if it exceeds the rate.
     pub fn admit(&mut self, sender: K, cost: Cost, limits: &Rooms, now: Timestamp) -> bool {
         let key = (sender, cost.traffic);
         let Some(charge) = self.charge(&key, cost, limits, now) else { return true };
-        charge.excess <= TOLERANCE && self.put(key, charge.bucket, now)
+        charge.excess <= ARRIVAL_TOLERANCE && self.put(key, charge.bucket, now)
     }
 
     /// For the sender's node: returns the time after which to ask again, or `None` if the stanza goes to the room now.

@@ -291,9 +291,9 @@ impl Queues {
         };
         let mut bytes = 0;
         let fits = |queued: &&Queued| {
-            let has_room = bytes < BATCH_BYTES;
+            let has_capacity = bytes < BATCH_BYTES;
             bytes += queued.bytes;
-            has_room && queued.losses == losses
+            has_capacity && queued.losses == losses
         };
         let count = queue.waiting.iter().take_while(fits).count();
         Some(queue.waiting.drain(..count).collect())

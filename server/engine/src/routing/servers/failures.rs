@@ -23,7 +23,7 @@ use super::senders::Item;
 use super::threads;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::message_entry::{self, Way};
+use crate::core::message_entry::{self, CopyDirection};
 use crate::core::pipeline::Effects;
 use crate::routing::drive;
 use crate::routing::messages::notifications::{Recipient, notify_sessions};
@@ -43,7 +43,7 @@ pub fn too_large(limit: usize) -> StanzaError {
     StanzaError::new(StanzaCondition::PolicyViolation, text)
 }
 
-/// The error for a stanza that has no room in a queue or in the outbox.
+/// The error for a stanza that has no space in a queue or in the outbox.
 #[must_use]
 pub fn queue_full(pair: &Pair) -> StanzaError {
     let text = format!("too many stanzas are waiting for {}: try again later", pair.remote());
@@ -197,7 +197,7 @@ async fn deliver(node: &Arc<NodeContext>, row: FailedRow, message: StoreMessage,
         account: owner.owner,
         number: Some(number),
         id: row.id,
-        way: Way::Received,
+        way: CopyDirection::Received,
         message: Some(row.answer),
         owed: owner.inbox.iter().flat_map(|inbox| &inbox.sessions).map(|session| session.bind).collect(),
         is_pending: true,

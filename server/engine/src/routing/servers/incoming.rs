@@ -33,7 +33,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const FLUSH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A domain can send the bytes of this time at once.
-const BURST: Duration = Duration::from_secs(2);
+const BURST_DURATION: Duration = Duration::from_secs(2);
 
 /// All domains of a [site](site_of) together get this many times the rate of one.
 const RATES_PER_SITE: u32 = 4;
@@ -199,5 +199,5 @@ fn charge(node: &NodeContext, sender: u64, cost: Duration) -> Option<Instant> {
     }
     let until = paid_until.entry(sender).or_insert(now);
     *until = now.max(*until) + cost;
-    until.checked_sub(BURST).filter(|resume| *resume > now)
+    until.checked_sub(BURST_DURATION).filter(|resume| *resume > now)
 }

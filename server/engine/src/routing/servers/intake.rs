@@ -23,7 +23,7 @@ use althing_proto::stanza::{IqType, Kind, Stanza};
 use althing_proto::stream::management::Count;
 
 use super::refusals;
-use super::strangers::Screen;
+use super::strangers::StrangerFilter;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
@@ -36,7 +36,7 @@ const MAX_LANE_BYTES: usize = 4 << 20;
 
 /// A stanza that has waited for this long no longer waits for a slow receiver. Acknowledgements are cumulative, so one account
 /// would otherwise set the pace for its whole stream.
-const MAX_BRAKING: Duration = Duration::from_secs(1);
+const MAX_BACKPRESSURE_DELAY: Duration = Duration::from_secs(1);
 
 /// The stanzas of one stream that are not handled yet. It must stay on the arbiter of its connection.
 pub struct Intake(Rc<Shared>);
@@ -46,7 +46,7 @@ struct Shared {
     /// How often the node had lost its lease when the stream began.
     losses: u64,
     /// The limits for strangers. `None` for a component, which is trusted.
-    screen: Option<Screen>,
+    stranger_filter: Option<StrangerFilter>,
     received: Arc<ReceivedStanzas>,
     /// For each lane, the stanzas behind the one that is being routed.
     lanes: RefCell<HashMap<u64, VecDeque<Routing>>>,
@@ -71,7 +71,7 @@ impl Intake {
     /// The intake for a stream from another server.
     #[must_use]
     pub fn of_server(node: &Arc<NodeContext>) -> Self {
-        Intake::new(node, Some(Screen::default()))
+        Intake::new(node, Some(StrangerFilter::default()))
     }
 
     /// The intake for a component. It is not slowed down by receivers, and the limits for strangers do not apply.
@@ -80,11 +80,11 @@ impl Intake {
         Intake::new(node, None)
     }
 
-    fn new(node: &Arc<NodeContext>, screen: Option<Screen>) -> Self {
+    fn new(node: &Arc<NodeContext>, stranger_filter: Option<StrangerFilter>) -> Self {
         Intake(Rc::new(Shared {
             node: Arc::clone(node),
             losses: node.lease.losses(),
-            screen,
+            stranger_filter,
             received: ReceivedStanzas::new(Count(0), Arc::default()),
             lanes: RefCell::default(),
             lane_bytes: Cell::new(0),
@@ -101,7 +101,7 @@ impl Intake {
     /// Routes a stanza whose addresses are checked, now or after the earlier ones of its lane.
     pub fn submit(&self, stanza: Stanza) {
         let (shared, node) = (&self.0, &self.0.node);
-        let stanza = match (&shared.screen, stanza.from()) {
+        let stanza = match (&shared.stranger_filter, stanza.from()) {
             // A component may name itself.
             (None, Some(from)) => {
                 let own = from.clone();
@@ -134,12 +134,12 @@ impl Intake {
 
     /// Whether more of the stream may be read.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.0.lane_bytes.get() < MAX_LANE_BYTES && self.0.received.has_room()
+    pub fn has_capacity(&self) -> bool {
+        self.0.lane_bytes.get() < MAX_LANE_BYTES && self.0.received.has_capacity()
     }
 
     /// Waits until more of the stream may be read.
-    pub async fn room(&self) {
+    pub async fn wait_for_capacity(&self) {
         self.0.received.room().await;
         wait::until(&self.0.progress, || self.0.lane_bytes.get() < MAX_LANE_BYTES).await;
     }
@@ -217,12 +217,12 @@ impl Shared {
                 vec![Effect::Route(stanza)]
             }));
         }
-        match &self.screen {
+        match &self.stranger_filter {
             Some(_) if refusals::may_refuse_own_message(&self.node, &stanza) => {
                 let (node, ack_guard) = (Arc::clone(&self.node), routing.ack_guard.clone());
                 Next::Wait(Box::pin(refusals::receive(node, stanza, ack_guard)))
             }
-            Some(screen) => screen.check(&self.node, stanza),
+            Some(stranger_filter) => stranger_filter.check(&self.node, stanza),
             None => Next::Effects(vec![Effect::Route(stanza)]),
         }
     }
@@ -232,7 +232,8 @@ impl Shared {
             // The stanza itself, also after it has waited, and not an answer to it.
             Effect::Route(stanza) if stanza.from() == routing.stanza.from() => {
                 routing.is_admitted = true;
-                let is_braked = self.screen.is_some() && routing.since.elapsed() < MAX_BRAKING;
+                let is_braked =
+                    self.stranger_filter.is_some() && routing.since.elapsed() < MAX_BACKPRESSURE_DELAY;
                 let origin = ServerOrigin { ack_guard: &routing.ack_guard, is_braked };
                 from_peer(&self.node, stanza, Origin::Server(origin))
             }
@@ -275,4 +276,18 @@ fn lane_of(node: &NodeContext, stanza: &Stanza) -> u64 {
         && stanza.to().is_some_and(Jid::is_bare);
     let [from, to] = [stanza.from(), stanza.to()].map(|jid| jid.map(|jid| (jid.node(), jid.domain())));
     node.seen_keys.hash_one((from, to, is_answer))
+}
+
+impl Intake {
+    /// The former name of [`Intake::has_capacity`].
+    #[deprecated(since = "0.4.0", note = "renamed to `Intake::has_capacity`")]
+    pub fn has_room(&self) -> bool {
+        self.has_capacity()
+    }
+
+    /// The former name of [`Intake::wait_for_capacity`].
+    #[deprecated(since = "0.4.0", note = "renamed to `Intake::wait_for_capacity`")]
+    pub async fn room(&self) {
+        self.wait_for_capacity().await;
+    }
 }

@@ -34,7 +34,7 @@ pub fn announce(node: &Arc<NodeContext>, pair: &Pair, change: Reachability) {
         is_reachable: change == Reachability::Returned,
     };
     for target in node.nodes_up().into_iter().filter(|target| *target != node.node_id) {
-        node.routing().overflow.tell(node, target, task.clone().into());
+        node.routing().overflow.send_in_order(node, target, task.clone().into());
     }
     report_here(node, &task);
 }
@@ -52,7 +52,7 @@ pub fn report_here(node: &Arc<NodeContext>, task: &ReportReachability) {
     for session in node.sessions.all() {
         let is_concerned =
             session.jid.domain() == pair.local() && session.shown().watched_servers().contains(hash);
-        if is_concerned && session.tell_of_servers(event.clone()) == Err(Refused::Full) {
+        if is_concerned && session.notify_server_event(event.clone()) == Err(Refused::Full) {
             node.metrics.mailbox_full();
             deliver::close_congested(&session);
         }

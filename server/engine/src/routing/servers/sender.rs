@@ -42,7 +42,7 @@ const BACKOFF_FOR_NEW_STANZAS: Duration = Duration::from_secs(8);
 /// How long a sender without stanzas tries to reach a server that is lost.
 const LOST_RETRY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a sender without work and without a stream stays, so that the next stanza needs no new claim.
-const LINGER: Duration = Duration::from_secs(5);
+const IDLE_SENDER_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a leaving sender continues to send, and the timeout of each later step.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a sender waits for a running node to release the outbox.
@@ -161,13 +161,13 @@ async fn finish<T>(slot: &mut Option<BoxFuture<'static, T>>) -> T {
     output
 }
 
-/// Waits until a stream has confirmed more, or has room for a stanza that waits. Returns `false` if it has ended.
-async fn stream_progress(stream: Option<&mut OutgoingStream>, wants_room: bool) -> bool {
+/// Waits until a stream has confirmed more, or has space for a stanza that waits. Returns `false` if it has ended.
+async fn stream_progress(stream: Option<&mut OutgoingStream>, wants_capacity: bool) -> bool {
     let Some(OutgoingStream { stanzas, confirmed, .. }) = stream else { return pending().await };
     tokio::select! {
         changed = confirmed.changed() => changed.is_ok(),
         // A stream that takes nothing more can still confirm.
-        Ok(_) = stanzas.reserve(), if wants_room => true,
+        Ok(_) = stanzas.reserve(), if wants_capacity => true,
     }
 }
 
@@ -240,14 +240,14 @@ impl Sender {
             if self.leave_at.is_some_and(|at| Instant::now() >= at || !self.can_finish()) {
                 return;
             }
-            let wants_room = self.queue.next().is_some() && self.node.lease.holds();
+            let wants_capacity = self.queue.next().is_some() && self.node.lease.holds();
             let is_congested = self.stream.is_some() && self.queue.unstored_bytes() > MAX_UNSTORED_BYTES / 2;
             let must_check = tokio::select! {
                 Some(envelope) = envelopes.recv(), if !is_congested && self.leave_at.is_none() => {
                     self.accept(envelope);
                     false
                 }
-                is_open = stream_progress(self.stream.as_mut(), wants_room) => {
+                is_open = stream_progress(self.stream.as_mut(), wants_capacity) => {
                     self.read_confirmations(is_open);
                     false
                 }
@@ -286,7 +286,7 @@ impl Sender {
 
     /// The size up to which the unstored stanzas of this pair may grow now. Pairs without a stream get only half of the bytes of
     /// the node and of their site, so that they cannot stop those that have one.
-    fn room(&self) -> usize {
+    fn byte_limit(&self) -> usize {
         let budget =
             if self.stream.is_some() { MAX_NODE_UNSTORED_BYTES } else { MAX_NODE_UNSTORED_BYTES / 2 };
         let of_node = self.node.state::<Senders>().unstored_bytes.load(Ordering::Relaxed);
@@ -307,10 +307,10 @@ impl Sender {
             }
             *last = (batch.started, batch.number);
         }
-        let room = self.room();
+        let byte_limit = self.byte_limit();
         let mut refused = Vec::new();
         for item in batch.items {
-            let is_full = self.queue.unstored_bytes() >= room
+            let is_full = self.queue.unstored_bytes() >= byte_limit
                 && (self.queue.unstored_count() > 0 || item.size() > SMALL_STANZA_BYTES);
             match item {
                 Item::Incoming => {
@@ -341,7 +341,7 @@ impl Sender {
         self.was_unreachable = true;
     }
 
-    /// Writes stanzas while the stream has room.
+    /// Writes stanzas while the stream has space.
     fn write(&mut self) {
         while let Some(stream) = &self.stream
             && let Some(entry) = self.queue.next()
@@ -520,13 +520,13 @@ impl Sender {
         };
     }
 
-    /// Whether the sender has had no work for long enough. If the node or the site has no room for other pairs, a short time is enough.
+    /// Whether the sender has had no work for long enough. If the node or the site has no space for other pairs, a short time is enough.
     fn is_idle(&self) -> bool {
         let quiet = self.active_at.elapsed();
         if !self.queue.is_empty() || self.settling.is_some() || !self.queue.finished.is_empty() {
             return false;
         }
-        if quiet >= LINGER
+        if quiet >= IDLE_SENDER_LIFETIME
             && (self.handle.site.is_full(&self.node) || self.node.state::<Senders>().is_full(&self.node))
         {
             return true;
@@ -537,7 +537,7 @@ impl Sender {
             (None, Some(since)) => {
                 since.elapsed() >= Duration::from_secs(config.lost_after_s) + LOST_RETRY_TIMEOUT
             }
-            (None, None) => quiet >= LINGER,
+            (None, None) => quiet >= IDLE_SENDER_LIFETIME,
         }
     }
 

@@ -245,7 +245,7 @@ pub fn submit(node: &Arc<NodeContext>, batch: Batch) -> impl Future<Output = boo
     async move { answer.await.is_ok() }
 }
 
-/// Starts the sender of `pair`, unless it runs or the node or its site has no room for it.
+/// Starts the sender of `pair`, unless it runs or the node or its site has no space for it.
 fn start(node: &Arc<NodeContext>, running: &mut HashMap<Pair, Running>, pair: &Pair) {
     if running.contains_key(pair) || running.len() >= node.config().federation.pairs_per_node {
         return;

@@ -417,17 +417,17 @@ async fn empty_queue(node: Arc<NodeContext>, pair: Pair) {
         }
         if !round.items.is_empty() {
             let batch = Batch::new(&node, pair.clone(), number, std::mem::take(&mut round.items));
-            let patience = Duration::from_secs(node.config().federation.request_timeout_s);
-            send_batch(&node, batch, patience).await;
+            let request_timeout = Duration::from_secs(node.config().federation.request_timeout_s);
+            send_batch(&node, batch, request_timeout).await;
         }
         all.queues.lock().finish(&pair, &round);
         all.progress.notify_waiters();
     }
 }
 
-/// Repeats a batch until the node of its pair has taken it. After `patience`, its stanzas fail. Its rows stay in the outbox.
-pub(super) async fn send_batch(node: &Arc<NodeContext>, batch: Batch, patience: Duration) {
-    let (deadline, losses) = (Instant::now() + patience, node.lease.losses());
+/// Repeats a batch until the node of its pair has taken it. After `request_timeout`, its stanzas fail. Its rows stay in the outbox.
+pub(super) async fn send_batch(node: &Arc<NodeContext>, batch: Batch, request_timeout: Duration) {
+    let (deadline, losses) = (Instant::now() + request_timeout, node.lease.losses());
     let attempts = async {
         while (node.lease.holds() || node.lease.serving().await) && node.lease.losses() == losses {
             if senders::offer(node, &batch).await {

@@ -88,7 +88,7 @@ impl Admitted {
 
 /// The ways in which a stranger can get attention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Approach {
+enum ContactAttempt {
     Subscription,
     Join,
     Message,
@@ -96,26 +96,28 @@ enum Approach {
 
 /// Checks the stanzas of one stream.
 #[derive(Debug, Default)]
-pub(super) struct Screen {
+pub(super) struct StrangerFilter {
     /// Held while a subscription request is counted and stored, so that simultaneous ones cannot exceed the share of their domain.
     subscriptions: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Screen {
+impl StrangerFilter {
     /// Returns the effects that route the stanza, or those that refuse it.
     pub(super) fn check(&self, node: &Arc<NodeContext>, stanza: Stanza) -> Next {
-        let (Some(approach), Some(from), Some(to)) = (approach_of(node, &stanza), stanza.from(), stanza.to())
+        let (Some(attempt), Some(from), Some(to)) =
+            (contact_attempt_of(node, &stanza), stanza.from(), stanza.to())
         else {
             return Next::Effects(vec![Effect::Route(stanza)]);
         };
         let conversation = node.seen_keys.hash_one((from.node(), from.domain(), to.node(), to.domain()));
-        if approach != Approach::Subscription && node.state::<Strangers>().0.lock().recall(conversation) {
+        if attempt != ContactAttempt::Subscription && node.state::<Strangers>().0.lock().recall(conversation)
+        {
             return Next::Effects(vec![Effect::Route(stanza)]);
         }
         let (node, sender, receiver) = (Arc::clone(node), from.to_bare(), to.to_bare());
         let subscriptions = Arc::clone(&self.subscriptions);
         Next::Wait(Box::pin(async move {
-            let is_contact = approach != Approach::Join && is_in_roster(&node, &receiver, &sender).await;
+            let is_contact = attempt != ContactAttempt::Join && is_in_roster(&node, &receiver, &sender).await;
             if !is_contact && !admit(&node, sender.domain().as_str()) {
                 return refuse(
                     &node,
@@ -123,11 +125,11 @@ impl Screen {
                     "too many users of your domain write to strangers: try again later",
                 );
             }
-            if approach != Approach::Subscription {
+            if attempt != ContactAttempt::Subscription {
                 node.state::<Strangers>().0.lock().remember(conversation);
             } else if !is_contact {
                 let turn = subscriptions.lock_owned().await;
-                if !has_room_for_request(&node, &receiver, &sender).await {
+                if !has_capacity_for_request(&node, &receiver, &sender).await {
                     return refuse(&node, &stanza, "too many requests from your domain wait for an answer");
                 }
                 let end_turn = Later(Box::pin(async move {
@@ -141,19 +143,19 @@ impl Screen {
     }
 }
 
-fn approach_of(node: &NodeContext, stanza: &Stanza) -> Option<Approach> {
+fn contact_attempt_of(node: &NodeContext, stanza: &Stanza) -> Option<ContactAttempt> {
     let (to, element) = (stanza.to().filter(|to| to.node().is_some())?, stanza.element());
     let is_account = || node.serves(to.domain().as_str());
     match stanza.kind() {
-        Kind::Presence(PresenceType::Subscribe) => is_account().then_some(Approach::Subscription),
+        Kind::Presence(PresenceType::Subscribe) => is_account().then_some(ContactAttempt::Subscription),
         Kind::Presence(PresenceType::Available) => {
-            (element.has_child("x", ns::MUC) && rooms::is_room(node, to)).then_some(Approach::Join)
+            (element.has_child("x", ns::MUC) && rooms::is_room(node, to)).then_some(ContactAttempt::Join)
         }
         Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) if is_account() => {
             let is_shown = element.has_child("body", ns::CLIENT)
                 || element.has_child("x", ns::DIRECT_INVITATION)
                 || element.get_child("x", ns::MUC_USER).is_some_and(|x| x.has_child("invite", ns::MUC_USER));
-            (is_shown || policy_of(stanza).is_pending).then_some(Approach::Message)
+            (is_shown || policy_of(stanza).is_pending).then_some(ContactAttempt::Message)
         }
         _ => None,
     }
@@ -172,7 +174,7 @@ fn admit(node: &NodeContext, domain: &str) -> bool {
 }
 
 /// Whether the domain of `sender` has not used up its share of the requests that wait for an answer of `account`.
-async fn has_room_for_request(node: &NodeContext, account: &BareJid, sender: &BareJid) -> bool {
+async fn has_capacity_for_request(node: &NodeContext, account: &BareJid, sender: &BareJid) -> bool {
     // Without the store, the request itself fails.
     let Ok(roster) = node.storage.ask(LoadRoster { owner: account.clone() }).await else { return true };
     let others = || roster.items.iter().filter(|item| !item.listed && item.jid != *sender);

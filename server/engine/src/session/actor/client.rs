@@ -22,7 +22,7 @@ use althing_proto::xml::build::ElementExt;
 use super::background::IncomingStanza;
 use super::{Session, Shutdown};
 use crate::core::effect::{Effect, SessionChange, stanza_span};
-use crate::core::message_entry::{Way, copied};
+use crate::core::message_entry::{CopyDirection, copied};
 use crate::core::pipeline::{Effects, Packet, Pass};
 use crate::core::{message_entry, pipeline};
 use crate::routing;
@@ -91,7 +91,7 @@ impl Session {
             "the client reads too slowly: limits.outbox_bytes are waiting",
         );
         self.unsent = self.outbox.take_undelivered();
-        self.outbox.abort(self.outbox.last_words(Some(&error)));
+        self.outbox.abort(self.outbox.closing_bytes(Some(&error)));
         drop(self.end(&EndReason::Error(error)));
     }
 
@@ -110,7 +110,7 @@ impl Session {
         self.node.metrics.stream_error(error.condition);
         debug!(jid = %self.state.jid(), "session ends: the lease is lost");
         // Without a lease, the queued stanzas must not be written.
-        self.outbox.abort(self.outbox.last_words(Some(&error)));
+        self.outbox.abort(self.outbox.closing_bytes(Some(&error)));
         self.shown.set(None);
         self.node.sessions.remove(self.state.index());
         let shutdown: BoxFuture<'static, ()> = Box::pin(std::future::ready(()));
@@ -203,8 +203,8 @@ pub(crate) fn inactive_entry(stanza: &Stanza) -> Option<Entry<'_>> {
             None => is_state(stanza.element()).then_some(Entry::State(from)),
             Some((_, original)) if !is_state(original) => None,
             // The chat state of the original sender is the same, whichever resource it was sent to.
-            Some((Way::Received, original)) => original.attr("from").map(Entry::State),
-            Some((Way::Sent, _)) => Some(Entry::Directed(from)),
+            Some((CopyDirection::Received, original)) => original.attr("from").map(Entry::State),
+            Some((CopyDirection::Sent, _)) => Some(Entry::Directed(from)),
         },
         _ => None,
     }
@@ -228,7 +228,7 @@ impl Session {
     pub(crate) fn next_stanza(&mut self, work: &Work) -> Option<BoxFuture<'static, Effects>> {
         let received = self.received.as_ref()?;
         self.state.replace_ack_guard(None);
-        if work.elements.is_empty() || received.has_room() {
+        if work.elements.is_empty() || received.has_capacity() {
             return None;
         }
         let received = received.clone();
@@ -263,11 +263,11 @@ impl Session {
     }
 
     fn manage(&mut self, element: &Element) {
-        let said = match (Request::read(element), &self.received) {
+        let queued = match (Request::read(element), &self.received) {
             (Some(Ok(Request::Enable { resume, max })), None) => self.enable(resume, max),
             // §3 allows one attempt to enable stream management. §6: the stream survives this error.
             (Some(Ok(Request::Enable { .. } | Request::Resume { .. })), _) => {
-                self.say(management::failed_bytes(StanzaCondition::UnexpectedRequest))
+                self.queue_element(management::failed_bytes(StanzaCondition::UnexpectedRequest))
             }
             (Some(Ok(Request::Ask)), Some(_)) => self.outbox.push_answer(),
             (Some(Ok(Request::Answer { handled })), Some(_)) => {
@@ -275,7 +275,7 @@ impl Session {
                 Ok(())
             }
             (Some(Err(_)), _) if matches!(element.name(), "enable" | "resume") => {
-                self.say(management::failed_bytes(StanzaCondition::BadRequest))
+                self.queue_element(management::failed_bytes(StanzaCondition::BadRequest))
             }
             (Some(Err(_)), Some(_)) => {
                 let text = format!("<{}/> breaks the schema of XEP-0198", element.name());
@@ -288,7 +288,7 @@ impl Session {
                 Ok(())
             }
         };
-        if said == Err(Full) {
+        if queued == Err(Full) {
             self.end_slow_client();
         }
     }
@@ -314,7 +314,7 @@ impl Session {
         Ok(())
     }
 
-    fn say(&self, element: Vec<u8>) -> Result<(), Full> {
+    fn queue_element(&self, element: Vec<u8>) -> Result<(), Full> {
         self.outbox.push_element(Bytes::from(element))
     }
 

@@ -24,7 +24,7 @@ use super::Session;
 use super::background::IncomingStanza;
 use super::offline_messages::STORE_RETRY_DELAY;
 use crate::core::message_entry;
-use crate::core::message_entry::{Entry, Way};
+use crate::core::message_entry::{CopyDirection, Entry};
 use crate::core::pipeline::Effects;
 use crate::routing::messages::{inbox, notifications};
 use crate::routing::rooms;
@@ -242,8 +242,15 @@ impl Session {
             false => self.with_delay(stanza, stamp),
         });
         let owed = vec![self.state.index()];
-        let entry =
-            Entry { account, number: Some(seq), id, way: Way::Received, is_pending: true, owed, message };
+        let entry = Entry {
+            account,
+            number: Some(seq),
+            id,
+            way: CopyDirection::Received,
+            is_pending: true,
+            owed,
+            message,
+        };
         self.order.is_gap_outdated = true;
         if let Some(late) = self.order.buffer.replace(seq, Arc::new(entry)).filter(|_| !self.is_duplicate(id))
         {
@@ -414,7 +421,8 @@ impl Session {
     /// Whether the router would choose the session now, but did not: the session became available while the message was being
     /// stored. Its client may have read the archive in between.
     fn is_overlooked(&self, entry: &Entry) -> bool {
-        let message = entry.message.as_ref().filter(|_| entry.way == Way::Received && entry.number.is_some());
+        let message =
+            entry.message.as_ref().filter(|_| entry.way == CopyDirection::Received && entry.number.is_some());
         // If no chosen session is left, the message is read from the store instead.
         message.is_some_and(|message| self.has_other_recipient(entry) && self.is_chosen_for(message))
     }
@@ -464,7 +472,7 @@ impl Session {
                 account: account.clone(),
                 number: Some(number),
                 id,
-                way: if sent { Way::Sent } else { Way::Received },
+                way: if sent { CopyDirection::Sent } else { CopyDirection::Received },
                 is_pending: owed.is_some(),
                 owed: match owed {
                     Some(owed) => owed,
@@ -521,7 +529,7 @@ mod tests {
                     account,
                     number: Some(number),
                     id,
-                    way: Way::Received,
+                    way: CopyDirection::Received,
                     message: None,
                     owed: Vec::new(),
                     is_pending: true,

@@ -113,7 +113,7 @@ impl Handler<CheckReceipts> for Session {
                     let Ok((messages, gone)) = reader.again(&ids).await else { return };
                     reader.show(messages).await;
                     let gone = gone.into_iter().map(|id| SessionChange::Receipt(Receipt::Id(id)));
-                    reader.tell(gone.map(Effect::Session).collect()).await;
+                    reader.return_effects(gone.map(Effect::Session).collect()).await;
                 });
             }
             Due::Again(_) => {}
@@ -226,8 +226,8 @@ impl PendingReceipts {
 mod receipts_tests {
     use super::*;
 
-    const REPEAT: Duration = Duration::from_secs(3);
-    const VALIDITY: Duration = Duration::from_secs(10);
+    const RESEND_INTERVAL: Duration = Duration::from_secs(3);
+    const MAX_AGE: Duration = Duration::from_secs(10);
 
     fn id(number: u8) -> StanzaId {
         StanzaId::from_bytes([number; 16])
@@ -244,13 +244,13 @@ mod receipts_tests {
         for (number, second) in [(9, 0), (2, 0), (7, 1)] {
             owed.sent(id(number), None, at(second)).unwrap();
         }
-        assert_eq!(owed.due(at(2), REPEAT, VALIDITY), Due::Again(vec![]));
-        assert_eq!(owed.due(at(3), REPEAT, VALIDITY), Due::Again(vec![id(9), id(2)]));
-        assert_eq!(owed.due(at(4), REPEAT, VALIDITY), Due::Again(vec![id(7)]));
+        assert_eq!(owed.due(at(2), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![]));
+        assert_eq!(owed.due(at(3), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![id(9), id(2)]));
+        assert_eq!(owed.due(at(4), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![id(7)]));
         assert!(owed.received(id(2)) && !owed.received(id(2)), "the second receipt does nothing");
-        assert_eq!(owed.due(at(7), REPEAT, VALIDITY), Due::Again(vec![id(9), id(7)]));
+        assert_eq!(owed.due(at(7), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![id(9), id(7)]));
         assert!(owed.received(id(9)) && owed.received(id(7)) && owed.is_empty());
-        assert_eq!(owed.due(at(100), REPEAT, VALIDITY), Due::Again(vec![]));
+        assert_eq!(owed.due(at(100), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![]));
     }
 
     /// R4: the time limit counts from the first attempt.
@@ -259,10 +259,10 @@ mod receipts_tests {
         let mut owed = PendingReceipts::default();
         owed.sent(id(1), None, at(0)).unwrap();
         for second in [3, 6, 9] {
-            assert_eq!(owed.due(at(second), REPEAT, VALIDITY), Due::Again(vec![id(1)]));
+            assert_eq!(owed.due(at(second), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![id(1)]));
             owed.sent(id(1), None, at(second)).unwrap();
         }
-        assert_eq!(owed.due(at(10), REPEAT, VALIDITY), Due::TooOld);
+        assert_eq!(owed.due(at(10), RESEND_INTERVAL, MAX_AGE), Due::TooOld);
     }
 
     /// R4: the time limit applies only while the device is connected.
@@ -271,9 +271,9 @@ mod receipts_tests {
         let mut owed = PendingReceipts::default();
         owed.sent(id(1), None, at(0)).unwrap();
         (1..300).for_each(|second| owed.restart_time_limits(at(second)));
-        assert_eq!(owed.due(at(301), REPEAT, VALIDITY), Due::Again(vec![]));
-        assert_eq!(owed.due(at(302), REPEAT, VALIDITY), Due::Again(vec![id(1)]));
-        assert_eq!(owed.due(at(309), REPEAT, VALIDITY), Due::TooOld);
+        assert_eq!(owed.due(at(301), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![]));
+        assert_eq!(owed.due(at(302), RESEND_INTERVAL, MAX_AGE), Due::Again(vec![id(1)]));
+        assert_eq!(owed.due(at(309), RESEND_INTERVAL, MAX_AGE), Due::TooOld);
     }
 
     #[test]

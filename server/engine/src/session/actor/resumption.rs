@@ -33,7 +33,7 @@ use super::client::{add_delivery_time, split_unacknowledged};
 use super::{Session, Shutdown};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, UserEvent};
-use crate::core::message_entry::{Way, copied};
+use crate::core::message_entry::{CopyDirection, copied};
 use crate::core::module::WaitingMessage;
 use crate::core::pipeline::Effects;
 use crate::routing;
@@ -55,7 +55,7 @@ use crate::session::stream_management::stream_records::Records;
 const HANDLED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The same, if the node stops and the common deadline of all its sessions has passed: then the store does not answer.
-const SAFE_AT_STOP: Duration = Duration::from_millis(100);
+const HANDLED_TIMEOUT_AT_STOP: Duration = Duration::from_millis(100);
 
 /// How long a transfer waits until all stanzas of the session are delivered, in addition to `cluster.close_ms`: for so long a
 /// node can pause without losing its sessions (T2). A receiver that is notified later reads the messages from the store, in
@@ -301,8 +301,8 @@ impl Session {
             handed.sent = sent;
         }
         let seen_leaving = self.state.invisible().is_none();
-        let logout =
-            seen_leaving.then(|| logouts::logout(self.state.jid(), self.node.now(), &self.state.last_word()));
+        let logout = seen_leaving
+            .then(|| logouts::logout(self.state.jid(), self.node.now(), &self.state.final_presence()));
         // Keeps the known presences: if these contacts are lost during the transfer, the new actor has to know.
         let seen = self.state.seen_mut().clone();
         let mut unavailable = self.state.shutdown();
@@ -367,7 +367,7 @@ impl Session {
                 }
                 let error =
                     StreamError::new(StreamCondition::SystemShutdown, "this server stops: resume on another");
-                outbox.detach(outbox.last_words(Some(&error)));
+                outbox.detach(outbox.closing_bytes(Some(&error)));
             });
         }
         let shutdown = shutdown.shared();
@@ -492,9 +492,9 @@ impl Handler<Prepare> for Session {
             (true, false) => return refuse(TransferError::Moving),
             (false, false) => {}
         }
-        let (mut patience, mut delivery_timeout) = (HANDLED_TIMEOUT, DELIVERED_TIMEOUT);
+        let (mut handled_timeout, mut delivery_timeout) = (HANDLED_TIMEOUT, DELIVERED_TIMEOUT);
         if let Prepare::Stopping(stored) = prepare {
-            patience = stored.saturating_duration_since(Instant::now()).max(SAFE_AT_STOP);
+            handled_timeout = stored.saturating_duration_since(Instant::now()).max(HANDLED_TIMEOUT_AT_STOP);
         }
         if let Some(claim) = claim {
             // §5: `h` counts like an `<a/>`.
@@ -505,7 +505,7 @@ impl Handler<Prepare> for Session {
                 // §5: the old stream is closed if it still seems to be open.
                 let error = StreamError::new(StreamCondition::Conflict, "the stream is resumed elsewhere");
                 self.node.metrics.stream_error(error.condition);
-                self.outbox.detach(self.outbox.last_words(Some(&error)));
+                self.outbox.detach(self.outbox.closing_bytes(Some(&error)));
             }
             // Ends the session if the client does not complete the resumption.
             self.wait_for_resumption(ticket.seconds.max(HANDLED_TIMEOUT.as_secs() * 2), ctx);
@@ -514,7 +514,7 @@ impl Handler<Prepare> for Session {
         self.resumption.handing = true;
         let (node, jid) = (Arc::clone(&self.node), self.state.jid().clone());
         let safe = async move {
-            if timeout(patience, received.all_recorded()).await.is_err() {
+            if timeout(handled_timeout, received.all_recorded()).await.is_err() {
                 debug!("not all of a stream that is resumed is safe, or known to the store");
             }
             stored_messages::flush_sender(&node, &jid, delivery_timeout).await;
@@ -542,7 +542,7 @@ impl Handler<HandOver> for Session {
 /// copy of a message that another device has received (XEP-0280) counts like the message.
 fn notified_message(stanza: &Stanza) -> Option<Stanza> {
     let message = match copied(stanza) {
-        Some((Way::Received, original)) => Stanza::parse(original.clone()).ok()?,
+        Some((CopyDirection::Received, original)) => Stanza::parse(original.clone()).ok()?,
         _ => stanza.clone(),
     };
     let is_room_text = message.kind() == Kind::Message(MessageType::Groupchat)

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use Sort::{Other, Presence, State};
+use DeferredKind::{Other, Presence, State};
 
 /// Maximum number of bytes of deferred presence in one write. After it, newer messages are sent first again.
 const LATE_BYTES: usize = 16 * 1024;
@@ -38,7 +38,7 @@ impl<'a> Entry<'a> {
 
 /// The kinds of deferred stanzas. Of the first two, only the latest of each sender is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Sort {
+enum DeferredKind {
     Presence,
     State,
     Other,
@@ -47,7 +47,7 @@ enum Sort {
 /// A deferred item.
 #[derive(Debug)]
 struct Deferred<T> {
-    sort: Sort,
+    sort: DeferredKind,
     from: Box<str>,
     piece: T,
     /// In bytes.
@@ -188,7 +188,7 @@ impl<T> Queue<T> {
     }
 
     /// The index for kinds of which only the latest item is needed.
-    fn keys(&mut self, sort: Sort) -> Option<&mut HashMap<Box<str>, u64>> {
+    fn keys(&mut self, sort: DeferredKind) -> Option<&mut HashMap<Box<str>, u64>> {
         match sort {
             Presence => Some(&mut self.senders),
             State => Some(&mut self.states),
@@ -196,7 +196,7 @@ impl<T> Queue<T> {
         }
     }
 
-    fn push_late(&mut self, sort: Sort, from: &str, piece: T, length: usize) {
+    fn push_late(&mut self, sort: DeferredKind, from: &str, piece: T, length: usize) {
         self.next += 1;
         let key = self.next;
         if let Some(keys) = self.keys(sort) {
@@ -206,7 +206,7 @@ impl<T> Queue<T> {
         self.late.insert(key, Deferred { sort, from: from.into(), piece, length });
     }
 
-    fn remove(&mut self, sort: Sort, from: &str) -> Option<(T, usize)> {
+    fn remove(&mut self, sort: DeferredKind, from: &str) -> Option<(T, usize)> {
         let key = self.keys(sort)?.remove(from)?;
         let Deferred { piece, length, .. } = self.late.remove(&key)?;
         self.bytes -= length;

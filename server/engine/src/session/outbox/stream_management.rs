@@ -194,17 +194,17 @@ impl Outbox {
         Ok(Acknowledged { stanzas })
     }
 
-    /// When the writer has to check the stream again, even if nothing is queued. The client has `patience` to acknowledge.
+    /// When the writer has to check the stream again, even if nothing is queued. The client has `ack_timeout` to acknowledge.
     #[must_use]
-    pub fn next_check(&self, patience: Duration) -> Option<Instant> {
-        self.managed.borrow().as_ref()?.sent.next_check(patience)
+    pub fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
+        self.managed.borrow().as_ref()?.sent.next_check(ack_timeout)
     }
 
-    /// Whether the client was asked for an acknowledgement and has not answered within `patience`.
+    /// Whether the client was asked for an acknowledgement and has not answered within `ack_timeout`.
     #[must_use]
-    pub fn is_overdue(&self, patience: Duration) -> bool {
+    pub fn is_overdue(&self, ack_timeout: Duration) -> bool {
         let managed = self.managed.borrow();
-        managed.as_ref().is_some_and(|managed| managed.sent.is_overdue(Instant::now(), patience))
+        managed.as_ref().is_some_and(|managed| managed.sent.is_overdue(Instant::now(), ack_timeout))
     }
 
     /// Restarts the client's time to answer. Used if the node could not process the answer, because it had no lease.
@@ -413,17 +413,17 @@ impl<T> SentStanzas<T> {
         request
     }
 
-    /// When to check again whether to ask, or whether the client has not answered within `patience`.
+    /// When to check again whether to ask, or whether the client has not answered within `ack_timeout`.
     #[must_use]
-    pub(super) fn next_check(&self, patience: Duration) -> Option<Instant> {
-        let asked = self.requested.map(|since| since + patience);
+    pub(super) fn next_check(&self, ack_timeout: Duration) -> Option<Instant> {
+        let asked = self.requested.map(|since| since + ack_timeout);
         asked.or_else(|| self.since_request.map(|(since, _)| since + REQUEST_DELAY))
     }
 
-    /// Whether the client has not answered within `patience`.
+    /// Whether the client has not answered within `ack_timeout`.
     #[must_use]
-    pub(super) fn is_overdue(&self, now: Instant, patience: Duration) -> bool {
-        self.requested.is_some_and(|since| now >= since + patience)
+    pub(super) fn is_overdue(&self, now: Instant, ack_timeout: Duration) -> bool {
+        self.requested.is_some_and(|since| now >= since + ack_timeout)
     }
 
     /// Restarts the client's time to answer.
@@ -460,7 +460,7 @@ mod tests {
     use crate::session::pressure::Pressure;
 
     const AT: Option<Timestamp> = Some(Timestamp::from_millis(7));
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
     fn outbox() -> Outbox {
         Outbox::new(100_000, Arc::new(Pressure::new(1)), Framing::Tcp, Waiting::for_tests())
@@ -518,13 +518,13 @@ mod tests {
             push(&outbox, "x", None);
         }
         assert!(taken(&outbox).ends_with("x<r xmlns='urn:xmpp:sm:3'/>"));
-        assert!(outbox.next_check(PATIENCE).is_some_and(|at| at > Instant::now() + REQUEST_DELAY));
-        assert!(!outbox.is_overdue(PATIENCE) && outbox.is_overdue(Duration::ZERO));
+        assert!(outbox.next_check(ACK_TIMEOUT).is_some_and(|at| at > Instant::now() + REQUEST_DELAY));
+        assert!(!outbox.is_overdue(ACK_TIMEOUT) && outbox.is_overdue(Duration::ZERO));
         outbox.acknowledged(Count(STANZAS_PER_REQUEST as u32)).unwrap();
-        assert_eq!(outbox.next_check(PATIENCE), None);
+        assert_eq!(outbox.next_check(ACK_TIMEOUT), None);
         push(&outbox, "y", None);
         assert_eq!(taken(&outbox), "y");
-        assert!(outbox.next_check(PATIENCE).is_some_and(|at| at <= Instant::now() + REQUEST_DELAY));
+        assert!(outbox.next_check(ACK_TIMEOUT).is_some_and(|at| at <= Instant::now() + REQUEST_DELAY));
         assert_eq!(outbox.bytes.get(), 0, "what it says itself is counted too");
     }
 
@@ -627,23 +627,23 @@ mod sent_stanzas_tests {
     #[test]
     fn r3_the_client_is_asked_by_number_or_by_time_and_once() {
         let now = Instant::now();
-        let patience = Duration::from_secs(60);
+        let ack_timeout = Duration::from_secs(60);
         let mut sent = SentStanzas::after(Count(0));
-        assert_eq!(sent.next_check(patience), None);
+        assert_eq!(sent.next_check(ack_timeout), None);
         sent.push(1, 1, now);
         assert!(!sent.request_if_due(now));
-        assert_eq!(sent.next_check(patience), Some(now + REQUEST_DELAY));
+        assert_eq!(sent.next_check(ack_timeout), Some(now + REQUEST_DELAY));
         assert!(sent.request_if_due(now + REQUEST_DELAY));
         (0..STANZAS_PER_REQUEST as u32).for_each(|stanza| sent.push(stanza, 1, now));
-        assert!(!sent.request_if_due(now + patience / 2), "one question at a time");
-        assert!(!sent.is_overdue(now + patience, patience));
-        assert!(sent.is_overdue(now + REQUEST_DELAY + patience, patience), "R4");
+        assert!(!sent.request_if_due(now + ack_timeout / 2), "one question at a time");
+        assert!(!sent.is_overdue(now + ack_timeout, ack_timeout));
+        assert!(sent.is_overdue(now + REQUEST_DELAY + ack_timeout, ack_timeout), "R4");
         assert_eq!(acknowledged(&mut sent, 1), Ok(vec![1]));
         assert!(sent.request_if_due(now));
         acknowledged(&mut sent, 1 + STANZAS_PER_REQUEST as u32).unwrap();
         sent.push(1, 1, now);
         acknowledged(&mut sent, 2 + STANZAS_PER_REQUEST as u32).unwrap();
         assert!(!sent.request_if_due(now + REQUEST_DELAY), "it has acknowledged everything by itself");
-        assert_eq!(sent.next_check(patience), None);
+        assert_eq!(sent.next_check(ack_timeout), None);
     }
 }

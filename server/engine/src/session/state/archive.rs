@@ -11,7 +11,7 @@ use althing_storage::{ArchiveDefault, ArchivePreferences};
 
 use super::SessionState;
 use crate::core::message_entry;
-use crate::core::message_entry::Way;
+use crate::core::message_entry::CopyDirection;
 
 impl SessionState {
     /// Sets the archive settings of the account. `None`: there are none, or they are not known.
@@ -43,7 +43,7 @@ impl SessionState {
             if !original.children().any(|child| message_entry::is_id_of(child, account)) {
                 return None;
             }
-            let peer = if way == Way::Received { "from" } else { "to" };
+            let peer = if way == CopyDirection::Received { "from" } else { "to" };
             let peer = original.attr(peer).and_then(|peer| Jid::new(peer).ok());
             let archives = default.zip(peer).is_some_and(|(default, peer)| self.archives(&peer, default));
             let archived = archives

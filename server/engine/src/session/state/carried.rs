@@ -15,7 +15,7 @@ impl SessionState {
         let xml = |presence: &Stanza| Bytes::from(presence.to_standalone());
         Carried {
             presence: self.presence.as_ref().map(xml),
-            said: self.said.as_ref().map(xml),
+            said: self.client_presence.as_ref().map(xml),
             directed: self.directed.iter().cloned().collect(),
             roster: self.pushes.has(),
             took_over: self.took_over,
@@ -35,7 +35,7 @@ impl SessionState {
     /// Other users get no presence, because for them the session has never ended.
     pub fn carry(&mut self, carried: Carried) -> Vec<Effect> {
         self.presence = presence(carried.presence.as_ref());
-        self.said = presence(carried.said.as_ref());
+        self.client_presence = presence(carried.said.as_ref());
         carried.directed.into_iter().for_each(|target| self.directed.insert(target));
         self.took_over = carried.took_over;
         self.invisible = carried.invisible;

@@ -20,7 +20,7 @@ pub(crate) struct Directed {
 
 impl Directed {
     /// Whether all `targets` are already stored or can be added.
-    pub(crate) fn has_room_for<'a>(&self, targets: impl IntoIterator<Item = &'a Jid>) -> bool {
+    pub(crate) fn has_capacity_for<'a>(&self, targets: impl IntoIterator<Item = &'a Jid>) -> bool {
         let new = targets.into_iter().filter(|target| !self.targets.contains(*target));
         let (count, bytes) = new.fold((self.targets.len(), self.bytes), |(count, bytes), target| {
             (count + 1, bytes + target.as_str().len())
@@ -31,7 +31,7 @@ impl Directed {
 
     /// Adds a receiver, unless the limit is reached.
     pub(crate) fn insert(&mut self, target: Jid) {
-        if self.has_room_for([&target]) {
+        if self.has_capacity_for([&target]) {
             let length = target.as_str().len();
             self.bytes += if self.targets.insert(target) { length } else { 0 };
         }
@@ -73,11 +73,11 @@ mod tests {
         let mut directed = Directed::default();
         (0..MAX_DIRECTED + 5).for_each(|number| directed.insert(jid(number, 4)));
         assert_eq!(directed.iter().count(), MAX_DIRECTED);
-        assert!(directed.has_room_for([&jid(0, 4), &jid(MAX_DIRECTED - 1, 4)]));
-        assert!(!directed.has_room_for([&jid(0, 4), &jid(MAX_DIRECTED, 4)]));
+        assert!(directed.has_capacity_for([&jid(0, 4), &jid(MAX_DIRECTED - 1, 4)]));
+        assert!(!directed.has_capacity_for([&jid(0, 4), &jid(MAX_DIRECTED, 4)]));
         directed.remove(&jid(0, 4));
-        assert!(directed.has_room_for([&jid(MAX_DIRECTED, 4)]));
-        assert!(!directed.has_room_for([&jid(MAX_DIRECTED, 4), &jid(MAX_DIRECTED + 1, 4)]));
+        assert!(directed.has_capacity_for([&jid(MAX_DIRECTED, 4)]));
+        assert!(!directed.has_capacity_for([&jid(MAX_DIRECTED, 4), &jid(MAX_DIRECTED + 1, 4)]));
     }
 
     #[test]
@@ -90,6 +90,6 @@ mod tests {
         directed.insert(jid(0, 1_000));
         assert_eq!(directed.bytes, bytes, "it is there already");
         directed.take();
-        assert!(directed.bytes == 0 && directed.has_room_for([&jid(0, 1_000)]));
+        assert!(directed.bytes == 0 && directed.has_capacity_for([&jid(0, 1_000)]));
     }
 }

@@ -14,7 +14,7 @@ impl SessionState {
     }
 
     /// The presence that other users have seen.
-    pub(crate) fn told_presence(&self) -> Option<&Stanza> {
+    pub(crate) fn announced_presence(&self) -> Option<&Stanza> {
         self.presence.as_ref().filter(|_| self.invisible.is_none())
     }
 

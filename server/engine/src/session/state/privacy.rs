@@ -253,8 +253,8 @@ impl SessionState {
         };
         let mut effects = Vec::new();
         for (contact, subscription) in self.contacts.iter() {
-            if let Some(presence) = self.told_presence().filter(|_| subscription.is_from()) {
-                let mut tell = |peer: Jid| match change(&peer, Kinds::PRESENCE_OUT) {
+            if let Some(presence) = self.announced_presence().filter(|_| subscription.is_from()) {
+                let mut update_peer = |peer: Jid| match change(&peer, Kinds::PRESENCE_OUT) {
                     Some(true) => effects.push(Effect::Route(presence.with_to(peer))),
                     Some(false) => effects.push(Effect::Route(self.unavailable().with_to(peer))),
                     None => {}
@@ -262,9 +262,9 @@ impl SessionState {
                 let sessions = if single { sessions_of(contact) } else { Vec::new() };
                 // The resources of a contact on another server are unknown here, so the rule for its account applies.
                 if sessions.is_empty() && (!single || contact.domain() != self.account.domain()) {
-                    tell(contact.clone().into());
+                    update_peer(contact.clone().into());
                 }
-                sessions.into_iter().for_each(|jid| tell(jid.into()));
+                sessions.into_iter().for_each(|jid| update_peer(jid.into()));
             }
             if subscription.is_to() {
                 effects.extend(self.contact_presence_changes(contact, &change, keys, sessions_of));
@@ -272,7 +272,7 @@ impl SessionState {
         }
         // Receivers of directed presence who got no broadcast.
         let told =
-            |peer: &Jid| self.told_presence().is_some() && self.subscription(&peer.to_bare()).is_from();
+            |peer: &Jid| self.announced_presence().is_some() && self.subscription(&peer.to_bare()).is_from();
         let gone = |peer: &&Jid| change(peer, Kinds::PRESENCE_OUT) == Some(false);
         let gone: Vec<Jid> = self.directed.iter().filter(gone).cloned().collect();
         let untold = gone.iter().filter(|peer| !told(peer));

@@ -20,7 +20,7 @@ use crate::core::pipeline::is_of_account;
 /// their server is lost.
 const MAX_SEEN_BYTES: usize = 128 << 10;
 
-/// An address without a subscription is remembered only below this size, so that strangers leave room for contacts.
+/// An address without a subscription is remembered only below this size, so that strangers leave space for contacts.
 const MAX_SEEN_BYTES_FOR_STRANGERS: usize = MAX_SEEN_BYTES / 2;
 
 /// The id of the pings that the server sends to a room for the session. The client does not get their answers.
@@ -66,7 +66,7 @@ impl Addresses {
 
 /// Whether the client is in a room of another server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Standing {
+enum JoinState {
     /// The room has confirmed the occupant.
     Joined,
     /// The client was told that it has left, because the server is lost. The room may still have the occupant.
@@ -78,7 +78,7 @@ enum Standing {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct RemoteRoom {
     occupant: Jid,
-    standing: Standing,
+    join_state: JoinState,
 }
 
 /// The state of a session with regard to other servers. It moves with the session, so its fields never change.
@@ -126,9 +126,9 @@ impl Remote {
     /// The client has sent available presence to `target`.
     pub(super) fn note_directed(&mut self, target: &Jid) {
         if let Some(room) = self.rooms.get_mut(&target.to_bare())
-            && room.standing == Standing::Lost
+            && room.join_state == JoinState::Lost
         {
-            room.standing = Standing::Rejoining;
+            room.join_state = JoinState::Rejoining;
         }
     }
 }
@@ -211,7 +211,9 @@ impl SessionState {
         }
         let directed = &self.directed;
         self.remote.rooms.retain(|_, room| directed.contains(&room.occupant));
-        self.remote.rooms.insert(room, RemoteRoom { occupant: occupant.clone(), standing: Standing::Joined });
+        self.remote
+            .rooms
+            .insert(room, RemoteRoom { occupant: occupant.clone(), join_state: JoinState::Joined });
         is_changed
     }
 
@@ -220,7 +222,7 @@ impl SessionState {
         let room = occupant.to_bare();
         // Other cases are the answer to a departure after which the client has asked to enter again, or the server's own
         // notice of a loss.
-        let is_in = |known: &RemoteRoom| known.standing == Standing::Joined && known.occupant == *occupant;
+        let is_in = |known: &RemoteRoom| known.join_state == JoinState::Joined && known.occupant == *occupant;
         if !self.remote.rooms.get(&room).is_some_and(is_in) {
             return false;
         }
@@ -237,8 +239,8 @@ impl SessionState {
     /// A room that refuses another nickname keeps the present one (XEP-0045 §7.6).
     fn see_refusal(&mut self, from: &Jid) -> bool {
         let Some(room) = self.remote.rooms.get_mut(&from.to_bare()) else { return false };
-        if room.standing == Standing::Rejoining {
-            room.standing = Standing::Lost;
+        if room.join_state == JoinState::Rejoining {
+            room.join_state = JoinState::Lost;
         }
         room.occupant != *from && self.forget_target(from)
     }
@@ -260,9 +262,9 @@ impl SessionState {
             .map(|jid| Effect::Deliver(presence(PresenceType::Unavailable, jid, &self.account)))
             .collect();
         for room in self.remote.rooms.values_mut() {
-            let is_in = room.standing == Standing::Joined && self.directed.contains(&room.occupant);
+            let is_in = room.join_state == JoinState::Joined && self.directed.contains(&room.occupant);
             if is_in && room.occupant.domain() == domain {
-                room.standing = Standing::Lost;
+                room.join_state = JoinState::Lost;
                 effects.push(Effect::Deliver(removal(&room.occupant, &self.jid)));
             }
         }
@@ -276,22 +278,22 @@ impl SessionState {
         let is_probing = self.presence.is_some() && self.invisible != Some(false);
         for (contact, subscription) in self.contacts.iter().filter(|(jid, _)| jid.domain() == domain) {
             let shown =
-                self.told_presence().filter(|_| subscription.is_from() && self.may_be_seen_by(contact));
+                self.announced_presence().filter(|_| subscription.is_from() && self.may_be_seen_by(contact));
             effects.extend(shown.map(|shown| Effect::Route(shown.with_to(contact.clone()))));
             if is_probing && subscription.is_to() && self.wants_to_see(contact) {
                 effects.push(Effect::Route(presence(PresenceType::Probe, &self.account, contact)));
             }
         }
-        for RemoteRoom { occupant, standing } in self.remote.rooms.values() {
-            match standing {
+        for RemoteRoom { occupant, join_state } in self.remote.rooms.values() {
+            match join_state {
                 _ if occupant.domain() != domain || !self.directed.contains(occupant) => {}
-                Standing::Joined => effects.push(Effect::Route(room_ping(&self.jid, occupant))),
+                JoinState::Joined => effects.push(Effect::Route(room_ping(&self.jid, occupant))),
                 // The client believes that it has left, so the room has to drop the occupant too.
-                Standing::Lost => effects.extend([
+                JoinState::Lost => effects.extend([
                     Effect::Route(self.unavailable().with_to(occupant.clone())),
                     Effect::Session(SessionChange::Undirected(occupant.clone())),
                 ]),
-                Standing::Rejoining => {}
+                JoinState::Rejoining => {}
             }
         }
         effects
@@ -319,7 +321,7 @@ impl SessionState {
         let room = answer.from().and_then(|from| self.remote.rooms.get(&from.to_bare()));
         match room {
             // The room is told too, so that a misunderstood error leaves no ghost.
-            Some(RemoteRoom { occupant, standing: Standing::Joined }) if !may_be_joined => vec![
+            Some(RemoteRoom { occupant, join_state: JoinState::Joined }) if !may_be_joined => vec![
                 Effect::Route(self.unavailable().with_to(occupant.clone())),
                 Effect::Deliver(removal(occupant, &self.jid)),
             ],
@@ -388,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_leave_room_for_contacts_and_probes_add_one_receiver() {
+    fn strangers_leave_space_for_contacts_and_probes_add_one_receiver() {
         let mut state = session();
         for number in 0..1_000 {
             state.see_remote(&available(&format!("stranger@e/{number:0>500}")));

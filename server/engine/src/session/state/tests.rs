@@ -75,8 +75,8 @@ fn a_change_while_the_roster_is_loaded_for_the_client_is_pushed_after_it() {
     for version in [8, 10, 9] {
         assert!(state.on_event(push(version)).is_empty(), "the client did not ask yet");
     }
-    assert_eq!(state.roster_told(8), Some(8), "9 and 10 are to be asked for");
-    assert_eq!(state.roster_told(10), None);
+    assert_eq!(state.roster_sent(8), Some(8), "9 and 10 are to be asked for");
+    assert_eq!(state.roster_sent(10), None);
     assert!(matches!(&state.on_event(push(11))[..], [Effect::Deliver(push)] if push.id() == Some("11")));
     let missing = state.on_event(push(13));
     assert!(

@@ -227,7 +227,7 @@ impl ReceivedStanzas {
 
     /// Whether the server may read more from the client.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.counter.lock().unhandled_stanzas() < MAX_UNHANDLED_STANZAS
     }
 
@@ -447,6 +447,14 @@ impl Drop for AckGuard {
     }
 }
 
+impl ReceivedStanzas {
+    /// The former name of [`ReceivedStanzas::has_capacity`].
+    #[deprecated(since = "0.4.0", note = "renamed to `ReceivedStanzas::has_capacity`")]
+    pub fn has_room(&self) -> bool {
+        self.has_capacity()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
@@ -476,13 +484,13 @@ mod tests {
     async fn the_number_of_unhandled_stanzas_is_bounded() {
         let received = ReceivedStanzas::new(Count(0), Arc::default());
         let mut guards: Vec<AckGuard> = (0..MAX_UNHANDLED_STANZAS).map(|_| received.begin()).collect();
-        assert!(!received.has_room());
+        assert!(!received.has_capacity());
         let room = received.room();
         tokio::pin!(room);
         assert!(room.as_mut().now_or_never().is_none());
         guards.swap_remove(0);
         room.await;
-        assert!(received.has_room());
+        assert!(received.has_capacity());
     }
 }
 

@@ -61,7 +61,7 @@ fn a_notification_says_nothing_of_a_message_unless_it_is_to() {
     let message = message();
     let says = |sender, body| {
         let config = config::Push { sender, body, ..config::Push::default() };
-        String::from(&summary(&config, Some(3), &News::of(Some(&message))).to_element())
+        String::from(&summary(&config, Some(3), &MessageSummary::of(Some(&message))).to_element())
     };
     let plain = says(false, false);
     assert!(
@@ -131,7 +131,7 @@ async fn a_service_is_told_of_more_when_it_has_answered() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, again).await.expect("it is told of the rest");
+    tokio::time::timeout(SERVICE_ANSWER_TIMEOUT, again).await.expect("it is told of the rest");
 }
 
 /// If one of two services answers late, only this one gets a further notification. The other one already knows of all messages.
@@ -175,7 +175,7 @@ async fn what_one_service_lacks_is_told_to_no_other() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, ended).await.expect("the slow one is told of the rest");
+    tokio::time::timeout(SERVICE_ANSWER_TIMEOUT, ended).await.expect("the slow one is told of the rest");
     assert!(
         node.storage
             .ask(GetPrivate { user: alice(), namespace: PUSH.to_owned(), key: other.to_owned() })

@@ -136,8 +136,8 @@ impl Room {
         let is_muted =
             || self.occupants.values().any(|it| it.user == sender.user && it.role == Role::Visitor);
         // Strangers must not fill the list, because the admins need it for bans.
-        let has_room = self.members.len() < self.facts.config.rooms.affiliations / 2;
-        if self.affiliation(&sender.user) >= Affiliation::Member || is_open && has_room && !is_muted() {
+        let has_capacity = self.members.len() < self.facts.config.rooms.affiliations / 2;
+        if self.affiliation(&sender.user) >= Affiliation::Member || is_open && has_capacity && !is_muted() {
             let reason = match self.members.get(&sender.user) {
                 Some(member) => member.reason.clone(),
                 None => Some(UNAPPROVED.to_owned()),

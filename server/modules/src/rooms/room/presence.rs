@@ -106,8 +106,13 @@ impl Room {
     /// Refuses a nickname for a further client.
     fn check_nick(&self, nick: &str, user: &BareJid) -> Handled {
         self.check_nick_owner(nick, user)?;
-        let has_room = self.occupants.get(nick).is_none_or(|occupant| occupant.devices.len() < MAX_DEVICES);
-        require(has_room, StanzaCondition::ResourceConstraint, "too many of your clients have this nickname")
+        let has_capacity =
+            self.occupants.get(nick).is_none_or(|occupant| occupant.devices.len() < MAX_DEVICES);
+        require(
+            has_capacity,
+            StanzaCondition::ResourceConstraint,
+            "too many of your clients have this nickname",
+        )
     }
 
     fn enter(
@@ -179,8 +184,8 @@ impl Room {
         let (affiliation, options) = (self.affiliation(user), &self.settings.options);
         let limit = self.facts.config.rooms.occupants.min(options.max_occupants.unwrap_or(usize::MAX));
         let limit = if affiliation >= Affiliation::Admin { limit + EXTRA_ADMINS } else { limit };
-        let has_room = self.occupants.len() < limit || self.occupants.contains_key(nick);
-        require(has_room, StanzaCondition::ServiceUnavailable, "the room is full")
+        let has_capacity = self.occupants.len() < limit || self.occupants.contains_key(nick);
+        require(has_capacity, StanzaCondition::ServiceUnavailable, "the room is full")
             .map_err(|error| StanzaError { error_type: ErrorType::Wait, ..error })
     }
 

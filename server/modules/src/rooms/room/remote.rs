@@ -230,7 +230,7 @@ impl Room {
     pub(crate) fn check_remote_clients(&mut self) {
         let (config, now) = (&self.facts.config, self.facts.now);
         let interval = Duration::from_secs(config.rooms.remote_ping_s);
-        let patience = Duration::from_secs(config.rooms.remote_timeout_s.max(config.limits.resume_s));
+        let answer_timeout = Duration::from_secs(config.rooms.remote_timeout_s.max(config.limits.resume_s));
         let lost_after = Duration::from_secs(config.federation.lost_after_s);
         self.remote.activity.retain(|client, _| self.nicks.contains_key(client));
         for (domain, clients) in &self.remote.by_domain {
@@ -247,7 +247,7 @@ impl Room {
                     (Some(pinged), None) => now.since(pinged) >= pinged.since(activity.seen),
                     (None, None) => now.since(activity.seen) >= interval,
                 };
-                if activity.pinged.is_some() && now.since(activity.seen) >= interval + patience {
+                if activity.pinged.is_some() && now.since(activity.seen) >= interval + answer_timeout {
                     self.reviews.push_back(Review::Ended(client.clone()));
                 } else if is_due {
                     activity.pinged = Some(now);

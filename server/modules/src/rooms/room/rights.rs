@@ -369,8 +369,8 @@ impl Room {
             StanzaCondition::Conflict,
             "the room needs an owner: appoint another one first",
         )?;
-        let has_room = added == 0 || self.members.len() + added <= self.facts.config.rooms.affiliations;
-        require(has_room, StanzaCondition::ResourceConstraint, "the room has too many members and bans")?;
+        let has_capacity = added == 0 || self.members.len() + added <= self.facts.config.rooms.affiliations;
+        require(has_capacity, StanzaCondition::ResourceConstraint, "the room has too many members and bans")?;
         changes.iter().for_each(|change| self.change_affiliation(change, actor));
         if changes.iter().any(|change| change.user.node().is_none()) {
             self.review_all();

@@ -19,7 +19,7 @@ const MARKER: &str = "<displayed xmlns='urn:xmpp:chat-markers:0' id='1'/>";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 /// A room, and the clients that have written to it.
-struct Scene {
+struct Fixture {
     node: NodeContext,
     now: Timestamp,
     room: Room,
@@ -49,11 +49,11 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
     }
 }
 
-impl Scene {
+impl Fixture {
     fn new(change: impl FnOnce(&mut Config)) -> Self {
         let (node, now) = (crate::testing::context(), Timestamp::from_millis(1).after(1_000 * DAY));
         node.configure(change);
-        Scene {
+        Fixture {
             room: Room::new(address(), Rows::default(), facts(&node, now)),
             node,
             now,
@@ -64,11 +64,11 @@ impl Scene {
 
     /// A persistent room with its owner in it.
     async fn open(change: impl FnOnce(&mut Config)) -> Self {
-        let mut scene = Scene::new(change);
+        let mut fixture = Fixture::new(change);
         let create = Change::Create { owner: client("owner").to_bare(), options: Vec::new() };
-        scene.step(|room| room.apply_change(create).unwrap()).await;
-        scene.enter("owner").await;
-        scene
+        fixture.step(|room| room.apply_change(create).unwrap()).await;
+        fixture.enter("owner").await;
+        fixture
     }
 
     async fn step(&mut self, action: impl FnOnce(&mut Room)) {
@@ -186,135 +186,142 @@ impl Scene {
 
 #[tokio::test]
 async fn a_user_who_sends_too_fast_is_refused_for_a_while_and_others_are_not() {
-    let mut scene =
-        Scene::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (60, 20)).await;
-    scene.enter("other").await;
+    let mut fixture =
+        Fixture::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (60, 20))
+            .await;
+    fixture.enter("other").await;
     // The join has taken one stanza of the burst, and the room tolerates one that is a second early.
     for _ in 0..20 {
-        assert!(scene.say("owner", "hello").await.contains("hello"));
+        assert!(fixture.say("owner", "hello").await.contains("hello"));
     }
-    assert!(scene.say("owner", "hello").await.contains("<resource-constraint"));
-    assert!(scene.say("other", "hello").await.contains("hello"));
-    scene.wait(Duration::from_secs(2)).await;
-    assert!(scene.say("owner", "hello").await.contains("hello"));
-    assert!(scene.say("owner", &"long".repeat(2_000)).await.contains("<resource-constraint"));
+    assert!(fixture.say("owner", "hello").await.contains("<resource-constraint"));
+    assert!(fixture.say("other", "hello").await.contains("hello"));
+    fixture.wait(Duration::from_secs(2)).await;
+    assert!(fixture.say("owner", "hello").await.contains("hello"));
+    assert!(fixture.say("owner", &"long".repeat(2_000)).await.contains("<resource-constraint"));
 }
 
 #[tokio::test]
 async fn a_room_that_its_owner_does_not_configure_opens_by_itself() {
-    let mut scene = Scene::new(|_| ());
-    assert!(scene.enter("owner").await.contains("code='201'"));
-    assert!(scene.enter("guest").await.contains("<item-not-found"));
-    scene.wait(Duration::from_secs(5 * 60)).await;
-    assert!(scene.enter("guest").await.contains("<subject"));
+    let mut fixture = Fixture::new(|_| ());
+    assert!(fixture.enter("owner").await.contains("code='201'"));
+    assert!(fixture.enter("guest").await.contains("<item-not-found"));
+    fixture.wait(Duration::from_secs(5 * 60)).await;
+    assert!(fixture.enter("guest").await.contains("<subject"));
 }
 
 #[tokio::test]
 async fn history_and_archive_keep_their_limits() {
-    let mut scene =
-        Scene::open(|config| (config.rooms.history, config.rooms.archive_messages) = (2, 3)).await;
+    let mut fixture =
+        Fixture::open(|config| (config.rooms.history, config.rooms.archive_messages) = (2, 3)).await;
     for text in ["one", "two", "three", "four", "five"] {
-        scene.say("owner", text).await;
+        fixture.say("owner", text).await;
     }
-    scene.reload().await;
-    let history = scene.enter("guest").await;
+    fixture.reload().await;
+    let history = fixture.enter("guest").await;
     assert!(history.contains("four") && history.contains("five") && !history.contains("three"), "{history}");
-    let head = scene.head().await.unwrap();
+    let head = fixture.head().await.unwrap();
     assert_eq!((head.messages, head.deleted_messages), (2..5, 2));
 }
 
 #[tokio::test]
 async fn messages_expire_and_so_do_events() {
-    let mut scene = Scene::open(|config| config.archive.retention_days = 10).await;
-    scene.say("owner", "ancient").await;
-    scene.wait(5 * DAY).await;
-    scene.say("owner", "recent").await;
-    assert_eq!(scene.room.overdue_expiry(), None);
-    scene.wait(7 * DAY).await;
-    let expiry = scene.room.overdue_expiry().unwrap();
-    let last = stored::last_message_before(&scene.node, &address(), expiry).await.unwrap();
-    scene.step(|room| room.expire_messages(last, expiry)).await;
-    assert_eq!(scene.rows(RoomPart::EventsAfter(0)).await, 0);
-    scene.reload().await;
-    let history = scene.enter("guest").await;
+    let mut fixture = Fixture::open(|config| config.archive.retention_days = 10).await;
+    fixture.say("owner", "ancient").await;
+    fixture.wait(5 * DAY).await;
+    fixture.say("owner", "recent").await;
+    assert_eq!(fixture.room.overdue_expiry(), None);
+    fixture.wait(7 * DAY).await;
+    let expiry = fixture.room.overdue_expiry().unwrap();
+    let last = stored::last_message_before(&fixture.node, &address(), expiry).await.unwrap();
+    fixture.step(|room| room.expire_messages(last, expiry)).await;
+    assert_eq!(fixture.rows(RoomPart::EventsAfter(0)).await, 0);
+    fixture.reload().await;
+    let history = fixture.enter("guest").await;
     assert!(history.contains("recent") && !history.contains("ancient"), "{history}");
-    assert_eq!(scene.room.overdue_expiry(), None);
+    assert_eq!(fixture.room.overdue_expiry(), None);
 }
 
 #[tokio::test]
 async fn another_node_completes_the_destruction_of_a_large_room_and_no_row_is_left() {
-    let mut scene = Scene::open(|config| config.rooms.broadcast_occupants = 1).await;
+    let mut fixture = Fixture::open(|config| config.rooms.broadcast_occupants = 1).await;
     for number in 0..400 {
-        scene.enter(&format!("u{number}")).await;
+        fixture.enter(&format!("u{number}")).await;
     }
-    scene.say("owner", "last words").await;
-    scene.step(|room| room.apply_change(Change::Destroy { alternative: None, reason: None }).unwrap()).await;
-    assert!(scene.room.has_work(), "the destruction should need several steps");
-    scene.reload().await;
+    fixture.say("owner", "last words").await;
+    fixture
+        .step(|room| room.apply_change(Change::Destroy { alternative: None, reason: None }).unwrap())
+        .await;
+    assert!(fixture.room.has_work(), "the destruction should need several steps");
+    fixture.reload().await;
     for _ in 0..3 {
-        scene.wait(Duration::from_secs(10)).await;
+        fixture.wait(Duration::from_secs(10)).await;
     }
     assert!(
-        scene.clients.values().all(|(state, read)| state.is_none() && read.matches("<destroy").count() == 1)
+        fixture
+            .clients
+            .values()
+            .all(|(state, read)| state.is_none() && read.matches("<destroy").count() == 1)
     );
-    assert_eq!(scene.head().await, None);
+    assert_eq!(fixture.head().await, None);
     for part in [RoomPart::Settings, RoomPart::Affiliations, RoomPart::Occupants, RoomPart::EventsAfter(0)] {
-        assert_eq!(scene.rows(part).await, 0, "{part:?}");
+        assert_eq!(fixture.rows(part).await, 0, "{part:?}");
     }
 }
 
 #[tokio::test]
 async fn occupants_are_told_when_the_service_is_turned_off() {
-    let mut scene = Scene::open(|_| ()).await;
-    scene.node.configure(|config| config.rooms.service = false);
-    scene.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
-    assert!(scene.clients[&client("owner")].1.contains("code='332'"));
-    assert_eq!(scene.rows(RoomPart::Settings).await, 1, "a persistent room stays");
+    let mut fixture = Fixture::open(|_| ()).await;
+    fixture.node.configure(|config| config.rooms.service = false);
+    fixture.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
+    assert!(fixture.clients[&client("owner")].1.contains("code='332'"));
+    assert_eq!(fixture.rows(RoomPart::Settings).await, 1, "a persistent room stays");
 }
 
 #[tokio::test]
 async fn a_full_disk_refuses_messages_but_lets_occupants_leave() {
-    let mut scene = Scene::open(|_| ()).await;
-    scene.is_disk_full = true;
-    assert!(scene.say("owner", "hello").await.contains("no free disk space"));
+    let mut fixture = Fixture::open(|_| ()).await;
+    fixture.is_disk_full = true;
+    assert!(fixture.say("owner", "hello").await.contains("no free disk space"));
     let exit = format!("<presence to='{}/owner' type='unavailable'/>", address());
-    assert!(scene.send("owner", &exit).await.contains("code='110'"));
+    assert!(fixture.send("owner", &exit).await.contains("code='110'"));
 }
 
 #[tokio::test]
 async fn markers_and_requests_have_limits_of_their_own() {
-    let mut scene =
-        Scene::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (1, 20)).await;
-    scene.enter("other").await;
+    let mut fixture =
+        Fixture::open(|config| (config.rooms.messages_per_minute, config.rooms.message_burst) = (1, 20))
+            .await;
+    fixture.enter("other").await;
     let request =
         format!("<iq type='get' id='v' to='{}/other'><query xmlns='jabber:iq:version'/></iq>", address());
     for _ in 0..200 {
-        assert!(scene.post("owner", "m", MARKER).await.contains("<displayed"));
-        assert_eq!(scene.send("owner", &request).await, "");
+        assert!(fixture.post("owner", "m", MARKER).await.contains("<displayed"));
+        assert_eq!(fixture.send("owner", &request).await, "");
     }
-    assert!(scene.post("owner", "m", MARKER).await.contains("<resource-constraint"));
-    assert!(scene.send("owner", &request).await.contains("<resource-constraint"));
-    assert!(scene.say("owner", "hello").await.contains("hello"));
+    assert!(fixture.post("owner", "m", MARKER).await.contains("<resource-constraint"));
+    assert!(fixture.send("owner", &request).await.contains("<resource-constraint"));
+    assert!(fixture.say("owner", "hello").await.contains("hello"));
 }
 
 #[tokio::test]
 async fn the_history_outlasts_markers_a_move_a_lower_limit_and_the_end_of_the_archive() {
-    let mut scene = Scene::open(|config| config.rooms.messages_per_minute = 0).await;
+    let mut fixture = Fixture::open(|config| config.rooms.messages_per_minute = 0).await;
     for text in ["first", "second"] {
-        scene.say("owner", text).await;
+        fixture.say("owner", text).await;
         for _ in 0..600 {
-            scene.post("owner", "m", MARKER).await;
+            fixture.post("owner", "m", MARKER).await;
         }
     }
-    scene.configure("historylength", "1").await;
-    scene.reload().await;
-    assert!(!scene.enter("a").await.contains("first"));
-    scene.configure("historylength", "").await;
-    scene.configure("enablearchiving", "false").await;
+    fixture.configure("historylength", "1").await;
+    fixture.reload().await;
+    assert!(!fixture.enter("a").await.contains("first"));
+    fixture.configure("historylength", "").await;
+    fixture.configure("enablearchiving", "false").await;
     for guest in ["b", "c"] {
-        let history = scene.enter(guest).await;
+        let history = fixture.enter(guest).await;
         assert!(history.contains("first") && history.contains("second"), "{history}");
-        scene.reload().await;
+        fixture.reload().await;
     }
 }
 
@@ -324,25 +331,25 @@ async fn a_retraction_of_any_version_removes_all_versions_and_nothing_else() {
         format!("<body>{text}</body><replace xmlns='urn:xmpp:message-correct:0' id='{id}'/>")
     };
     for retracted in ["b", "c", "d"] {
-        let mut scene = Scene::open(|config| config.rooms.messages_per_minute = 0).await;
-        scene.enter("other").await;
-        scene.post("owner", "a", "<body>kept earlier use of the id</body>").await;
-        scene.post("owner", "a", "<body>secret</body><origin-id xmlns='urn:xmpp:sid:0' id='b'/>").await;
-        scene.post("other", "x", &correction("kept text of another user", "a")).await;
-        scene.post("owner", "c", &correction("secret", "a")).await;
+        let mut fixture = Fixture::open(|config| config.rooms.messages_per_minute = 0).await;
+        fixture.enter("other").await;
+        fixture.post("owner", "a", "<body>kept earlier use of the id</body>").await;
+        fixture.post("owner", "a", "<body>secret</body><origin-id xmlns='urn:xmpp:sid:0' id='b'/>").await;
+        fixture.post("other", "x", &correction("kept text of another user", "a")).await;
+        fixture.post("owner", "c", &correction("secret", "a")).await;
         // More tombstones than one step has room for.
         for number in 0..300 {
-            scene.post("owner", &format!("n{number}"), &correction("secret", "a")).await;
+            fixture.post("owner", &format!("n{number}"), &correction("secret", "a")).await;
         }
-        scene.post("owner", "d", &correction("secret", "c")).await;
-        scene.post("owner", "a", "<body>kept later use of the id</body>").await;
-        scene.post("owner", "e", &correction("kept correction of it", "a")).await;
-        scene
+        fixture.post("owner", "d", &correction("secret", "c")).await;
+        fixture.post("owner", "a", "<body>kept later use of the id</body>").await;
+        fixture.post("owner", "e", &correction("kept correction of it", "a")).await;
+        fixture
             .post("owner", "r", &format!("<retract xmlns='urn:xmpp:message-retract:1' id='{retracted}'/>"))
             .await;
-        assert!(!scene.enter("guest").await.contains("secret"), "{retracted}");
-        scene.wait(Duration::ZERO).await;
-        let archive = scene.archive().await;
+        assert!(!fixture.enter("guest").await.contains("secret"), "{retracted}");
+        fixture.wait(Duration::ZERO).await;
+        let archive = fixture.archive().await;
         assert_eq!(
             (archive.matches("secret").count(), archive.matches("kept").count()),
             (0, 4),
@@ -353,40 +360,41 @@ async fn a_retraction_of_any_version_removes_all_versions_and_nothing_else() {
 
 #[tokio::test]
 async fn hidden_occupants_are_shown_when_the_room_is_small_again() {
-    let mut scene = Scene::open(|config| config.rooms.broadcast_occupants = 2).await;
-    let sees =
-        |scene: &Scene, nick| scene.clients[&client("owner")].1.contains(&format!("{}/{nick}'", address()));
+    let mut fixture = Fixture::open(|config| config.rooms.broadcast_occupants = 2).await;
+    let sees = |fixture: &Fixture, nick| {
+        fixture.clients[&client("owner")].1.contains(&format!("{}/{nick}'", address()))
+    };
     for user in ["early", "late", "later"] {
-        scene.enter(user).await;
+        fixture.enter(user).await;
     }
     let exit = |nick| format!("<presence to='{}/{nick}' type='unavailable'/>", address());
-    scene.send("later", &exit("later")).await;
-    assert!(!sees(&scene, "late"));
-    scene.send("early", &exit("early")).await;
-    assert!(sees(&scene, "late"));
+    fixture.send("later", &exit("later")).await;
+    assert!(!sees(&fixture, "late"));
+    fixture.send("early", &exit("early")).await;
+    assert!(sees(&fixture, "late"));
 
-    scene.enter("last").await;
-    assert!(!sees(&scene, "last"));
-    scene.node.configure(|config| config.rooms.broadcast_occupants = 3);
-    scene.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
-    assert!(sees(&scene, "last"));
+    fixture.enter("last").await;
+    assert!(!sees(&fixture, "last"));
+    fixture.node.configure(|config| config.rooms.broadcast_occupants = 3);
+    fixture.step(|room| room.check_sessions(|_| Some(BindIndex(1)))).await;
+    assert!(sees(&fixture, "last"));
 }
 
 #[tokio::test]
 async fn a_tombstone_outlasts_the_rows_of_its_room_and_then_expires() {
-    let mut scene = Scene::open(|config| config.rooms.messages_per_minute = 0).await;
+    let mut fixture = Fixture::open(|config| config.rooms.messages_per_minute = 0).await;
     for _ in 0..3 * messages::DELETIONS_PER_STEP {
-        scene.say("owner", "hello").await;
+        fixture.say("owner", "hello").await;
     }
     let alternative = Some(BareJid::new("#new@conference.localhost").unwrap());
-    scene.step(|room| room.apply_change(Change::Destroy { alternative, reason: None }).unwrap()).await;
-    scene.wait(DAY).await;
-    scene.wait(28 * DAY).await;
-    assert_eq!(scene.head().await, None);
-    scene.reload().await;
-    assert!(scene.enter("owner").await.contains(">xmpp:%23new@conference.localhost?join</gone>"));
-    scene.wait(DAY).await;
-    assert!(scene.enter("guest").await.contains("code='201'"));
+    fixture.step(|room| room.apply_change(Change::Destroy { alternative, reason: None }).unwrap()).await;
+    fixture.wait(DAY).await;
+    fixture.wait(28 * DAY).await;
+    assert_eq!(fixture.head().await, None);
+    fixture.reload().await;
+    assert!(fixture.enter("owner").await.contains(">xmpp:%23new@conference.localhost?join</gone>"));
+    fixture.wait(DAY).await;
+    assert!(fixture.enter("guest").await.contains("code='201'"));
 }
 
 /// XEP-0045 §16.5, XEP-0313 §4.1 and XEP-0486. Libraries discard a form in which a field has another type than they know.
@@ -410,20 +418,20 @@ async fn all_fields_of_all_forms_have_their_registered_types() {
         ("list-multi", "presencebroadcast ids"),
         ("jid-single", "muc#jid with"),
     ];
-    let mut scene = Scene::open(|_| ()).await;
-    scene.configure("moderatedroom", "true").await;
-    scene.configure("maxusers", "77").await;
-    scene.post("owner", "s", "<subject>s</subject>").await;
-    scene
+    let mut fixture = Fixture::open(|_| ()).await;
+    fixture.configure("moderatedroom", "true").await;
+    fixture.configure("maxusers", "77").await;
+    fixture.post("owner", "s", "<subject>s</subject>").await;
+    fixture
         .ask(
             "owner",
             "set",
             "<vCard xmlns='vcard-temp'><PHOTO><TYPE>image/png</TYPE><BINVAL>AAAA</BINVAL></PHOTO></vCard>",
         )
         .await;
-    let mut read = scene.enter("guest").await;
+    let mut read = fixture.enter("guest").await;
     for namespace in [ns::MUC_OWNER, ns::DISCO_INFO, ns::REGISTER, ns::MAM] {
-        read += &scene.ask("owner", "get", &format!("<query xmlns='{namespace}'/>")).await;
+        read += &fixture.ask("owner", "get", &format!("<query xmlns='{namespace}'/>")).await;
     }
     let form = |kind: &str, field: &str| {
         format!(
@@ -431,11 +439,11 @@ async fn all_fields_of_all_forms_have_their_registered_types() {
             ns::MUC
         )
     };
-    scene.clients.get_mut(&client("owner")).unwrap().1.clear();
-    scene.send("guest", &format!("<message to='{}'>{}</message>", address(), form("request", ""))).await;
+    fixture.clients.get_mut(&client("owner")).unwrap().1.clear();
+    fixture.send("guest", &format!("<message to='{}'>{}</message>", address(), form("request", ""))).await;
     let registration = form("register", "<field var='muc#register_roomnick'><value>g</value></field>");
-    scene.ask("guest", "set", &format!("<query xmlns='{}'>{registration}</query>", ns::REGISTER)).await;
-    read += &scene.clients[&client("owner")].1;
+    fixture.ask("guest", "set", &format!("<query xmlns='{}'>{registration}</query>", ns::REGISTER)).await;
+    read += &fixture.clients[&client("owner")].1;
 
     let stanzas: Element = format!("<all xmlns='jabber:client'>{read}</all>").parse().unwrap();
     let parents = stanzas.children().flat_map(|stanza| stanza.children().chain([stanza]));
@@ -486,13 +494,13 @@ fn golden_bytes() {
 }
 
 /// A scene with federation, and `count` clients on each of `domains` other servers.
-async fn with_remote_clients(domains: usize, count: usize) -> Scene {
-    let mut scene = Scene::open(|config| config.federation.enabled = true).await;
+async fn with_remote_clients(domains: usize, count: usize) -> Fixture {
+    let mut fixture = Fixture::open(|config| config.federation.enabled = true).await;
     for (domain, user) in (0..domains).flat_map(|domain| (0..count).map(move |user| (domain, user))) {
         let entry = format!("<presence to='{}/{user}.{domain}'>{ENTER}</presence>", address());
-        scene.step(|room| receive_remote(room, &format!("u{user}@d{domain}/r"), &entry)).await;
+        fixture.step(|room| receive_remote(room, &format!("u{user}@d{domain}/r"), &entry)).await;
     }
-    scene
+    fixture
 }
 
 fn receive_remote(room: &mut Room, from: &str, xml: &str) {
@@ -509,77 +517,77 @@ fn receive_remote(room: &mut Room, from: &str, xml: &str) {
 }
 
 /// Lets time pass. Returns the number of pings that the room sends then.
-async fn pings_after(scene: &mut Scene, time: Duration) -> usize {
+async fn pings_after(fixture: &mut Fixture, time: Duration) -> usize {
     let mut pings = 0;
-    scene.now = scene.now.after(time);
+    fixture.now = fixture.now.after(time);
     let check = |room: &mut Room| {
         room.check_remote_clients();
         pings = room.draft.routed.len();
     };
-    scene.step(check).await;
+    fixture.step(check).await;
     pings
 }
 
 #[tokio::test]
 async fn a_silent_remote_client_gets_few_pings_and_stays_for_days() {
-    let mut scene = with_remote_clients(1, 1).await;
-    scene.reload().await;
+    let mut fixture = with_remote_clients(1, 1).await;
+    fixture.reload().await;
     let mut pings = 0;
     for _ in 0..72 {
-        pings += pings_after(&mut scene, DAY / 24).await;
+        pings += pings_after(&mut fixture, DAY / 24).await;
     }
-    assert_eq!((pings, scene.room.occupant_count()), (7, 2));
-    pings_after(&mut scene, DAY).await;
-    assert_eq!(scene.room.occupant_count(), 1);
+    assert_eq!((pings, fixture.room.occupant_count()), (7, 2));
+    pings_after(&mut fixture, DAY).await;
+    assert_eq!(fixture.room.occupant_count(), 1);
 }
 
 #[tokio::test]
 async fn a_room_that_misses_the_loss_of_a_server_notices_it_by_its_pings() {
-    let mut scene = with_remote_clients(1, 1).await;
+    let mut fixture = with_remote_clients(1, 1).await;
     let timeout = format!(
         "<iq type='error' id='room-ping-1' to='{}'><error type='wait'><remote-server-timeout xmlns='{}'/></error></iq>",
         address(),
         ns::STANZA_ERRORS
     );
     for occupants in [2, 1] {
-        scene.step(|room| receive_remote(room, "u0@d0/r", &timeout)).await;
-        assert_eq!(scene.room.occupant_count(), occupants);
-        assert_eq!(pings_after(&mut scene, Duration::from_secs(180)).await, occupants - 1);
+        fixture.step(|room| receive_remote(room, "u0@d0/r", &timeout)).await;
+        assert_eq!(fixture.room.occupant_count(), occupants);
+        assert_eq!(pings_after(&mut fixture, Duration::from_secs(180)).await, occupants - 1);
     }
 }
 
 #[tokio::test]
 async fn other_servers_fill_only_a_part_of_a_room_and_of_a_node() {
-    let mut scene = with_remote_clients(2, 1).await;
-    scene.node.configure(|config| config.rooms.remote_domains = 2);
+    let mut fixture = with_remote_clients(2, 1).await;
+    fixture.node.configure(|config| config.rooms.remote_domains = 2);
     let entry = |nick: &str| format!("<presence to='{}/{nick}'>{ENTER}</presence>", address());
     for (from, occupants) in [("x@d2/r", 3), ("y@d1/r", 4)] {
-        scene.step(|room| receive_remote(room, from, &entry(&from[..1]))).await;
-        assert_eq!(scene.room.occupant_count(), occupants);
+        fixture.step(|room| receive_remote(room, from, &entry(&from[..1]))).await;
+        assert_eq!(fixture.room.occupant_count(), occupants);
     }
-    scene.send("owner", &format!("<presence to='{}/owner' type='unavailable'/>", address())).await;
-    scene.step(|room| ["d0", "d1"].into_iter().for_each(|domain| room.remove_domain(domain))).await;
+    fixture.send("owner", &format!("<presence to='{}/owner' type='unavailable'/>", address())).await;
+    fixture.step(|room| ["d0", "d1"].into_iter().for_each(|domain| room.remove_domain(domain))).await;
     for (is_node_half_full, occupants) in [(true, 0), (false, 1)] {
         let enter = |room: &mut Room| {
             room.facts.is_node_half_full = is_node_half_full;
             receive_remote(room, "z@d0/r", &entry("z"));
         };
-        scene.step(enter).await;
-        assert_eq!(scene.room.occupant_count(), occupants);
+        fixture.step(enter).await;
+        assert_eq!(fixture.room.occupant_count(), occupants);
     }
 }
 
 #[tokio::test]
 async fn many_servers_make_the_steps_of_a_room_smaller() {
-    let mut scene = with_remote_clients(100, 1).await;
-    assert!(scene.say("owner", &"x".repeat(50_000)).await.contains("policy-violation"));
+    let mut fixture = with_remote_clients(100, 1).await;
+    assert!(fixture.say("owner", &"x".repeat(50_000)).await.contains("policy-violation"));
     let mut steps = 1;
-    scene.step(|room| (0..100).for_each(|domain| room.remove_domain(&format!("d{domain}")))).await;
-    while scene.room.has_work() {
+    fixture.step(|room| (0..100).for_each(|domain| room.remove_domain(&format!("d{domain}")))).await;
+    while fixture.room.has_work() {
         steps += 1;
-        scene.step(|_| ()).await;
+        fixture.step(|_| ()).await;
     }
     // The presences are 5,000 rows.
-    assert!(steps >= 9 && scene.room.occupant_count() == 1, "{steps}");
-    assert!(!scene.say("owner", &"x".repeat(50_000)).await.contains("policy-violation"));
+    assert!(steps >= 9 && fixture.room.occupant_count() == 1, "{steps}");
+    assert!(!fixture.say("owner", &"x".repeat(50_000)).await.contains("policy-violation"));
 }

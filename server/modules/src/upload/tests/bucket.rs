@@ -37,7 +37,7 @@ impl Objects {
     }
 }
 
-/// A site whose files go to a bucket. Juliet has room for three of them.
+/// A site whose files go to a bucket. Juliet has space for three of them.
 struct BucketSite {
     site: Site,
     url: String,

@@ -21,7 +21,7 @@ use althing_proto::stream::error::StreamCondition;
 
 use super::support::{Client, Node, cluster, message};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A component that passes each stanza to the test. It needs a permit for each one.
 struct Gateway {
@@ -59,7 +59,7 @@ impl Attached {
     }
 
     async fn next(&mut self) -> Stanza {
-        timeout(PATIENCE, self.shown.recv()).await.expect("nothing came").unwrap()
+        timeout(TEST_TIMEOUT, self.shown.recv()).await.expect("nothing came").unwrap()
     }
 
     /// The ids of the next `count` stanzas.
@@ -111,7 +111,7 @@ async fn t7_two_connections_on_two_nodes_share_the_senders() {
         tokio::select! {
             stanza = one.shown.recv() => of_one.push(stanza.unwrap().from().unwrap().to_bare()),
             stanza = two.shown.recv() => of_two.push(stanza.unwrap().from().unwrap().to_bare()),
-            () = tokio::time::sleep(PATIENCE) => panic!("{} and {} came", of_one.len(), of_two.len()),
+            () = tokio::time::sleep(TEST_TIMEOUT) => panic!("{} and {} came", of_one.len(), of_two.len()),
         }
     }
     assert!(of_one.iter().all(|user| !of_two.contains(user)), "one user has two connections");
@@ -136,7 +136,7 @@ async fn t7_what_a_connection_leaves_goes_to_another_node_in_order() {
             tokio::task::yield_now().await
         }
     };
-    let is_one = timeout(PATIENCE, async {
+    let is_one = timeout(TEST_TIMEOUT, async {
         tokio::select! { () = of_one => true, () = of_two => false }
     })
     .await;
@@ -161,7 +161,7 @@ async fn t7_the_share_of_a_node_that_is_declared_down_moves() {
     let mut pair = [one, two];
     send(&user, 0..1).await;
     let [one, two] = &mut pair;
-    let owner = timeout(PATIENCE, async {
+    let owner = timeout(TEST_TIMEOUT, async {
         tokio::select! { _ = one.shown.recv() => 0, _ = two.shown.recv() => 1 }
     });
     let owner = owner.await.expect("nobody got it");

@@ -104,16 +104,16 @@ impl StorageBackend for DelayedStore {
 }
 
 /// Bob is on the first node. Alice is on the second, which will be cut off.
-struct Scene {
+struct Fixture {
     log: Arc<Log>,
     nodes: Vec<Node>,
     alice: Client,
     bob: Client,
 }
 
-impl Scene {
+impl Fixture {
     /// Also returns the delays of Alice's node.
-    async fn new() -> (Scene, Arc<Delays>) {
+    async fn new() -> (Fixture, Arc<Delays>) {
         let lease = Lease::new(LeaseTimes { suspend: 10 * LONG, close: 20 * LONG, down: 30 * LONG });
         lease.begin_anew();
         lease.grant(boot_time(), 10 * LONG);
@@ -122,7 +122,7 @@ impl Scene {
         let (bob, alice) = (nodes[0].bind("b", "r").await, nodes[1].bind("a", "r").await);
         bob.send("<presence id='p'/>").await;
         let delays = Arc::clone(&nodes[1].delays);
-        (Scene { log, nodes, alice, bob }, delays)
+        (Fixture { log, nodes, alice, bob }, delays)
     }
 
     async fn send(&self, number: usize) {
@@ -171,127 +171,129 @@ impl Scene {
 
 #[actix_rt::test]
 async fn a_repeat_after_a_failed_resumption_has_only_messages_that_were_not_stored() {
-    let (mut scene, delays) = Scene::new().await;
-    let stream = scene.alice.enable(200).await;
-    scene.send(1).await;
+    let (mut fixture, delays) = Fixture::new().await;
+    let stream = fixture.alice.enable(200).await;
+    fixture.send(1).await;
     let _lost = delays.message_replies.lock().await;
-    scene.send(2).await;
+    fixture.send(2).await;
     // The third message has not reached the node.
-    assert_eq!(scene.repeat_unhandled(&stream, 1, 3).await, [1, 2, 3, 4]);
+    assert_eq!(fixture.repeat_unhandled(&stream, 1, 3).await, [1, 2, 3, 4]);
 }
 
 #[actix_rt::test]
 async fn a_message_arrives_once_if_the_record_of_its_stream_is_stored_late() {
-    let (mut scene, delays) = Scene::new().await;
+    let (mut fixture, delays) = Fixture::new().await;
     let (late, _lost) = (delays.records.lock().await, delays.message_replies.lock().await);
-    let stream = scene.alice.enable(200).await;
-    scene.send_and_release(1, late).await;
-    assert_eq!(scene.repeat_unhandled(&stream, 1, 1).await, [1, 2]);
+    let stream = fixture.alice.enable(200).await;
+    fixture.send_and_release(1, late).await;
+    assert_eq!(fixture.repeat_unhandled(&stream, 1, 1).await, [1, 2]);
 }
 
 #[actix_rt::test]
 async fn a_message_arrives_once_if_the_record_of_its_stream_is_confirmed_late() {
-    let (mut scene, delays) = Scene::new().await;
+    let (mut fixture, delays) = Fixture::new().await;
     let (late, _lost) = (delays.record_replies.lock().await, delays.message_replies.lock().await);
-    let stream = scene.alice.enable(200).await;
-    scene.send_and_release(1, late).await;
-    scene.send(2).await;
-    assert_eq!(scene.repeat_unhandled(&stream, 1, 2).await, [1, 2, 3]);
+    let stream = fixture.alice.enable(200).await;
+    fixture.send_and_release(1, late).await;
+    fixture.send(2).await;
+    assert_eq!(fixture.repeat_unhandled(&stream, 1, 2).await, [1, 2, 3]);
 }
 
 #[actix_rt::test]
 async fn a_message_behind_a_background_job_arrives_once() {
-    let (mut scene, delays) = Scene::new().await;
+    let (mut fixture, delays) = Fixture::new().await;
     let (late, _lost) = (delays.private_xml.lock().await, delays.message_replies.lock().await);
-    let stream = scene.alice.enable(200).await;
-    scene.alice.send(PRIVATE_XML).await;
-    scene.send_and_release(2, late).await;
-    assert_eq!(scene.repeat_unhandled(&stream, 2, 2).await, [2, 3]);
+    let stream = fixture.alice.enable(200).await;
+    fixture.alice.send(PRIVATE_XML).await;
+    fixture.send_and_release(2, late).await;
+    assert_eq!(fixture.repeat_unhandled(&stream, 2, 2).await, [2, 3]);
 }
 
 #[actix_rt::test]
 async fn messages_pass_a_background_job_that_does_not_end() {
     const COUNT: usize = 200;
-    let (mut scene, delays) = Scene::new().await;
+    let (mut fixture, delays) = Fixture::new().await;
     let _stuck = delays.private_xml.lock().await;
-    scene.alice.enable(200).await;
-    scene.alice.send(PRIVATE_XML).await;
+    fixture.alice.enable(200).await;
+    fixture.alice.send(PRIVATE_XML).await;
     let all = async {
         for number in 0..COUNT {
-            scene.send(number).await;
+            fixture.send(number).await;
         }
     };
     tokio::time::timeout(LONG, all).await.expect("only the first message waits");
-    scene.bob.until("</message>", COUNT).await;
+    fixture.bob.until("</message>", COUNT).await;
 }
 
 #[actix_rt::test]
 async fn a_node_that_has_lost_its_lease_does_not_replace_the_record_of_the_next_stream() {
-    let (mut scene, delays) = Scene::new().await;
+    let (mut fixture, delays) = Fixture::new().await;
     let late = delays.records.lock().await;
-    scene.alice.enable(200).await;
-    scene.nodes[1].context.lease.lose();
-    scene.log.append(None, NodeDown { node: scene.nodes[1].context.node_id, incarnation: Incarnation(1) });
-    let mut next = scene.nodes[0].bind("a", "r").await;
+    fixture.alice.enable(200).await;
+    fixture.nodes[1].context.lease.lose();
+    fixture
+        .log
+        .append(None, NodeDown { node: fixture.nodes[1].context.node_id, incarnation: Incarnation(1) });
+    let mut next = fixture.nodes[0].bind("a", "r").await;
     next.enable(200).await;
-    scene.release(late).await;
-    let record = scene.nodes[0].context.storage.ask(GetStream { jid: next.session.jid.clone() }).await;
+    fixture.release(late).await;
+    let record = fixture.nodes[0].context.storage.ask(GetStream { jid: next.session.jid.clone() }).await;
     assert_eq!(record.unwrap().unwrap().bind, next.session.index);
 }
 
 /// The sender's node is lost between commit and task, and no later message shows the gap.
 #[actix_rt::test]
 async fn the_last_message_of_a_burst_arrives_although_its_task_is_lost() {
-    let (mut scene, delays) = Scene::new().await;
-    scene.alice.enable(200).await;
+    let (mut fixture, delays) = Fixture::new().await;
+    fixture.alice.enable(200).await;
     for number in 1..20 {
-        scene.send(number).await;
+        fixture.send(number).await;
     }
-    scene.bob.until("id='n19'", 1).await;
+    fixture.bob.until("id='n19'", 1).await;
     let _lost = delays.message_replies.lock().await;
-    scene.send(20).await;
-    scene.cut_off();
-    scene.bob.until("id='n20'", 1).await;
-    assert!(scene.bob.ids().into_iter().eq(1..=20), "{:?}", scene.bob.ids());
+    fixture.send(20).await;
+    fixture.cut_off();
+    fixture.bob.until("id='n20'", 1).await;
+    assert!(fixture.bob.ids().into_iter().eq(1..=20), "{:?}", fixture.bob.ids());
 }
 
 /// Without offline messages only its number shows the message, and the store does not tell it at once.
 #[actix_rt::test]
 async fn a_message_that_is_only_archived_arrives_although_the_senders_node_is_lost_after_the_commit() {
-    let (mut scene, delays) = Scene::new().await;
-    scene.nodes.iter().for_each(|node| node.context.configure(|config| config.offline.enabled = false));
-    scene.alice.enable(200).await;
-    scene.send(1).await;
-    scene.bob.until("id='n1'", 1).await;
+    let (mut fixture, delays) = Fixture::new().await;
+    fixture.nodes.iter().for_each(|node| node.context.configure(|config| config.offline.enabled = false));
+    fixture.alice.enable(200).await;
+    fixture.send(1).await;
+    fixture.bob.until("id='n1'", 1).await;
     let _lost = delays.message_replies.lock().await;
-    scene.send(2).await;
-    scene.nodes[0].delays.fails_last_number.store(true, Ordering::SeqCst);
-    scene.cut_off();
-    scene.bob.until("id='n2'", 1).await;
-    assert_eq!(scene.bob.ids(), [1, 2]);
+    fixture.send(2).await;
+    fixture.nodes[0].delays.fails_last_number.store(true, Ordering::SeqCst);
+    fixture.cut_off();
+    fixture.bob.until("id='n2'", 1).await;
+    assert_eq!(fixture.bob.ids(), [1, 2]);
 }
 
 #[actix_rt::test]
 async fn a_stream_ends_without_a_stanza_error_if_the_result_of_its_message_is_unknown() {
     for is_stored in [true, false] {
-        let (mut scene, delays) = Scene::new().await;
-        let stream = scene.alice.enable(200).await;
+        let (mut fixture, delays) = Fixture::new().await;
+        let stream = fixture.alice.enable(200).await;
         *delays.unknown_result.lock() = Some(is_stored);
-        scene.send(1).await;
-        scene.alice.until("</stream:stream>", 1).await;
-        assert!(!scene.alice.read.contains("<message"), "{}", scene.alice.read);
-        assert_eq!(scene.repeat_unhandled(&stream, 1, 1).await, [1, 2]);
+        fixture.send(1).await;
+        fixture.alice.until("</stream:stream>", 1).await;
+        assert!(!fixture.alice.read.contains("<message"), "{}", fixture.alice.read);
+        assert_eq!(fixture.repeat_unhandled(&stream, 1, 1).await, [1, 2]);
     }
 }
 
 #[actix_rt::test]
 async fn a_message_with_an_unknown_result_arrives_if_it_was_stored() {
-    let (mut scene, delays) = Scene::new().await;
-    scene.send(1).await;
-    scene.bob.until("id='n1'", 1).await;
+    let (mut fixture, delays) = Fixture::new().await;
+    fixture.send(1).await;
+    fixture.bob.until("id='n1'", 1).await;
     *delays.unknown_result.lock() = Some(true);
-    scene.send(2).await;
-    scene.alice.until("the message may still be delivered", 1).await;
-    scene.bob.until("id='n2'", 1).await;
-    assert_eq!(scene.bob.ids(), [1, 2]);
+    fixture.send(2).await;
+    fixture.alice.until("the message may still be delivered", 1).await;
+    fixture.bob.until("id='n2'", 1).await;
+    assert_eq!(fixture.bob.ids(), [1, 2]);
 }

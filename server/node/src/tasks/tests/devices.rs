@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use althing_engine::core::message_entry::{Entry, Way};
+use althing_engine::core::message_entry::{CopyDirection, Entry};
 use althing_engine::routing::messages::stored_messages;
 use althing_engine::session::handle::EndReason;
 use althing_proto::jid::BareJid;
@@ -116,7 +116,7 @@ async fn copies_of_unstored_messages_wait_for_a_device_up_to_a_limit() {
         account,
         number: None,
         id: StanzaId::from_bytes([1; 16]),
-        way: Way::Received,
+        way: CopyDirection::Received,
         message: Stanza::parse(copied.parse().unwrap()).ok(),
         owed: Vec::new(),
         is_pending: false,

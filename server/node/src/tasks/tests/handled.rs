@@ -14,13 +14,13 @@ use althing_storage::{GetInboxSummary, GetStream};
 use super::support::{Client, Node, cluster, message};
 
 /// Takes all store permits, so that no other message can be stored.
-async fn all_places(node: &NodeContext) -> Vec<StorePermit> {
+async fn all_permits(node: &NodeContext) -> Vec<StorePermit> {
     let mut permits = Vec::new();
     for number in 0.. {
         let sender = Jid::new(&format!("other{number}@localhost/x")).unwrap();
         let before = permits.len();
-        while let Some(place) = unconstrained(node.routing().permits.next(Some(&sender))).now_or_never() {
-            permits.extend(place);
+        while let Some(permit) = unconstrained(node.routing().permits.next(Some(&sender))).now_or_never() {
+            permits.extend(permit);
         }
         // A new sender gets no permit either.
         if number > 64 && permits.len() == before {
@@ -54,7 +54,7 @@ async fn is_handled(node: &NodeContext, alice: &Client, absent: &BareJid) {
 #[actix_rt::test]
 async fn r1_r2_what_has_waited_for_its_turn_is_handled_when_it_is_kept() {
     let (node, alice, absent) = alice().await;
-    let permits = all_places(&node.context).await;
+    let permits = all_permits(&node.context).await;
     let line = message("b@localhost", "chat", 1);
     let freed = async {
         tokio::task::yield_now().await;

@@ -19,7 +19,7 @@ use super::log::Log;
 use super::support::{Client, Node, cluster, message};
 
 /// Timeout for what must happen.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Stores a message for `user@localhost` that is pending for the session `bind`.
 async fn store_pending_message(node: &Node, user: &str, bind: BindIndex, number: usize) {
@@ -50,7 +50,7 @@ fn lose(log: &Log, node: &mut Node) {
 /// Takes longer than anything that does not wait for other events: the node sends many requests to itself.
 async fn busy(node: &Node) {
     for _ in 0..50 {
-        let asked = node.context.links.ask(node.context.node_id, NodeStats {}.into(), PATIENCE);
+        let asked = node.context.links.ask(node.context.node_id, NodeStats {}.into(), TEST_TIMEOUT);
         asked.await.unwrap();
     }
 }
@@ -67,7 +67,7 @@ async fn what_a_session_has_taken_over_is_for_others_when_it_ends() {
     phone.enable(200).await;
     assert!(phone.session.detach().await);
     store_pending_message(&nodes[0], "a", phone.session.index, 1).await;
-    assert!(Handoff::new(&nodes[0].context, PATIENCE).give(&phone.session).await);
+    assert!(Handoff::new(&nodes[0].context, TEST_TIMEOUT).give(&phone.session).await);
     let route = nodes[1].context.routes.locate(&phone.session.jid).unwrap();
     assert_ne!(route.index, phone.session.index);
     nodes[1].context.sessions.added(route.index).await.end(EndReason::ClientGone).await;
@@ -110,7 +110,7 @@ async fn r21_what_a_lost_node_had_kept_comes_before_what_is_written_later() {
     }
     busy(&nodes[2]).await;
     nodes[0].view.hold_losses(false);
-    tokio::time::timeout(PATIENCE, own.announced_losses().all(own)).await.expect("the sessions are told");
+    tokio::time::timeout(TEST_TIMEOUT, own.announced_losses().all(own)).await.expect("the sessions are told");
     bob.send(&message("a@localhost/r", "chat", 3)).await;
     let (mut again, _) = nodes[2].resume("a", &stream, 0).await.unwrap();
     again.until("id='n3'", 1).await;
@@ -136,7 +136,7 @@ async fn r21_a_bind_waits_until_a_loss_is_told() {
         assert!(futures_util::poll!(&mut bind).is_pending(), "nobody has heard of the loss");
     }
     nodes[0].view.hold_losses(false);
-    let bob = tokio::time::timeout(PATIENCE, bind).await.expect("it is bound");
+    let bob = tokio::time::timeout(TEST_TIMEOUT, bind).await.expect("it is bound");
     assert!(own.announced_losses().is_all(&own));
     drop(bob);
 
@@ -149,7 +149,7 @@ async fn r21_a_bind_waits_until_a_loss_is_told() {
 
 /// Waits until the sessions have reacted to all losses. Returns the number of queries that their node has sent so far.
 async fn queries_when_idle(node: &Node, clients: &mut [Client], round: usize) -> usize {
-    tokio::time::timeout(PATIENCE, node.context.announced_losses().all(&node.context)).await.unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, node.context.announced_losses().all(&node.context)).await.unwrap();
     for client in clients {
         // A headline is not stored, but waits while the session checks the store.
         client.send(&message(client.session.jid.as_str(), "headline", round)).await;
@@ -227,5 +227,5 @@ async fn a_stop_is_not_orderly_while_a_stored_message_is_not_announced() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, announced).await.expect("nothing is left to do");
+    tokio::time::timeout(TEST_TIMEOUT, announced).await.expect("nothing is left to do");
 }

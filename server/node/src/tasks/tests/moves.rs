@@ -11,7 +11,7 @@ use althing_proto::jid::FullJid;
 use super::support::{Client, Node, cluster, message};
 
 /// Timeout for what must happen.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends many other tasks between the nodes. This takes longer than a change of the route table and a stanza.
 async fn some_time(nodes: &[Node]) {
@@ -40,7 +40,7 @@ async fn goes(nodes: &[Node], how: MoveKind, alice: &Client, id: &str) -> Client
         MoveKind::IsGiven => {
             // The third node accepts no sessions.
             nodes[2].context.stopping.send_replace(true);
-            assert!(Handoff::new(&nodes[0].context, PATIENCE).give(&alice.session).await);
+            assert!(Handoff::new(&nodes[0].context, TEST_TIMEOUT).give(&alice.session).await);
             nodes[2].context.stopping.send_replace(false);
             nodes[1].resume("a", id, 0).await.unwrap().0
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::support::{cluster, message};
 
 /// Timeout for what must happen.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// XEP-0441, XEP-0313 §3.5: a session adds the id of the archive only to messages that are archived, according to the current
 /// preferences of the account, on whatever node they were set.
@@ -36,6 +36,6 @@ async fn what_is_to_be_archived_is_so_for_sessions_on_other_nodes() {
                 }
             }
         };
-        assert!(tokio::time::timeout(PATIENCE, heard).await.is_ok(), "{default}: {}", bob.read);
+        assert!(tokio::time::timeout(TEST_TIMEOUT, heard).await.is_ok(), "{default}: {}", bob.read);
     }
 }

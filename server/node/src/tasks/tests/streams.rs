@@ -27,7 +27,7 @@ use super::contacts::befriend;
 use super::support::{Client, Node, cluster, cluster_with, message};
 
 /// Timeout for transferring sessions to other nodes.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Number of rounds in each race.
 const ROUNDS: usize = 25;
@@ -130,7 +130,7 @@ async fn a_session_that_waits_for_its_client_ends_with_the_lease() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, ended).await.expect("a session outlives the lease");
+    tokio::time::timeout(TEST_TIMEOUT, ended).await.expect("a session outlives the lease");
     // The route stays until the other nodes remove it, so that contacts get no presence from a node that may not act.
     assert!(nodes[1].context.routes.locate(&alice.session.jid).is_some());
     lease.begin_anew();
@@ -180,7 +180,7 @@ async fn r1_r2_what_was_handled_is_known_when_the_session_is_lost() {
             node.records.flush(node).await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, flushed).await.expect("it is not noted");
+    tokio::time::timeout(TEST_TIMEOUT, flushed).await.expect("it is not noted");
     assert_eq!(known().await, Some(5));
     assert!(matches!(
         nodes[0].resume("a", "AAAAAAAAAAAAAAAAAAAAAHI", 0).await,
@@ -279,7 +279,7 @@ async fn a_node_that_stops_gives_its_sessions_to_the_others() {
     bob.until("<presence ", CLIENTS).await;
     let plain = nodes[0].bind("plain", "r").await;
 
-    let giver = Handoff::new(&nodes[0].context, PATIENCE);
+    let giver = Handoff::new(&nodes[0].context, TEST_TIMEOUT);
     let sessions = nodes[0].context.sessions.all();
     let given = futures_util::future::join_all(sessions.iter().map(|session| giver.give(session))).await;
     assert_eq!(given.into_iter().filter(|given| *given).count(), CLIENTS);
@@ -351,7 +351,7 @@ async fn a_session_that_nobody_takes_ends() {
     let mut carol = nodes[0].bind("c", "r").await;
     let other = carol.enable(200).await;
     nodes[2].context.has_account(&carol.session.jid.to_bare()).await;
-    assert!(Handoff::new(&nodes[0].context, PATIENCE).give(&alice.session).await);
+    assert!(Handoff::new(&nodes[0].context, TEST_TIMEOUT).give(&alice.session).await);
     assert!(nodes[2].context.sessions.all().iter().any(|session| session.jid == alice.session.jid));
     assert!(nodes[2].resume("a", &id, 1).await.is_ok());
 
@@ -360,7 +360,7 @@ async fn a_session_that_nobody_takes_ends() {
     bob.until("<presence ", 1).await;
     bob.send("<iq type='get' to='c@localhost/r' id='q'><query xmlns='jabber:iq:version'/></iq>").await;
     carol.until("id='q'", 1).await;
-    assert!(Handoff::new(&nodes[0].context, PATIENCE).give(&carol.session).await);
+    assert!(Handoff::new(&nodes[0].context, TEST_TIMEOUT).give(&carol.session).await);
     assert_eq!(nodes[0].context.routes.locate(&carol.session.jid), None);
     let Err(ResumeError::Unknown { handled }) = nodes[0].resume("c", &other, 0).await else { panic!() };
     assert_eq!(handled, Some(Count(1)), "as of any session that ends");
@@ -383,7 +383,7 @@ async fn a_session_that_stays_waits_for_none_that_is_given_away() {
     }
     let plain = nodes[0].bind("plain", "r").await;
     nodes[0].view.hold_moves(true);
-    let giver = Handoff::new(&nodes[0].context, PATIENCE);
+    let giver = Handoff::new(&nodes[0].context, TEST_TIMEOUT);
     let given = futures_util::future::join_all(clients.iter().map(|client| giver.give(&client.session)));
     let plain = async {
         while clients.iter().filter(|client| client.session.pressure().is_ending()).count() < 128 {

@@ -39,7 +39,7 @@ use super::store::ObservedStore;
 use crate::tasks::NodeExecutor;
 
 /// Timeout for what must happen.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Executes tasks and records their kinds.
 pub(crate) struct Counting {
@@ -314,7 +314,7 @@ impl Client {
                     self.read.push_str(std::str::from_utf8(&bytes).unwrap());
                 }
             };
-            let read = tokio::time::timeout(PATIENCE, reading).await;
+            let read = tokio::time::timeout(TEST_TIMEOUT, reading).await;
             searched = read.unwrap_or_else(|_| panic!("{text} did not come: {}", self.read));
         }
     }

@@ -41,7 +41,7 @@ pub(super) enum AccountSource {
 
 /// Open access to the accounts.
 pub(super) struct AccountAccess {
-    way: AccountSource,
+    source: AccountSource,
     domains: Vec<String>,
 }
 
@@ -55,7 +55,7 @@ impl AccountAccess {
         let Some(name) = options.server.name() else { return Self::by(&Config::load(file)?).await };
         let config = Config::load_for_command(file)?;
         let node = RemoteServer::new(name, &config)?.connect().await?;
-        Ok(AccountAccess { way: AccountSource::Node(node.client), domains: config.xmpp.domains })
+        Ok(AccountAccess { source: AccountSource::Node(node.client), domains: config.xmpp.domains })
     }
 
     /// Connects to the node, if it is running. Otherwise this opens its store, but only that of a single server: in a cluster,
@@ -64,7 +64,7 @@ impl AccountAccess {
     /// # Errors
     /// The node belongs to a cluster and is not running. See also [`Accounts::open`].
     pub(super) async fn by(config: &Config) -> anyhow::Result<Self> {
-        let way = match AdminClient::connect(&config.node.data_dir).await? {
+        let source = match AdminClient::connect(&config.node.data_dir).await? {
             Some(client) => AccountSource::Node(client),
             None if config.cluster.enabled => bail!(
                 "{} does not run, and its accounts are the cluster's: start it, or give the configuration of a \
@@ -73,12 +73,12 @@ impl AccountAccess {
             ),
             None => AccountSource::Store(Box::new(Accounts::open(config)?.connect().await?)),
         };
-        Ok(AccountAccess { way, domains: config.xmpp.domains.clone() })
+        Ok(AccountAccess { source, domains: config.xmpp.domains.clone() })
     }
 
     /// The connection or the store itself.
     pub(super) fn into_source(self) -> AccountSource {
-        self.way
+        self.source
     }
 
     /// Parses the address of an account on a domain of this server.
@@ -91,7 +91,7 @@ impl AccountAccess {
 
     /// Creates an account. Returns `false` if it exists, and does not change it then.
     pub(super) async fn add(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        match &mut self.way {
+        match &mut self.source {
             AccountSource::Store(accounts) => accounts.add(jid, password.expose()).await,
             AccountSource::Node(node) => {
                 change(node, Request::UserAdd { jid: jid.to_owned(), password }).await
@@ -101,7 +101,7 @@ impl AccountAccess {
 
     /// Sets the password. Returns `false` if the account does not exist.
     pub(super) async fn set_password(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        match &mut self.way {
+        match &mut self.source {
             AccountSource::Store(accounts) => accounts.set_password(jid, password.expose()).await,
             AccountSource::Node(node) => {
                 change(node, Request::UserSetPassword { jid: jid.to_owned(), password }).await
@@ -111,7 +111,7 @@ impl AccountAccess {
 
     /// Deletes the account and all its data. Returns `false` if the account does not exist.
     pub(super) async fn delete(&mut self, jid: &str) -> anyhow::Result<bool> {
-        match &mut self.way {
+        match &mut self.source {
             AccountSource::Store(accounts) => accounts.delete(jid).await,
             AccountSource::Node(node) => change(node, Request::UserDelete { jid: jid.to_owned() }).await,
         }
@@ -119,7 +119,7 @@ impl AccountAccess {
 
     /// Disables the account and ends its sessions, or enables it again. Returns `false` if the account does not exist.
     pub(super) async fn set_disabled(&mut self, jid: &str, disabled: bool) -> anyhow::Result<bool> {
-        match &mut self.way {
+        match &mut self.source {
             AccountSource::Store(accounts) => accounts.set_disabled(jid, disabled).await,
             AccountSource::Node(node) => {
                 change(node, Request::UserSetDisabled { jid: jid.to_owned(), disabled }).await
@@ -137,7 +137,7 @@ impl AccountAccess {
         for domain in &self.domains {
             loop {
                 let after = all.next.take();
-                let step = match &mut self.way {
+                let step = match &mut self.source {
                     AccountSource::Store(accounts) => accounts.purge_sender(domain, sender, after).await?,
                     AccountSource::Node(node) => {
                         let request =
@@ -164,7 +164,7 @@ impl AccountAccess {
 
     /// Returns how much data the store has for the account. Empty if the account does not exist.
     pub(super) async fn usage(&mut self, jid: &str) -> anyhow::Result<Vec<DataUsage>> {
-        match &mut self.way {
+        match &mut self.source {
             AccountSource::Store(accounts) => {
                 Ok(accounts.usage(jid).await?.into_iter().map(DataUsage::from).collect())
             }
@@ -177,7 +177,7 @@ impl AccountAccess {
 
     /// Describes those of the accounts that exist. There are at most as many addresses as one answer has accounts.
     pub(super) async fn details(&mut self, jids: &[String]) -> anyhow::Result<Vec<UserDetails>> {
-        match &mut self.way {
+        match &mut self.source {
             AccountSource::Store(accounts) => accounts.details(jids).await,
             AccountSource::Node(node) => match node.ask(&Request::UserDetails { jids: jids.to_vec() }).await?
             {
@@ -189,7 +189,7 @@ impl AccountAccess {
 
     /// Ends all sessions of the account. Their clients get `reason`.
     pub(super) async fn end_sessions(&mut self, jid: &str, reason: &str) -> anyhow::Result<Reached> {
-        let AccountSource::Node(node) = &mut self.way else {
+        let AccountSource::Node(node) = &mut self.source else {
             return Ok(Reached { sessions: 0, unanswered: 0 });
         };
         match node.ask(&Request::SessionKick { jid: jid.to_owned(), reason: Some(reason.to_owned()) }).await?
@@ -205,7 +205,7 @@ impl AccountAccess {
         disabled: bool,
         mut each: impl FnMut(&str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let node = match &mut self.way {
+        let node = match &mut self.source {
             AccountSource::Store(accounts) => return accounts.list(disabled, |jid| each(jid.as_str())).await,
             AccountSource::Node(node) => node,
         };
@@ -226,7 +226,7 @@ impl AccountAccess {
 
     /// Writes all changes to the disk and closes the store, if it is open.
     pub(super) async fn close(self) -> anyhow::Result<()> {
-        match self.way {
+        match self.source {
             AccountSource::Store(accounts) => accounts.close().await,
             AccountSource::Node(_) => Ok(()),
         }
@@ -257,13 +257,13 @@ mod tests {
         config
     }
 
-    async fn listed(door: &mut AccountAccess) -> Vec<String> {
+    async fn listed(access: &mut AccountAccess) -> Vec<String> {
         let mut listed = Vec::new();
         let each = |jid: &str| {
             listed.push(jid.to_owned());
             Ok(())
         };
-        door.list(false, each).await.unwrap();
+        access.list(false, each).await.unwrap();
         listed
     }
 
@@ -277,27 +277,27 @@ mod tests {
             let context = Arc::new(context);
             let backend = NodeAdmin::new(Arc::clone(&context), status::single(&context), None);
             let socket = AdminSocket::open(dir.path(), Arc::new(backend)).unwrap();
-            let mut door = AccountAccess::by(&config).await.unwrap();
-            assert!(door.add("alice@localhost", Secret::new("a")).await.unwrap());
-            assert!(!door.add("alice@localhost", Secret::new("a")).await.unwrap());
-            assert!(door.set_password("alice@localhost", Secret::new("b")).await.unwrap());
-            assert_eq!(listed(&mut door).await, ["alice@localhost"]);
-            assert_eq!(door.usage("alice@localhost").await.unwrap()[0].data, "accounts");
-            assert_eq!(door.usage("bob@localhost").await.unwrap(), []);
-            assert!(door.set_disabled("alice@localhost", true).await.unwrap());
-            assert!(!door.set_disabled("bob@localhost", true).await.unwrap());
-            assert!(door.delete("alice@localhost").await.unwrap());
-            let error = door.add("alice@elsewhere", Secret::new("a")).await.unwrap_err();
+            let mut access = AccountAccess::by(&config).await.unwrap();
+            assert!(access.add("alice@localhost", Secret::new("a")).await.unwrap());
+            assert!(!access.add("alice@localhost", Secret::new("a")).await.unwrap());
+            assert!(access.set_password("alice@localhost", Secret::new("b")).await.unwrap());
+            assert_eq!(listed(&mut access).await, ["alice@localhost"]);
+            assert_eq!(access.usage("alice@localhost").await.unwrap()[0].data, "accounts");
+            assert_eq!(access.usage("bob@localhost").await.unwrap(), []);
+            assert!(access.set_disabled("alice@localhost", true).await.unwrap());
+            assert!(!access.set_disabled("bob@localhost", true).await.unwrap());
+            assert!(access.delete("alice@localhost").await.unwrap());
+            let error = access.add("alice@elsewhere", Secret::new("a")).await.unwrap_err();
             assert!(error.to_string().contains("is not a domain of this server"), "{error}");
             drop(socket);
 
-            let mut door = AccountAccess::by(&config).await.unwrap();
-            assert!(door.add("bob@localhost", Secret::new("b")).await.unwrap());
-            assert!(door.set_disabled("bob@localhost", true).await.unwrap());
-            assert!(door.set_disabled("bob@localhost", false).await.unwrap());
-            assert_eq!(listed(&mut door).await, ["bob@localhost"]);
-            assert_eq!(door.usage("bob@localhost").await.unwrap()[0].data, "accounts");
-            door.close().await.unwrap();
+            let mut access = AccountAccess::by(&config).await.unwrap();
+            assert!(access.add("bob@localhost", Secret::new("b")).await.unwrap());
+            assert!(access.set_disabled("bob@localhost", true).await.unwrap());
+            assert!(access.set_disabled("bob@localhost", false).await.unwrap());
+            assert_eq!(listed(&mut access).await, ["bob@localhost"]);
+            assert_eq!(access.usage("bob@localhost").await.unwrap()[0].data, "accounts");
+            access.close().await.unwrap();
         });
     }
 

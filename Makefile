@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -14,8 +14,12 @@ ALTHING := target/debug/althing
 REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md log-fields:docs/reference/log-fields.md \
               queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
 
-# The wire scripts that `make test` also plays on PostgreSQL.
-QUICK_ON_POSTGRES := $(addprefix three::,archive offline roster blocking stream_management_resume rooms_archive pubsub_service)
+# nextest runs the tests of all programs side by side (.config/nextest.toml), but no examples in comments. NEXTEST= does without it.
+NEXTEST ?= $(shell command -v cargo-nextest)
+RUST_TESTS = $(if $(NEXTEST),$(CARGO) nextest run --workspace -- $(ONLY),$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_ --test-threads 4 $(ONLY))
+# The Python tests mostly wait, so they run while the Rust tests are compiled.
+OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/python -q -rfEs -n 3 --durations 10 --junit-xml target/test-logs/python.xml' \
+	$(if $(NEXTEST),--beside examples='$(CARGO) test --workspace --doc')
 
 # `cargo fmt` does not see files that a macro declares.
 MODULES = $(shell find server/modules/src -name '*.rs')
@@ -30,14 +34,13 @@ TABLES := xeps:docs/specifications.md
 help: ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-run: first-build ## run a development cluster with the accounts alice and bob
-	$(CARGO) build -p althing-server --bin althing
+build: first-build $(ALTHING) ## build target/debug/althing
+
+run: build ## run a development cluster with the accounts alice and bob
 	$(ALTHING) dev --nodes 3 --demo --data .dev/cluster
 
-test: first-build $(ALTHING) $(VENV)/.installed ## run the usual tests: Rust, wire scripts and slixmpp
-	@tests/steps rust='$(CARGO) test --workspace --no-fail-fast -- --skip=::slow_' \
-		postgres='ALTHING_TEST_STORE=postgres $(CARGO) test --workspace --test wire -- $(QUICK_ON_POSTGRES)' \
-		slixmpp='$(VENV)/bin/python -m pytest tests/python -q -rfEs'
+test: build $(VENV)/.installed ## run the usual tests: Rust, wire scripts and Python; ONLY selects Rust tests by name
+	@tests/steps $(if $(ONLY),,$(OTHER_TESTS)) rust='nice $(CARGO) test --workspace --no-run && $(RUST_TESTS)'
 
 test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, an idle machine); ONLY selects tests
 	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster -- $(ONLY)' \
@@ -102,8 +105,8 @@ third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md
 		>> deploy/THIRD-PARTY.md.new
 	@mv deploy/THIRD-PARTY.md.new deploy/THIRD-PARTY.md
 
-wire: $(ALTHING) ## run the wire scripts only
-	$(CARGO) test --workspace --test wire
+wire: $(ALTHING) ## run the wire scripts only; ONLY selects scripts
+	$(CARGO) test --workspace --test wire -- $(ONLY)
 
 tidy: ## check layers, file sizes and paths in the docs
 	$(CARGO) test -q --workspace --test tidy
@@ -217,10 +220,9 @@ image-test: $(VENV)/.ops ## test the image as a cluster of three containers (roo
 kubernetes-test: $(VENV)/.ops ## test the Helm chart on kubectl's current cluster; STEPS selects steps
 	PATH="$(CURDIR)/$(VENV)/bin:$$PATH" PYTHONPATH=tests/python $(VENV)/bin/python tests/kubernetes/run.py $(STEPS)
 
-# On two cores. Later builds take seconds.
 .PHONY: first-build
 first-build:
-	@test -x $(ALTHING) || echo "the first build takes 4 to 9 minutes on two cores"
+	@test -x $(ALTHING) || echo "the first build takes 5 to 9 minutes on two cores"
 
 # Cargo knows what has changed, so it is always asked. With the whole workspace and a test, the libraries get the same
 # features as for all tests, and are compiled once.

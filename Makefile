@@ -43,7 +43,7 @@ test: build $(VENV)/.installed ## run the usual tests: Rust, wire scripts and Py
 	@tests/steps $(if $(ONLY),,$(OTHER_TESTS)) rust='nice $(CARGO) test --workspace --no-run && $(RUST_TESTS)'
 
 test-cluster: $(ALTHING) ## test clusters with network and disk failures (root, an idle machine); ONLY selects tests
-	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster -- $(ONLY)' \
+	@tests/steps cluster='$(CARGO) test --workspace --no-fail-fast --test cluster -- --test-threads 1 $(ONLY)' \
 		nemesis='env ALTHING_NEMESIS_SCENE=fixed $(MAKE) nemesis SEED=13 SECONDS=60'
 
 test-federation: $(ALTHING) ## test federation while nodes crash (several minutes)

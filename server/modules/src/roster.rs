@@ -18,7 +18,7 @@ use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition,
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_proto::{jid, ns};
-use althing_storage::{ChangeRoster, Changed, GetRosterNews, LoadRoster, RosterUpdates, StorageError};
+use althing_storage::{ChangeRoster, Changed, GetRosterUpdates, LoadRoster, RosterUpdates, StorageError};
 
 use super::{Module, Spec};
 
@@ -89,7 +89,7 @@ fn get(packet: &Packet, owner: &BareJid, version: Option<&str>, view: &View<'_>)
     let most = u32::try_from(FEW_CHANGES.max(session.contact_count() / 2)).unwrap_or(u32::MAX);
     Outcome::later(async move {
         let news = match has {
-            Some(version) => storage.ask(GetRosterNews { owner: owner.clone(), version, most }).await,
+            Some(version) => storage.ask(GetRosterUpdates { owner: owner.clone(), version, most }).await,
             None => storage.ask(LoadRoster { owner: owner.clone() }).await.map(RosterUpdates::Whole),
         };
         match news {

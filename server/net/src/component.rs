@@ -30,7 +30,7 @@ use althing_engine::routing::servers::intake::Intake;
 use althing_proto::jid::{BareJid, DomainPart, Jid};
 use althing_proto::stanza::{ParseError, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stream::component::{
-    ComponentAction, ComponentConfig, ComponentInput, ComponentMachine, last_words,
+    ComponentAction, ComponentConfig, ComponentInput, ComponentMachine, closing_bytes,
 };
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
@@ -281,7 +281,7 @@ impl<R: AsyncRead + Unpin> Reading<R> {
             }
             if let Err(error) = self.take(element, self.handle.lanes().bare()) {
                 self.node.metrics.stream_error(error.condition);
-                self.handle.end(Ending::Gone(last_words(Some(&error))));
+                self.handle.end(Ending::Gone(closing_bytes(Some(&error))));
                 return;
             }
         }
@@ -490,11 +490,11 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
             Ending::Gone(words) => words.clone(),
             Ending::Error(error) => {
                 self.node.metrics.stream_error(error.condition);
-                last_words(Some(error))
+                closing_bytes(Some(error))
             }
             Ending::LeaseLost => {
                 self.node.metrics.stream_error(StreamCondition::SystemShutdown);
-                last_words(Some(&cut_off()))
+                closing_bytes(Some(&cut_off()))
             }
         };
         // If only a part of a stanza was written, a stream error could not be parsed. The whole stanza goes to another

@@ -33,7 +33,7 @@ pub(super) async fn watch_free_space(context: Arc<NodeContext>) {
     let mut has_warned = false;
     loop {
         interval.tick().await;
-        match context.storage.engine.room().await {
+        match context.storage.engine.free_space().await {
             Ok(Some(space)) => {
                 has_warned = false;
                 context.metrics.storage_free_space(space.free, space.is_low);

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::sasl::{Credentials, Hash, PasswordError, PasswordStamp, Secret, decoy};
-use althing_proto::stream::{Bar, CredentialsReply, PasswordVerdict};
+use althing_proto::stream::{AccountRestriction, CredentialsReply, PasswordVerdict};
 use althing_storage::{
-    Account, CompleteKeys, CreateAccount, GetAccount, GetStanding, SetCredentials, SetDisabled, Standing,
-    StorageError,
+    Account, AccountStatus, CompleteKeys, CreateAccount, GetAccount, GetAccountStatus, SetCredentials,
+    SetDisabled, StorageError,
 };
 
 use crate::core::context::NodeContext;
@@ -111,8 +111,8 @@ pub async fn enable_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<b
 }
 
 /// Why the user cannot log in even with the right password. Only a client that has shown this password gets the reason.
-fn login_bar(standing: &Standing) -> Option<Bar> {
-    standing.disabled.map(|_since| Bar::Disabled)
+fn login_bar(standing: &AccountStatus) -> Option<AccountRestriction> {
+    standing.disabled.map(|_since| AccountRestriction::Disabled)
 }
 
 /// Derives keys on the blocking pool, because PBKDF2 takes milliseconds. As many derivations run at the same time as there are
@@ -130,7 +130,7 @@ pub async fn fetch_credentials(node: &Arc<NodeContext>, user: &BareJid) -> Crede
     if sources::source_of(node, user).is_some() {
         return CredentialsReply::Unknown;
     }
-    match node.storage.ask(GetStanding { user: user.clone() }).await {
+    match node.storage.ask(GetAccountStatus { user: user.clone() }).await {
         Ok(Some(standing)) => {
             let bar = login_bar(&standing);
             CredentialsReply::Found { credentials: Box::new(standing.account.credentials), bar }
@@ -160,7 +160,7 @@ pub async fn check_password(node: &Arc<NodeContext>, user: &BareJid, password: S
         let (verdict, is_known) = Box::pin(source.log_in(node, user, &password)).await;
         return PasswordCheck { verdict, is_known, stamp: None };
     }
-    let standing = match node.storage.ask(GetStanding { user: user.clone() }).await {
+    let standing = match node.storage.ask(GetAccountStatus { user: user.clone() }).await {
         Ok(standing) => standing,
         Err(error) => {
             tracing::warn!(%error, "storage could not answer: a login fails");

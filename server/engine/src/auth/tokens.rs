@@ -14,7 +14,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::sasl::token::{IssuedToken, TokenMechanism, TokenProof};
 use althing_proto::sasl::{PasswordStamp, SaslCondition, UserAgent};
 use althing_proto::time::Timestamp;
-use althing_storage::{DeviceStanding, GetTokenDevice, GrantToken, RecordTokenLogin, Token, TokenDevice};
+use althing_storage::{DeviceStatus, GetTokenDevice, GrantToken, RecordTokenLogin, Token, TokenDevice};
 
 use crate::core::context::NodeContext;
 
@@ -112,7 +112,7 @@ pub async fn check(node: &NodeContext, login: TokenLogin) -> TokenCheck {
 async fn admit(
     node: &NodeContext,
     login: TokenLogin,
-    standing: &DeviceStanding,
+    standing: &DeviceStatus,
     lifetime: Duration,
 ) -> Result<TokenAccepted, SaslCondition> {
     let now = node.now();

@@ -365,7 +365,7 @@ impl Outbox {
     /// The final bytes of the stream: the error, if there is one, and the closing tag.
     #[must_use]
     pub fn closing_bytes(&self, error: Option<&StreamError>) -> Bytes {
-        self.framing.last_words(error).into()
+        self.framing.closing_bytes(error).into()
     }
 
     /// Whether the client fetches its stanzas, by BOSH. Then a write is complete only when the client has them.

@@ -57,7 +57,7 @@ pub(super) async fn store(
                     retract_earlier(node, jid, copy).await?;
                 }
             }
-            Err(error) if error.is_passing() || error == StorageError::Closed => return Err(error),
+            Err(error) if error.is_transient() || error == StorageError::Closed => return Err(error),
             Err(_) => {
                 let text = "the receiver's account stores no more messages now";
                 room.withdraw_private_message(
@@ -149,7 +149,7 @@ async fn retract_earlier(node: &NodeContext, room: &BareJid, copy: &PrivateCopy)
         .set(name!("stamp"), node.now().to_xep0082());
     let tombstone = tombstone_of(&original, room, &[mark.build(), muc::user_element([], &[])]);
     match node.storage.run(RetractMessage { sender: room.clone(), id, tombstone }).await {
-        Err(error) if !error.is_passing() => {
+        Err(error) if !error.is_transient() => {
             tracing::warn!(jid = %copy.account, %error, "a message that was retracted stays in the archive");
             Ok(())
         }

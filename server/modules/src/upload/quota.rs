@@ -7,7 +7,7 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    CheckUploadRoom, IN_BUCKET, RecordUpload, StorageError, StoreUpload, UploadLimit, UploadRoom, UploadSlot,
+    CheckUploadSpace, IN_BUCKET, RecordUpload, StorageError, StoreUpload, UploadLimit, UploadSpace, UploadSlot,
 };
 
 use super::cleanup::ROUND_INTERVAL;
@@ -53,12 +53,12 @@ pub(super) async fn check(
 ) -> Result<Option<Exceeded>, StorageError> {
     let Some(bytes) = limit_bytes(&node.config().upload, owner, is_lasting) else { return Ok(None) };
     let now = node.now();
-    let asked = CheckUploadRoom { user: owner.clone(), size, is_lasting, limit: UploadLimit { bytes, now } };
+    let asked = CheckUploadSpace { user: owner.clone(), size, is_lasting, limit: UploadLimit { bytes, now } };
     Ok(match node.storage.ask(asked).await? {
-        UploadRoom::Now => None,
+        UploadSpace::Now => None,
         // Files count until the next round has deleted them.
-        UploadRoom::At(due) => Some(Exceeded { bytes, retry_at: Some(due.max(now).after(ROUND_INTERVAL)) }),
-        UploadRoom::Never => Some(Exceeded { bytes, retry_at: None }),
+        UploadSpace::At(due) => Some(Exceeded { bytes, retry_at: Some(due.max(now).after(ROUND_INTERVAL)) }),
+        UploadSpace::Never => Some(Exceeded { bytes, retry_at: None }),
     })
 }
 

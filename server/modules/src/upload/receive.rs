@@ -189,7 +189,7 @@ async fn record(node: &NodeContext, slot: &Slot) -> Result<(), Refusal> {
         // The change was made twice, or another node has received a file with the same slot.
         Ok(false) if find(node, slot.id).await?.is_some_and(|record| record.node == own) => Ok(()),
         Ok(false) => Err(Refusal::Used),
-        Err(error) if error.is_passing() => Err(Refusal::Unavailable),
+        Err(error) if error.is_transient() => Err(Refusal::Unavailable),
         Err(error) => {
             node.state::<Uploads>().files.delete(&slot.id).await;
             Err(error.into())

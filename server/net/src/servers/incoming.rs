@@ -405,7 +405,7 @@ impl Connection {
             // The peer sends the unacknowledged stanzas again.
             () = grace_period => {}
         }
-        let words = self.machine.last_words(received.handled());
+        let words = self.machine.closing_bytes(received.handled());
         self.deadline = Some(Instant::now());
         self.write(&words).await?;
         timeout(CLOSE_TIMEOUT, self.socket.shutdown()).await??;

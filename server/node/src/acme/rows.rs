@@ -131,7 +131,7 @@ impl Rows {
             match node.storage.run(change.clone()).await {
                 Ok(true) => break,
                 Ok(false) => return Err(RowError::Changed),
-                Err(error) if error.is_passing() && attempts < WRITE_ATTEMPTS => attempts += 1,
+                Err(error) if error.is_transient() && attempts < WRITE_ATTEMPTS => attempts += 1,
                 Err(error) => return Err(error.into()),
             }
             tokio::time::sleep(WRITE_RETRY_DELAY).await;

@@ -424,7 +424,7 @@ impl AdminBackend for NodeAdmin {
 mod tests {
     use althing_engine::auth::check_password;
     use althing_proto::sasl::{Credentials, Secret};
-    use althing_proto::stream::{Bar, PasswordVerdict};
+    use althing_proto::stream::{AccountRestriction, PasswordVerdict};
     use althing_storage::{CreateAccount, GetAccount};
 
     use super::*;
@@ -480,7 +480,7 @@ mod tests {
         assert_eq!(listed(&admin, None).await.0.len(), 2);
         let alice = admin.account("alice@localhost").unwrap();
         let right = check_password(&context, &alice, Secret::new("secret")).await.verdict;
-        assert_eq!(right, PasswordVerdict::Barred(Bar::Disabled));
+        assert_eq!(right, PasswordVerdict::Barred(AccountRestriction::Disabled));
         let wrong = check_password(&context, &alice, Secret::new("x")).await.verdict;
         assert_eq!(wrong, PasswordVerdict::Wrong);
         assert_eq!(admin.answer(set("alice@localhost", false)).await, Answer::Done { changed: true });

@@ -12,7 +12,7 @@ use althing_modules::invitations::{Created, Draft, ID_BYTES, InvitationError, cr
 use althing_modules::new_address;
 use althing_proto::jid::BareJid;
 use althing_storage::{
-    DeleteInvitation, GetStanding, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal,
+    DeleteInvitation, GetAccountStatus, Invitation, InvitationHash, InvitationPurpose, InvitationRefusal,
     ListInvitations,
 };
 
@@ -136,7 +136,7 @@ async fn invite(node: &NodeContext, options: InvitationOptions) -> anyhow::Resul
     );
     let draft = draft(&node.config().xmpp.domains, options)?;
     if let Some(contact) = &draft.contact {
-        let standing = node.storage.ask(GetStanding { user: contact.clone() }).await?;
+        let standing = node.storage.ask(GetAccountStatus { user: contact.clone() }).await?;
         let standing = standing.with_context(|| format!("{contact} has no account"))?;
         ensure!(standing.disabled.is_none(), "the account {contact} is disabled");
     }

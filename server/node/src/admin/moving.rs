@@ -94,7 +94,7 @@ pub(super) async fn import(node: &NodeContext, command: &[u8]) -> anyhow::Result
     let began = Instant::now();
     let outcomes = loop {
         match node.storage.run(import.clone()).await {
-            Err(error) if error.is_passing() && began.elapsed() < RETRY_PERIOD => {
+            Err(error) if error.is_transient() && began.elapsed() < RETRY_PERIOD => {
                 tokio::time::sleep(RETRY_DELAY).await
             }
             outcomes => break outcomes?,

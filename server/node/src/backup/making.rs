@@ -89,7 +89,7 @@ impl CurrentBackup {
 /// Refuses a backup if the disk is nearly full. The old values of changed rows need space while a backup is made, and so may the
 /// backup itself. This space is reserved for the data of the node.
 async fn ensure_free_space(engine: &Engine) -> Result<(), StorageError> {
-    match engine.room().await? {
+    match engine.free_space().await? {
         Some(space) if space.is_low => {
             let mib = space.free >> 20;
             let why = format!(

@@ -59,7 +59,7 @@ async fn fence(
 /// Fences a node. Tries until that is done.
 pub(super) async fn insist(database: &Postgres, node: NodeId, through: Incarnation) {
     // The engine logs why the database is away.
-    while database.fence(node, through).await.is_err_and(|error| error.is_passing()) {
+    while database.fence(node, through).await.is_err_and(|error| error.is_transient()) {
         sleep(RETRY_DELAY).await;
     }
 }

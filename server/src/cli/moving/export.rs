@@ -22,9 +22,9 @@ use althing_proto::sasl::{Credentials, Mechanism};
 use althing_proto::xml::build::{BuilderExt, ElementExt};
 use althing_proto::xml::{Element, name, own, writer};
 use althing_storage::{
-    ArchiveQuery, GetArchivePreferences, GetInboxMessage, GetNodeOptions, GetStanding, ItemChoice,
-    ListAccounts, ListInbox, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument, LoadPrivacy,
-    LoadRoster, MAX_PAGE, NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, Standing, WhichList,
+    AccountStatus, ArchiveQuery, GetAccountStatus, GetArchivePreferences, GetInboxMessage, GetNodeOptions,
+    ItemChoice, ListAccounts, ListInbox, ListPrivate, ListPubsubNodes, ListSubscriptions, LoadDocument,
+    LoadPrivacy, LoadRoster, MAX_PAGE, NodeName, PubsubItem, PubsubNode, ReadArchive, ReadItems, WhichList,
 };
 
 use super::messages::{is_id_by, remove_children};
@@ -89,7 +89,7 @@ fn write_all(store: &mut Store, out: &mut dyn Write, only: Option<&BareJid>) -> 
         };
         while !users.is_empty() {
             for user in &users {
-                match export.store.ask(GetStanding { user: user.clone() })? {
+                match export.store.ask(GetAccountStatus { user: user.clone() })? {
                     Some(standing) => {
                         export.user(user, &standing).with_context(|| format!("cannot export {user}"))?
                     }
@@ -182,7 +182,7 @@ struct Export<'a, 'o> {
 }
 
 impl Export<'_, '_> {
-    fn user(&mut self, user: &BareJid, standing: &Standing) -> anyhow::Result<()> {
+    fn user(&mut self, user: &BareJid, standing: &AccountStatus) -> anyhow::Result<()> {
         self.out.start("user", PIE, &[("name", user.node().map_or("", |node| node.as_str()))])?;
         credentials(&standing.account.credentials).try_for_each(|keys| self.out.element(&keys))?;
         let mut account = Element::bare("account", EXTENSION);

@@ -35,8 +35,8 @@ use althing_base::config::Config;
 use althing_base::metrics::{SourceAnswer, SourceKind};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::{Credentials, Secret};
-use althing_proto::stream::{Bar, PasswordVerdict};
-use althing_storage::{Account, CreateAccount, GetAccount, GetStanding, StorageError};
+use althing_proto::stream::{AccountRestriction, PasswordVerdict};
+use althing_storage::{Account, CreateAccount, GetAccount, GetAccountStatus, StorageError};
 
 use super::anonymous::is_anonymous;
 use crate::core::context::NodeContext;
@@ -247,8 +247,10 @@ impl Source {
 
 /// The verdict for a user whom the source has accepted.
 async fn admit(node: &NodeContext, user: &BareJid) -> Result<PasswordVerdict, StorageError> {
-    match node.storage.ask(GetStanding { user: user.clone() }).await? {
-        Some(standing) if standing.disabled.is_some() => return Ok(PasswordVerdict::Barred(Bar::Disabled)),
+    match node.storage.ask(GetAccountStatus { user: user.clone() }).await? {
+        Some(standing) if standing.disabled.is_some() => {
+            return Ok(PasswordVerdict::Barred(AccountRestriction::Disabled));
+        }
         Some(_) => {}
         None => create_account(node, user).await?,
     }
@@ -308,7 +310,7 @@ pub async fn explain_login(
             return Ok(steps);
         }
     }
-    let standing = node.storage.ask(GetStanding { user: user.clone() }).await?;
+    let standing = node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
     if source.is_none() && standing.is_some() {
         match super::check_password(node, user, password).await.verdict {
             PasswordVerdict::Right | PasswordVerdict::Barred(_) => {

@@ -162,7 +162,7 @@ async fn write_batch(node: &NodeContext, batch: &[InboxAck]) -> usize {
         // Repeating this change does no harm.
         match node.storage.run(AcknowledgeEarlyMessages { messages: batch.to_vec() }).await {
             Ok(unknown) => return unknown.len(),
-            Err(error) if error.is_passing() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
+            Err(error) if error.is_transient() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
             Err(error) => {
                 warn!(%error, messages = batch.len(), "messages that have arrived will be delivered once more");
                 break;

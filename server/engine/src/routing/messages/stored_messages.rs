@@ -315,7 +315,7 @@ impl PreparedMessage {
                 Ok(numbers) => return Ok(numbers),
                 Err(error) => error,
             };
-            let is_final = !error.is_passing() || since.elapsed() >= STORE_RETRY_TIMEOUT;
+            let is_final = !error.is_transient() || since.elapsed() >= STORE_RETRY_TIMEOUT;
             // A later attempt that fails says nothing about an earlier one, unless the store has looked for the message.
             may_be_stored = match error {
                 StorageError::Unknown => true,

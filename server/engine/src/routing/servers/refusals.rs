@@ -63,7 +63,9 @@ pub async fn refuse(
                     continue;
                 }
                 Ok(false) => {}
-                Err(error) if error.is_passing() && ack_guard.is_some_and(AckGuard::abandon_stream) => return,
+                Err(error) if error.is_transient() && ack_guard.is_some_and(AckGuard::abandon_stream) => {
+                    return;
+                }
                 Err(error) => debug!(%error, "an error for another server waits in memory only"),
             }
         }
@@ -96,7 +98,7 @@ async fn retry<T, F: Future<Output = Result<T, StorageError>>>(
     let deadline = Instant::now() + STORE_RETRY_TIMEOUT;
     loop {
         match request().await {
-            Err(error) if error.is_passing() && Instant::now() < deadline => {}
+            Err(error) if error.is_transient() && Instant::now() < deadline => {}
             result => return result,
         }
         sleep(STORE_RETRY_DELAY).await;
@@ -124,7 +126,7 @@ pub(super) async fn receive(node: Arc<NodeContext>, answer: Stanza, ack_guard: A
     let question = ReadArchive { user: to.to_bare(), query };
     let refused = match retry(|| node.storage.ask(question.clone())).await {
         Ok(Ok(page)) => page.messages.last().map(|message| message.id),
-        Err(error) if error.is_passing() && ack_guard.abandon_stream() => return Effects::new(),
+        Err(error) if error.is_transient() && ack_guard.abandon_stream() => return Effects::new(),
         Ok(Err(_)) | Err(_) => None,
     };
     let Some(refused) = refused else { return vec![Effect::Route(answer)] };

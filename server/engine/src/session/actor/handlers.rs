@@ -16,7 +16,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::StreamCondition;
 use althing_storage::{
-    GetArchivePreferences, GetLastNumber, GetRosterNews, GetTokenDevice, Login, LoginData,
+    GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, Login, LoginData,
 };
 
 use super::background::IncomingStanza;
@@ -227,7 +227,8 @@ impl Session {
     pub(crate) fn missing_pushes(&self, since: u64) -> BoxFuture<'static, Effects> {
         let (storage, jid) = (self.node.storage.clone(), self.state.jid().clone());
         Box::pin(async move {
-            match storage.ask(GetRosterNews { owner: jid.to_bare(), version: since, most: u32::MAX }).await {
+            match storage.ask(GetRosterUpdates { owner: jid.to_bare(), version: since, most: u32::MAX }).await
+            {
                 Ok(news) => missed_pushes(&jid, news),
                 Err(error) => {
                     // The next change of the roster leads to another attempt.

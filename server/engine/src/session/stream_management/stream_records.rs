@@ -207,7 +207,7 @@ async fn create_with_retries(
         let Some(received) = received.upgrade() else { return };
         let Err(error) = result else { return received.record_stored(record.handled) };
         warn!(jid = %record.key.jid, %error, "the record of a stream could not be made");
-        if !error.is_passing() {
+        if !error.is_transient() {
             return received.record_missing();
         }
         tokio::time::sleep(CREATE_RETRY_DELAY).await;

@@ -18,8 +18,8 @@ use althing_proto::privacy::{Entry, Kinds, List, Lists};
 use althing_proto::stanza::Stanza;
 use althing_proto::xml::limits::Limits;
 use althing_proto::xml::reader::{StreamReader, XmlEvent};
-use althing_server::core::session::{LoadedPrivacy, SessionState};
 use althing_server::rules::privacy_rules::{Decision, Rules};
+use althing_server::session::state::{LoadedPrivacy, SessionState};
 
 const HEADER: &[u8] =
     b"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>";

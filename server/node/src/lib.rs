@@ -29,7 +29,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use prometheus::Registry as MetricsRegistry;
 use tokio::task::JoinHandle;
-use tracing::{info, warn};
+use tracing::info;
 
 use althing_base::config::{Backend, Config};
 use althing_base::metrics::{DatabaseCollector, Listener, NodeMetrics};

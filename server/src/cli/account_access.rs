@@ -245,7 +245,6 @@ async fn change(node: &mut AdminClient, request: Request) -> anyhow::Result<bool
 mod tests {
     use std::sync::Arc;
 
-    use althing_engine::core::context::NodeContext;
     use althing_node::admin::{AdminSocket, NodeAdmin, status};
 
     use super::*;

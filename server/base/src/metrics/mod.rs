@@ -139,6 +139,7 @@ impl Waiting {
 
     /// A gauge that is not exported.
     #[cfg(any(test, feature = "testing"))]
+    #[allow(clippy::unwrap_used, reason = "only tests use this")]
     pub fn for_tests() -> Self {
         Waiting(IntGauge::new("waiting", "what waits").unwrap())
     }

@@ -54,6 +54,7 @@ impl ThrottleMetrics {
 
     /// Metrics that are not exported.
     #[cfg(any(test, feature = "testing"))]
+    #[allow(clippy::unwrap_used, reason = "only tests use this")]
     pub fn for_tests() -> Self {
         let registry = prometheus::Registry::new();
         super::NodeMetrics::register(&registry, "node-0").unwrap().turns

@@ -35,17 +35,17 @@ pub type IssuedCertificates = BTreeMap<String, Certificate>;
 #[derive(Debug, Clone)]
 pub struct Certificate {
     /// The chain and the key.
-    pub(crate) key: Arc<CertifiedKey>,
+    pub key: Arc<CertifiedKey>,
     /// Where it comes from.
-    pub(crate) source: Source,
+    pub source: Source,
     /// The file of the chain. Other sources have a name instead.
-    pub(crate) path: PathBuf,
+    pub path: PathBuf,
     /// `tls-server-end-point` (RFC 5929 §4.1). `None` if the signature does not use exactly one hash function.
-    pub(crate) end_point: Option<Vec<u8>>,
+    pub end_point: Option<Vec<u8>>,
     /// When it begins to be valid.
-    pub(crate) not_before: Timestamp,
+    pub not_before: Timestamp,
     /// When it expires.
-    pub(crate) not_after: Timestamp,
+    pub not_after: Timestamp,
     names: Vec<String>,
 }
 
@@ -95,12 +95,12 @@ impl Certificate {
     }
 
     /// Whether the certificate is valid at `now`. A new one from the authority counts although this clock is a little behind.
-    pub(crate) fn is_valid(&self, now: Timestamp) -> bool {
+    pub fn is_valid(&self, now: Timestamp) -> bool {
         now <= self.not_after && (self.not_before <= now || self.source != Source::File)
     }
 
     /// Whether clients accept the certificate for `domain`.
-    pub(crate) fn covers(&self, domain: &str) -> bool {
+    pub fn covers(&self, domain: &str) -> bool {
         let leaf = self.key.cert.first().and_then(|leaf| parse(leaf).ok());
         leaf.is_some_and(|leaf| uncovered(&leaf, &[domain.to_owned()]).is_empty())
     }
@@ -108,16 +108,16 @@ impl Certificate {
 
 /// The certificates of `[tls]`.
 #[derive(Debug, Clone)]
-pub(crate) struct Files {
+pub struct Files {
     /// `tls.certificate`.
-    pub(crate) main: Option<Certificate>,
+    pub main: Option<Certificate>,
     /// `tls.certificates`.
-    pub(crate) others: Vec<Certificate>,
+    pub others: Vec<Certificate>,
 }
 
 impl Files {
     /// Reads all files. Blocks.
-    pub(crate) fn load(tls: &Tls) -> Result<Self, TlsError> {
+    pub fn load(tls: &Tls) -> Result<Self, TlsError> {
         let main = tls.certificate.as_deref().map(|certificate| {
             Certificate::load(certificate, tls.key.as_deref().ok_or(TlsError::NotSet("tls.key"))?)
         });
@@ -128,25 +128,25 @@ impl Files {
 
 /// All certificates that a node serves.
 #[derive(Debug)]
-pub(crate) struct Certificates {
+pub struct Certificates {
     /// It also serves the names that no certificate has.
-    pub(crate) default: Certificate,
+    pub default: Certificate,
     /// The others.
-    pub(crate) others: Vec<Certificate>,
+    pub others: Vec<Certificate>,
     /// For each name, the first certificate that has it: an index into `others`, or `None` for the default.
     by_name: HashMap<String, Option<usize>>,
 }
 
 impl Certificates {
     /// The certificates of a node without ACME.
-    pub(crate) fn of_files(files: &Files) -> Result<Self, TlsError> {
+    pub fn of_files(files: &Files) -> Result<Self, TlsError> {
         let main = files.main.as_ref().ok_or(TlsError::NotSet("tls.certificate"))?;
         Ok(Certificates::new([main].into_iter().chain(&files.others).cloned().collect(), 0))
     }
 
     /// The certificates of a node with ACME. Those from the authority go before files, unless they have expired. The default is
     /// the one for the first of `domains`, which are A-labels, or else `tls.certificate`, or else a self-signed one.
-    pub(crate) fn with_acme(
+    pub fn with_acme(
         files: &Files,
         issued: &IssuedCertificates,
         domains: &[String],
@@ -177,7 +177,7 @@ impl Certificates {
     }
 
     /// The certificate with this name, or with a wildcard for it, or with the name of its parent, or else the default.
-    pub(crate) fn choose(&self, name: Option<&str>) -> &Certificate {
+    pub fn choose(&self, name: Option<&str>) -> &Certificate {
         let Some(name) = name.filter(|_| !self.others.is_empty()) else { return &self.default };
         let name = a_label(name);
         let found = self.by_name.get(name.as_ref()).or_else(|| {
@@ -188,7 +188,7 @@ impl Certificates {
     }
 
     /// Chooses for handshakes. `named` stands in for a missing SNI.
-    pub(crate) fn resolver(self: &Arc<Self>, named: Option<&str>) -> Arc<dyn ResolvesServerCert> {
+    pub fn resolver(self: &Arc<Self>, named: Option<&str>) -> Arc<dyn ResolvesServerCert> {
         Arc::new(Resolver { certificates: Arc::clone(self), named: named.map(str::to_owned) })
     }
 }

@@ -47,7 +47,7 @@ pub enum UnusedOption {
 
 impl UnusedOption {
     /// The note for a field that this server does not have, unless it is off.
-    pub(crate) fn unknown(field: &Field) -> Option<UnusedOption> {
+    pub fn unknown(field: &Field) -> Option<UnusedOption> {
         let is_on = field.values.iter().any(|value| !matches!(value.as_str(), "" | "0" | "false"));
         field.var.clone().filter(|var| is_on && var != FORM_TYPE).map(UnusedOption::Unknown)
     }
@@ -64,6 +64,7 @@ impl ImportedNode {
 }
 
 impl ImportedNodes {
+    /// No nodes yet. `now` is the time of items without one.
     pub fn new(owner: BareJid, now: Timestamp) -> Self {
         ImportedNodes { owner, now, nodes: BTreeMap::new() }
     }
@@ -85,7 +86,7 @@ impl ImportedNodes {
     }
 
     /// Sets the options of a node. With an access model that is not known here, only its owner can read it.
-    pub(crate) fn configure(&mut self, name: &str, fields: Vec<Field>) -> Vec<UnusedOption> {
+    pub fn configure(&mut self, name: &str, fields: Vec<Field>) -> Vec<UnusedOption> {
         let (node, mut unused) = (self.node(name), Vec::new());
         let known = node.config.form(FormKind::Form);
         let (fields, others): (Vec<_>, Vec<_>) = fields
@@ -127,6 +128,7 @@ impl ImportedNodes {
         }
     }
 
+    /// Adds a subscription to the node `name`.
     pub fn subscribe(&mut self, name: &str, subscriber: Jid, state: SubscriptionState) {
         self.node(name).subscriptions.insert(subscriber, state);
     }
@@ -211,7 +213,7 @@ impl ImportedNodes {
     }
 
     /// The data for the store, and the number of old items that are left out because their node keeps fewer.
-    pub(crate) fn finish(self) -> (Vec<ImportData>, usize) {
+    pub fn finish(self) -> (Vec<ImportData>, usize) {
         let (mut data, mut left_out) = (Vec::new(), 0);
         for (name, node) in self.nodes {
             let ImportedNode { mut config, has_limit, affiliations, subscriptions, items, .. } = node;

@@ -59,9 +59,9 @@ impl From<StorageError> for GroupError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberChanged {
     /// `false` if the user was a member already, or was none.
-    pub(crate) is_changed: bool,
+    pub is_changed: bool,
     /// Number of members that are not contacts of the user, because one of the two rosters is full.
-    pub(crate) skipped: u32,
+    pub skipped: u32,
 }
 
 /// Checks the name of a group, which clients get as XML.

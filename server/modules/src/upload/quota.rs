@@ -7,7 +7,8 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    CheckUploadSpace, IN_BUCKET, RecordUpload, StorageError, StoreUpload, UploadLimit, UploadSpace, UploadSlot,
+    CheckUploadSpace, IN_BUCKET, RecordUpload, StorageError, StoreUpload, UploadLimit, UploadSlot,
+    UploadSpace,
 };
 
 use super::cleanup::ROUND_INTERVAL;

@@ -83,11 +83,7 @@ impl Dns {
     }
 
     /// The SRV records of `name`, such as `_xmpp-client._tcp.example.org`.
-    pub(crate) async fn service_records(
-        &self,
-        name: &str,
-        is_direct_tls: bool,
-    ) -> Result<Vec<Service>, String> {
+    pub async fn service_records(&self, name: &str, is_direct_tls: bool) -> Result<Vec<Service>, String> {
         let lookup = self.ask(name, RecordType::SRV).await?;
         let services = lookup.iter().flat_map(Lookup::answers).filter_map(|record| match &record.data {
             RData::SRV(srv) => Some(Service {
@@ -109,7 +105,7 @@ impl Dns {
     }
 
     /// Fails only if there is no address, and one of the two questions has failed.
-    pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
             return Ok(vec![address]);
         }

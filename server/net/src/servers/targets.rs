@@ -30,12 +30,16 @@ const SPECIAL_V4: &[(Ipv4Addr, u32)] = &[
 /// An SRV record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    pub(crate) priority: u16,
-    pub(crate) weight: u16,
+    /// Lower values are tried first.
+    pub priority: u16,
+    /// The share among records with the same priority.
+    pub weight: u16,
     /// In A-labels, without the last dot. Empty for the target ".".
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) is_direct_tls: bool,
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+    /// Whether TLS begins at once (XEP-0368).
+    pub is_direct_tls: bool,
 }
 
 /// Orders records by priority, and those of one priority by lot according to their weights (RFC 2782). Records that name no

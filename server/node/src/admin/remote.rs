@@ -33,9 +33,11 @@ pub struct RemoteServer {
 }
 
 /// A node that has answered.
-pub(crate) struct RemoteNode {
-    pub(crate) client: AdminClient,
-    pub(crate) address: SocketAddr,
+pub struct RemoteNode {
+    /// The connection.
+    pub client: AdminClient,
+    /// The address at which the node has answered.
+    pub address: SocketAddr,
     status: ClusterStatus,
 }
 
@@ -53,7 +55,7 @@ impl RemoteServer {
     ///
     /// # Errors
     /// No node answers. The text has the reason for each address.
-    pub(crate) async fn connect(&self) -> anyhow::Result<RemoteNode> {
+    pub async fn connect(&self) -> anyhow::Result<RemoteNode> {
         let began = Instant::now();
         loop {
             match self.try_all().await {
@@ -69,7 +71,7 @@ impl RemoteServer {
     ///
     /// # Errors
     /// Also if the name stands for several nodes.
-    pub(crate) async fn connect_to_one(&self) -> anyhow::Result<RemoteNode> {
+    pub async fn connect_to_one(&self) -> anyhow::Result<RemoteNode> {
         let addresses = self.resolve().await?;
         let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
         ensure!(

@@ -29,7 +29,7 @@ pub struct NodeCertificate {
     /// When the certificate, or one between it and the CA, expires.
     pub(crate) until: Timestamp,
     /// The reason why other nodes would refuse the certificate now.
-    pub(crate) refused: Option<String>,
+    pub refused: Option<String>,
     /// The files, as they were just before they were read.
     pub(crate) files: FilesHash,
     /// When this node has issued the certificate; `None` for one from a file.

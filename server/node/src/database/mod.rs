@@ -147,12 +147,12 @@ impl Database {
     }
 
     /// User, hosts and name of the database, without the password.
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         self.options.describe()
     }
 
     /// Why the node cannot use the database now; `None` if it can.
-    pub(crate) fn problem(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<String> {
         let (status, obstacle) = (self.engine.status(), self.obstacle.borrow().clone());
         obstacle.or_else(|| {
             let problem =

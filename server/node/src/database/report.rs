@@ -167,7 +167,7 @@ impl Database {
     ///
     /// # Errors
     /// A file cannot be read.
-    pub(crate) async fn report(&self) -> anyhow::Result<DatabaseReport> {
+    pub async fn report(&self) -> anyhow::Result<DatabaseReport> {
         let (own, claim) = (self.owner.get().copied(), Claim::read(&self.data_dir)?);
         let ownership = |found: Option<u128>| match (own, found) {
             (None, _) => Ownership::Unknown,

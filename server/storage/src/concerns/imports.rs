@@ -85,7 +85,7 @@ pub enum ImportData {
     /// data too. With `recreates`, an account is created although it was deleted after an earlier import.
     Account { now: Timestamp, merges: bool, recreates: bool },
     /// The times since which the account exists and is disabled. They are set only while it has no keys.
-    AccountStatus { created: Option<Timestamp>, disabled: Option<Timestamp> },
+    Standing { created: Option<Timestamp>, disabled: Option<Timestamp> },
     /// The keys, if the account has none.
     Keys(Box<Credentials>),
     /// A roster item.
@@ -210,7 +210,7 @@ impl ImportData {
         };
         match self {
             ImportData::Account { .. } | ImportData::Archived { .. } | ImportData::Room(_) => None,
-            ImportData::AccountStatus { .. } => hash("standing", "", ""),
+            ImportData::Standing { .. } => hash("standing", "", ""),
             ImportData::Keys(_) => hash("keys", "", ""),
             ImportData::Contact(item) => hash("contact", &item.jid.stored(), ""),
             ImportData::PrivacyList { name, .. } => hash("list", name, ""),
@@ -238,7 +238,7 @@ impl ImportData {
                 ImportState::Deleted if !recreates => Imported::Conflict,
                 state => add_account(rows, &owner, (state != ImportState::Other).then_some(now))?,
             },
-            ImportData::AccountStatus { created, disabled } => {
+            ImportData::Standing { created, disabled } => {
                 let Some(account) = without_keys(rows, &owner)? else { return Ok(found(disabled.is_none())) };
                 rows.put(
                     ACCOUNTS.of(&owner),

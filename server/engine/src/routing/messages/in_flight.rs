@@ -203,7 +203,7 @@ impl StorePermits {
 
     /// Waits for a permit. The caller that has waited longest gets the next one. `None` would mean that the semaphore is closed,
     /// which never happens.
-    pub(crate) async fn next(&self, sender: Option<&Jid>) -> Option<StorePermit> {
+    pub async fn next(&self, sender: Option<&Jid>) -> Option<StorePermit> {
         let of_one = self.of(sender).acquire_owned().await.ok()?;
         Some(StorePermit { _of_one: of_one, _of_all: Arc::clone(&self.all).acquire_owned().await.ok()? })
     }

@@ -101,6 +101,7 @@ impl ImportedRoom {
         Ok(())
     }
 
+    /// Sets the vCard of the room. The error says why it is refused.
     pub fn set_vcard(&mut self, vcard: Element) -> Result<(), &'static str> {
         let avatar = Photo::find(&vcard).map(|photo| photo.hash());
         // The row has the request by which an owner has set the vCard.

@@ -86,7 +86,7 @@ pub const WORDS: &[WordRule] = &[
     word(
         "openraft",
         CODE,
-        &["cluster/src/raft/", "server/base/src/config/log_filter.rs"],
+        &["cluster/src/raft/", "cluster/src/deprecated.rs", "server/base/src/config/log_filter.rs"],
         "Raft stays behind our own thin wrapper",
     ),
     word("faults::", CODE, FAULT_PLACES, "mistakes on purpose stand in few places, each one line"),
@@ -114,6 +114,8 @@ const NET_PLACES: &[&str] = &[
     "server/src/cli/",
     "server/base/src/runtime/http_client.rs",
     "cluster/src/link/",
+    // Only its tests.
+    "cluster/src/members/dead.rs",
 ];
 const FAULT_PLACES: &[&str] = &[
     "server/engine/src/routing/messages/stored_messages.rs",

@@ -110,7 +110,7 @@ impl Drop for Node {
 
 impl Node {
     /// Stops the node. For the other nodes, its process is gone.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.view.lag(true);
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

@@ -81,6 +81,8 @@ pub enum Action {
         /// Whether the stanzas can arrive in any order.
         any_order: bool,
     },
+    /// The client receives these stanzas next. While it gets others, it repeats what it has sent last.
+    Poll(Vec<Element>),
     /// From here on, the client can receive each of these stanzas once. They are ignored.
     Tolerate(Vec<Element>),
     /// Sets whether messages to another client are returned as errors from here on.
@@ -201,6 +203,7 @@ fn statement(script: &mut Script, line: usize, content: &str, block: &str) -> Re
         "sends" => Action::Send(block.to_owned()),
         "receives" => Action::Receive { templates: elements(block)?, any_order: false },
         "receives in any order" => Action::Receive { templates: elements(block)?, any_order: true },
+        "asks again until it receives" => Action::Poll(elements(block)?),
         "may receive" => Action::Tolerate(elements(block)?),
         "receives nothing" => Action::ReceiveNothing,
         "is closed" => Action::Closed,
@@ -209,7 +212,8 @@ fn statement(script: &mut Script, line: usize, content: &str, block: &str) -> Re
         "ignores the rest" => Action::Ignore,
         other => long_verb(other)?,
     };
-    let takes_block = matches!(action, Action::Send(_) | Action::Receive { .. } | Action::Tolerate(_));
+    let takes_block =
+        matches!(action, Action::Send(_) | Action::Receive { .. } | Action::Poll(_) | Action::Tolerate(_));
     ensure!(
         takes_block != block.is_empty(),
         "this verb {} a block",

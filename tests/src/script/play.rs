@@ -1,6 +1,7 @@
 //! A client of a script. It runs its steps and stores the stanzas that it has not processed yet.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use althing_proto::ns;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -11,9 +12,13 @@ use super::matcher::matches;
 use super::parser::Action;
 use crate::client::{Client, Event, Security, condition_of, stream_header};
 use crate::component::{self, answer_to};
+use crate::deadline::step;
 use crate::endpoint::Endpoint;
 use crate::login::{self, Account, Binding, Verdict};
 use crate::tls::Versions;
+
+/// The pause before a client repeats a request.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connection state of a client.
 enum State {
@@ -40,6 +45,8 @@ pub(super) struct Player {
     unread: VecDeque<Event>,
     /// Stanzas that can arrive at any time and are ignored.
     tolerated: Vec<Element>,
+    /// The text of the last step `sends`.
+    last_sent: String,
     /// Whether all further stanzas are ignored.
     pub(super) ignoring: bool,
 }
@@ -56,7 +63,7 @@ impl Player {
     fn new(name: &str, endpoint: Endpoint, part: Part) -> Player {
         let name = name.to_owned();
         let (state, unread, tolerated) = (State::Disconnected, VecDeque::new(), Vec::new());
-        Player { name, endpoint, part, state, unread, tolerated, ignoring: false }
+        Player { name, endpoint, part, state, unread, tolerated, last_sent: String::new(), ignoring: false }
     }
 
     /// The account of a client.
@@ -102,7 +109,12 @@ impl Player {
             Action::Open(security) => self.open(*security).await?,
             Action::Authenticate(lang) => self.authenticate(lang.as_deref()).await?,
             Action::Online(priority) => self.come_online(*priority, captures).await?,
-            Action::Send(text) => self.send(&captures.fill(text, escape_xml)?).await?,
+            Action::Send(text) => {
+                let text = captures.fill(text, escape_xml)?;
+                self.send(&text).await?;
+                self.last_sent = text;
+            }
+            Action::Poll(templates) => self.poll(templates, captures).await?,
             Action::Receive { templates, any_order: false } => {
                 for template in templates {
                     let got = self.next(captures).await.with_context(|| expectation(template))?;
@@ -235,6 +247,19 @@ impl Player {
                 Some(index) => drop(self.tolerated.remove(index)),
                 None => return Ok(got),
             }
+        }
+    }
+
+    async fn poll(&mut self, templates: &[Element], captures: &mut Captures) -> Result<()> {
+        let [template] = templates else { bail!("a request has one answer") };
+        let deadline = Instant::now() + step();
+        loop {
+            let got = self.next(captures).await.with_context(|| expectation(template))?;
+            if matches(template, &got, &mut captures.clone()).is_ok() || Instant::now() >= deadline {
+                return check(template, &got, captures);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.send(&self.last_sent.clone()).await?;
         }
     }
 

@@ -19,7 +19,8 @@ use super::host::start;
 use super::{Component, Ending, QueuedStanza, Statistic, listed, statistics};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
-use crate::core::pipeline::Effects;
+use crate::core::pipeline::tests::{FakeModule, NOTHING, with_modules};
+use crate::core::pipeline::{At, Effects, Interest, Outcome};
 use crate::routing;
 use crate::routing::components::to_component;
 use crate::routing::drive;
@@ -190,7 +191,14 @@ async fn t6_what_has_no_component_goes_back_and_errors_do_not() {
 /// domains are routed in three different ways.
 #[actix_rt::test]
 async fn r12_p4_the_component_is_asked_and_not_the_servers_own_handlers() {
-    let node = Arc::new(crate::testing::context());
+    static PING: FakeModule = FakeModule {
+        interests: const { &[Interest::iq_get("urn:xmpp:ping", At::SERVER.or(At::SERVICE))] },
+        process: |packet| Outcome::reply(packet.stanza.result(None)),
+        ..NOTHING
+    };
+    let mut node = crate::testing::context();
+    with_modules(&mut node, &[&PING]);
+    let node = Arc::new(node);
     let mut recorded = ear(&node, "ear.localhost").await;
     let ping = |to: &str| {
         stanza(&format!(

@@ -30,11 +30,11 @@ const NAME: &str = "a_cluster_is_upgraded_node_by_node_while_clients_talk";
 const ROOMS: usize = 6;
 
 /// Number of messages in each direction before both sides wait for each other.
-const ROUND: usize = 100;
+const ROUND: usize = 300;
 
-/// The same while a node is upgraded, and the pause between two rounds. Without a limit, two optimized nodes would write faster
+/// The same for new sessions and while a node is upgraded, and the pause between two rounds. Without a limit, two optimized nodes would write faster
 /// than a debug build can catch up.
-const ROUND_DURING_UPGRADE: usize = 20;
+const SHORT_ROUND: usize = 20;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Number of short conversations between an upgraded node and each other node.
@@ -203,7 +203,7 @@ async fn upgrade_in_use(cluster: &mut TestCluster, node: usize, stored: &mut Sto
     };
     let talking = async {
         while !is_upgraded.get() {
-            round(&mut alice, &mut bob, ROUND_DURING_UPGRADE).await.context("messages")?;
+            round(&mut alice, &mut bob, SHORT_ROUND).await.context("messages")?;
             sleep(PAUSE).await;
         }
         anyhow::Ok(())
@@ -239,10 +239,10 @@ async fn check_pair(cluster: &TestCluster, [node, other]: [usize; 2], stored: &m
     // The first messages to a new session may be routed before the sender's node knows it.
     for _ in 0..NEW_SESSIONS {
         let (mut alice, mut bob) = speakers(cluster, node, other).await?;
-        round(&mut alice, &mut bob, ROUND).await?;
+        round(&mut alice, &mut bob, SHORT_ROUND).await?;
     }
     let (mut alice, mut bob) = speakers(cluster, node, other).await?;
-    round(&mut alice, &mut bob, 10 * ROUND).await?;
+    round(&mut alice, &mut bob, ROUND).await?;
     let mut readers = [alice.finish().await?, bob.finish().await?];
     let mut occupants = Occupants::join(cluster, [node, other]).await.context("rooms")?;
     occupants.talk(&mut stored.sent).await.context("rooms")?;

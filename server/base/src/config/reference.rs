@@ -158,11 +158,12 @@ mod tests {
 
     #[test]
     fn every_key_is_explained() {
+        let example = example();
         for section in SECTIONS {
             for key in section.keys {
                 assert!(joined(key.text).len() > 10, "{}.{}", section.name, key.name);
                 let shown = [format!("\n{} = ", key.name), format!("\n# {} = ", key.name)];
-                assert!(shown.iter().any(|line| example().contains(line)), "{}.{}", section.name, key.name);
+                assert!(shown.iter().any(|line| example.contains(line)), "{}.{}", section.name, key.name);
             }
         }
     }

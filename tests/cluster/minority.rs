@@ -64,10 +64,8 @@ async fn one_node_of_three_suspends_then_closes_its_streams_and_serves_again_wit
             assert!(stale.is_none(), "delivered while suspended: {stale:?}");
         }
         // The bind can wait or be refused, or the stream can be closed.
-        while let Some(event) = unbound.event_now().unwrap() {
-            if let Event::Element(answer) = event {
-                assert_ne!(answer.attr("type"), Some("result"), "a bind was answered without a majority");
-            }
+        while let Some(Event::Element(answer)) = unbound.event_now().unwrap() {
+            assert_ne!(answer.attr("type"), Some("result"), "a bind was answered without a majority");
         }
         assert!(cluster.node_mut(alone).is_alive(), "the node has ended");
         assert_eq!(cluster.node(alone).http("/readyz").await.unwrap().0, 503);

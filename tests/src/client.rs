@@ -56,7 +56,7 @@ pub enum Security {
     DirectTls,
 }
 
-/// What carries the bytes of a connection.
+/// The transport of a connection.
 pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync> Transport for T {}

@@ -1,4 +1,4 @@
-//! What a login by SASL2 requests and gets besides the authentication: the values of Bind 2 and FAST in actions and inputs.
+//! The requests and results of Bind 2 and FAST inside a login by SASL2.
 
 use minidom::Element;
 

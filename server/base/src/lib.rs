@@ -1,4 +1,4 @@
-//! What all parts of an Althing node build on: configuration, metrics, helpers for threads and time, TLS settings, and the rules of
+//! The base of an Althing node: configuration, metrics, helpers for threads and time, TLS settings, and the rules of
 //! delivery. Nothing here knows a session.
 
 pub mod config;

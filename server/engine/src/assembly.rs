@@ -49,7 +49,7 @@ use crate::session::logouts::Logouts;
 use crate::session::node_loss::NodeLossWatch;
 use crate::session::stream_management::stream_records::Records;
 
-/// What the context of a node is made of. [`NodeContext`] describes the fields.
+/// The parts of the context of a node. [`NodeContext`] describes the fields.
 #[allow(missing_docs)]
 pub struct NodeParts {
     pub config: Config,

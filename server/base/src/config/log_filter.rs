@@ -3,7 +3,7 @@
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-/// What the targets of all log lines of this program begin with.
+/// The prefixes of the targets of all log lines of this program.
 const TARGETS: &[&str] = &["actix_", "althing", "mio", "openraft", "rustls", "sled"];
 
 /// The crate whose paths a filter can use for all crates of a node.
@@ -32,7 +32,7 @@ const ALIASES: &[(&str, &str)] = &[
 /// `althing_server` are also given for the crates behind it.
 ///
 /// # Errors
-/// What is wrong with the first one that would filter nothing, or cannot be read.
+/// A directive would filter nothing, or cannot be read.
 pub fn directives(filter: &str) -> Result<String, String> {
     let directives: Vec<&str> = filter.split(',').map(str::trim).collect();
     if let Some(word) = directives.iter().find(|directive| !has_effect(directive)) {

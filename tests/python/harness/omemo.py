@@ -41,8 +41,16 @@ async def publish(client: Any, node: str, item: str, payload: Element) -> None:
     options = client.plugin["xep_0004"].make_form(ftype="submit")
     options.add_field("FORM_TYPE", "hidden", value="http://jabber.org/protocol/pubsub#publish-options")
     options.add_field("pubsub#access_model", value="open")
-    # ejabberd 23.01 refuses this option.
-    if client.boundjid.domain != "ejabberd.test":
+    if client.boundjid.domain == "ejabberd.test":
+        # ejabberd 23.01 refuses the option below. It also answers about one in forty first publications of its own
+        # users with item-not-found, although it creates the node.
+        try:
+            await client.plugin["xep_0060"].publish(None, node, item, payload, options, timeout=TIMEOUT_S)
+            return
+        except IqError as error:
+            if error.condition != "item-not-found":
+                raise
+    else:
         options.add_field("pubsub#max_items", value="max")
     await client.plugin["xep_0060"].publish(None, node, item, payload, options, timeout=TIMEOUT_S)
 

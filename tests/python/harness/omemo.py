@@ -42,8 +42,8 @@ async def publish(client: Any, node: str, item: str, payload: Element) -> None:
     options.add_field("FORM_TYPE", "hidden", value="http://jabber.org/protocol/pubsub#publish-options")
     options.add_field("pubsub#access_model", value="open")
     if client.boundjid.domain == "ejabberd.test":
-        # ejabberd 23.01 refuses the option below. It also answers about one in forty first publications of its own
-        # users with item-not-found, although it creates the node.
+        # ejabberd 23.01 refuses the option below. It also answers some first publications of its own users with
+        # item-not-found, and accepts them the second time.
         try:
             await client.plugin["xep_0060"].publish(None, node, item, payload, options, timeout=TIMEOUT_S)
             return

@@ -21,7 +21,7 @@ from harness.xmpp import outcome
 BASE, SERVICE_PASSWORD = "dc=example,dc=org", "of the service account"
 PASSWORD = " pass-word:\u20ac(*)\\\u00a0"
 STAFF, MAIL, OTHER = (f"{label}.{DOMAIN}" for label in ("staff", "mail", "other"))
-TEMPORARY, WRONG = "temporary-auth-failure", "not-authorized"
+TEMPORARY, WRONG = "internal-server-error", "not-authorized"
 # Relative name -> values of uid.
 PEOPLE = {
     "cn=Alice": ["alice"],

@@ -15,7 +15,7 @@ from harness.wait import until
 from harness.xmpp import SASL, SASL2, b64
 
 WAYS = [(mechanism, profile) for mechanism in ("PLAIN", "SCRAM-SHA-256") for profile in (SASL, SASL2)]
-WRONG, REFUSED = "not-authorized", "temporary-auth-failure"
+WRONG, REFUSED = "not-authorized", "policy-violation"
 BALANCER = "127.0.7.1"
 LIMITS = f"""
 listen.proxy_protocol = ["{BALANCER}"]

@@ -302,6 +302,8 @@ def test_the_page_changes_nothing_until_its_form_is_sent(cluster, run_async):
         assert page.status == 200
         assert page.getheader("Link") == f'<{invitation["uri"]}>; rel="alternate"'
     assert f'href="{invitation["uri"]}"' in page.text
+    # Gajim cannot use that link, so a visitor at a computer sees the form at once.
+    assert "<form" in page.text and "<details" not in page.text
     assert page.getheader("Content-Security-Policy").startswith("default-src 'none'")
     assert (page.getheader("Referrer-Policy"), page.getheader("Cache-Control")) == ("no-referrer", "no-store")
     assert fetch(second, f"{token}.").status == 200
@@ -311,8 +313,9 @@ def test_the_page_changes_nothing_until_its_form_is_sent(cluster, run_async):
     markup = '"><script>'
     page = fetch(third, token, username=markup, password="secret")
     assert page.status == 422 and markup not in page.text and html.escape(markup) in page.text
-    assert "password is empty" in fetch(third, token, username="web").text
-    assert fetch(third, token, username=contact.jid, password="secret").status == 409
+    for short in ("", "1", "üüüüüüü"):
+        assert "at least 8 characters" in fetch(third, token, username="web", password=short).text
+    assert fetch(third, token, username=contact.jid, password="12345678").status == 409
     assert "passwords differ" in fetch(third, token, username="web", password="one", repeated="two").text
     password = "a&b=c +ü"
     page = fetch(third, token, username="Web ", password=password, repeated=password)

@@ -266,3 +266,13 @@ def test_switches(tmp_path):
         assert "mechanisms" in features and "authentication" not in features
         assert stream_error(client) == "unsupported-stanza-type"
         assert ",h=" in old_challenge(node)
+
+
+def test_an_operator_is_warned_of_a_weaker_offer(tmp_path):
+    with Node(tmp_path) as node:
+        assert "attack" not in node.run("reload") + node.run("check-config")
+        node.configure('auth.mechanisms = ["SCRAM-SHA-1", "SCRAM-SHA-1-PLUS", "SCRAM-SHA-256", "SCRAM-SHA-512"]')
+        assert "auth.mechanisms: no longer has SCRAM-SHA-512-PLUS, SCRAM-SHA-256-PLUS: " in node.run("reload")
+        node.configure('[auth]\nsasl2 = false\nmechanisms = ["PLAIN"]')
+        for output in (node.run("check-config"), node.run("reload")):
+            assert "auth.sasl2: is false" in output and "auth.mechanisms: has no SCRAM" in output

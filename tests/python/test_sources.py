@@ -37,7 +37,7 @@ SERVICE_SECRET, SHARED = "the secret of the service", b"a shared secret of 32 ch
 RSA, EC, ED = rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1()), ed25519.Ed25519PrivateKey
 OLD_ED, NEW_ED = ED.generate(), ED.generate()
 MUC = "http://jabber.org/protocol/muc"
-TEMPORARY, WRONG = "temporary-auth-failure", "not-authorized"
+TEMPORARY, WRONG = "internal-server-error", "not-authorized"
 
 
 def url64(data):

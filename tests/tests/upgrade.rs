@@ -14,12 +14,13 @@ use std::time::Duration;
 use althing_proto::ns;
 use althing_tests::admin::ClusterStatus;
 use althing_tests::archive::catch_up_at;
-use althing_tests::client::Client;
+use althing_tests::client::{Client, Security};
 use althing_tests::cluster::TestCluster;
 use althing_tests::converse::{Speaker, round};
 use althing_tests::deadline::{number, step};
 use althing_tests::login::newcomer;
 use althing_tests::rooms;
+use althing_tests::tls::Versions;
 use anyhow::{Context, Result, ensure};
 use minidom::Element;
 use tokio::time::sleep;
@@ -260,6 +261,11 @@ async fn check_pair(cluster: &TestCluster, [node, other]: [usize; 2], stored: &m
     Ok(())
 }
 
+async fn offers_sasl2(cluster: &TestCluster, node: usize) -> Result<bool> {
+    let (_, features) = Client::open(&cluster.endpoint(node), Security::StartTls, Versions::Any).await?;
+    Ok(features.has_child("authentication", ns::SASL2))
+}
+
 async fn upgrade_all(cluster: &mut TestCluster) -> Result<()> {
     cluster.start_all().await?;
     let mut owner = newcomer(&cluster.endpoint(0), "owner").await?;
@@ -267,12 +273,18 @@ async fn upgrade_all(cluster: &mut TestCluster) -> Result<()> {
         rooms::create(&mut owner, room).await?;
     }
     let mut stored = Stored::default();
+    let had_sasl2 = offers_sasl2(cluster, 0).await?;
     for node in 0..nodes() {
         let upgraded = Box::pin(upgrade_in_use(cluster, node, &mut stored)).await;
         upgraded.with_context(|| format!("during the upgrade of node {node}"))?;
         for other in [(node + 1) % nodes(), (node + nodes() - 1) % nodes()] {
             let checked = Box::pin(check_pair(cluster, [node, other], &mut stored)).await;
             checked.with_context(|| format!("after the upgrade of node {node}, with node {other}"))?;
+        }
+        // Clients take a node without SASL2 for an attacker once they have seen it.
+        let is_due = had_sasl2 || node + 1 == nodes();
+        for asked in 0..nodes() {
+            ensure!(offers_sasl2(cluster, asked).await? == is_due, "SASL2 of node {asked} after node {node}");
         }
     }
     // The cluster keeps the replicas that it had, and takes the commands of this release.

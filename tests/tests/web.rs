@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use althing_proto::ns;
 use althing_tests::deadline::within;
-use althing_tests::login::{Account, register_at};
+use althing_tests::login::{Account, newcomer, register_at};
 use althing_tests::node::TestNode;
-use althing_tests::tls;
 use althing_tests::websocket::{WEB_TLS, WebSocket, ask_on, connect};
+use althing_tests::{tls, upload};
 use h2::client::SendRequest;
 use hyper::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -51,7 +51,8 @@ async fn invalid_requests_are_answered() {
     let node = TestNode::start("").await.unwrap();
     for (request, status) in [
         ("GET / HTTP/1.1\r\nHo st: a\r\n\r\n".to_owned(), 400),
-        ("GET / HTTP/1.1\r\n\r\n".to_owned(), 400),
+        ("GET /upload/x HTTP/1.1\r\n\r\n".to_owned(), 400),
+        ("GET /http-bind HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n".to_owned(), 400),
         (format!("GET / HTTP/1.1\r\nHost: a\r\nX: {}\r\n\r\n", "x".repeat(200_000)), 431),
     ] {
         let mut socket = connect(&node.endpoint(), true).await.unwrap();
@@ -61,7 +62,7 @@ async fn invalid_requests_are_answered() {
         assert_eq!(std::str::from_utf8(&start).unwrap(), format!("HTTP/1.1 {status}"));
     }
     let (_, metrics) = node.http("/metrics").await.unwrap();
-    assert!(metrics.contains("althing_web_requests_total{answer=\"refused\"} 3\n"), "{metrics}");
+    assert!(metrics.contains("althing_web_requests_total{answer=\"refused\"} 4\n"), "{metrics}");
 }
 
 async fn http2(node: &TestNode) -> (SendRequest<bytes::Bytes>, JoinHandle<Result<(), h2::Error>>) {
@@ -81,6 +82,35 @@ async fn get(requests: &mut SendRequest<bytes::Bytes>, path: &str, field: &str) 
         body.extend_from_slice(&chunk.unwrap());
     }
     (status, String::from_utf8(body).unwrap())
+}
+
+/// Content would make the answer malformed (RFC 9113 §8.1.1). Dino and Monal send `HEAD` for each file.
+#[tokio::test]
+async fn head_has_the_length_of_get_and_no_content_over_http2() {
+    let node = TestNode::start("").await.unwrap();
+    let file = upload::slot(&mut newcomer(&node.endpoint(), "alice").await.unwrap(), 20).await;
+    let (mut requests, _connection) = http2(&node).await;
+    let put = Request::put(format!("https://localhost{}", file.path));
+    let put = put.header("authorization", &file.authorization).header("content-length", 20);
+    let (answer, mut content) = requests.send_request(put.body(()).unwrap(), false).unwrap();
+    content.send_data("x".repeat(20).into(), true).unwrap();
+    assert_eq!(answer.await.unwrap().status(), 201);
+    for (path, expected) in [
+        (file.path.as_str(), 200),
+        ("/upload/x", 404),
+        (HOST_META, 200),
+        ("/http-bind", 200),
+        ("/bosh/", 200),
+        ("/invite/x", 404),
+        ("/", 404),
+    ] {
+        let (status, content) = get(&mut requests, path, "").await;
+        let head = Request::head(format!("https://localhost{path}")).body(()).unwrap();
+        let answer = requests.send_request(head, true).unwrap().0.await.unwrap();
+        assert_eq!((status, answer.status().as_u16()), (expected, expected), "{path}");
+        assert_eq!(answer.headers()["content-length"], content.len().to_string(), "{path}");
+        assert!(answer.body().is_end_stream(), "{path}");
+    }
 }
 
 /// Sends a BOSH request, and returns its answer later.

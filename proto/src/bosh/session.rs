@@ -170,6 +170,19 @@ impl<T: PartialEq> Session<T> {
             Err(refusal) => return self.refuse(requester, refusal, now),
         };
         let (rid, digest) = (head.rid, digest(&payload));
+        if !payload.is_empty() && rid == self.next - 1 && matches!(self.phase, Phase::Open) {
+            // A page that is loaded again continues with the first rid whose answer it has not seen. §14.3 covers only exact
+            // copies. But no later request is processed yet, so these stanzas keep their order, and none is processed twice.
+            let kept = self.kept.iter_mut().find(|kept| kept.rid == rid).map(|kept| &mut kept.digest);
+            let known = kept.or(self.held.as_mut().map(|held| &mut held.digest));
+            if let Some(known) = known.filter(|known| **known != digest) {
+                if self.input.len() >= MAX_UNREAD_BYTES {
+                    return self.answers.push((requester, Answer::busy()));
+                }
+                *known = digest;
+                self.feed_stream(&head, &payload);
+            }
+        }
         let kept = self.kept.iter().find(|kept| kept.rid == rid);
         let open = self.queued.get_mut(&rid).map(|queued| &mut queued.request);
         let open = open.or(self.held.as_mut().filter(|held| held.rid == rid));

@@ -167,6 +167,20 @@ fn a_repeated_request_gets_the_same_answer_unless_it_has_other_stanzas() {
 }
 
 #[test]
+fn a_page_that_is_loaded_again_can_use_its_last_rid_for_new_stanzas() {
+    let mut test = Test::new(USUAL);
+    test.post_as(1, &body(11, "", ""));
+    test.session.abandon(&1, test.now);
+    assert_eq!(test.post_as(2, &body(11, "", "<a/>")), "");
+    // Behind a proxy, the server may not notice that the page is gone.
+    assert_eq!(test.post_as(3, &body(11, "", "<b/>")), "2 error");
+    assert_eq!(test.write("<message/>"), "3 message");
+    assert_eq!(test.post_as(4, &body(11, "", "<c/>")), "4 message");
+    assert_eq!(test.post_as(5, &body(11, "", "<c/>")), "5 message");
+    assert_eq!(test.read(), "<a/><b/><c/>");
+}
+
+#[test]
 fn a_lost_connection_gets_no_data_and_does_not_keep_the_session() {
     let mut test = Test::new(USUAL);
     test.post(11, "", "");

@@ -202,6 +202,10 @@ impl StreamMachine {
     pub(super) fn credentials(&mut self, reply: CredentialsReply, out: &mut Output<'_>) {
         let (start, user) = match std::mem::replace(&mut self.state, State::Login) {
             State::ScramKeys { start, user } => (start, user),
+            // Without the account's keys, the offer could be weaker than at the last login.
+            State::Offer if matches!(reply, CredentialsReply::Unavailable) => {
+                return self.fail(outage(), out);
+            }
             State::Offer => {
                 if let CredentialsReply::Found { credentials, .. } = reply
                     && !credentials.is_empty()
@@ -275,13 +279,21 @@ impl StreamMachine {
         }
     }
 
-    /// Ends the exchange with a failure that is the same for right and wrong passwords.
+    /// Ends the stream in the same way for right and wrong passwords.
     pub(super) fn refuse_throttled(&mut self, out: &mut Output<'_>) {
         if matches!(self.state, State::ScramResult { .. } | State::Password { .. }) {
             self.state = State::Login;
             let text = "too many wrong passwords: try again later";
-            self.login_failed(&SaslFailure::new(SaslCondition::TemporaryAuthFailure, text), out);
+            self.defer_login(StreamError::new(StreamCondition::PolicyViolation, text), out);
         }
+    }
+
+    /// Ends a login that can succeed later. §6.5.11 has `temporary-auth-failure` for this, but clients take each `<failure/>`
+    /// as final: Monal disables the account, and others discard their token (XEP-0484 §4.1). After a stream error they try again.
+    fn defer_login(&mut self, error: StreamError, out: &mut Output<'_>) {
+        let failure = Some(SaslCondition::TemporaryAuthFailure);
+        out.push(Action::LoginEnded { mechanism: self.mechanism.take(), failure });
+        self.fail(error, out);
     }
 
     /// Ends a successful exchange. `data` is the last message of the mechanism, if it has one.
@@ -299,6 +311,9 @@ impl StreamMachine {
 
     /// Reports the failure to the client, and closes the stream after too many of them (§6.4.5).
     pub(super) fn login_failed(&mut self, failure: &SaslFailure, out: &mut Output<'_>) {
+        if failure.condition == SaslCondition::TemporaryAuthFailure {
+            return self.defer_login(outage(), out);
+        }
         out.send(&self.sasl2.take().map_or_else(|| failure.to_element(), |_| sasl2::failure(failure)));
         let failure = Some(failure.condition);
         out.push(Action::LoginEnded { mechanism: self.mechanism.take(), failure });
@@ -308,6 +323,11 @@ impl StreamMachine {
             self.fail(StreamError::new(StreamCondition::PolicyViolation, text), out);
         }
     }
+}
+
+/// The error for a login while the store or a source of accounts does not answer (§4.9.3.8).
+fn outage() -> StreamError {
+    StreamError::new(StreamCondition::InternalServerError, "logins cannot be checked now: try again later")
 }
 
 fn malformed(text: &'static str) -> SaslFailure {

@@ -238,7 +238,7 @@ fn an_unknown_user_and_a_wrong_password_look_alike() {
     // A client only learns that an account is disabled if it knows the password.
     assert_eq!(scram_with("tybalt", "wrong"), wrong);
     assert!(scram_with("tybalt", PASSWORD).contains("<account-disabled/>"));
-    assert!(scram_with("broken", PASSWORD).contains("<temporary-auth-failure/>"));
+    assert_is_outage(&scram_with("broken", PASSWORD));
 }
 
 #[test]
@@ -250,5 +250,10 @@ fn plain_tells_no_more_than_scram() {
     assert_eq!(try_plain("nobody", PASSWORD), wrong);
     assert_eq!(try_plain("tybalt", "wrong"), wrong);
     assert!(try_plain("tybalt", PASSWORD).contains("<account-disabled/>"));
-    assert!(try_plain("broken", PASSWORD).contains("<temporary-auth-failure/>"));
+    assert_is_outage(&try_plain("broken", PASSWORD));
+}
+
+/// Clients take a `<failure/>` as final.
+fn assert_is_outage(answer: &str) {
+    assert!(answer.contains("<internal-server-error") && !answer.contains("<failure"), "{answer}");
 }

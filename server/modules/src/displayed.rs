@@ -35,8 +35,9 @@ impl Module for Displayed {
         &[Stage::Preprocess]
     }
 
-    fn features(&self, _: &View<'_>) -> Vec<Feature> {
-        vec![Feature { var: ASSIST, at: At::OWN_ACCOUNT }]
+    fn features(&self, view: &View<'_>) -> Vec<Feature> {
+        let is_announced = view.node.config().pubsub.announce_server_assist;
+        is_announced.then_some(Feature { var: ASSIST, at: At::OWN_ACCOUNT }).into_iter().collect()
     }
 
     /// §4.5.3: removes the element from a message of the client and publishes it. The receiver, the archive and carbon copies must

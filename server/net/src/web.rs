@@ -19,11 +19,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::CONTENT_LENGTH;
 use hyper::rt::Executor;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep_until};
@@ -212,11 +213,13 @@ impl Exchange {
         let is_first = self.is_first.replace(false);
         let Accepted { peer, proxied, .. } = self.accepted;
         let client = request::client(&self.node.config(), request.headers(), peer, proxied);
+        let is_head = request.method() == Method::HEAD;
         let response = match request.uri().path().split('/').nth(1) {
             _ if self.node.is_banned(client.address) => {
                 self.node.metrics.connection_rejected(Rejection::Banned);
                 self.finish(Answer::forbidden(), client)
             }
+            _ if request::lacks_host(&request) => self.finish(Answer::bad_request(), client),
             Some("upload") => upload::answer(&self.node, client.address, &self.send_budget, request).await,
             _ if request::is_for_bosh(request.uri().path()) => {
                 Box::pin(self.answer_bosh(request, client)).await
@@ -227,6 +230,7 @@ impl Exchange {
             }
             _ => self.finish(self.answer(&request, client, is_first), client),
         };
+        let response = if is_head { without_content(response) } else { response };
         Ok(response.map(|body| TrackedBody { body, _request: open }))
     }
 
@@ -278,6 +282,15 @@ impl Exchange {
         self.upgraded.set(Some(Upgraded { client, is_first, by_address }));
         answer
     }
+}
+
+/// The answer to `HEAD`: the fields of that to `GET`, and no content (RFC 9110 §9.3.2). hyper removes it only in HTTP/1.1.
+fn without_content(mut response: Response<WebBody>) -> Response<WebBody> {
+    let content = std::mem::replace(response.body_mut(), web_body::whole(""));
+    if let Some(length) = content.size_hint().exact().filter(|length| *length > 0) {
+        response.headers_mut().entry(CONTENT_LENGTH).or_insert(length.into());
+    }
+    response
 }
 
 /// Runs the requests of an HTTP/2 connection on its own thread.

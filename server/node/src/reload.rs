@@ -121,6 +121,10 @@ impl Reloader {
             uncovered = warn_uncovered_domains(tls, &config);
         }
         let mut warnings = warn_about_settings(&config);
+        for finding in config.weaker_logins_than(&node.config()) {
+            warn!(error = %finding, "the offer for logins is weaker than before");
+            warnings.push(finding.to_string());
+        }
         warnings.extend(tls.iter().flat_map(|tls| tls.warnings(&config, node.now())));
         node.state::<Authorities>().replace(&authorities);
         node.state::<AccountSources>().replace(&sources);

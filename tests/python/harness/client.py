@@ -131,8 +131,13 @@ class Stream(abc.ABC):
         return self
 
     def result(self) -> str:
-        """Reads the result of a login: `success`, or the condition. With SASL2, it also reads the new features."""
-        result = self.sasl_result = self.next("success", "failure", skip=())
+        """Reads the result of a login: `success`, or the condition of the failure or stream error.
+
+        With SASL2, it also reads the new features.
+        """
+        result = self.sasl_result = self.next("success", "failure", "error", skip=())
+        if name(result) == "error":
+            return name(result[0])
         assert result.tag.startswith(f"{{{self.profile}}}"), result
         if name(result) == "failure":
             assert result[0].tag.startswith(f"{{{SASL}}}"), result[0]

@@ -32,7 +32,7 @@ section! {
         /// Failed logins on one stream until it is closed.
         max_failures: u32 = 5, in 1..=100;
         /// Wrong passwords that one IP address can send to a node per hour, on average. Above this rate, logins from the
-        /// address are delayed, and then refused with `temporary-auth-failure`.
+        /// address are delayed, and then refused with the stream error `policy-violation`.
         wrong_passwords_per_ip_per_hour: u32 = 1_800, in 1..=1000000;
         /// Wrong passwords that one IP address can send at once, before `wrong_passwords_per_ip_per_hour` applies.
         wrong_passwords_per_ip_burst: u32 = 100, in 1..=1000000;

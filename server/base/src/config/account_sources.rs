@@ -29,7 +29,7 @@ section! {
         /// Web services that check passwords, each in a table `[[sources.http]]`. The server sends its requests to `url`, with
         /// the content of `secret_file` as a bearer token.
         http: Vec<HttpSource> = Vec::new();
-        /// Seconds until a login fails with `temporary-auth-failure` if the source does not answer. The servers of a directory
+        /// Seconds until a login ends with `internal-server-error` if the source does not answer. The servers of a directory
         /// get equal shares of this time.
         timeout_s: u64 = 10, in 1..=25;
         /// Logins that a node checks with one directory or web service at the same time. Further ones wait.

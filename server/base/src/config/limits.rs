@@ -86,8 +86,8 @@ section! {
         /// Maximum size of the private XML of an account in bytes, for all namespaces together. One namespace can have
         /// 65536 bytes at most.
         private_bytes: usize = 262_144, in 1024..=16777216;
-        /// Maximum number of pubsub nodes of an account (XEP-0163).
-        pubsub_nodes: usize = 500, in 10..=10000;
+        /// Maximum number of pubsub nodes of an account (XEP-0163). Movim creates one for the comments on each post.
+        pubsub_nodes: usize = 5_000, in 10..=10000;
         /// Maximum number of items in a pubsub node. With a further one, the oldest is deleted.
         pubsub_items: usize = 1_000, in 1..=10000;
         /// Maximum size of the items in all pubsub nodes of an account, in bytes, with their names and about 200 bytes for each.

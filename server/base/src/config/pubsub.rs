@@ -25,6 +25,9 @@ section! {
         /// Maximum number of subscriptions of a node, also of nodes of accounts. Further ones are refused with
         /// `policy-violation`.
         subscriptions: usize = 10_000, in 10..=100000;
+        /// Whether accounts announce that the server publishes read markers for their clients (XEP-0490, server assist). It does
+        /// so in any case. Gajim 2.1 cannot send markers if this is announced.
+        announce_server_assist: bool = false;
     }
 }
 

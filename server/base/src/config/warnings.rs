@@ -8,6 +8,9 @@ use super::{Config, ExternalService};
 /// The types of services that clients use for calls: those that XEP-0215 registers, and their forms over TLS (RFC 7064, RFC 7065).
 const CALL_SERVICES: [&str; 4] = ["stun", "stuns", "turn", "turns"];
 
+/// The effect of an offer for logins that is weaker than before.
+const DOWNGRADE: &str = "clients that have used it suspect an attack and stop logging in (docs/logins.md)";
+
 impl Config {
     /// The settings that have no effect, or that clients cannot use. They do not stop a node: a part of the service is better
     /// than none, and in a cluster, another node may have the listener that this one lacks.
@@ -15,6 +18,7 @@ impl Config {
     pub fn warnings(&self) -> Vec<Finding> {
         let mut found = Vec::new();
         self.warn_about_listeners(&mut found);
+        self.warn_about_logins(&mut found);
         self.warn_about_upload(&mut found);
         self.warn_about_proxy65(&mut found);
         self.warn_about_invitations(&mut found);
@@ -24,6 +28,35 @@ impl Config {
             warn_about_service(service, &mut found);
         }
         found
+    }
+
+    /// What clients can no longer use for their logins if this configuration replaces `before`.
+    #[must_use]
+    pub fn weaker_logins_than(&self, before: &Config) -> Vec<Finding> {
+        let mut found = Vec::new();
+        let removed = before.auth.mechanisms.iter().filter(|name| !self.auth.mechanisms.contains(name));
+        let removed: Vec<&str> =
+            removed.map(String::as_str).filter(|name| name.starts_with("SCRAM")).collect();
+        if !removed.is_empty() {
+            let what = format!("no longer has {}: {DOWNGRADE}", removed.join(", "));
+            found.push(finding("auth.mechanisms", what, "the list as it was"));
+        }
+        for domain in &self.xmpp.domains {
+            if self.sources.has(domain) && !before.sources.has(domain) {
+                let what = format!("takes SCRAM away from {domain}: {DOWNGRADE}");
+                found.push(finding("sources", what, "another domain for the source, or tell the users"));
+            }
+        }
+        found
+    }
+
+    fn warn_about_logins(&self, found: &mut Vec<Finding>) {
+        if !self.auth.sasl2 {
+            found.push(finding("auth.sasl2", format!("is false: {DOWNGRADE}"), "true"));
+        }
+        if !self.auth.mechanisms.iter().any(|name| name.starts_with("SCRAM")) {
+            found.push(finding("auth.mechanisms", format!("has no SCRAM: {DOWNGRADE}"), "the default"));
+        }
     }
 
     fn warn_about_listeners(&self, found: &mut Vec<Finding>) {

@@ -8,7 +8,7 @@ use super::{Config, network};
 
 section! {
     /// Service for web clients at `listen.web` and `listen.web_tls`: WebSocket streams (RFC 7395) at `/xmpp-websocket`, BOSH
-    /// (XEP-0206) at `/http-bind`, and `/.well-known/host-meta`, which contains their URLs (XEP-0156).
+    /// (XEP-0206) at `/http-bind` or `/bosh`, and `/.well-known/host-meta`, which contains their URLs (XEP-0156).
     Web = "web" {
         /// Origins of web pages that can open a stream, such as `https://chat.example.org`. Pages on the hosts of
         /// `xmpp.domains`, `websocket_url` and `bosh_url` can always do so. `*` allows all pages. Clients that are not
@@ -20,8 +20,9 @@ section! {
         /// URL for BOSH in host-meta. If neither it nor `websocket_url` is set, it consists of the domain and the port of
         /// `listen.web_tls`.
         bosh_url: Option<String> = None, like "\"https://chat.example.org/http-bind\"";
-        /// Time after which a BOSH session without an open request ends. A change applies to new sessions.
-        bosh_inactivity_s: u64 = 60, in 1..=3600;
+        /// Time after which a BOSH session without an open request ends. Browsers run the timers of a hidden tab only once a
+        /// minute. A change applies to new sessions.
+        bosh_inactivity_s: u64 = 150, in 1..=3600;
         /// Addresses or networks (`10.0.0.0/8`) of proxies whose headers `X-Forwarded-For` and `X-Forwarded-Proto` are
         /// trusted at `listen.web`. If the proxy reports `https`, clients can log in as if they used TLS to this server.
         trusted_proxies: Vec<String> = Vec::new();

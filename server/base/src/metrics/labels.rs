@@ -79,7 +79,7 @@ labels! {
     pub Slowed {
         /// The client got the result after a delay.
         Delayed = "delayed",
-        /// The delay would have been too long, so the client got `temporary-auth-failure`.
+        /// The delay would have been too long, so the client got the stream error `policy-violation`.
         Refused = "refused",
     }
     /// An event on a stream from another server.

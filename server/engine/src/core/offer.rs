@@ -2,6 +2,7 @@
 //! Both depend on the configuration and the modules, and are created once for all logins.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use ring::hmac;
@@ -15,8 +16,15 @@ use super::capabilities::Capabilities;
 use crate::core::context::NodeContext;
 use crate::core::pipeline::{At, View};
 
+/// The first version of the protocol between nodes whose nodes offer SASL2.
+const SASL2_VERSION: u16 = 4;
+
 /// The current offer of a node.
-pub struct Offered(ArcSwap<Offer>);
+pub struct Offered {
+    offer: ArcSwap<Offer>,
+    /// Set for good once all nodes can offer SASL2.
+    has_sasl2_everywhere: AtomicBool,
+}
 
 struct Offer {
     stream: Arc<StreamConfig>,
@@ -27,7 +35,8 @@ impl Offered {
     /// Creates an offer without the information of the modules. [`NodeContext::offer`] adds it.
     #[must_use]
     pub fn before_modules(stream: StreamConfig) -> Self {
-        Offered(ArcSwap::from_pointee(Offer { stream: Arc::new(stream), capabilities: Arc::default() }))
+        let offer = ArcSwap::from_pointee(Offer { stream: Arc::new(stream), capabilities: Arc::default() });
+        Offered { offer, has_sasl2_everywhere: AtomicBool::new(false) }
     }
 }
 
@@ -35,12 +44,28 @@ impl NodeContext {
     /// Returns the settings for new streams.
     #[must_use]
     pub fn stream_config(&self) -> Arc<StreamConfig> {
-        Arc::clone(&self.state::<Offered>().0.load().stream)
+        Arc::clone(&self.state::<Offered>().offer.load().stream)
+    }
+
+    /// Returns the settings for a client that is about to log in. SASL2 is withheld while a node of the cluster lacks it:
+    /// a client that has seen it takes such a node for an attacker (XEP-0474, "Business Rules").
+    #[must_use]
+    pub fn login_config(&self) -> Arc<StreamConfig> {
+        let (stream, is_everywhere) = (self.stream_config(), &self.state::<Offered>().has_sasl2_everywhere);
+        if is_everywhere.load(Ordering::Relaxed) {
+            return stream;
+        }
+        if self.links.spoken() < SASL2_VERSION {
+            return Arc::new(StreamConfig { sasl2: false, ..StreamConfig::clone(&stream) });
+        }
+        // A node without a lease may not know its peers yet.
+        is_everywhere.fetch_or(self.lease.holds(), Ordering::Relaxed);
+        stream
     }
 
     /// Applies the current limits to an open stream.
     pub fn apply_current_limits(&self, machine: &mut StreamMachine) {
-        let offered = self.state::<Offered>().0.load();
+        let offered = self.state::<Offered>().offer.load();
         if !machine.has_config(&offered.stream) {
             machine.set_config(Arc::clone(&offered.stream));
         }
@@ -51,7 +76,7 @@ impl NodeContext {
         if self.stream_config().missing_keys == missing {
             return;
         }
-        self.state::<Offered>().0.rcu(|offer| {
+        self.state::<Offered>().offer.rcu(|offer| {
             let stream =
                 StreamConfig { missing_keys: missing.to_vec(), ..StreamConfig::clone(&offer.stream) };
             Offer { stream: Arc::new(stream), capabilities: Arc::clone(&offer.capabilities) }
@@ -61,7 +86,7 @@ impl NodeContext {
     /// Makes new streams derive the salts of unknown users from the secret in the store, which all nodes share. Must be called
     /// when that secret is known.
     pub fn share_salts(&self) {
-        self.state::<Offered>().0.rcu(|offer| {
+        self.state::<Offered>().offer.rcu(|offer| {
             let stream =
                 StreamConfig { decoy_secret: self.salt_secret(), ..StreamConfig::clone(&offer.stream) };
             Offer { stream: Arc::new(stream), capabilities: Arc::clone(&offer.capabilities) }
@@ -81,7 +106,7 @@ impl NodeContext {
     /// Returns the service discovery information of the server, and its hashes (XEP-0115, XEP-0390).
     #[must_use]
     pub fn capabilities(&self) -> Arc<Capabilities> {
-        Arc::clone(&self.state::<Offered>().0.load().capabilities)
+        Arc::clone(&self.state::<Offered>().offer.load().capabilities)
     }
 
     /// Changes the offer for new streams: the settings are those in `stream`, and the modules provide the service
@@ -94,7 +119,7 @@ impl NodeContext {
         stream.missing_keys.clone_from(&self.stream_config().missing_keys);
         stream.decoy_secret = self.salt_secret();
         let offered = Offer { stream: Arc::new(stream), capabilities: Arc::new(capabilities) };
-        self.state::<Offered>().0.store(Arc::new(offered));
+        self.state::<Offered>().offer.store(Arc::new(offered));
     }
 }
 

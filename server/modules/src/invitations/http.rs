@@ -20,7 +20,7 @@ use althing_engine::core::context::NodeContext;
 use althing_proto::sasl::Secret;
 use althing_storage::{InvitationPurpose, InvitationRefusal};
 
-use super::page::{self, Correction, LandingPage, Notice, Platform};
+use super::page::{self, Correction, LandingPage, MIN_PASSWORD_CHARS, Notice, Platform};
 use super::registration::{Preauth, counted_as, register};
 use super::{InvitationError, Links, Token, find_open};
 use crate::register::new_address;
@@ -39,12 +39,7 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
 
 /// Answers a request from `peer` whose path begins with `/invite`.
 pub async fn answer(node: &Arc<NodeContext>, peer: IpAddr, request: Request<Incoming>) -> Response<String> {
-    let is_head = request.method() == Method::HEAD;
-    let mut response = respond(node, peer, request).await.unwrap_or_else(|error| refusal(&error));
-    if is_head {
-        response.body_mut().clear();
-    }
-    response
+    respond(node, peer, request).await.unwrap_or_else(|error| refusal(&error))
 }
 
 async fn respond(
@@ -107,6 +102,11 @@ async fn submit(
     if !repeated.is_empty() && repeated != field("password") {
         node.metrics.registration(Registration::Refused);
         return Ok(again(StatusCode::UNPROCESSABLE_ENTITY, "the two passwords differ"));
+    }
+    if field("password").chars().count() < MIN_PASSWORD_CHARS {
+        node.metrics.registration(Registration::Refused);
+        let problem = format!("choose a password of at least {MIN_PASSWORD_CHARS} characters");
+        return Ok(again(StatusCode::UNPROCESSABLE_ENTITY, &problem));
     }
     let registered = register(node, preauth, &user, Secret::new(field("password")), peer).await;
     node.metrics.registration(registered.as_ref().map_or_else(counted_as, |()| Registration::Created));

@@ -14,6 +14,9 @@ use super::Links;
 /// The style of all pages.
 pub(super) const STYLE: &str = include_str!("page.css");
 
+/// Minimum number of characters of a password in the form.
+pub(super) const MIN_PASSWORD_CHARS: usize = 8;
+
 /// The kind of device of a visitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Platform {
@@ -133,18 +136,12 @@ impl LandingPage<'_> {
                     }
                 }
             }
-            (self.install_step())
-            section {
-                h2 { span class="step" { "2" } "Come back and accept" }
-                a class="button main" href=(self.links.uri) { "Open in the app" }
-                @if *purpose == InvitationPurpose::Contact {
-                    p class="hint" { "If nothing happens, add the address above in your app." }
-                } @else {
-                    details {
-                        summary { "Nothing happens? Sign up here" }
-                        (self.form(""))
-                    }
-                }
+            // Gajim and Dino have no XEP-0445, so the link would do nothing there.
+            @if self.platform == Platform::Desktop && *purpose != InvitationPurpose::Contact {
+                (self.sign_up_step())
+            } @else {
+                (self.install_step())
+                (self.accept_step())
             }
             footer { "This link works once, until " (date(*expires)) "." }
         };
@@ -177,6 +174,37 @@ impl LandingPage<'_> {
         document("Your account is ready", &lead, &content)
     }
 
+    fn accept_step(&self) -> Markup {
+        html! {
+            section {
+                h2 { span class="step" { "2" } "Come back and accept" }
+                a class="button main" href=(self.links.uri) { "Open in the app" }
+                @if self.invitation.purpose == InvitationPurpose::Contact {
+                    p class="hint" { "If nothing happens, add the address above in your app." }
+                } @else {
+                    details {
+                        summary { "Nothing happens? Sign up here" }
+                        (self.form(""))
+                    }
+                }
+            }
+        }
+    }
+
+    /// The page that follows the form recommends a client.
+    fn sign_up_step(&self) -> Markup {
+        html! {
+            section {
+                h2 { "Create your account" }
+                (self.form(""))
+                p class="hint" {
+                    "The next page helps you to install an app. If yours accepts invitations, "
+                    a href=(self.links.uri) { "open this one in the app" } " instead."
+                }
+            }
+        }
+    }
+
     fn install_step(&self) -> Markup {
         let (own, others): (Vec<&App>, Vec<&App>) =
             APPS.iter().partition(|app| app.platforms.contains(&self.platform));
@@ -202,7 +230,9 @@ impl LandingPage<'_> {
                     required autocomplete="username" autocapitalize="none" spellcheck="false";
                 p class="hint" { "Your address is this name with @" (self.invitation.domain.as_str()) "." }
                 label for="password" { "Password" }
-                input id="password" name="password" type="password" required autocomplete="new-password";
+                input id="password" name="password" type="password" required minlength=(MIN_PASSWORD_CHARS)
+                    autocomplete="new-password";
+                p class="hint" { "At least " (MIN_PASSWORD_CHARS) " characters." }
                 label for="repeated" { "Repeat the password" }
                 input id="repeated" name="repeated" type="password" required autocomplete="new-password";
                 button class="button main" { "Create account" }

@@ -17,7 +17,7 @@ use althing_storage::{
 
 use super::access::error;
 use super::store::{self, StoredNode};
-use super::{ATTEMPTS, Answer, Refused, Request, expiry, name_of};
+use super::{ATTEMPTS, Answer, Refused, Request, bookmarks, expiry, name_of};
 
 /// Maximum number of items in a page that a client asks for, and of ids in one query to the store.
 pub(super) const MAX_PAGE: u32 = 200;
@@ -56,8 +56,15 @@ fn item_element(item: &PubsubItem, config: &NodeConfig) -> Result<Element, Stora
 /// §6.5: reads items, all of them, the last ones, those with certain ids, or a page (§6.5.4).
 pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) -> Result<Answer, Refused> {
     let name = name_of(wanted)?;
-    let (requester, state) = request.existing_node(name).await?;
-    requester.check_read(&state)?;
+    let Some(state) = request.stored(name).find().await? else {
+        // §6.5.9.11 permits the error for all nodes, but Dino never stores a bookmark after it.
+        if name != bookmarks::NODE || !request.is_from_owner() {
+            return Err(StanzaCondition::ItemNotFound.into());
+        }
+        let empty = Element::builder("items", ns::PUBSUB).set(name!("node"), name);
+        return Ok(Element::builder("pubsub", ns::PUBSUB).append(empty).build().into());
+    };
+    request.requester(name, &state).await?.check_read(&state)?;
     let state = expiry::before_reading(request.stored(name), state).await?;
     let page = PageRequest::find(pubsub)
         .map_err(|error| StanzaError::new(StanzaCondition::BadRequest, error.to_string()))?;
@@ -82,8 +89,9 @@ pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) 
         found.iter().map(|item| item_element(item, &state.config)).collect::<Result<_, _>>()?;
     let list = Element::builder("items", ns::PUBSUB).set(name!("node"), name).append_all(items).build();
     let mut answer = Element::builder("pubsub", ns::PUBSUB).append(list);
-    // §6.5.4: the client has to know that there is more, even if it has not asked for a page.
-    let is_part = found.len() < state.items.min(last.unwrap_or(MAX_ITEMS)) as usize;
+    // §6.5.4: the client has to know that there is more, even if it has not asked for a page. After the newest items
+    // (§6.5.7), Movim offers older ones only then.
+    let is_part = found.len() < state.items as usize;
     if is_paged && (is_part || is_page) {
         answer = answer.append(page_element(&found, &state));
     }

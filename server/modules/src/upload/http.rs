@@ -12,7 +12,7 @@ use hyper::body::{Body, Frame};
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ALLOW, CACHE_CONTROL, CONTENT_LENGTH,
-    CONTENT_RANGE, CONTENT_TYPE, HeaderName, HeaderValue, IF_NONE_MATCH, IF_RANGE, LOCATION, RANGE,
+    CONTENT_RANGE, CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, IF_RANGE, LOCATION, RANGE,
     RETRY_AFTER,
 };
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
@@ -63,6 +63,8 @@ pub(super) enum Refusal {
     DiskFull,
     #[error("this part is behind the end of the file")]
     Range { size: u64 },
+    #[error("this is not the file that If-Match names")]
+    OtherFile,
     #[error("the server cannot answer now")]
     Unavailable,
     #[error("the server cannot read or write the file")]
@@ -84,6 +86,7 @@ impl Refusal {
             Refusal::Busy | Refusal::Unavailable | Refusal::HolderDown => StatusCode::SERVICE_UNAVAILABLE,
             Refusal::Timeout => StatusCode::REQUEST_TIMEOUT,
             Refusal::Range { .. } => StatusCode::RANGE_NOT_SATISFIABLE,
+            Refusal::OtherFile => StatusCode::PRECONDITION_FAILED,
             Refusal::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
@@ -175,11 +178,13 @@ where
     set(headers, ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     set(headers, ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
     if method == Method::OPTIONS {
+        set(headers, ALLOW, METHODS);
         set(headers, ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+        // In the Fetch standard, the wildcard does not cover `Authorization`. Old browsers know no wildcard.
         set(
             headers,
             ACCESS_CONTROL_ALLOW_HEADERS,
-            HeaderValue::from_static("Authorization, Content-Type, Range"),
+            HeaderValue::from_static("Authorization, Content-Type, Range, *"),
         );
         set(headers, ACCESS_CONTROL_MAX_AGE, 7_200.into());
     }
@@ -217,6 +222,11 @@ async fn get<B>(
         return Ok(answer);
     }
     let (asked, tag) = (request.headers(), headers::etag(&id));
+    // RFC 9110 §13.1.1: weak tags do not match.
+    let is_named = |tags: &str| tags.split(',').map(str::trim).any(|one| one == "*" || one == tag);
+    if !header(asked, IF_MATCH).is_none_or(is_named) {
+        return Err(Refusal::OtherFile);
+    }
     *answer.headers_mut() = headers::of_file(&id, &file, now);
     if header(asked, IF_NONE_MATCH).is_some_and(|tags| headers::has_tag(tags, &tag)) {
         *answer.status_mut() = StatusCode::NOT_MODIFIED;
@@ -236,7 +246,7 @@ async fn get<B>(
         }
     };
     set(answer.headers_mut(), CONTENT_LENGTH, length.into());
-    // hyper does not send the body of an answer to `HEAD`, so one byte shows whether the file is there.
+    // The body of an answer to `HEAD` is not sent, so one byte shows whether the file is there.
     let wanted = if request.method() == Method::HEAD { length.min(1) } else { length };
     let pieces = content::open(node, budget, id, first..first + wanted).await?;
     let node = Arc::clone(node);

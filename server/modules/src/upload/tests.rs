@@ -226,6 +226,8 @@ async fn a_file_comes_back_as_it_was_sent() {
     let tag = whole.head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
     let same = site.get(&slot, &format!("\r\nIf-None-Match: {tag}")).await;
     assert_eq!((same.status, same.body.len()), (304, 0));
+    assert_eq!(site.get(&slot, &format!("\r\nIf-Match: \"x\", {tag}")).await.status, 200);
+    assert_eq!(site.get(&slot, &format!("\r\nIf-Match: W/{tag}")).await.status, 412);
     let head = site.http(&format!("HEAD {} HTTP/1.1", slot.path), b"").await;
     assert_eq!((head.status, head.body.len(), head.has("content-length: 1200000")), (200, 0, true));
     let renamed = slot.path.replace("cool", "evil");
@@ -260,7 +262,7 @@ async fn a_slot_is_for_one_file() {
     assert_eq!(site.http("GET /upload/x HTTP/1.1", b"").await.status, 404);
     let options = site.http(&format!("OPTIONS {path} HTTP/1.1\r\nOrigin: https://a.example"), b"").await;
     assert_eq!(options.status, 200);
-    assert!(options.has("access-control-allow-headers: Authorization, Content-Type, Range"));
+    assert!(options.has("access-control-allow-headers: Authorization, Content-Type, Range, *"));
     assert_eq!(site.files(), 1);
 }
 

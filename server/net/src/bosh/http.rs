@@ -25,7 +25,7 @@ const SMALL_BYTES: usize = 16 * 1024;
 /// How many requests or answers of the maximum size an HTTP connection may have in memory.
 const LARGE_BODIES_PER_CONNECTION: usize = 4;
 
-const METHODS: &str = "GET, POST, OPTIONS";
+const METHODS: &str = "GET, HEAD, POST, OPTIONS";
 
 /// For a person who opens the URL in a browser.
 const EXPLANATION: &str = "This is the URL for BOSH (XEP-0124). Enter it in an XMPP client.\n";
@@ -59,7 +59,7 @@ pub(crate) async fn answer(
         let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         // The client's wish for another type (XEP-0124 §7.1) does not count: as HTML, stanzas could run scripts.
         (kind, response(status, "text/xml; charset=utf-8", body))
-    } else if head.method == Method::GET || head.method == Method::OPTIONS {
+    } else if matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
         (WebAnswer::Bosh, plain(StatusCode::OK))
     } else {
         (WebAnswer::Refused, plain(StatusCode::METHOD_NOT_ALLOWED))

@@ -15,6 +15,11 @@ use althing_proto::stream::error::{StreamCondition, StreamError};
 /// Timeout for sending the end of the stream and closing TLS.
 const STREAM_END_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A time limit for a reaction of the client. One that uses BOSH may also take its time to fetch what it reacts to.
+fn time_for_client(node: &NodeContext, outbox: &Outbox, seconds: u64) -> Duration {
+    Duration::from_secs(seconds + if outbox.is_fetched() { node.config().web.bosh_inactivity_s } else { 0 })
+}
+
 /// Writes until the outbox is closed and empty, or the client reads nothing for `limits.outbox_stall_s`. Waits while the node is
 /// suspended, because only the owner of the session may write.
 pub async fn run(node: &NodeContext, mut socket: impl AsyncWrite + Unpin, outbox: Rc<Outbox>) {
@@ -24,7 +29,7 @@ pub async fn run(node: &NodeContext, mut socket: impl AsyncWrite + Unpin, outbox
             // Without a lease, only the end of the stream is written, which is about to come.
             continue;
         }
-        let stall = Duration::from_secs(node.config().limits.outbox_stall_s);
+        let stall = time_for_client(node, &outbox, node.config().limits.outbox_stall_s);
         let write_timeout = if outbox.is_open() { stall } else { STREAM_END_TIMEOUT.min(stall) };
         if let Err(error) = write(&mut socket, &buffer, &outbox, write_timeout).await {
             // This timeout is the server's, not the kernel's. After the latter, the host is unreachable, not slow.
@@ -52,7 +57,7 @@ async fn take(node: &NodeContext, outbox: &Outbox, alarm: &mut Alarm) -> Option<
         if !outbox.is_open() {
             return None;
         }
-        let ack_timeout = Duration::from_secs(node.config().limits.ack_timeout_s);
+        let ack_timeout = time_for_client(node, outbox, node.config().limits.ack_timeout_s);
         alarm.set(outbox.next_check(ack_timeout));
         tokio::select! {
             () = outbox.filled() => {}

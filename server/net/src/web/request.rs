@@ -19,6 +19,8 @@ use super::host_meta;
 pub(crate) const WEBSOCKET_PATH: &str = "/xmpp-websocket";
 /// The path for BOSH.
 pub(crate) const BOSH_PATH: &str = "/http-bind";
+/// The path for BOSH in clients that were set up for ejabberd.
+const OTHER_BOSH_PATH: &str = "/bosh";
 const HOST_META: &str = "/.well-known/host-meta";
 const HOST_META_JSON: &str = "/.well-known/host-meta.json";
 
@@ -49,6 +51,10 @@ impl Answer {
         refusal(WebAnswer::Refused, StatusCode::SERVICE_UNAVAILABLE, &[])
     }
 
+    pub(crate) fn bad_request() -> Answer {
+        refusal(WebAnswer::Refused, StatusCode::BAD_REQUEST, &[])
+    }
+
     pub(crate) fn forbidden() -> Answer {
         refusal(WebAnswer::Refused, StatusCode::FORBIDDEN, &[])
     }
@@ -58,17 +64,18 @@ impl Answer {
     }
 }
 
+/// Whether a request has no `Host` or several, although it needs one (RFC 9112 §3.2). In HTTP/2, the host is part of the URI
+/// (RFC 9113 §8.3.1).
+pub(crate) fn lacks_host<B>(request: &Request<B>) -> bool {
+    request.version() == Version::HTTP_11 && Fields(request.headers()).one(&header::HOST).is_none()
+}
+
 /// Returns the answer to a request. Status 101 opens a WebSocket.
 pub(crate) fn answer<B>(config: &Config, request: &Request<B>) -> Answer {
     if request.headers().len() > MAX_FIELDS {
         return refusal(WebAnswer::Refused, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &[]);
     }
-    let fields = Fields(request.headers());
-    let host = fields.one(&header::HOST);
-    // RFC 9112 §3.2. In HTTP/2, the host is part of the URI (RFC 9113 §8.3.1).
-    if request.version() == Version::HTTP_11 && host.is_none() {
-        return refusal(WebAnswer::Refused, StatusCode::BAD_REQUEST, &[]);
-    }
+    let host = Fields(request.headers()).one(&header::HOST);
     let host = request.uri().authority().map_or(host.unwrap_or_default(), |authority| authority.as_str());
     match request.uri().path() {
         WEBSOCKET_PATH if request.version() >= Version::HTTP_11 => {
@@ -130,17 +137,21 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
     if request.method() != Method::GET {
         return refuse(StatusCode::METHOD_NOT_ALLOWED, &[(header::ALLOW, "GET")]);
     }
-    let upgrade = (header::UPGRADE, "websocket");
+    // RFC 9110 §7.8: `Connection` names the field.
+    let (upgrade, connection) = ((header::UPGRADE, "websocket"), (header::CONNECTION, "upgrade"));
     // HTTP/2 has no upgrades (RFC 9113 §8.6).
     if request.version() != Version::HTTP_11
         || !fields.lists(&header::UPGRADE, "websocket")
         || !fields.lists(&header::CONNECTION, "upgrade")
     {
-        return refuse(StatusCode::UPGRADE_REQUIRED, &[upgrade]);
+        return refuse(StatusCode::UPGRADE_REQUIRED, &[upgrade, connection]);
     }
     // RFC 6455 §4.4
     if fields.one(&header::SEC_WEBSOCKET_VERSION) != Some("13") {
-        return refuse(StatusCode::UPGRADE_REQUIRED, &[upgrade, (header::SEC_WEBSOCKET_VERSION, "13")]);
+        return refuse(
+            StatusCode::UPGRADE_REQUIRED,
+            &[upgrade, connection, (header::SEC_WEBSOCKET_VERSION, "13")],
+        );
     }
     let key = fields.one(&header::SEC_WEBSOCKET_KEY);
     // RFC 6455 §4.2.1 requires 16 bytes in base64, but some clients send other keys, and the answer only needs the text.
@@ -159,7 +170,7 @@ fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str,
 
 /// Whether a path is the one for BOSH. Many settings of clients have a slash at its end.
 pub(crate) fn is_for_bosh(path: &str) -> bool {
-    path.strip_suffix('/').unwrap_or(path) == BOSH_PATH
+    [BOSH_PATH, OTHER_BOSH_PATH].contains(&path.strip_suffix('/').unwrap_or(path))
 }
 
 /// Whether a request comes from no web page, or from one that may open a stream.
@@ -220,12 +231,13 @@ fn accept(key: &str) -> Answer {
 /// XEP-0156 §3: everyone may read this, including scripts of any web page.
 fn host_meta(config: &Config, method: &Method, path: &str, host: &str) -> Answer {
     let cors = (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*");
+    let allow = (header::ALLOW, "GET, HEAD, OPTIONS");
     if method == Method::OPTIONS {
         let methods = (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD");
-        return reply(WebAnswer::HostMeta, StatusCode::NO_CONTENT, &[cors, methods], "", String::new());
+        let fields = [cors, methods, (header::ACCESS_CONTROL_ALLOW_HEADERS, "*"), allow];
+        return reply(WebAnswer::HostMeta, StatusCode::NO_CONTENT, &fields, "", String::new());
     }
     if method != Method::GET && method != Method::HEAD {
-        let allow = (header::ALLOW, "GET, HEAD, OPTIONS");
         return refusal(WebAnswer::Refused, StatusCode::METHOD_NOT_ALLOWED, &[allow]);
     }
     let links = host_meta::links(config, host);
@@ -236,11 +248,7 @@ fn host_meta(config: &Config, method: &Method, path: &str, host: &str) -> Answer
         HOST_META_JSON => ("application/json", host_meta::jrd(&links)),
         _ => ("application/xrd+xml; charset=utf-8", host_meta::xrd(&links)),
     };
-    let mut answer = reply(WebAnswer::HostMeta, StatusCode::OK, &[cors], kind, body);
-    if method == Method::HEAD {
-        answer.response.body_mut().clear();
-    }
-    answer
+    reply(WebAnswer::HostMeta, StatusCode::OK, &[cors], kind, body)
 }
 
 fn refusal(kind: WebAnswer, status: StatusCode, more: &[(HeaderName, &'static str)]) -> Answer {
@@ -330,8 +338,6 @@ mod tests {
             ("dGhlIHNhbXBsZSBub25jZQ==", "", 400),
             ("Sec-WebSocket-Key", "Key", 400),
             ("GET", "POST", 405),
-            ("Host: localhost:5281\r\n", "", 400),
-            ("Host: localhost:5281\r\n", "Host: localhost\r\nHost: localhost\r\n", 400),
             ("HTTP/1.1", "HTTP/1.0", 404),
             ("HTTP/1.1", "HTTP/2", 426),
             ("/xmpp-websocket", "/metrics", 404),
@@ -413,9 +419,6 @@ mod tests {
         assert_eq!(status(&config(), &with("OPTIONS")), 204);
         assert_eq!(status(&config(), &with("POST")), 405);
         assert_eq!(status(&config(), &with("GET").replace("1.1", "1.0").replace("Host: a\r\n", "")), 200);
-        let (head, get) = (ask(&config(), &with("HEAD")), ask(&config(), &with("GET")));
-        assert_eq!(head.headers(), get.headers());
-        assert!(head.body().is_empty() && get.headers().contains_key("content-length"));
         // No port for WebSockets is configured.
         assert_eq!(status(&Config::default(), &with("GET")), 404);
     }

@@ -203,6 +203,7 @@ impl Room {
         cause.codes.extend(self.is_logged().then_some(Status::Logged));
         cause.codes.extend(matches!(self.settings.phase, Phase::Locked(_)).then_some(Status::Created));
         let mut stanzas = self.presence_of_others(occupant);
+        stanzas.extend(self.settings.avatar.is_some().then(|| self.avatar_presence().into()));
         stanzas.push(self.own_presence(occupant, &cause));
         stanzas.extend(
             self.history_for(client, request.and_then(|request| request.get_child("history", ns::MUC))),

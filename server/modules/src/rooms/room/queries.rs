@@ -6,7 +6,7 @@ use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::form::{Field, Form};
 use althing_proto::muc::{Affiliation, Status};
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, Stanza, StanzaCondition};
+use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition};
 use althing_proto::vcard::Photo;
 use althing_proto::xml::Element;
 use althing_storage::{RoomChange, RoomMessage};
@@ -195,10 +195,28 @@ impl Room {
         let stored = vcard.children().next().map(|_| incoming.stanza.to_standalone().into());
         self.draft.changes.push(RoomChange::Vcard(stored));
         self.draft.stored_bytes += incoming.bytes;
-        self.settings.avatar = Photo::find(vcard).map(|photo| photo.hash());
+        let before =
+            std::mem::replace(&mut self.settings.avatar, Photo::find(vcard).map(|photo| photo.hash()));
         self.draft.has_new_settings = true;
         self.announce_change(&[Status::Reconfigured]);
+        if before != self.settings.avatar {
+            self.broadcast(self.avatar_presence());
+        }
         Ok(())
+    }
+
+    /// The presence of the room itself, with the hash of its avatar (XEP-0153 §3.1). Dino and Gajim before 2.2 do not read the
+    /// hash in service discovery.
+    pub(super) fn avatar_presence(&self) -> Stanza {
+        let photo = Element::builder("photo", ns::VCARD_UPDATE).append_all(self.settings.avatar.clone());
+        let update = Element::builder("x", ns::VCARD_UPDATE).append(photo);
+        let presence = Element::builder("presence", ns::CLIENT).append(update).build();
+        Stanza::from_parts(
+            Kind::Presence(PresenceType::Available),
+            Some(self.jid.clone().into()),
+            None,
+            presence,
+        )
     }
 
     fn describe(&self, sender: &Sender) -> Info {

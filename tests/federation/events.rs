@@ -292,7 +292,7 @@ async fn until_pushed(server: &Server, outcome: &str, count: f64) {
 }
 
 #[tokio::test]
-async fn only_the_refusal_of_a_remote_push_service_ends_its_registration() {
+async fn only_an_unknown_node_ends_the_registration_of_a_remote_push_service() {
     let overlay = "[federation]\nrequest_timeout_s = 2\nblock = [\"blocked.test\"]\n";
     let (north, peer) = server_and_peer(1, overlay).await.unwrap();
     let mut bob = north.online(0, "bob").await.unwrap();
@@ -316,9 +316,10 @@ async fn only_the_refusal_of_a_remote_push_service_ends_its_registration() {
     let failures = [
         ("cancel", "remote-server-not-found"),
         ("wait", "remote-server-timeout"),
-        ("wait", "policy-violation"),
+        ("cancel", "policy-violation"),
+        ("cancel", "bad-request"),
     ];
-    for (kind, name) in failures.repeat(4) {
+    for (kind, name) in failures.repeat(3) {
         let push = streams.until(is_push).await;
         assert_eq!((push.attr("from"), push.attr("to")), (Some(NORTH), Some(PEER)));
         streams.send(&answer(&push, "error", &error(kind, name), false)).await;
@@ -328,12 +329,9 @@ async fn only_the_refusal_of_a_remote_push_service_ends_its_registration() {
     streams.send(&answer(&push, "error", &error("cancel", "item-not-found"), false)).await;
     until_pushed(&north, "disabled", 1.0).await;
 
-    // The service that cannot be reached is still registered, and the other one is not.
-    until_pushed(&north, "failed", 13.0).await;
-    let sent = north.metric("althing_push_total{outcome=\"sent\"").await;
-    bob.send(&chat(ALICE, "last")).await.unwrap();
+    // The service that cannot be reached is still registered, so its notification is repeated.
+    let failed = north.metric("althing_push_total{outcome=\"failed\"").await;
     bob.send(&chat("carol@north.test", "last")).await.unwrap();
-    until_pushed(&north, "failed", 14.0).await;
-    assert!(north.metric("althing_push_total{outcome=\"sent\"").await < sent + 2.0);
+    until_pushed(&north, "failed", failed + 1.0).await;
     assert!(north.metric("althing_push_total{outcome=\"disabled\"").await < 2.0);
 }

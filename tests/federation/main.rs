@@ -12,5 +12,6 @@ mod nemesis;
 mod operation;
 mod outbox;
 mod outgoing;
+mod push;
 mod rooms;
 mod shares;

@@ -58,6 +58,7 @@ pub mod nemesis;
 pub mod node;
 pub mod offline;
 pub mod postgres;
+pub mod push;
 pub mod random;
 pub mod resumption;
 pub mod rooms;

@@ -86,10 +86,27 @@ pub async fn leave(client: &mut Client, room: usize, nick: &str) -> Result<()> {
 /// # Errors
 /// The server refuses a step, or does not answer in time.
 pub async fn create(owner: &mut Client, room: usize) -> Result<()> {
+    create_with(owner, room, "").await
+}
+
+/// Creates a persistent members-only room with one member.
+///
+/// # Errors
+/// See [`create`].
+pub async fn create_for_member(owner: &mut Client, room: usize, member: &str) -> Result<()> {
+    create_with(owner, room, "<field var='muc#roomconfig_membersonly'><value>1</value></field>").await?;
+    let query =
+        format!("<query xmlns='{}'><item affiliation='member' jid='{member}'/></query>", ns::MUC_ADMIN);
+    let answer = owner.iq("set", Some(&address(room)), &query).await?;
+    ensure!(answer.attr("type") == Some("result"), "the member cannot be added: {answer:?}");
+    Ok(())
+}
+
+async fn create_with(owner: &mut Client, room: usize, fields: &str) -> Result<()> {
     join(owner, room, "owner").await?;
     let form = format!(
         "<query xmlns='{}'><x xmlns='{}' type='submit'><field var='FORM_TYPE'><value>{}#roomconfig</value></field>\
-         <field var='muc#roomconfig_persistentroom'><value>1</value></field></x></query>",
+         <field var='muc#roomconfig_persistentroom'><value>1</value></field>{fields}</x></query>",
         ns::MUC_OWNER,
         ns::DATA_FORMS,
         ns::MUC

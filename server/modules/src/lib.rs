@@ -43,7 +43,7 @@ modules! {
     offline_retrieval,
     offline_batch,
     receipts,
-    push,
+    pub push,
     register,
     pub invitations,
     private,

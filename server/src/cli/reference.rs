@@ -80,6 +80,11 @@ const CORE: &[(&str, &str, &str)] = &[
     ("XEP-0185", "Dialback Key Generation and Validation", "proto/src/stream/server/dialback.rs"),
     ("XEP-0220", "Server Dialback", "proto/src/stream/server/outgoing.rs"),
     ("XEP-0452", "MUC Mention Notifications", "server/modules/src/rooms/mentions.rs"),
+    (
+        "XEP-0492",
+        "Chat notification settings, for push notifications of rooms",
+        "server/modules/src/push/room_texts.rs",
+    ),
     ("XEP-0004", "Data Forms, with XEP-0068 for their FORM_TYPE", "proto/src/form/mod.rs"),
     ("XEP-0082", "XMPP Date and Time Profiles", "proto/src/time.rs"),
     ("XEP-0124", "BOSH, without key sequences and multiple streams", "proto/src/bosh/session.rs"),

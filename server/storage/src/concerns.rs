@@ -26,6 +26,7 @@ pub(crate) mod outbox;
 pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
+pub(crate) mod push;
 pub(crate) mod retention;
 pub(crate) mod rooms;
 pub(crate) mod rosters;
@@ -210,9 +211,9 @@ concerns! {
     subscriptions since 2 { 180 ChangeSubscriptions } { 180 ListSubscriptions, 181 FindSubscriptions }
     uploads since 2 { 190 StoreUpload, 191 DropUploads, 193 RecordUpload since 4, 194 SettleUploadSlots since 4 }
         { 190 GetUploads, 191 CheckUploadRoom for CheckUploadSpace, 192 FindDueUploads, 193 FindDueSlots since 4, 210 ListUploads since 4 }
-    rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4, 270 CommitRoomAndSend since 4 } {
+    rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4, 270 CommitRoomAndSend since 4, 410 RecordRoomNotified since 5 } {
         200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
-        206 GetRoomTombstone since 4, 270 GetRoomOverflows since 4,
+        206 GetRoomTombstone since 4, 270 GetRoomOverflows since 4, 410 GetUnnotified since 5, 411 ListRoomFollowers since 5,
     }
     outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
@@ -224,6 +225,7 @@ concerns! {
         { 320 ListGroups, 321 GetGroupMembers }
     bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
     activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
+    push since 5 { 400 SettlePushes, 401 OweRoomPush } { 400 GetPushLedger, 401 ListPushMarks }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -17,9 +17,9 @@ use crate::metered::{Meter, Work, measure};
 use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
-    EmbeddedOptions, Engine, GetInvitation, Handled, InboxShares, ListTokenDevices, MessageOwner,
-    OwnerOutcome, StorageError, StoreMessage, StoreOfflineMessage, StoreOutbound, StoreStreamMessage,
-    embedded, postgres, replicated,
+    EmbeddedOptions, Engine, GetInvitation, Handled, InboxShares, ListPushMarks, ListTokenDevices,
+    MessageOwner, OwnerOutcome, StorageError, StoreMessage, StoreOfflineMessage, StoreOutbound,
+    StoreStreamMessage, embedded, postgres, replicated,
 };
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
@@ -202,6 +202,12 @@ impl Storage {
     #[must_use]
     pub fn has_invitations(&self) -> bool {
         self.engine.has_version(Query::from(GetInvitation { hash: [0; 32] }).since())
+    }
+
+    /// Whether all nodes run a release that stores owed push notifications and the followers of rooms.
+    #[must_use]
+    pub fn has_push_ledgers(&self) -> bool {
+        self.engine.has_version(Query::from(ListPushMarks { after: None }).since())
     }
 
     /// Whether all nodes run a release that stores devices. Until then, no device has a token.

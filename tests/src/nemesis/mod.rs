@@ -8,12 +8,14 @@
 //! | `user`    | a client with XEP-0198 that reconnects to any node and writes such a log |
 //! | `crowd`   | the state that the clients of a run share                                |
 //! | `checker` | checks all logs against the delivery guarantees                          |
+//! | `phones`  | sleeping phones, and the check that each text alerts them                |
 //! | `room_log` | the observations of the clients in chat rooms                           |
 //! | `room_checker` | checks them against the guarantees of rooms                         |
 
 pub mod checker;
 pub mod crowd;
 pub mod log;
+pub mod phones;
 pub mod plan;
 pub mod rng;
 pub mod room_checker;

@@ -1,6 +1,7 @@
 //! `make nemesis SEED=… SECONDS=…`: five nodes have one fault or change of members after another, derived from a seed. Meanwhile, clients send
 //! messages to each other and to rooms, and resume their streams on any node. Then their logs are checked
-//! (`src/nemesis/checker.rs`, `src/nemesis/room_checker.rs`).
+//! (`src/nemesis/checker.rs`, `src/nemesis/room_checker.rs`). Sleeping phones have to get an alert after each text
+//! (`src/nemesis/phones.rs`).
 //!
 //! The last line contains the statistics. With root, `ip` and `nft`, there are also network faults. With
 //! `ALTHING_NEMESIS_SCENE=fixed` there are three nodes that never change; with `journey` the cluster grows and shrinks by a script.
@@ -27,6 +28,7 @@ use althing_tests::members::FOUNDERS;
 use althing_tests::nemesis::checker::{Figures, Rules, Violation, check};
 use althing_tests::nemesis::crowd::{Behaviour, Crowd, Stage};
 use althing_tests::nemesis::log::Log;
+use althing_tests::nemesis::phones::{PHONES, Phones};
 use althing_tests::nemesis::plan::{Fault, Kind, Plan};
 use althing_tests::nemesis::room_checker::Report;
 use althing_tests::nemesis::room_log::check_at_rest;
@@ -234,6 +236,7 @@ struct Scene {
     crowd: Arc<Crowd>,
     stage: watch::Sender<Stage>,
     users: Vec<JoinHandle<Log>>,
+    phones: Phones,
     progress: JoinHandle<()>,
     plan: Plan,
     /// The number of members: the first nodes.
@@ -275,7 +278,8 @@ impl Scene {
         };
         let accounts: Vec<Account> = (0..CLIENTS).map(|_| Account::fresh("person")).collect();
         let owner = Account::fresh("owner");
-        for account in accounts.iter().chain([&owner]) {
+        let sleepers: Vec<Account> = (0..PHONES).map(|_| Account::fresh("phone")).collect();
+        for account in accounts.iter().chain(&sleepers).chain([&owner]) {
             let (data, jid) = (cluster.node(0).setup().data(), account.bare(DOMAIN));
             admin::add_user(&data, &jid, &account.password).await?;
         }
@@ -284,6 +288,7 @@ impl Scene {
             rooms::create(&mut creator, room).await?;
         }
         creator.close().await?;
+        let phones = Phones::start(cluster.endpoints(), owner.clone(), &sleepers, ROOMS).await?;
         let rooms_of = |client| (client..client + ROOMS_PER_OCCUPANT).map(|room| room % ROOMS).collect();
         let mut rooms: Vec<_> = (0..OCCUPANTS).map(rooms_of).collect();
         rooms.resize(CLIENTS, Vec::new());
@@ -310,6 +315,7 @@ impl Scene {
             crowd,
             stage,
             users,
+            phones,
             progress,
             plan,
             nodes: if script == Script::Journey { 1 } else { script.nodes() },
@@ -351,6 +357,7 @@ impl Scene {
             Script::Fixed | Script::Members => Box::pin(self.disturb(time)).await?,
         }
         self.stage.send_replace(Stage::Settle);
+        self.phones.stop_writing();
         self.until(HEAL_TIMEOUT, "all that was written acknowledged", |crowd| {
             let behind = crowd.behind(Stage::Settle);
             (!behind.is_empty()).then(|| format!("clients {behind:?} are not there"))
@@ -383,7 +390,21 @@ impl Scene {
         for user in self.users.drain(..) {
             logs.push(within_time(HEAL_TIMEOUT, "leaving", async { Ok(user.await?) }).await?);
         }
+        self.until_alerted().await?;
         Ok(logs)
+    }
+
+    /// Waits until an alert has followed the last text for each phone.
+    async fn until_alerted(&self) -> Result<()> {
+        let alerted = async {
+            while !self.phones.unalerted().is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        let result = within_time(HEAL_TIMEOUT, "the last alerts", alerted).await;
+        println!("texts that have alerted each phone: {:?}", self.phones.texts());
+        result.with_context(|| format!("phones {:?} have got no alert", self.phones.unalerted()))
     }
 
     async fn inject(&mut self, fault: Fault) -> Result<()> {

@@ -239,11 +239,11 @@ Refused = "refused",
     pub Pushed {
         /// The notification was sent to the push service.
         Sent = "sent",
-        /// The notification was not sent, because too many were waiting or the store did not answer.
+        /// The notification was not sent now, because too many were waiting or the store did not answer.
         Dropped = "dropped",
-        /// The push service did not answer, or answered with a temporary error.
+        /// The push service did not answer, or answered with an error. The notification is repeated.
         Failed = "failed",
-        /// The push service has refused the notification, and was removed from the account.
+        /// The registration was removed: its service does not know the node, or has failed for a week.
         Disabled = "disabled",
     }
     /// The result of a report of abuse (XEP-0377).

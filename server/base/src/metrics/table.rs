@@ -177,7 +177,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_room_mentions_total",
         &["result"],
-        "Mentions of members who were not in the room: `notified`, or `skipped` because of a block or a recent notification.",
+        "Mentions of members who were not in the room: `notified`, or `skipped` because of a block, a muted room or a recent notification.",
     ),
     counter(
         "althing_s2s_room_overflows_total",

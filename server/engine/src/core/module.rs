@@ -41,6 +41,19 @@ impl WaitingMessage<'_> {
     }
 }
 
+/// A message of a room to all occupants, for a client without a connection. The room can be on any server.
+#[derive(Debug, Clone, Copy)]
+pub struct RoomText<'a> {
+    /// The account of the receiver.
+    pub account: &'a BareJid,
+    /// The resource of its session.
+    pub resource: &'a str,
+    /// Its nickname in the room, if the session knows it.
+    pub nick: Option<&'a str>,
+    /// The message.
+    pub message: &'a Stanza,
+}
+
 /// The specification that a module implements, for `docs/specifications.md`, logs and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spec {
@@ -152,6 +165,10 @@ pub trait Module: Send + Sync {
 
     /// Called if a message is pending in the store, or for a client that has lost its connection.
     fn on_waiting(&self, _node: &Arc<NodeContext>, _waiting: &WaitingMessage<'_>) {}
+
+    /// Called in place of [`on_waiting`](Self::on_waiting) for a message of a room that arrives after the loss of the connection.
+    /// Must be cheap.
+    fn on_room_text(&self, _node: &Arc<NodeContext>, _text: &RoomText<'_>) {}
 
     /// Called if a session of `account` has a stored message. Must be cheap.
     fn on_delivered(&self, _node: &Arc<NodeContext>, _account: &BareJid, _message: &Stanza) {}

@@ -29,7 +29,7 @@ use super::{Answer, Refused, Request, avatars, is_of_client};
 use crate::private;
 
 /// XEP-0402 §3: the node; the id of an item is the address of the room.
-pub(super) const NODE: &str = "urn:xmpp:bookmarks:1";
+pub(crate) const NODE: &str = "urn:xmpp:bookmarks:1";
 /// The features of a server that does what this file does: XEP-0402 §6 for private storage and for published lists, and XEP-0411 §2
 /// for both kinds of lists.
 pub(super) const COMPATIBLE: [&str; 3] =

@@ -5,9 +5,24 @@
 //! contains the resource that has registered. For an absent user, all services are notified. For a session that waits
 //! to be resumed, only those of its resource are notified. If another device gets the message, those of resources
 //! without a session are notified.
+//!
+//! | file | content |
+//! |---|---|
+//! | `alerts.rs` | PURE: which messages alert a user |
+//! | `room_texts.rs` | which texts of rooms do, by mentions and the user's setting (XEP-0492) |
+//! | `notify.rs` | sends notifications, and records their results |
+//! | `failures.rs` | PURE: when a failed one is repeated, and when its registration ends |
+//! | `owed.rs` | sends those that the store still has as owed |
+//! | `registrations.rs` | reads the registrations of an account |
+//! | `recent.rs` | remembers queries that have found nobody to notify |
 
-mod known;
+mod alerts;
+mod failures;
 mod notify;
+mod owed;
+mod recent;
+mod registrations;
+mod room_texts;
 
 use std::sync::Arc;
 
@@ -17,7 +32,7 @@ use althing_base::config::Config;
 use althing_cluster::wire;
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
-use althing_engine::core::module::WaitingMessage;
+use althing_engine::core::module::{RoomText, WaitingMessage};
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
 use althing_proto::form::{Form, FormKind};
 use althing_proto::jid::BareJid;
@@ -25,13 +40,21 @@ use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name, writer};
 use althing_proto::{jid, ns};
-use althing_storage::{DeletePrivate, ListPrivate, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError};
+use althing_storage::{
+    DeletePrivate, ListPrivate, PUSH_REGISTRATIONS, PushOutcome, PushPosition, PushResult, PushServiceId,
+    PutPrivate, PutPrivateWithQuota, RowQuota, StorageError,
+};
 
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use notify::Pushes;
+use registrations::settle;
 
-const PUSH: &str = "urn:xmpp:push:0";
+pub(crate) use alerts::is_alert;
+pub use owed::supervise;
+pub(crate) use room_texts::{AbsentDevices, Setting};
+
+const PUSH: &str = PUSH_REGISTRATIONS;
 const PUBLISH_OPTIONS: &str = "http://jabber.org/protocol/pubsub#publish-options";
 
 /// Maximum number of registrations of an account that are read. `push.registrations` cannot be larger.
@@ -63,6 +86,10 @@ impl Module for Push {
 
     fn on_waiting(&self, node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
         notify::notify(node, waiting);
+    }
+
+    fn on_room_text(&self, node: &Arc<NodeContext>, text: &RoomText<'_>) {
+        room_texts::notify_sleeper(node, text);
     }
 
     fn on_delivered(&self, node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
@@ -106,6 +133,11 @@ impl Module for Push {
             Err(error) => Outcome::refuse(packet, error),
         }
     }
+}
+
+/// Whether notifications are enabled, and there is a way to a service.
+pub(crate) fn is_possible(config: &Config) -> bool {
+    config.push.enabled && (config.federation.enabled || !config.components.external.is_empty())
 }
 
 /// The address of a push service, and the node there.
@@ -213,16 +245,18 @@ fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, v
     let bound = RowQuota { rows, bytes: u64::from(rows) * 16 * 1024 };
     let (node, key, packet) = (Arc::clone(view.node), to.key(), packet.clone());
     Outcome::background(async move {
-        match node
-            .storage
-            .run(PutPrivateWithQuota {
-                row: PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row.to_vec() },
-                bound,
-            })
-            .await
-        {
+        let stored = async {
+            let service = PushServiceId::of(&owner, &key);
+            let row =
+                PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row.to_vec() };
+            node.storage.run(PutPrivateWithQuota { row, bound }).await?;
+            // The device is connected, so nothing is owed to it, and earlier failures do not count any more.
+            let result = PushResult { service, through: Some(PushPosition::END), outcome: PushOutcome::Done };
+            settle(&node, &owner, vec![result]).await
+        };
+        match stored.await {
             Ok(()) => {
-                node.state::<Pushes>().known.forget(&owner);
+                node.state::<Pushes>().unregistered.forget(&owner);
                 vec![Effect::Route(packet.stanza.result(None))]
             }
             Err(error @ (StorageError::Full { .. } | StorageError::TooLarge { .. })) => {
@@ -242,8 +276,9 @@ fn disable(
     node: Option<String>,
     view: &View<'_>,
 ) -> Outcome {
-    let (storage, packet) = (view.node.storage.clone(), packet.clone());
+    let (context, packet) = (Arc::clone(view.node), packet.clone());
     Outcome::background(async move {
+        let storage = &context.storage;
         let disabled = async {
             let rows = storage.list(ListPrivate::of(&owner, PUSH, MOST)).await?;
             for (key, _) in rows {
@@ -253,7 +288,7 @@ fn disable(
                     storage.run(DeletePrivate { user, namespace, key }).await?;
                 }
             }
-            Ok(())
+            settle(&context, &owner, Vec::new()).await
         };
         match disabled.await {
             Ok(()) => vec![Effect::Route(packet.stanza.result(None))],

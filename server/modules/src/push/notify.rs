@@ -1,4 +1,4 @@
-//! Sends push notifications, and removes the registrations of services that refuse them (XEP-0357 §8).
+//! Sends push notifications (XEP-0357 §8), and records their results in the store, from where `owed.rs` repeats those that fail.
 //!
 //! While the notification for an account waits in the module's queue, it also covers all further messages. A service
 //! gets one notification at a time, and then one more for all messages that have arrived before its answer. So a sender
@@ -9,13 +9,14 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use althing_base::config;
 use althing_base::metrics::Pushed;
 use althing_base::rules::own_xml;
-use althing_cluster::wire;
 use althing_engine::core::background::Job;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later};
@@ -26,20 +27,27 @@ use althing_engine::routing::background;
 use althing_proto::form::{Field, Form};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition};
+use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
-use althing_storage::{DeletePrivate, GetInboxSummary, GetPrivate, ListPrivate};
+use althing_storage::{
+    DeletePrivate, GetInboxSummary, GetPrivate, PushMark, PushOutcome, PushPosition, PushResult,
+    PushServiceId, StorageError,
+};
 
-use super::known::KnownResources;
-use super::{MOST, PUSH, PushService, Registration};
+use super::alerts::is_alert_for;
+use super::failures::{add_failure, is_unknown_node};
+use super::recent::RecentKeys;
+use super::registrations::{Registered, Registrations, settle};
+use super::room_texts::Sleeper;
+use super::{PUSH, PushService, Registration};
 use crate::truncate_to_bytes;
 
 const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 const SUMMARY: &str = "urn:xmpp:push:summary";
 
-/// Timeout for the answer of a service. A missing answer does not count as an error.
-const SERVICE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the answer of a service.
+pub(super) const SERVICE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum length of the message text in a notification, in bytes.
 const MAX_TEXT: usize = 500;
@@ -48,64 +56,41 @@ const MAX_TEXT: usize = 500;
 /// alert, so that a sleeping phone shows nothing.
 const PLACEHOLDER: &str = "New message";
 
-/// The children that make a message urgent besides a text: encrypted content (XEP-0380), a call (XEP-0353), and a direct
-/// invitation (XEP-0249).
-const URGENT: [(&str, &str); 3] = [
-    ("encryption", "urn:xmpp:eme:0"),
-    ("propose", "urn:xmpp:jingle-message:0"),
-    ("x", ns::DIRECT_INVITATION),
-];
-
-/// XEP-0384 0.3 and 0.8.
-const OMEMO: [&str; 2] = ["eu.siacs.conversations.axolotl", "urn:xmpp:omemo:2"];
-
 /// The messages that a notification is about.
-#[derive(Default)]
-struct MessageSummary {
+#[derive(Default, Clone)]
+pub(super) struct MessageSummary {
     /// The latest urgent one, or else the latest one. `None` if it is not known.
-    message: Option<Stanza>,
+    pub(super) message: Option<Stanza>,
     /// Whether the user wants an alert for one of them.
-    is_urgent: bool,
+    pub(super) is_urgent: bool,
 }
 
 impl MessageSummary {
     /// An unknown message counts as urgent: a missing alert is worse than a needless one.
-    fn of(message: Option<&Stanza>) -> Self {
-        let is_urgent = message.is_none_or(|message| message.element().children().any(is_urgent_content));
+    pub(super) fn of(account: &BareJid, message: Option<&Stanza>) -> Self {
+        let is_urgent = message.is_none_or(|message| is_alert_for(account, message));
         MessageSummary { message: message.cloned(), is_urgent }
     }
-}
 
-/// PURE: whether this child of a message is something to read or to answer, unlike a receipt or a marker.
-fn is_urgent_content(child: &Element) -> bool {
-    child.is("body", ns::CLIENT)
-        || URGENT.iter().any(|(name, namespace)| child.is(name, *namespace))
-        // Without a payload, the message only carries keys.
-        || OMEMO.iter().any(|omemo| child.is("encrypted", *omemo) && child.has_child("payload", *omemo))
-        || child.is("x", ns::MUC_USER) && child.has_child("invite", ns::MUC_USER)
-}
-
-/// A notification that its service has not answered yet.
-#[derive(Default, Clone, Copy)]
-struct Unanswered {
-    is_urgent: bool,
-    /// Whether further messages have arrived since, and whether one of them is urgent.
-    has_more: bool,
-    has_more_urgent: bool,
+    fn add(&mut self, later: MessageSummary) {
+        if later.is_urgent || !self.is_urgent {
+            *self = later;
+        }
+    }
 }
 
 /// The account for which a notification is sent, and which of its services get it.
 type NotificationTarget = (BareJid, Services);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Services {
+pub(super) enum Services {
     All,
     /// Those that this resource has registered.
     Of(String),
-    /// Those of resources that have no session.
+    /// Those of resources that have no session. Nothing is owed any more to those that are connected.
     Absent,
-    /// The one with this key.
-    One(String),
+    /// This one, unless its device has connected meanwhile.
+    One(PushServiceId),
 }
 
 /// The state of the push notifications of a node.
@@ -113,34 +98,41 @@ enum Services {
 pub(super) struct Pushes {
     /// The notifications that wait in the module's queue. The capacity of the queue limits their number.
     waiting: Mutex<HashMap<NotificationTarget, MessageSummary>>,
-    /// The services that have not answered yet. The maximum number of pending requests of the node limits their number.
-    asked: Mutex<HashMap<Registered, Unanswered>>,
-    pub(super) known: KnownResources,
+    /// The services that have not answered yet, each with the messages that have arrived since. The maximum number of pending
+    /// requests of the node limits their number.
+    asked: Mutex<HashMap<(BareJid, PushServiceId), Option<MessageSummary>>>,
+    /// The accounts without registrations. One that is made on another node is noticed when the entry expires.
+    pub(super) unregistered: RecentKeys<BareJid, 300>,
+    /// The sleeping occupants that only mentions alert, or nothing.
+    pub(super) quiet: RecentKeys<Sleeper, 60>,
+    /// Changes when a node has gone. A notification or its answer may have been on the way through it.
+    pub(super) node_losses: watch::Sender<()>,
 }
-
-/// A registration: the account, and the key of the row.
-type Registered = (BareJid, String);
 
 impl Pushes {
     /// Starts a notification of a service. Returns `false` if the service has not answered the previous one. Then it
     /// gets another one after its answer.
-    fn begin(&self, registered: &Registered, is_urgent: bool) -> bool {
-        match self.asked.lock().entry(registered.clone()) {
+    fn begin(&self, account: &BareJid, service: PushServiceId, news: &MessageSummary) -> bool {
+        match self.asked.lock().entry((account.clone(), service)) {
             Entry::Vacant(free) => {
-                free.insert(Unanswered { is_urgent, ..Unanswered::default() });
+                free.insert(None);
                 true
             }
             Entry::Occupied(mut asked) => {
-                asked.get_mut().has_more = true;
-                asked.get_mut().has_more_urgent |= is_urgent;
+                asked.get_mut().get_or_insert_default().add(news.clone());
                 false
             }
         }
     }
 
-    /// Ends a notification of a service, because it has answered or the notification was not sent.
-    fn end(&self, registered: &Registered) -> Unanswered {
-        self.asked.lock().remove(registered).unwrap_or_default()
+    /// Ends a notification of a service. Returns the messages that have arrived since its beginning.
+    fn end(&self, account: &BareJid, service: PushServiceId) -> Option<MessageSummary> {
+        self.asked.lock().remove(&(account.clone(), service)).flatten()
+    }
+
+    /// Whether this node waits for an answer of the service.
+    pub(super) fn is_waiting_for(&self, account: &BareJid, service: PushServiceId) -> bool {
+        self.asked.lock().contains_key(&(account.clone(), service))
     }
 }
 
@@ -152,55 +144,44 @@ pub(super) fn notify(node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
         return;
     }
     let services = resource.map_or(Services::All, |resource| Services::Of(resource.to_owned()));
-    notify_at(node, (account.clone(), services), MessageSummary::of(message));
+    notify_at(node, (account.clone(), services), MessageSummary::of(account, message));
 }
 
 /// Notifies the devices without a session of a message that another device has received. They find it in the archive.
 pub(super) fn notify_absent(node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
-    let config = node.config();
-    let can_reach_services = config.federation.enabled || !config.components.external.is_empty();
-    if !config.push.enabled || !can_reach_services || !message.element().children().any(is_urgent_content) {
-        return;
-    }
-    let is_absent = |resource: &str| !has_session(node, account, resource);
-    if node.state::<Pushes>().known.should_read(account, Instant::now(), is_absent) {
-        notify_at(node, (account.clone(), Services::Absent), MessageSummary::of(Some(message)));
+    if super::is_possible(&node.config())
+        && is_alert_for(account, message)
+        && node.state::<Pushes>().unregistered.insert(account, Instant::now())
+    {
+        let news = MessageSummary { message: Some(message.clone()), is_urgent: true };
+        notify_at(node, (account.clone(), Services::Absent), news);
     }
 }
 
-fn has_session(node: &NodeContext, account: &BareJid, resource: &str) -> bool {
-    let mut is_found = false;
-    node.routes.visit_account(account, &mut |jid, _| is_found |= jid.resource().as_str() == resource);
-    is_found
-}
-
-fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, news: MessageSummary) {
-    let (account, message) = (who.0.clone(), news.message.clone());
+/// Queues a notification. If a service does not accept it, it is repeated.
+pub(super) fn notify_at(node: &Arc<NodeContext>, who: NotificationTarget, news: MessageSummary) {
+    let account = who.0.clone();
     match node.state::<Pushes>().waiting.lock().entry(who.clone()) {
         Entry::Vacant(free) => _ = free.insert(news),
-        Entry::Occupied(mut earlier) => {
-            if news.is_urgent || !earlier.get().is_urgent {
-                earlier.insert(news);
-            }
-            return;
-        }
+        Entry::Occupied(mut earlier) => return earlier.get_mut().add(news),
     }
     let waiting = Waiting { node: Arc::clone(node), who, taken: false };
-    let Some(member) = node.modules.members().iter().find(|member| member.name == crate::push::SPEC.name)
-    else {
-        return;
-    };
-    let nothing = || {
-        let element = Element::bare("message", ns::CLIENT);
-        Stanza::from_parts(Kind::Message(MessageType::Normal), None, Some(account.clone().into()), element)
-    };
-    let packet = Packet::new(message.unwrap_or_else(nothing), Pass::Account(account.clone()));
-    let job = Job::new(Arc::clone(&member.queue), packet, Box::pin(publish(waiting)));
-    if background::submit(node, job, None).is_err() {
-        node.state::<Pushes>().known.forget(&account);
-        // The message is stored anyway, so its sender gets no error.
-        node.metrics.pushed(Pushed::Dropped);
+    if !submit(node, &account, Box::pin(publish(waiting))) {
+        node.state::<Pushes>().unregistered.forget(&account);
     }
+}
+
+/// Adds a job for `account` to the module's queue. Returns `false` if that is full.
+pub(super) fn submit(node: &Arc<NodeContext>, account: &BareJid, work: BoxFuture<'static, Effects>) -> bool {
+    let Some(member) = node.modules.members().iter().find(|member| member.name == super::SPEC.name) else {
+        return false;
+    };
+    // Not the message itself: it is stored anyway, so its sender must get no error.
+    let element = Element::bare("message", ns::CLIENT);
+    let stanza =
+        Stanza::from_parts(Kind::Message(MessageType::Error), None, Some(account.clone().into()), element);
+    let job = Job::new(Arc::clone(&member.queue), Packet::new(stanza, Pass::Account(account.clone())), work);
+    background::submit(node, job, None).inspect_err(|_| node.metrics.pushed(Pushed::Dropped)).is_ok()
 }
 
 /// A notification that waits in the queue. If it is dropped before it is sent, the next message starts a new one.
@@ -228,78 +209,85 @@ impl Drop for Waiting {
 async fn publish(mut waiting: Waiting) -> Effects {
     let news = waiting.take();
     let (node, (account, services)) = (Arc::clone(&waiting.node), &waiting.who);
-    let rows = match node.storage.list(ListPrivate::of(account, PUSH, MOST)).await {
-        Ok(rows) => rows,
+    let mut found = match Registrations::read(&node, account).await {
+        Ok(found) => found,
         Err(error) => {
-            warn!(jid = %account, %error, "who is to be notified is not known");
-            node.state::<Pushes>().known.forget(account);
+            warn!(jid = %account, %error, "the push registrations of an account cannot be read");
+            node.state::<Pushes>().unregistered.forget(account);
             node.metrics.pushed(Pushed::Dropped);
             return Effects::new();
         }
     };
-    let mut resources = Vec::new();
-    let registered = rows.into_iter().filter_map(|(key, row)| {
-        let registration: Registration = match wire::decode(&row) {
-            Ok(registration) => registration,
-            Err(error) => {
-                warn!(jid = %account, %error, "a push registration is damaged");
-                return None;
-            }
-        };
-        resources.extend(registration.resource.clone());
-        let wanted = match services {
-            Services::All => true,
-            Services::Of(resource) => registration.resource.as_ref() == Some(resource),
-            Services::Absent => {
-                registration.resource.as_ref().is_some_and(|own| !has_session(&node, account, own))
-            }
-            Services::One(wanted) => key == *wanted,
-        };
-        wanted.then_some((PushService::of_key(&key)?, registration, row))
-    });
-    let registered: Vec<_> = registered.collect();
-    if *services == Services::Absent {
-        node.state::<Pushes>().known.set(account, resources, Instant::now());
+    let mut connected = Vec::new();
+    match services {
+        Services::All => {}
+        Services::Of(resource) => {
+            found.services.retain(|it| it.registration.resource.as_ref() == Some(resource))
+        }
+        Services::Absent => {
+            connected = found.take_connected(&node).await;
+            // A session without a connection asks for its notification itself.
+            found.services.retain(|it| it.route(&node, account).is_none());
+        }
+        Services::One(id) => {
+            found.services.retain(|it| it.id == *id);
+            connected = found.take_connected(&node).await;
+        }
     }
-    if registered.is_empty() {
-        return Effects::new();
+    connected.retain(|it| it.record.as_ref().is_none_or(|record| record.mark() != PushMark::default()));
+    let results: Vec<_> = connected.iter().map(|it| found.unneeded(it.id)).collect();
+    // A notification without an alert leaves the messages owed, because the node that was to alert of one may have failed.
+    let through = news.is_urgent.then_some(found.position);
+    let mut effects = send(&node, account, found.services, &news, through).await;
+    if !results.is_empty() {
+        let account = account.clone();
+        effects.push(Effect::Later(Later(Box::pin(async move {
+            if let Err(error) = settle(&node, &account, results).await {
+                debug!(jid = %account, %error, "a needless push notification stays owed");
+            }
+            Effects::new()
+        }))));
     }
-    let waits = node
-        .storage
-        .ask(GetInboxSummary { user: account.clone() })
-        .await
-        .ok()
-        .map(|summary| summary.messages);
-    let form = summary(&node.config().push, waits, &news);
+    effects
+}
+
+/// Returns the notifications for these services, which the caller has to route. After its answer, nothing up to `through` is owed
+/// to a service, except for a repetition.
+pub(super) async fn send(
+    node: &Arc<NodeContext>,
+    account: &BareJid,
+    services: Vec<Registered>,
+    news: &MessageSummary,
+    through: Option<PushPosition>,
+) -> Effects {
     let mut effects = Effects::new();
-    let Ok(server) = Jid::new(account.domain().as_str()) else { return effects };
-    for (service, registration, row) in registered {
-        let registered = (account.clone(), service.key());
-        if !node.state::<Pushes>().begin(&registered, news.is_urgent) {
+    let Some(server) = Jid::new(account.domain().as_str()).ok().filter(|_| !services.is_empty()) else {
+        return effects;
+    };
+    let waits = node.storage.ask(GetInboxSummary { user: account.clone() }).await.ok().map(|it| it.messages);
+    let (form, pushes) = (summary(&node.config().push, waits, news), node.state::<Pushes>());
+    for registered in services {
+        if !pushes.begin(account, registered.id, news) {
             continue;
         }
-        let payload = notification(&service, &registration, &form);
-        let begun = node.requests.begin(
-            (server.clone(), service.jid.clone()),
-            IqType::Set,
-            payload,
-            SERVICE_ANSWER_TIMEOUT,
-        );
-        let Ok((iq, answer)) = begun else {
-            node.state::<Pushes>().end(&registered);
+        let payload = notification(&registered.service, &registered.registration, &form);
+        let addresses = (server.clone(), registered.service.jid.clone());
+        let Ok((iq, answer)) = node.requests.begin(addresses, IqType::Set, payload, SERVICE_ANSWER_TIMEOUT)
+        else {
+            pushes.end(account, registered.id);
             node.metrics.pushed(Pushed::Dropped);
             continue;
         };
-        let own = Arc::clone(&node);
-        answer.then(&node, move |outcome| {
-            let ended = own.state::<Pushes>().end(&registered);
-            let mut effects = answered(&own, registered.clone(), row, outcome);
-            if ended.has_more {
-                effects.push(notify_of_later_messages(&own, registered, ended));
-            }
-            effects
+        let attempt = Attempt { account: account.clone(), registered, is_urgent: news.is_urgent, through };
+        let (own, mut node_losses) = (Arc::clone(node), pushes.node_losses.subscribe());
+        tokio::spawn(async move {
+            let answer = tokio::select! {
+                answer = answer.wait() => answer,
+                _ = node_losses.changed() => Err(NoAnswer::TimedOut),
+            };
+            attempt.finish(&own, answer).await;
         });
-        debug!(jid = %waiting.who.0, "a push notification");
+        debug!(jid = %account, "a push notification");
         node.metrics.pushed(Pushed::Sent);
         effects.push(Effect::Route(iq));
     }
@@ -340,91 +328,57 @@ fn notification(service: &PushService, registration: &Registration, summary: &Fo
     pubsub.build()
 }
 
-/// PURE: whether an error can come from the way to the service, or from a failure that passes. Only other errors are a refusal by
-/// the service itself.
-fn is_temporary(error: &Stanza) -> bool {
-    let Some(error) = error.element().get_child("error", ns::CLIENT) else { return false };
-    let passing = [
-        StanzaCondition::ResourceConstraint,
-        StanzaCondition::RemoteServerNotFound,
-        StanzaCondition::RemoteServerTimeout,
-        // The component of the service is not connected.
-        StanzaCondition::ServiceUnavailable,
-        StanzaCondition::RecipientUnavailable,
-        StanzaCondition::InternalServerError,
-    ];
-    error.attr("type") == Some("wait")
-        || passing.iter().any(|known| error.has_child(known.name(), ns::STANZA_ERRORS))
-}
-
-/// Whether the error is in the name of a domain that the configuration does not permit, so that this server has made it.
-fn is_refused_here(node: &NodeContext, error: &Stanza) -> bool {
-    error
-        .from()
-        .is_some_and(|from| node.is_remote(from) && !node.config().federation.permits(from.domain().as_str()))
-}
-
-/// Notifies a service of the messages that have arrived before its answer, if any are still pending. Other services
-/// already know of them. A text in a room is never pending, so it is notified if the phone has got no alert yet.
-fn notify_of_later_messages(
-    node: &Arc<NodeContext>,
-    (account, key): Registered,
-    ended: Unanswered,
-) -> Effect {
-    let node = Arc::clone(node);
-    Effect::Later(Later(Box::pin(async move {
-        let is_urgent = ended.has_more_urgent;
-        if is_urgent && !ended.is_urgent
-            || node
-                .storage
-                .ask(GetInboxSummary { user: account.clone() })
-                .await
-                .is_ok_and(|waits| waits.messages > 0)
-        {
-            notify_at(&node, (account, Services::One(key)), MessageSummary { message: None, is_urgent });
-        }
-        Effects::new()
-    })))
-}
-
-/// §8.1: processes the answer of a service. Only its permanent refusal removes the registration: a phone that sleeps would not
-/// register again after an outage.
-fn answered(
-    node: &Arc<NodeContext>,
+/// A notification that was sent.
+struct Attempt {
+    account: BareJid,
     registered: Registered,
-    row: Vec<u8>,
-    outcome: Result<Stanza, NoAnswer>,
-) -> Effects {
-    match outcome {
-        Ok(_) => return Effects::new(),
-        Err(NoAnswer::Error(error)) if !is_temporary(&error) && !is_refused_here(node, &error) => {}
-        Err(NoAnswer::Error(_) | NoAnswer::TimedOut) => {
-            node.metrics.pushed(Pushed::Failed);
-            return Effects::new();
+    is_urgent: bool,
+    through: Option<PushPosition>,
+}
+
+impl Attempt {
+    /// Records the answer, and notifies the service of the messages that have arrived before it. Other services already know of them.
+    async fn finish(self, node: &Arc<NodeContext>, answer: Result<Stanza, NoAnswer>) {
+        if let Err(error) = self.record(node, answer).await {
+            debug!(jid = %self.account, %error, "the result of a push notification is not stored");
+        }
+        if let Some(news) = node.state::<Pushes>().end(&self.account, self.registered.id) {
+            notify_at(node, (self.account, Services::One(self.registered.id)), news);
         }
     }
-    let (node, (account, key)) = (Arc::clone(node), registered);
-    vec![Effect::Later(Later(Box::pin(async move {
-        let storage = &node.storage;
-        // If the client has registered again in the meantime, the new registration stays.
-        let same = storage
-            .ask(GetPrivate { user: account.clone(), namespace: PUSH.to_owned(), key: key.clone() })
-            .await
-            .is_ok_and(|found| found.as_ref() == Some(&row));
-        if same {
-            match storage
-                .run(DeletePrivate { user: account.clone(), namespace: PUSH.to_owned(), key: key.clone() })
-                .await
-            {
-                Ok(_) => {
-                    debug!(jid = %account, "a push service has refused a notification: it gets no more");
-                    node.metrics.pushed(Pushed::Disabled);
-                }
-                Err(error) => warn!(jid = %account, %error, "a push service that refuses stays enabled"),
+
+    async fn record(&self, node: &NodeContext, answer: Result<Stanza, NoAnswer>) -> Result<(), StorageError> {
+        let outcome = match answer {
+            Ok(_) if self.is_urgent => PushOutcome::Done,
+            Ok(_) => PushOutcome::DoneSilently,
+            Err(NoAnswer::Error(error)) if is_unknown_node(&error) => {
+                return self.end_registration(node).await;
             }
+            Err(_) => {
+                node.metrics.pushed(Pushed::Failed);
+                let earlier = self.registered.record.as_ref().and_then(|record| record.failure);
+                match add_failure(earlier, self.is_urgent, node.now()) {
+                    Some(failure) => PushOutcome::Failed(failure),
+                    None => return self.end_registration(node).await,
+                }
+            }
+        };
+        let result = PushResult { service: self.registered.id, through: self.through, outcome };
+        settle(node, &self.account, vec![result]).await
+    }
+
+    async fn end_registration(&self, node: &NodeContext) -> Result<(), StorageError> {
+        let (user, namespace, key) = (self.account.clone(), PUSH.to_owned(), self.registered.service.key());
+        let question = GetPrivate { user: user.clone(), namespace: namespace.clone(), key: key.clone() };
+        // If the client has registered again in the meantime, the new registration stays.
+        if node.storage.ask(question).await?.as_ref() != Some(&self.registered.row) {
+            return Ok(());
         }
-        Effects::new()
-    })))]
+        node.storage.run(DeletePrivate { user, namespace, key }).await?;
+        debug!(jid = %self.account, "a push registration has ended");
+        node.metrics.pushed(Pushed::Disabled);
+        settle(node, &self.account, Vec::new()).await
+    }
 }
 
 #[cfg(test)]

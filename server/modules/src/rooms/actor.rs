@@ -33,7 +33,7 @@ use super::other_servers::Outboxes;
 use super::publisher::Publisher;
 use super::room::{Facts, Found, Incoming, Room, Sender, Step};
 use super::stored::{self, Interruption};
-use super::{mentions, private_copies, search};
+use super::{followers, mentions, private_copies, search};
 
 /// The first version of the protocol between nodes whose rooms commit private messages.
 const PRIVATE_EVENTS_VERSION: u16 = 4;
@@ -198,6 +198,9 @@ impl Actor<'_> {
             }
         }
         self.outboxes.take_over(&mut room).await?;
+        if room.notifies_followers() {
+            followers::take_over(self.node, self.jid);
+        }
         let mut publisher = Publisher::new(self.node, &room);
         self.check_occupants(&mut room, &mut publisher);
         publisher.publish(
@@ -242,6 +245,7 @@ impl Actor<'_> {
             is_disk_full: lacks_space || self.node.storage.engine.is_full(),
             is_creator_at_limit: matches!(self.refusal, Some(StorageError::Full { .. })),
             has_older_node: self.node.links.spoken() < PRIVATE_EVENTS_VERSION,
+            stores_followers: self.node.storage.has_push_ledgers(),
             config,
         }
     }
@@ -330,7 +334,8 @@ impl Actor<'_> {
                     .map(|error| error.text.clone().unwrap_or(error.to_string())));
             }
             Request::DomainLost(domain) if !is_repeated => room.remove_domain(domain),
-            Request::DomainLost(_) => {}
+            Request::Left(user) if !is_repeated => room.end_follower(user),
+            Request::DomainLost(_) | Request::Left(_) => {}
             Request::Refresh => {
                 self.check_revision(room).await?;
                 if let Some(expiry) = room.overdue_expiry() {
@@ -381,7 +386,7 @@ impl Actor<'_> {
     ) -> Result<(), Interruption> {
         let node = self.node;
         private_copies::store(node, self.jid, room).await?;
-        let Step { commit, tombstone, publication, routed, reads, messages, mentions } =
+        let Step { commit, tombstone, publication, routed, reads, messages, mentions, texts } =
             room.finish_step()?;
         let mut foreign = publisher.apply_for_foreign(node, &publication);
         if let Some(commit) = commit {
@@ -396,6 +401,7 @@ impl Actor<'_> {
             publisher.announce_again(node, &publication);
         }
         publisher.publish(node, publication);
+        followers::notify(node, self.jid, texts);
         self.route(copies(&foreign).into_iter().chain(routed)).await;
         if foreign.iter().any(|delivery| delivery.is_oversized) {
             // Otherwise the rows of the next step could overtake these stanzas.

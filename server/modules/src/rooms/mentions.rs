@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, try_join};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -14,9 +14,10 @@ use althing_engine::core::module::WaitingMessage;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::privacy::Kinds;
 use althing_proto::stanza::Stanza;
-use althing_storage::CheckPeer;
+use althing_storage::{CheckPeer, StorageError};
 
 use super::room::Mention;
+use crate::push::Setting;
 
 /// The rooms of a node notify a user once in this time.
 const NOTIFICATION_INTERVAL: Duration = Duration::from_secs(30);
@@ -66,7 +67,7 @@ pub(super) async fn notify(node: &Arc<NodeContext>, mentions: Vec<Mention>) -> V
     messages
 }
 
-/// Whether the member blocks neither the author nor the room. A blocked author must not use up the member's notification.
+/// Whether the member has not muted the room, and blocks neither the author nor the room. A blocked author must not use up the member's notification.
 async fn is_wanted(node: &NodeContext, Mention { member, author, message }: &Mention) -> bool {
     if node.state::<NotifiedUsers>().is_recent(member) {
         return false;
@@ -74,10 +75,20 @@ async fn is_wanted(node: &NodeContext, Mention { member, author, message }: &Men
     if !node.serves(member.domain().as_str()) {
         return node.is_remote(&member.clone().into());
     }
-    let accepts = |peer: Jid| async move {
-        let policy = node.storage.ask(CheckPeer { owner: member.clone(), peer }).await;
-        policy.is_ok_and(|policy| !policy.denied.meets(Kinds::inbound(message.kind())))
-    };
-    let occupant = message.from().unwrap_or(author).clone();
-    join(accepts(author.clone()), accepts(occupant)).await == (true, true)
+    let room = message.from().unwrap_or(author).to_bare();
+    let (setting, accepted) =
+        join(Setting::read(node, member, &room), is_accepted(node, member, author, message)).await;
+    setting != Ok(Some(Setting::Never)) && accepted == Ok(true)
+}
+
+/// Whether a member of this server blocks neither the author of a message nor the room.
+pub(super) async fn is_accepted(
+    node: &NodeContext,
+    member: &BareJid,
+    author: &Jid,
+    message: &Stanza,
+) -> Result<bool, StorageError> {
+    let policy = |peer: &Jid| node.storage.ask(CheckPeer { owner: member.clone(), peer: peer.clone() });
+    let (author, room) = try_join(policy(author), policy(message.from().unwrap_or(author))).await?;
+    Ok(!author.denied.or(room.denied).meets(Kinds::inbound(message.kind())))
 }

@@ -12,6 +12,7 @@
 //! | `foreign.rs` | PURE: turns them into stanzas for users of other servers and of components |
 //! | `other_servers.rs` | commits those stanzas to the outboxes, and tells rooms of lost servers |
 //! | `mentions.rs` | notifies absent members that a message mentions |
+//! | `followers.rs` | notifies the absent members of a members-only room of its texts |
 //! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
 //! | `options.rs` | PURE: the configuration of a room, and its form |
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
@@ -19,6 +20,7 @@
 
 mod actor;
 mod commands;
+mod followers;
 mod foreign;
 mod host;
 mod mentions;
@@ -99,6 +101,7 @@ impl Module for Rooms {
         state.add(host::RunningRooms::default());
         state.add(other_servers::RemoteDomains::default());
         state.add(mentions::NotifiedUsers::default());
+        state.add(followers::Rounds::default());
         state.add(LocalRooms(submit));
         state.add(RoomReachability(other_servers::report_reachability));
         Ok(())
@@ -199,6 +202,11 @@ pub(super) fn check_joined_limit(
     }
     let text = format!("a client can be in {limit} rooms at most: leave another one first");
     Err(StanzaError::new(StanzaCondition::ResourceConstraint, text))
+}
+
+/// Whether a room of this server is members-only. `None` if it does not exist, or cannot be read.
+pub(super) async fn is_members_only(node: &NodeContext, room: &BareJid) -> Option<bool> {
+    Some(stored::settings(node, room).await.ok()??.options.is_members_only)
 }
 
 /// The rooms that the deletion of this account changes in the store.

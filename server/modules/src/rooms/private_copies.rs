@@ -121,6 +121,8 @@ fn announce(node: &Arc<NodeContext>, copy: &PrivateCopy, number: u64, has_sessio
         // The occupant has lost its sessions, which the room does not know yet.
         let entry = Entry { message: Some(copy.message.clone()), is_pending: true, ..Entry::clone(&entry) };
         spawn_find_next_recipient(node, Arc::new(entry));
+    } else {
+        node.modules.modules().for_each(|module| module.on_delivered(node, &copy.account, &copy.message));
     }
 }
 

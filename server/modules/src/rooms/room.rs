@@ -17,11 +17,13 @@
 //! | `queries.rs` | requests to the room: service discovery, archive, vCard |
 //! | `remote.rs` | occupants on other servers: limits, pings and errors (§18.1.2) |
 //! | `mentions.rs` | the absent members that a message mentions (XEP-0372) |
+//! | `followers.rs` | the members that a members-only room notifies of each text (XEP-0357) |
 //! | `import.rs` | the rows of a room from another server |
 //! | `journal.rs` | the stored events of the last minutes |
 
 mod applications;
 mod corrections;
+mod followers;
 mod forwarding;
 mod import;
 mod invitations;
@@ -57,6 +59,7 @@ use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequest
 
 use super::stored::Interruption;
 pub(super) use corrections::{Version, versions_of};
+pub(super) use followers::Text;
 pub use import::ImportedRoom;
 pub(super) use invitations::invitees;
 use journal::Journal;
@@ -104,6 +107,8 @@ pub(super) struct Facts {
     pub(super) is_creator_at_limit: bool,
     /// Whether the cluster has a node of 0.2.0. Its commits count a private message as handled before it is forwarded.
     pub(super) has_older_node: bool,
+    /// Whether all nodes know the rows of followers.
+    pub(super) stores_followers: bool,
 }
 
 /// The sender of a stanza.
@@ -173,6 +178,8 @@ pub(super) struct Step {
     /// The number of messages to all occupants.
     pub(super) messages: u64,
     pub(super) mentions: Vec<Mention>,
+    /// The messages that alert followers.
+    pub(super) texts: Vec<Text>,
 }
 
 /// The results of the current step so far.
@@ -194,6 +201,9 @@ struct Draft {
     reads: Vec<Read>,
     messages: u64,
     mentions: Vec<Mention>,
+    /// The nickname of each new or changed follower; `None` for one who has left.
+    followers: BTreeMap<BareJid, Option<String>>,
+    texts: Vec<Text>,
     outbox_load: OutboxLoad,
 }
 
@@ -296,6 +306,10 @@ impl Room {
     }
 
     pub(super) fn begin_step(&mut self, facts: Facts) {
+        if facts.stores_followers && !self.facts.stores_followers {
+            // The upgrade of the cluster is complete, so the occupants become followers.
+            self.review_all();
+        }
         self.facts = facts;
         self.tombstone.take_if(|tombstone| tombstone.until <= self.facts.now);
         self.unlock_if_overdue();
@@ -450,6 +464,7 @@ impl Room {
         draft.stored_bytes >= STEP_STORED_BYTES
             || draft.bytes >= STEP_BYTES
             || draft.changes.len() + draft.changed_members.len() + draft.changed_occupants.len() >= STEP_ROWS
+            || draft.followers.len() >= STEP_ROWS
             || draft.reads.len() >= STEP_READS
             || draft.mentions.len() >= STEP_MENTIONS
             || draft.outbox_load.is_full()
@@ -519,6 +534,7 @@ impl Room {
             reads: draft.reads,
             messages: draft.messages,
             mentions: draft.mentions,
+            texts: draft.texts,
         })
     }
 
@@ -533,6 +549,9 @@ impl Room {
                 changes.push(RoomChange::Listing(self.listing.clone()));
             }
         }
+        // Before the affiliations, whose end deletes the follower.
+        let followers = std::mem::take(&mut draft.followers);
+        changes.extend(followers.into_iter().map(|(user, nick)| RoomChange::Follower(user, nick)));
         for user in std::mem::take(&mut draft.changed_members) {
             let member = self.members.get(&user);
             let value = member.map(wire::encode).transpose()?.map(Into::into);

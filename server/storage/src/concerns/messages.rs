@@ -219,6 +219,9 @@ impl Apply for StoreMessage {
             if owner.may_be_blocked() {
                 keys.push(super::privacy::PRIVACY.of(user));
             }
+            if !owner.is_sender() {
+                keys.push(super::push::LEDGERS.of(user));
+            }
             if owner.archive == Some(ArchiveDefault::Roster) {
                 keys.push(item_key(user, &owner.peer.to_bare()));
             }
@@ -284,6 +287,9 @@ impl Scope<'_, '_, '_> {
             }
             if let Some(row) = waiting {
                 self.put(INBOXES.numbered(user, seq), &row)?;
+            }
+            if !owner.is_sender() {
+                super::push::owe_message(self, user, seq, *stamp)?;
             }
             body.owners.push((user.clone(), seq));
             outcomes.push(OwnerOutcome::At(seq));

@@ -27,7 +27,7 @@ const ROWS_PER_PAGE: usize = 64;
 
 /// The prefix of all rows of `user` in `namespace`. It contains the length of the namespace, so no namespace is a
 /// prefix of another. [`MAX_KEY_BYTES`] ensures that the length fits into a u16.
-fn namespace_key(user: &BareJid, namespace: &str) -> Vec<u8> {
+pub(crate) fn namespace_key(user: &BareJid, namespace: &str) -> Vec<u8> {
     let mut key = PRIVATE.of(user);
     key.extend_from_slice(&u16::try_from(namespace.len()).unwrap_or(u16::MAX).to_be_bytes());
     key.extend_from_slice(namespace.as_bytes());

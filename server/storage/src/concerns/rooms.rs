@@ -5,6 +5,7 @@
 //! they are in the server's own encoding.
 
 mod archive;
+mod followers;
 mod lifecycle;
 mod sending;
 
@@ -23,6 +24,7 @@ use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Ro
 use crate::keyspace::{Keyspace, left_out, push_user};
 
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
+pub use followers::{GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower};
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
 
@@ -54,6 +56,8 @@ const TOMBSTONES: Keyspace = Keyspace::of_addresses(b'8');
 const TOMBSTONE_ORDER: Keyspace = Keyspace::of_nobody(b'9');
 /// `6` room: the outboxes that have refused its stanzas, until the occupants behind them have left.
 const OVERFLOWS: Keyspace = Keyspace::of_addresses(b'6').restored(left_out).with_sessions();
+/// `0` room user: a [`RoomFollower`]. `0` room alone: the numbers of the messages that the followers are still to be notified of.
+const FOLLOWERS: Keyspace = Keyspace::of_addresses(b'0');
 pub(crate) const ROWS: &[Keyspace] = &[
     HEADS,
     SETTINGS,
@@ -69,6 +73,7 @@ pub(crate) const ROWS: &[Keyspace] = &[
     TOMBSTONES,
     TOMBSTONE_ORDER,
     OVERFLOWS,
+    FOLLOWERS,
 ];
 
 /// Maximum number of rooms in a page.
@@ -165,6 +170,11 @@ pub enum RoomChange {
     Message(RoomMessage),
     /// Deletes the messages with these numbers.
     DeleteMessages(Range<u64>),
+    /// The nickname of a [`RoomFollower`]. The row ends with the membership. Needs
+    /// [`Storage::has_push_ledgers`](crate::Storage::has_push_ledgers), as the next case does.
+    Follower(BareJid, Option<String>),
+    /// The followers are to be notified of the message with this number.
+    Unnotified(u64),
 }
 
 /// Changes a room. Returns `false` and changes nothing if the room has another revision, also if the commit is repeated.
@@ -229,6 +239,7 @@ impl RoomChange {
             RoomChange::Settings(value) => {
                 if value.is_none() {
                     super::imports::end_imported_room(rows, room)?;
+                    rows.take(FOLLOWERS.of(room))?;
                 }
                 (SETTINGS.of(room), value)
             }
@@ -238,7 +249,10 @@ impl RoomChange {
                 let membership = pair_key(&MEMBERSHIPS, &user, room);
                 match value.is_some() && !outlasts_account {
                     true => rows.put(membership, room)?,
-                    false => rows.remove(membership),
+                    false => {
+                        rows.remove(membership);
+                        rows.take(pair_key(&FOLLOWERS, room, &user))?;
+                    }
                 }
                 (pair_key(&AFFILIATIONS, room, &user), value)
             }
@@ -247,6 +261,11 @@ impl RoomChange {
             RoomChange::Message(message) => {
                 return Ok(rows.put(numbered_key(&MESSAGES, room, message.number()), &message)?);
             }
+            RoomChange::Follower(user, Some(nick)) => {
+                return Ok(rows.put(pair_key(&FOLLOWERS, room, &user), &RoomFollower { user, nick })?);
+            }
+            RoomChange::Follower(user, None) => (pair_key(&FOLLOWERS, room, &user), None),
+            RoomChange::Unnotified(number) => return Ok(followers::add_unnotified(rows, room, number)?),
             RoomChange::DeleteMessages(numbers) => {
                 super::imports::forget_imported_messages(rows, room, &numbers)?;
                 numbers.for_each(|number| rows.remove(numbered_key(&MESSAGES, room, number)));
@@ -271,6 +290,7 @@ pub(crate) fn end_membership(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) 
         && let Some(head) = rows.read::<RoomHead>(&HEADS.of(&room))?
     {
         rows.remove(pair_key(&AFFILIATIONS, &room, user));
+        rows.take(pair_key(&FOLLOWERS, &room, user))?;
         // The next commit of the room's node fails, so it reads the rows again.
         rows.put(HEADS.of(&room), &RoomHead { revision: head.revision + 1, is_active: true, ..head })?;
     }

@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(kinds(|kind| kind.is_cold), "Mcefn");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,BNVck");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(1)), "QY");
-        assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users), "68ADEFGHLMOPW");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users), "068ADEFGHLMOPW");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Store), "m");
         assert_eq!(kinds(|kind| kind.kind() == u8::MAX), "");
         assert_eq!(hash(b"a"), 0xaf63_dc4c_2962_30c0);

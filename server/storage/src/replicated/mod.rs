@@ -63,6 +63,7 @@
 //! - `UseToken` and `RecordTokenLogin` find that the count was used and return `false`. The device has to log in by other means.
 //! - `Import` finds its marks. `CompleteKeys` finds other keys and returns `false`.
 //! - `DropTokens` and `RevokeDevices` find no tokens.
+//! - `SettlePushes` and `RecordRoomNotified` lead to the same rows. `OweRoomPush` may cause one more notification.
 //! - `SwapAcmeRow` finds its own version and returns `true`.
 //! - `CommitRoom` and `CreateOrEndRoom` find another revision and return `false`.
 //!
@@ -325,7 +326,10 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
 /// Whether the change waits a moment for the commit of another one. Otherwise, under light load, each message would need a second
 /// commit for its acknowledgement.
 fn is_unhurried(command: &Command) -> bool {
-    matches!(command, Command::AcknowledgeEarlyMessages(_))
+    matches!(
+        command,
+        Command::AcknowledgeEarlyMessages(_) | Command::SettlePushes(_) | Command::RecordRoomNotified(_)
+    )
 }
 
 /// The error for a change or a query that nodes of an older release do not know.

@@ -25,7 +25,7 @@ use althing_cluster::task::{AskRoom, TaskReply};
 use althing_cluster::wire;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
-use althing_proto::stanza::{IqType, Kind, MessageType, Stanza, StanzaCondition, StanzaError};
+use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 
@@ -80,6 +80,8 @@ pub enum Request {
     Refresh,
     /// The server of this domain is lost, so its users leave the room.
     DomainLost(String),
+    /// The previous stanza was this user's own request to leave, and not the end of its session. Since version 5.
+    Left(BareJid),
 }
 
 impl Request {
@@ -186,8 +188,16 @@ pub fn send_stanza(
         caller: None,
     };
     let fingerprint = fingerprint(node, session, stanza, shared.xml());
+    let is_unavailable = stanza.kind() == Kind::Presence(PresenceType::Unavailable);
+    let leaving = session.filter(|session| is_unavailable && session.directed_to(&room).is_some());
+    let left =
+        leaving.filter(|_| node.storage.has_push_ledgers()).map(|it| (room.clone(), it.account().clone()));
     let session = session.map(SessionState::index);
-    enqueue(node, room, Request::Stanza { stanza: shared, session, fingerprint }, waiters)
+    enqueue(node, room, Request::Stanza { stanza: shared, session, fingerprint }, waiters)?;
+    if let Some((room, user)) = left {
+        post(node, room, Request::Left(user));
+    }
+    Ok(())
 }
 
 /// Identifies a message that its client or another server sends again: by its origin-id (XEP-0359), or else by its place in the
@@ -252,7 +262,7 @@ fn enqueue(
         + match &request {
             Request::Stanza { stanza, .. } => stanza.xml().len(),
             Request::Operator(change) => change.len(),
-            Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) => 0,
+            Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) | Request::Left(_) => 0,
         };
     // Other servers can fill only half of each limit.
     let divisor = if request.is_from_other_server(node) { 2 } else { 1 };

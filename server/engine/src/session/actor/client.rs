@@ -35,7 +35,10 @@ use crate::session::stream_management::handover::{Ticket, UnacknowledgedStanza};
 impl Session {
     /// Writes a stanza that the modules have accepted for this session.
     pub(crate) fn write(&mut self, stanza: &Stanza) {
-        self.push_if_away(stanza);
+        match stanza.kind() {
+            Kind::Message(MessageType::Groupchat) => self.announce_room_text(stanza),
+            _ => self.push_if_away(stanza),
+        }
         let archive = &self.node.config().archive;
         let default = archive.enabled.then(|| archive.default.into());
         // Removes the `<stanza-id/>` if the message is not in the archive. A client that sends receipts needs it in every case.

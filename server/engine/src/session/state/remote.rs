@@ -118,6 +118,11 @@ impl Remote {
         self.first_bind.is_some()
     }
 
+    /// The client's address in a room of another server.
+    pub(super) fn occupant_in(&self, room: &BareJid) -> Option<&Jid> {
+        self.rooms.get(room).map(|room| &room.occupant)
+    }
+
     /// The addresses of `account` that the client sees as available.
     pub(super) fn seen_of(&self, account: &BareJid) -> Vec<Jid> {
         self.seen.of_account(account)

@@ -50,12 +50,28 @@ impl SessionState {
         entering.chain(self.rooms.joined.keys().cloned()).collect()
     }
 
+    /// The client's nickname in a room of this server, of another one, or of a component.
+    #[must_use]
+    pub fn nick_in(&self, room: &BareJid) -> Option<&str> {
+        if let Some(state) = self.occupancy(room) {
+            return Some(state.identity.address.resource().as_str());
+        }
+        let occupant = self.remote.occupant_in(room).or_else(|| self.directed_to(room))?;
+        occupant.resource().map(|nick| nick.as_str())
+    }
+
+    /// The address in `room` that has the client's directed presence. There is none once the session has become unavailable.
+    #[must_use]
+    pub fn directed_to(&self, room: &BareJid) -> Option<&Jid> {
+        self.directed.iter().find(|target| is_of_account(target, room))
+    }
+
     /// Whether the session is in `room`.
     #[must_use]
     pub fn attendance(&self, room: &BareJid) -> Attendance {
         if self.rooms.joined.contains_key(room) {
             Attendance::Joined
-        } else if self.directed.iter().any(|target| is_of_account(target, room)) {
+        } else if self.directed_to(room).is_some() {
             Attendance::Joining
         } else {
             Attendance::Absent

@@ -1,14 +1,17 @@
 //! Tests of the content of notifications, and of the effects of answers on registrations.
 
+use althing_cluster::wire;
 use althing_engine::routing::drive;
+use althing_proto::stanza::StanzaCondition;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    GetPrivate, InboxDelivery, InboxQuota, MessageOwner, PutPrivate, PutPrivateWithQuota, RowQuota,
-    StoreMessage,
+    GetPrivate, InboxDelivery, InboxQuota, ListPushMarks, MessageOwner, PutPrivate, PutPrivateWithQuota,
+    RowQuota, StoreMessage,
 };
 
 use super::*;
+use crate::push::owed::{Clock, scan};
 
 /// The pubsub service does not have this node, so it refuses each notification that reaches it.
 const KEY: &str = "pubsub.localhost\u{0}n";
@@ -61,7 +64,7 @@ fn a_notification_says_nothing_of_a_message_unless_it_is_to() {
     let message = message();
     let says = |sender, body| {
         let config = config::Push { sender, body, ..config::Push::default() };
-        String::from(&summary(&config, Some(3), &MessageSummary::of(Some(&message))).to_element())
+        String::from(&summary(&config, Some(3), &MessageSummary::of(&alice(), Some(&message))).to_element())
     };
     let plain = says(false, false);
     assert!(
@@ -72,29 +75,54 @@ fn a_notification_says_nothing_of_a_message_unless_it_is_to() {
     assert!(says(false, true).contains("secret") && !says(false, true).contains("bob"));
 }
 
-#[tokio::test]
-async fn an_error_disables_what_was_refused_and_nothing_else() {
-    let (node, row) = with_registration().await;
-    let answer = |outcome, row: &[u8]| answered(&node, (alice(), KEY.to_owned()), row.to_vec(), outcome);
-    drive(&node, answer(Err(NoAnswer::TimedOut), &row)).await;
-    drive(&node, answer(error(StanzaCondition::ItemNotFound), b"an earlier registration")).await;
-    assert!(registered(&node).await);
-    drive(&node, answer(error(StanzaCondition::ItemNotFound), &row)).await;
-    assert!(!registered(&node).await);
+/// Records an answer to an alert.
+async fn record(node: &NodeContext, row: &[u8], answer: Result<Stanza, NoAnswer>) {
+    let mut registered = Registrations::read(node, &alice()).await.unwrap().services.remove(0);
+    registered.row = row.to_vec();
+    Attempt { account: alice(), registered, is_urgent: true, through: None }
+        .record(node, answer)
+        .await
+        .unwrap();
+}
+
+async fn is_owed(node: &NodeContext) -> bool {
+    !node.storage.ask(ListPushMarks { after: None }).await.unwrap().rows.is_empty()
 }
 
 #[tokio::test]
-async fn a_failure_on_the_way_never_removes_a_registration() {
-    use StanzaCondition::{
-        RemoteServerNotFound, RemoteServerTimeout, ResourceConstraint, ServiceUnavailable,
-    };
+async fn only_an_unknown_node_ends_a_registration_at_once() {
+    use StanzaCondition::{BadRequest, Forbidden, ItemNotFound, PolicyViolation, RemoteServerNotFound};
     let (node, row) = with_registration().await;
-    for condition in [RemoteServerNotFound, RemoteServerTimeout, ResourceConstraint, ServiceUnavailable] {
-        for _ in 0..20 {
-            drive(&node, answered(&node, (alice(), KEY.to_owned()), row.clone(), error(condition))).await;
-        }
-        assert!(registered(&node).await, "{condition:?}");
+    for condition in [BadRequest, Forbidden, PolicyViolation, RemoteServerNotFound].repeat(20) {
+        record(&node, &row, error(condition)).await;
     }
+    record(&node, &row, Err(NoAnswer::TimedOut)).await;
+    record(&node, b"an earlier registration", error(ItemNotFound)).await;
+    assert!(registered(&node).await && is_owed(&node).await);
+    record(&node, &row, error(ItemNotFound)).await;
+    assert!(!registered(&node).await && !is_owed(&node).await);
+}
+
+/// The message is committed, and its node fails before it does anything else.
+#[tokio::test]
+async fn a_message_of_a_failed_node_is_notified_from_the_store() {
+    let (node, _row) = with_registration().await;
+    settle(&node, &alice(), Vec::new()).await.unwrap();
+    wait_for_alice(&node).await;
+    let at = Timestamp::from_millis;
+    scan(&node, Clock { now: at(2), last_loss: at(0) }).await.unwrap();
+    assert!(
+        node.state::<Pushes>().asked.lock().is_empty() && registered(&node).await,
+        "its node may still run"
+    );
+    scan(&node, Clock { now: at(2), last_loss: at(2) }).await.unwrap();
+    // The service refuses the notification, which removes the registration.
+    let refused = async {
+        while registered(&node).await || is_owed(&node).await {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(SERVICE_ANSWER_TIMEOUT, refused).await.expect("the service is notified");
 }
 
 #[tokio::test]
@@ -197,7 +225,7 @@ async fn wait_for_alice(node: &NodeContext) {
     };
     let owner = MessageOwner {
         owner: alice(),
-        peer: alice().into(),
+        peer: message().from().unwrap().clone(),
         outgoing: false,
         archive: None,
         inbox: Some(inbox),

@@ -14,8 +14,6 @@ use super::{Room, Sender, delay, filtered};
 const REFERENCE: &str = "urn:xmpp:reference:0";
 /// XEP-0452.
 const MENTION_NOTIFICATIONS: &str = "urn:xmpp:mmn:0";
-/// XEP-0308.
-const CORRECTION: &str = "urn:xmpp:message-correct:0";
 /// Only this many references and words of a message are examined.
 const MAX_REFERENCES: usize = 100;
 const MAX_WORDS: usize = 200;
@@ -58,9 +56,9 @@ impl Room {
     /// Adds the mentions in a message for all occupants to the step.
     pub(super) fn record_mentions(&mut self, message: &Stanza, author: &Sender) {
         let (element, limit) = (message.element(), self.facts.config.rooms.mentions_per_message);
-        let is_new =
-            !element.has_child("replace", CORRECTION) && !element.has_child("retract", ns::RETRACTION);
-        let Some(body) = element.get_child("body", ns::CLIENT).filter(|_| is_new && limit > 0) else {
+        let Some(body) =
+            element.get_child("body", ns::CLIENT).filter(|_| limit > 0 && crate::push::is_alert(element))
+        else {
             return;
         };
         let references = element.children().filter(|child| child.is("reference", REFERENCE));
@@ -79,6 +77,9 @@ impl Room {
             }
         }
         members.retain(|member| !self.occupants.values().any(|occupant| occupant.user == *member));
+        if self.notifies_followers() {
+            members.retain(|member| self.is_remote(&member.clone().into()));
+        }
         for member in members {
             let Some(message) = self.message_for(&member, message) else { continue };
             self.draft.mentions.push(Mention { member, author: author.jid.clone(), message });

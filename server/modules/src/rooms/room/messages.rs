@@ -195,6 +195,7 @@ impl Room {
         self.broadcast(shared.clone());
         if let Some(author) = author {
             self.record_mentions(&message, author);
+            self.record_text(&message, &author.user, is_stored.then_some(self.head.messages.end));
         }
         if !is_stored {
             return;

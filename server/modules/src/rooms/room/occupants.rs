@@ -158,7 +158,8 @@ impl Room {
         self.shown.extend(occupant.is_shown.then(|| nick.clone()));
         self.draft.changed_occupants.insert(nick.clone());
         self.draft.stored_bytes += occupant.devices.iter().map(|device| device.presence.len()).sum::<usize>();
-        self.occupants.insert(nick, occupant);
+        self.occupants.insert(nick.clone(), occupant);
+        self.record_follower(&nick);
     }
 
     /// XEP-0421: identifies a user in this room, whatever the nickname, and nowhere else.
@@ -383,6 +384,7 @@ impl Room {
     }
 
     fn review_occupant(&mut self, nick: &str) {
+        self.record_follower(nick);
         let Some(occupant) = self.occupants.get(nick) else { return };
         let (affiliation, cause) = (self.affiliation(&occupant.user), Cause::default());
         let is_destroyed = matches!(self.settings.phase, Phase::Destroyed(_));

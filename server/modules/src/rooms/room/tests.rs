@@ -46,6 +46,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         is_disk_full: false,
         is_creator_at_limit: false,
         has_older_node: false,
+        stores_followers: true,
     }
 }
 

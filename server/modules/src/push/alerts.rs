@@ -1,0 +1,59 @@
+//! PURE: which messages alert a user. `docs/push.md` has the table, and `tests/federation/push.rs` tests it.
+
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
+use althing_proto::stanza::Stanza;
+use althing_proto::xml::Element;
+
+/// The children of a message that refers to an earlier one. Its text or its encrypted content is no news.
+const FOLLOW_UPS: [(&str, &str); 3] = [
+    // XEP-0308.
+    ("replace", "urn:xmpp:message-correct:0"),
+    // XEP-0424.
+    ("retract", ns::RETRACTION),
+    // XEP-0444.
+    ("reactions", "urn:xmpp:reactions:0"),
+];
+
+/// The children that alert without a text.
+const ALERTS: [(&str, &str); 4] = [
+    // XEP-0353: a call.
+    ("propose", "urn:xmpp:jingle-message:0"),
+    // XEP-0482: an invitation to a call.
+    ("invite", "urn:xmpp:call-invites:0"),
+    // XEP-0249: an invitation to a room.
+    ("x", ns::DIRECT_INVITATION),
+    // XEP-0452: a mention in a room of another server.
+    ("mentions", "urn:xmpp:mmn:0"),
+];
+
+/// XEP-0384 0.3 and 0.8.
+const OMEMO: [&str; 2] = ["eu.siacs.conversations.axolotl", "urn:xmpp:omemo:2"];
+
+/// Whether a message to `account` alerts it. Its own messages, from another device, do not.
+pub(super) fn is_alert_for(account: &BareJid, message: &Stanza) -> bool {
+    is_alert(message.element()) && message.from().is_none_or(|from| from.to_bare() != *account)
+}
+
+/// Whether a message has something new to read or to answer.
+pub(crate) fn is_alert(message: &Element) -> bool {
+    let has_any = |children: &[(&str, &str)]| children.iter().any(|(name, ns)| message.has_child(name, *ns));
+    // Without a payload, the message only carries keys, whatever its text says.
+    let has_only_keys = omemo(message).is_some_and(|omemo| omemo.children().all(|it| it.name() != "payload"));
+    if has_any(&FOLLOW_UPS) || has_only_keys {
+        return false;
+    }
+    message.children().any(|child| child.is("body", ns::CLIENT) && child.texts().any(|it| !it.is_empty()))
+        || is_encrypted(message)
+        || has_any(&ALERTS)
+        || message.get_child("x", ns::MUC_USER).is_some_and(|x| x.has_child("invite", ns::MUC_USER))
+}
+
+/// Whether the server cannot read the message (XEP-0380, XEP-0384).
+pub(super) fn is_encrypted(message: &Element) -> bool {
+    message.has_child("encryption", "urn:xmpp:eme:0") || omemo(message).is_some()
+}
+
+fn omemo(message: &Element) -> Option<&Element> {
+    OMEMO.iter().find_map(|omemo| message.get_child("encrypted", *omemo))
+}

@@ -1,0 +1,138 @@
+//! Sends the notifications that the store still has as owed: those that have failed, and those of a node that has.
+//!
+//! The node that learns of a message notifies at once (`notify.rs`). What is left belongs to one node for each account, which is
+//! chosen like the node of a room.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use althing_base::rules::own_xml;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::drive;
+use althing_engine::routing::rooms::host_of;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use althing_storage::{ListPushMarks, PushMark, PushRecord, ReadNumbers, StorageError};
+
+use super::notify::{MessageSummary, Pushes, SERVICE_ANSWER_TIMEOUT, send};
+use super::registrations::{Registrations, settle};
+
+/// Interval between two checks whether a node has gone.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// Without such a change, the marks are read at this interval.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// While no node fails, a message is left to the node that has learned of it for this long.
+const GRACE_PERIOD: Duration = SERVICE_ANSWER_TIMEOUT.saturating_add(Duration::from_secs(10));
+/// How many accounts are examined at the same time.
+const CONCURRENT_ACCOUNTS: usize = 16;
+
+/// The times that decide whether a notification is due.
+#[derive(Clone, Copy)]
+pub(super) struct Clock {
+    pub(super) now: Timestamp,
+    /// When this node has last noticed that a node has ended, or when it has started itself.
+    pub(super) last_loss: Timestamp,
+}
+
+impl Clock {
+    fn is_due(self, mark: PushMark) -> bool {
+        mark.retry_at.is_some_and(|at| at <= self.now)
+            || mark.owed_since.is_some_and(|at| at <= self.last_loss || self.now.since(at) >= GRACE_PERIOD)
+    }
+}
+
+/// Sends the owed notifications of this node's accounts. Never returns.
+pub async fn supervise(node: Arc<NodeContext>) {
+    let count_losses = || (node.routes.losses(), node.lease.losses());
+    let (mut losses, mut nodes) = (count_losses(), node.nodes_up());
+    let (mut last_loss, mut next_scan) = (node.now(), Instant::now());
+    loop {
+        let (old_losses, old_nodes) = (losses, nodes);
+        (losses, nodes) = (count_losses(), node.nodes_up());
+        if losses != old_losses || old_nodes.iter().any(|old| !nodes.contains(old)) {
+            (last_loss, next_scan) = (node.now(), Instant::now());
+            node.state::<Pushes>().node_losses.send_replace(());
+        }
+        let is_active = super::is_possible(&node.config()) && node.storage.has_push_ledgers();
+        if is_active && node.lease.holds() && Instant::now() >= next_scan {
+            if let Err(error) = scan(&node, Clock { now: node.now(), last_loss }).await {
+                debug!(%error, "the owed push notifications cannot be read: it will be tried again");
+            }
+            next_scan = Instant::now() + SCAN_INTERVAL;
+        }
+        sleep(WATCH_INTERVAL).await;
+    }
+}
+
+pub(super) async fn scan(node: &Arc<NodeContext>, clock: Clock) -> Result<(), StorageError> {
+    let mut after = None;
+    loop {
+        let mut page = node.storage.ask(ListPushMarks { after }).await?;
+        after = page.rows.last().map(|(account, _)| account.clone());
+        page.rows.retain(|(account, mark)| clock.is_due(*mark) && host_of(node, account) == node.node_id);
+        let send_one = |(account, _)| async move {
+            if let Err(error) = send_due(node, &account, clock).await {
+                debug!(jid = %account, %error, "a push notification stays owed");
+            }
+        };
+        stream::iter(page.rows).for_each_concurrent(CONCURRENT_ACCOUNTS, send_one).await;
+        if !page.more {
+            return Ok(());
+        }
+    }
+}
+
+async fn send_due(node: &Arc<NodeContext>, account: &BareJid, clock: Clock) -> Result<(), StorageError> {
+    let mut due = Registrations::read(node, account).await?;
+    let has_no_services = due.services.is_empty();
+    due.services.retain(|it| {
+        it.record.as_ref().is_some_and(|record| clock.is_due(record.mark()))
+            && !node.state::<Pushes>().is_waiting_for(account, it.id)
+    });
+    let mut unneeded = std::mem::take(&mut due.lost);
+    unneeded.extend(due.take_connected(node).await.iter().map(|it| it.id));
+    for registered in std::mem::take(&mut due.services) {
+        let Some(record) = &registered.record else { continue };
+        match find_news(node, account, record, due.position.message).await? {
+            Some(news) => {
+                drive(node, send(node, account, vec![registered], &news, Some(due.position)).await).await;
+            }
+            None => unneeded.push(registered.id),
+        }
+    }
+    if unneeded.is_empty() && !has_no_services {
+        return Ok(());
+    }
+    settle(node, account, unneeded.into_iter().map(|service| due.unneeded(service)).collect()).await
+}
+
+/// What a service is to be notified of. `last` is the number of the account's last message. Messages that alert nobody, such as
+/// receipts, are not worth a late notification.
+async fn find_news(
+    node: &NodeContext,
+    account: &BareJid,
+    record: &PushRecord,
+    last: u64,
+) -> Result<Option<MessageSummary>, StorageError> {
+    let unknown = |is_urgent| MessageSummary { message: None, is_urgent };
+    if record.last_room_text.is_some() {
+        return Ok(Some(unknown(true)));
+    }
+    if let Some(first) = record.first_message {
+        let page = node.storage.ask(ReadNumbers { user: account.clone(), first, last }).await?;
+        if page.through < last {
+            return Ok(Some(unknown(true)));
+        }
+        let received = page.messages.iter().rev().filter(|message| !message.sent);
+        let mut summaries =
+            received.map(|it| MessageSummary::of(account, own_xml::read_stanza(&it.xml).as_ref()));
+        if let Some(news) = summaries.find(|news| news.is_urgent) {
+            return Ok(Some(news));
+        }
+    }
+    Ok(record.failure.map(|failure| unknown(failure.is_urgent)))
+}

@@ -1,0 +1,120 @@
+//! Reads the registrations of an account together with what is owed to them, and finds the devices that are connected.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tracing::warn;
+
+use althing_cluster::routes::Route;
+use althing_cluster::task::{DescribeSessions, TaskReply};
+use althing_cluster::wire;
+use althing_engine::core::context::NodeContext;
+use althing_engine::session::overview::describe_here;
+use althing_proto::jid::BareJid;
+use althing_storage::{
+    GetPushLedger, ListPrivate, PushOutcome, PushPosition, PushRecord, PushResult, PushServiceId,
+    SettlePushes, StorageError,
+};
+
+use super::notify::Pushes;
+use super::{MOST, PUSH, PushService, Registration};
+
+/// A device counts as absent if the node of its session does not answer in this time.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// One registration.
+#[derive(Clone)]
+pub(super) struct Registered {
+    pub(super) id: PushServiceId,
+    pub(super) service: PushService,
+    pub(super) registration: Registration,
+    /// The value of its row.
+    pub(super) row: Vec<u8>,
+    /// `None` if the ledger does not have it yet.
+    pub(super) record: Option<PushRecord>,
+}
+
+impl Registered {
+    /// The session of the resource that has registered.
+    pub(super) fn route(&self, node: &NodeContext, account: &BareJid) -> Option<Route> {
+        node.routes.locate(&account.with_resource_str(self.registration.resource.as_deref()?).ok()?)
+    }
+
+    /// Whether the device has a connection. If it loses it, its session asks for a notification of what is not acknowledged.
+    async fn is_connected(&self, node: &NodeContext, account: &BareJid) -> bool {
+        let Some(route) = self.route(node, account) else { return false };
+        let sessions = vec![route.index];
+        let details = match route.node == node.node_id {
+            true => describe_here(node, &sessions),
+            false => {
+                match node.links.ask(route.node, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await
+                {
+                    Ok(TaskReply::DescribeSessions(details)) => details,
+                    _ => Vec::new(),
+                }
+            }
+        };
+        details.iter().any(|session| session.address.is_some())
+    }
+}
+
+/// Registrations of one account.
+pub(super) struct Registrations {
+    pub(super) account: BareJid,
+    /// The position of the ledger. An alert that is sent from now on covers all up to here.
+    pub(super) position: PushPosition,
+    pub(super) services: Vec<Registered>,
+    /// The services that the ledger has, but whose rows are deleted or damaged.
+    pub(super) lost: Vec<PushServiceId>,
+}
+
+impl Registrations {
+    /// All registrations of `account`. It costs an account without any one query.
+    pub(super) async fn read(node: &NodeContext, account: &BareJid) -> Result<Self, StorageError> {
+        let rows = node.storage.list(ListPrivate::of(account, PUSH, MOST)).await?;
+        let mut ledger = None;
+        if !rows.is_empty() {
+            node.state::<Pushes>().unregistered.forget(account);
+            if node.storage.has_push_ledgers() {
+                ledger = node.storage.ask(GetPushLedger { user: account.clone() }).await?;
+            }
+        }
+        let (position, mut records) = ledger.map(|it| (it.position, it.services)).unwrap_or_default();
+        let mut services = Vec::new();
+        for (key, row) in rows {
+            let (Some(service), Ok(registration)) = (PushService::of_key(&key), wire::decode(&row)) else {
+                warn!(jid = %account, "a push registration is damaged");
+                continue;
+            };
+            let id = PushServiceId::of(account, &key);
+            let record = records.extract_if(.., |record| record.service == id).next();
+            services.push(Registered { id, service, registration, row, record });
+        }
+        let lost = records.iter().map(|record| record.service).collect();
+        Ok(Registrations { account: account.clone(), position, services, lost })
+    }
+
+    /// Removes the services of the devices that are connected, and returns them.
+    pub(super) async fn take_connected(&mut self, node: &NodeContext) -> Vec<Registered> {
+        let states = join_all(self.services.iter().map(|it| it.is_connected(node, &self.account))).await;
+        let mut states = states.into_iter();
+        self.services.extract_if(.., |_| states.next() == Some(true)).collect()
+    }
+
+    /// The result for a service that needs no notification.
+    pub(super) fn unneeded(&self, service: PushServiceId) -> PushResult {
+        PushResult { service, through: Some(self.position), outcome: PushOutcome::Done }
+    }
+}
+
+/// Records results, and brings the ledger up to date with the registrations. Does nothing while a node runs an older release.
+pub(super) async fn settle(
+    node: &NodeContext,
+    account: &BareJid,
+    results: Vec<PushResult>,
+) -> Result<(), StorageError> {
+    match node.storage.has_push_ledgers() {
+        true => node.storage.run(SettlePushes { user: account.clone(), results }).await,
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,246 @@
+//! Which texts of rooms alert a user: by the user's setting for the room (XEP-0492), or else all in a members-only room and mentions
+//! in a public one.
+//!
+//! A members-only room of this server notifies its members itself (`rooms/followers.rs`). For other rooms, the session of a sleeping
+//! occupant asks for the notification.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use percent_encoding::percent_decode_str;
+
+use althing_base::rules::own_xml;
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::module::RoomText;
+use althing_engine::core::pipeline::Effects;
+use althing_engine::routing::drive;
+use althing_engine::routing::rooms::is_room;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::Stanza;
+use althing_proto::xml::Element;
+use althing_storage::{ItemChoice, OweRoomPush, PushPosition, ReadItems, StorageError};
+
+use super::alerts::{is_alert, is_encrypted};
+use super::notify::{MessageSummary, Pushes, Services, notify_at, send, submit};
+use super::registrations::Registrations;
+use crate::pubsub::bookmarks::NODE as BOOKMARKS;
+
+/// XEP-0492 0.2 and 0.1.
+const NOTIFICATION_SETTINGS: [&str; 2] =
+    ["urn:xmpp:notification-settings:1", "urn:xmpp:notification-settings:0"];
+
+/// The texts of a room that a user wants an alert for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Setting {
+    Always,
+    OnMention,
+    Never,
+}
+
+impl Setting {
+    /// The setting in the user's bookmark of the room (XEP-0402), if there is one.
+    pub(crate) async fn read(
+        node: &NodeContext,
+        account: &BareJid,
+        room: &BareJid,
+    ) -> Result<Option<Setting>, StorageError> {
+        let choice = ItemChoice::Ids(vec![room.as_str().to_owned()]);
+        let items = node
+            .storage
+            .ask(ReadItems { owner: account.clone(), node: BOOKMARKS.to_owned(), choice })
+            .await?;
+        let item = items.first().filter(|item| !item.payload.is_empty());
+        Ok(item.and_then(|item| Setting::of_bookmark(&own_xml::read_element(&item.payload).ok()?)))
+    }
+
+    /// PURE: XEP-0492 §3: the setting that is most specific to a phone.
+    fn of_bookmark(bookmark: &Element) -> Option<Setting> {
+        let extensions = bookmark.get_child("extensions", BOOKMARKS)?;
+        let notify = NOTIFICATION_SETTINGS.iter().find_map(|ns| extensions.get_child("notify", *ns))?;
+        let ranked = notify.children().filter_map(|child| {
+            let rank =
+                match ["identity-category", "identity-type", "client-type"].map(|name| child.attr(name)) {
+                    [Some("client"), Some("phone"), _] | [None, None, Some("phone" | "mobile")] => 2,
+                    [Some("client"), None, _] => 1,
+                    [None, None, None] => 0,
+                    _ => return None,
+                };
+            match child.name() {
+                "always" => Some((rank, Setting::Always)),
+                "on-mention" => Some((rank, Setting::OnMention)),
+                "never" => Some((rank, Setting::Never)),
+                _ => None,
+            }
+        });
+        ranked.max_by_key(|(rank, _)| *rank).map(|(_, setting)| setting)
+    }
+
+    /// PURE: whether a text alerts the user who has this nickname. Only the client can find a mention in an encrypted one.
+    pub(crate) fn admits(self, text: &Stanza, account: &BareJid, nick: &str) -> bool {
+        match self {
+            Setting::Always => true,
+            Setting::OnMention => is_encrypted(text.element()) || is_mention(text, account, nick),
+            Setting::Never => false,
+        }
+    }
+}
+
+/// PURE: XEP-0492 §3: whether a text has the nickname as a word, refers to the user (XEP-0372), or replies to it (XEP-0461).
+fn is_mention(text: &Stanza, account: &BareJid, nick: &str) -> bool {
+    let is_user = |address: &str| {
+        Jid::new(address).is_ok_and(|jid| {
+            let is_occupant = jid.resource().is_some_and(|own| own.as_str() == nick)
+                && text.from().is_some_and(|from| from.to_bare() == jid.to_bare());
+            is_occupant || jid.to_bare() == *account
+        })
+    };
+    text.element().children().any(|child| match child.name() {
+        "body" if child.has_ns(ns::CLIENT) => has_word(&child.text().to_lowercase(), &nick.to_lowercase()),
+        "reference" if child.has_ns("urn:xmpp:reference:0") && child.attr("type") == Some("mention") => {
+            let address = child.attr("uri").and_then(|uri| uri.strip_prefix("xmpp:")?.split('?').next());
+            address.is_some_and(|address| is_user(&percent_decode_str(address).decode_utf8_lossy()))
+        }
+        "reply" if child.has_ns("urn:xmpp:reply:0") => child.attr("to").is_some_and(is_user),
+        _ => false,
+    })
+}
+
+fn has_word(text: &str, word: &str) -> bool {
+    let is_alone = |(at, _): (usize, &str)| {
+        !text[..at].ends_with(char::is_alphanumeric)
+            && !text[at + word.len()..].starts_with(char::is_alphanumeric)
+    };
+    !word.is_empty() && text.match_indices(word).any(is_alone)
+}
+
+/// A resource in a room.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Sleeper {
+    account: BareJid,
+    resource: String,
+    room: BareJid,
+}
+
+/// Notifies the services of a sleeping occupant, if the text is to alert the user.
+pub(super) fn notify_sleeper(node: &Arc<NodeContext>, text: &RoomText<'_>) {
+    let RoomText { account, resource, nick, message } = *text;
+    let Some(from) = message.from() else { return };
+    // All devices of a user normally share the nickname.
+    let is_own = from.resource().is_some_and(|author| Some(author.as_str()) == nick);
+    if is_own || !node.config().push.enabled || !is_alert(message.element()) {
+        return;
+    }
+    let nick = nick.unwrap_or_default().to_owned();
+    let sleeper = Sleeper { account: account.clone(), resource: resource.to_owned(), room: from.to_bare() };
+    if !node.state::<Pushes>().quiet.insert(&sleeper, Instant::now()) && !is_mention(message, account, &nick)
+    {
+        return;
+    }
+    let (own, key, text) = (Arc::clone(node), sleeper.clone(), message.clone());
+    let job = async move {
+        if setting_of(&own, &key).await.admits(&text, &key.account, &nick) {
+            own.state::<Pushes>().quiet.forget(&key);
+            let news = MessageSummary { message: Some(text), is_urgent: true };
+            notify_at(&own, (key.account, Services::Of(key.resource)), news);
+        }
+        Effects::new()
+    };
+    if !submit(node, account, Box::pin(job)) {
+        node.state::<Pushes>().quiet.forget(&sleeper);
+    }
+}
+
+/// The texts that the session of a sleeping occupant notifies of. A room whose kind is not known counts as members-only.
+async fn setting_of(node: &NodeContext, Sleeper { account, room, .. }: &Sleeper) -> Setting {
+    let is_members_only = match is_room(node, &room.clone().into()) {
+        true => crate::rooms::is_members_only(node, room).await,
+        false => None,
+    };
+    let default = match is_members_only {
+        Some(true) if node.storage.has_push_ledgers() => return Setting::Never,
+        Some(false) => Setting::OnMention,
+        Some(true) | None => Setting::Always,
+    };
+    // A missing alert is worse than a needless one.
+    Setting::read(node, account, room).await.ok().flatten().unwrap_or(default)
+}
+
+/// The devices of an account that have a push service and no connection.
+pub(crate) struct AbsentDevices(Registrations);
+
+impl AbsentDevices {
+    /// Returns `None` if there are none.
+    pub(crate) async fn find(node: &NodeContext, account: &BareJid) -> Result<Option<Self>, StorageError> {
+        let mut registrations = Registrations::read(node, account).await?;
+        registrations.take_connected(node).await;
+        Ok((!registrations.services.is_empty()).then_some(AbsentDevices(registrations)))
+    }
+
+    /// Stores that the devices are owed an alert, and sends it. `text` is `None` if the services must not learn anything of it.
+    pub(crate) async fn alert(
+        self,
+        node: &Arc<NodeContext>,
+        text: Option<&Stanza>,
+    ) -> Result<(), StorageError> {
+        let Registrations { account, position, services, .. } = self.0;
+        let ids = services.iter().map(|it| it.id).collect();
+        let number =
+            node.storage.run(OweRoomPush { user: account.clone(), services: ids, now: node.now() }).await?;
+        let through = number.map(|room_text| PushPosition { room_text, ..position });
+        let news = MessageSummary { message: text.cloned(), is_urgent: true };
+        drive(node, send(node, &account, services, &news, through).await).await;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_setting_for_phones_wins() {
+        for (version, settings, expected) in [
+            (1, "", None),
+            (1, "<never/>", Some(Setting::Never)),
+            (1, "<never identity-category='client' identity-type='pc'/>", None),
+            (1, "<never identity-category='gateway'/><always/>", Some(Setting::Always)),
+            (1, "<on-mention identity-category='client'/><always/>", Some(Setting::OnMention)),
+            (
+                1,
+                "<never identity-category='client' identity-type='phone'/><always identity-category='client'/>",
+                Some(Setting::Never),
+            ),
+            (
+                0,
+                "<never client-type='pc'/><on-mention client-type='mobile'/><always/>",
+                Some(Setting::OnMention),
+            ),
+        ] {
+            let bookmark = format!(
+                "<conference xmlns='{BOOKMARKS}'><extensions><notify \
+                 xmlns='urn:xmpp:notification-settings:{version}'>{settings}</notify></extensions></conference>"
+            );
+            assert_eq!(Setting::of_bookmark(&bookmark.parse().unwrap()), expected, "{settings}");
+        }
+    }
+
+    #[test]
+    fn a_mention_is_a_word_a_reference_or_a_reply() {
+        for (content, expected) in [
+            ("<body>ÄNN: hello</body>", true),
+            ("<body>hello @änn</body>", true),
+            ("<body>männ änne</body>", false),
+            ("<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:ann@d'/>", true),
+            ("<reference xmlns='urn:xmpp:reference:0' type='mention' uri='xmpp:r@c/%C3%84nn'/>", true),
+            ("<reference xmlns='urn:xmpp:reference:0' type='data' uri='xmpp:ann@d'/>", false),
+            ("<reply xmlns='urn:xmpp:reply:0' to='r@c/Änn' id='1'/>", true),
+            ("<reply xmlns='urn:xmpp:reply:0' to='other@c/Änn' id='1'/>", false),
+        ] {
+            let xml =
+                format!("<message xmlns='jabber:client' type='groupchat' from='r@c/bob'>{content}</message>");
+            let text = Stanza::parse(xml.parse().unwrap()).unwrap();
+            assert_eq!(is_mention(&text, &BareJid::new("ann@d").unwrap(), "Änn"), expected, "{content}");
+        }
+    }
+}

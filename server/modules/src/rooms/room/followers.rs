@@ -1,0 +1,66 @@
+//! PURE: the followers of a members-only room, and the texts that they are notified of. A follower is a member of this server who has
+//! entered the room and has not left it by a request of its own. Membership alone is not enough, since anybody can grant it.
+
+use althing_proto::jid::BareJid;
+use althing_proto::muc::Affiliation;
+use althing_proto::stanza::Stanza;
+use althing_storage::RoomChange;
+
+use super::Room;
+use crate::push;
+
+/// A message to all occupants that alerts followers.
+pub(crate) struct Text {
+    /// Its number, if it is stored.
+    pub(crate) number: Option<u64>,
+    pub(crate) author: BareJid,
+    pub(crate) message: Stanza,
+    /// Whether notifications may contain it. A follower may not know the present password of the room.
+    pub(crate) is_shown: bool,
+}
+
+impl Room {
+    /// Whether the room notifies its followers of each text.
+    pub(crate) fn notifies_followers(&self) -> bool {
+        self.has_followers() && push::is_possible(&self.facts.config)
+    }
+
+    fn has_followers(&self) -> bool {
+        self.facts.stores_followers && self.settings.options.is_members_only
+    }
+
+    fn is_local_member(&self, user: &BareJid) -> bool {
+        self.affiliation(user) >= Affiliation::Member
+            && self.facts.config.xmpp.domains.iter().any(|domain| domain == user.domain().as_str())
+    }
+
+    /// Makes the occupant with this nickname a follower.
+    pub(super) fn record_follower(&mut self, nick: &str) {
+        let user = self.occupants.get(nick).map(|occupant| &occupant.user);
+        if let Some(user) = user.filter(|user| self.has_followers() && self.is_local_member(user)).cloned() {
+            self.draft.followers.insert(user, Some(nick.to_owned()));
+        }
+    }
+
+    /// A client of `user` has left by a request of its own. The user stays a follower while another client is in the room.
+    pub(crate) fn end_follower(&mut self, user: &BareJid) {
+        let is_stored = self.facts.stores_followers && self.is_local_member(user);
+        if is_stored && !self.occupants.values().any(|occupant| occupant.user == *user) {
+            self.draft.followers.insert(user.clone(), None);
+        }
+    }
+
+    /// Adds a message to the texts of the step, if it alerts followers.
+    pub(super) fn record_text(&mut self, message: &Stanza, author: &BareJid, number: Option<u64>) {
+        if self.notifies_followers() && push::is_alert(message.element()) {
+            self.draft.changes.extend(number.map(RoomChange::Unnotified));
+            let is_shown = self.settings.options.password.is_none();
+            self.draft.texts.push(Text {
+                number,
+                author: author.clone(),
+                message: message.clone(),
+                is_shown,
+            });
+        }
+    }
+}

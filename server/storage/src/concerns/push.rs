@@ -1,0 +1,443 @@
+//! The push notifications (XEP-0357) that are owed to the services of an account.
+//!
+//! An account with registrations has a ledger. The commit of a message records there that each service is owed a notification, and
+//! [`SettlePushes`] records the results. An account that is owed anything also has a mark, by which any node finds it.
+//!
+//! Only changes that all nodes know create a ledger. So until then, replicas of all releases store a message alike.
+
+use std::ops::Bound::Excluded;
+
+use althing_cluster::disk::SpaceLevel;
+use althing_proto::jid::BareJid;
+use althing_proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::messages::{MAX_PAGE, MessageName};
+use super::private::namespace_key;
+use crate::StorageError;
+use crate::concern::{Apply, Fault, Lookup, Page, ReadRows, Refusal, Rows, Tx, decode, within};
+use crate::keyspace::Keyspace;
+
+/// `5` user: the [`PushLedger`].
+pub(crate) const LEDGERS: Keyspace = Keyspace::of_users(b'5');
+/// `Z` user: the [`PushMark`].
+const MARKS: Keyspace = Keyspace::of_users(b'Z');
+pub(crate) const ROWS: &[Keyspace] = &[LEDGERS, MARKS];
+
+/// The namespace of the private rows that are registrations.
+pub const PUSH_REGISTRATIONS: &str = "urn:xmpp:push:0";
+
+/// Identifies a registration within its account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PushServiceId(pub u64);
+
+impl PushServiceId {
+    /// The id of the registration whose private row has this key.
+    #[must_use]
+    pub fn of(user: &BareJid, key: &str) -> Self {
+        PushServiceId(MessageName::of(user, key).0)
+    }
+}
+
+/// A place in the sequence of all that an account is notified of.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushPosition {
+    /// The number of a message in the account.
+    pub message: u64,
+    /// A number from [`OweRoomPush`].
+    pub room_text: u64,
+}
+
+impl PushPosition {
+    /// After all other positions.
+    pub const END: PushPosition = PushPosition { message: u64::MAX, room_text: u64::MAX };
+}
+
+/// The notifications of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushLedger {
+    /// The last message that the account has received, and the last text of a room.
+    pub position: PushPosition,
+    /// The time of the later one.
+    pub stamp: Timestamp,
+    /// One record for each registration.
+    pub services: Vec<PushRecord>,
+}
+
+/// What is owed to one service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushRecord {
+    /// The registration.
+    pub service: PushServiceId,
+    /// Since when a message or a text waits for a notification.
+    pub owed_since: Option<Timestamp>,
+    /// The number of the first such message.
+    pub first_message: Option<u64>,
+    /// The number of the last such text of a room.
+    pub last_room_text: Option<u64>,
+    /// The notification that has to be repeated.
+    pub failure: Option<PushFailure>,
+}
+
+/// A series of failed notifications.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushFailure {
+    /// The time of the first one.
+    pub since: Timestamp,
+    /// Their number.
+    pub attempts: u32,
+    /// When the next attempt is due.
+    pub retry_at: Timestamp,
+    /// Whether one of them was to alert the user.
+    pub is_urgent: bool,
+}
+
+/// The earliest times in the records of an account.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushMark {
+    /// See [`PushRecord::owed_since`].
+    pub owed_since: Option<Timestamp>,
+    /// See [`PushFailure::retry_at`].
+    pub retry_at: Option<Timestamp>,
+}
+
+impl PushRecord {
+    /// The times of this record. The default value if nothing is owed.
+    #[must_use]
+    pub fn mark(&self) -> PushMark {
+        PushMark { owed_since: self.owed_since, retry_at: self.failure.map(|failure| failure.retry_at) }
+    }
+
+    fn settle(&mut self, result: &PushResult, last: PushPosition, last_stamp: Timestamp) {
+        if let Some(through) = result.through {
+            let first = self.first_message.map(|first| first.max(through.message.saturating_add(1)));
+            self.first_message = first.filter(|first| *first <= last.message);
+            self.last_room_text.take_if(|text| *text <= through.room_text);
+            let has_more = self.first_message.is_some() || self.last_room_text.is_some();
+            self.owed_since = has_more.then_some(last_stamp);
+        }
+        let urgent = self.failure.filter(|failure| failure.is_urgent);
+        self.failure = match result.outcome {
+            PushOutcome::Done => None,
+            PushOutcome::DoneSilently => urgent.map(|failure| PushFailure { attempts: 0, ..failure }),
+            PushOutcome::Failed(new) => {
+                Some(PushFailure { is_urgent: new.is_urgent || urgent.is_some(), ..new })
+            }
+        };
+    }
+}
+
+impl PushLedger {
+    fn mark(&self) -> PushMark {
+        let marks = || self.services.iter().map(PushRecord::mark);
+        PushMark {
+            owed_since: marks().filter_map(|mark| mark.owed_since).min(),
+            retry_at: marks().filter_map(|mark| mark.retry_at).min(),
+        }
+    }
+
+    /// Writes the ledger, and its mark if that differs from `old_mark`.
+    fn write(&self, rows: &mut Tx<'_, '_>, user: &BareJid, old_mark: PushMark) -> Result<(), Fault> {
+        match self.mark() {
+            mark if mark == old_mark => {}
+            mark if mark == PushMark::default() => rows.remove(MARKS.of(user)),
+            mark => rows.put(MARKS.of(user), &mark)?,
+        }
+        match self.services.is_empty() {
+            true => rows.take(LEDGERS.of(user)).map(drop),
+            false => rows.put(LEDGERS.of(user), self),
+        }
+    }
+}
+
+/// Changes the ledger of `user`, after giving it one record for each present registration.
+fn change_ledger<T>(
+    rows: &mut Tx<'_, '_>,
+    user: &BareJid,
+    change: impl FnOnce(&mut PushLedger) -> T,
+) -> Result<T, Refusal> {
+    rows.need_account(user)?;
+    let mut ledger = rows.read(&LEDGERS.of(user))?.unwrap_or(PushLedger {
+        position: PushPosition::default(),
+        stamp: Timestamp::from_millis(0),
+        services: Vec::new(),
+    });
+    let (old_mark, old_records) = (ledger.mark(), std::mem::take(&mut ledger.services));
+    let prefix = namespace_key(user, PUSH_REGISTRATIONS);
+    for (key, _) in rows.rows(&prefix)? {
+        let service = PushServiceId::of(user, &String::from_utf8_lossy(&key[prefix.len()..]));
+        let new = PushRecord {
+            service,
+            owed_since: None,
+            first_message: None,
+            last_room_text: None,
+            failure: None,
+        };
+        ledger.services.push(old_records.iter().find(|old| old.service == service).cloned().unwrap_or(new));
+    }
+    let result = change(&mut ledger);
+    ledger.write(rows, user, old_mark)?;
+    Ok(result)
+}
+
+/// Records that `user` has received the message with this number. It costs an account without registrations one lookup.
+pub(crate) fn owe_message(
+    rows: &mut Tx<'_, '_>,
+    user: &BareJid,
+    number: u64,
+    stamp: Timestamp,
+) -> Result<(), Fault> {
+    let Some(mut ledger) = rows.read::<PushLedger>(&LEDGERS.of(user))? else { return Ok(()) };
+    let old_mark = ledger.mark();
+    (ledger.position.message, ledger.stamp) = (number, stamp);
+    for record in &mut ledger.services {
+        record.first_message.get_or_insert(number);
+        record.owed_since.get_or_insert(stamp);
+    }
+    ledger.write(rows, user, old_mark)
+}
+
+/// Records that services are owed a notification of a text in a room. Returns the new [`PushPosition::room_text`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OweRoomPush {
+    /// The account.
+    pub user: BareJid,
+    /// The services; at most [`MAX_PAGE`].
+    pub services: Vec<PushServiceId>,
+    /// The current time.
+    pub now: Timestamp,
+}
+
+impl Apply for OweRoomPush {
+    /// Never `None`.
+    type Outcome = Option<u64>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        within("list of ids", self.services.len(), MAX_PAGE)
+    }
+
+    fn needed_space(&self) -> SpaceLevel {
+        SpaceLevel::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Option<u64>, Refusal> {
+        change_ledger(rows, &self.user, |ledger| {
+            ledger.position.room_text += 1;
+            ledger.stamp = self.now;
+            for record in ledger.services.iter_mut().filter(|it| self.services.contains(&it.service)) {
+                record.last_room_text = Some(ledger.position.room_text);
+                record.owed_since.get_or_insert(self.now);
+            }
+            Some(ledger.position.room_text)
+        })
+    }
+}
+
+/// How a notification has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PushOutcome {
+    /// The service has accepted an alert, or needs no notification.
+    Done,
+    /// The service has accepted a notification without an alert. An alert that has failed is still repeated.
+    DoneSilently,
+    /// It has to be repeated.
+    Failed(PushFailure),
+}
+
+/// The result for one service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushResult {
+    /// The registration.
+    pub service: PushServiceId,
+    /// The position up to which nothing else is owed to it.
+    pub through: Option<PushPosition>,
+    /// The outcome.
+    pub outcome: PushOutcome,
+}
+
+/// Records the results of notifications. It also adds new registrations to the ledger, and removes those that have ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettlePushes {
+    /// The account.
+    pub user: BareJid,
+    /// The results; at most [`MAX_PAGE`].
+    pub results: Vec<PushResult>,
+}
+
+impl Apply for SettlePushes {
+    type Outcome = ();
+
+    fn check(&self) -> Result<(), StorageError> {
+        within("list of ids", self.results.len(), MAX_PAGE)
+    }
+
+    fn needed_space(&self) -> SpaceLevel {
+        SpaceLevel::Routes
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<(), Refusal> {
+        change_ledger(rows, &self.user, |ledger| {
+            for result in &self.results {
+                if let Some(record) = ledger.services.iter_mut().find(|it| it.service == result.service) {
+                    record.settle(result, ledger.position, ledger.stamp);
+                }
+            }
+        })
+    }
+}
+
+/// The ledger of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetPushLedger {
+    /// The account.
+    pub user: BareJid,
+}
+
+impl Lookup for GetPushLedger {
+    type Answer = Option<PushLedger>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        rows.read(&LEDGERS.of(&self.user))
+    }
+}
+
+/// A page of the accounts that are owed a notification.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListPushMarks {
+    /// The last account of the previous page.
+    pub after: Option<BareJid>,
+}
+
+impl Lookup for ListPushMarks {
+    type Answer = Page<(BareJid, PushMark)>;
+
+    fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
+        let start = self.after.as_ref().map_or(vec![MARKS.kind()], |user| MARKS.of(user));
+        // Without the lock of batches: the walk passes many deleted rows, and must not keep the writer waiting.
+        Page::read(u64::MAX, MAX_PAGE, |limit| {
+            let marks = rows.tree().rest_of_prefix(&[MARKS.kind()], Excluded(start)).expecting(limit);
+            let entries =
+                marks.map(|row| row.and_then(|(key, value)| Ok((MARKS.user(&key)?, decode(&key, &value)?))));
+            entries.take(limit).collect()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::messages::{JULIET, ROMEO, keep};
+    use crate::conformance::{account, jid, on_every_backend};
+    use crate::tagged::assert_golden;
+    use crate::{Answer, Command, CreateAccount, DeletePrivate, PutPrivate, Storage};
+
+    on_every_backend!(a_mark_stays_until_each_service_has_all, a_silent_push_replaces_no_alert);
+
+    fn at(millis: u64) -> Timestamp {
+        Timestamp::from_millis(millis)
+    }
+
+    fn service(key: &str) -> PushServiceId {
+        PushServiceId::of(&jid(JULIET), key)
+    }
+
+    async fn register(storage: &Storage, keys: &[&str]) {
+        for user in [JULIET, ROMEO] {
+            storage.run(CreateAccount { user: jid(user), account: account(1) }).await.unwrap();
+        }
+        for key in keys {
+            let (namespace, key) = (PUSH_REGISTRATIONS.to_owned(), (*key).to_owned());
+            storage.run(PutPrivate { user: jid(JULIET), namespace, key, value: vec![1] }).await.unwrap();
+        }
+    }
+
+    /// Records a result, and returns the mark after it.
+    async fn settle(
+        storage: &Storage,
+        key: &str,
+        through: (u64, u64),
+        outcome: PushOutcome,
+    ) -> Option<PushMark> {
+        let through = Some(PushPosition { message: through.0, room_text: through.1 });
+        let results = vec![PushResult { service: service(key), through, outcome }];
+        storage.run(SettlePushes { user: jid(JULIET), results }).await.unwrap();
+        mark(storage).await
+    }
+
+    async fn mark(storage: &Storage) -> Option<PushMark> {
+        let mut marks = storage.ask(ListPushMarks { after: None }).await.unwrap().rows;
+        assert!(marks.iter().all(|(user, _)| *user == jid(JULIET)));
+        marks.pop().map(|(_, mark)| mark)
+    }
+
+    async fn a_mark_stays_until_each_service_has_all(storage: Storage) {
+        let owed = |since| Some(PushMark { owed_since: Some(at(since)), retry_at: None });
+        register(&storage, &["a", "b"]).await;
+        keep(&storage, [1]).await;
+        assert_eq!(mark(&storage).await, None, "a replica of an older release would write none");
+        assert_eq!(settle(&storage, "a", (0, 0), PushOutcome::Done).await, None);
+        keep(&storage, [2, 3]).await;
+        assert_eq!(settle(&storage, "a", (3, 0), PushOutcome::Done).await, owed(2));
+        assert_eq!(settle(&storage, "b", (2, 0), PushOutcome::Done).await, owed(3));
+        let text = OweRoomPush { user: jid(JULIET), services: vec![service("a")], now: at(4) };
+        assert_eq!(storage.run(text).await, Ok(Some(1)));
+        assert_eq!(settle(&storage, "b", (3, 0), PushOutcome::Done).await, owed(4));
+        assert_eq!(settle(&storage, "a", (3, 0), PushOutcome::Done).await, owed(4));
+        assert_eq!(settle(&storage, "a", (3, 1), PushOutcome::Done).await, None);
+        keep(&storage, [3]).await;
+        assert_eq!(mark(&storage).await, None, "a repeated message is not owed again");
+
+        keep(&storage, [5]).await;
+        for key in ["a", "b"] {
+            let (namespace, key) = (PUSH_REGISTRATIONS.to_owned(), key.to_owned());
+            storage.run(DeletePrivate { user: jid(JULIET), namespace, key }).await.unwrap();
+        }
+        assert_eq!(settle(&storage, "a", (0, 0), PushOutcome::Done).await, None);
+        assert_eq!(storage.ask(GetPushLedger { user: jid(JULIET) }).await, Ok(None));
+    }
+
+    async fn a_silent_push_replaces_no_alert(storage: Storage) {
+        let failed = |is_urgent| {
+            PushOutcome::Failed(PushFailure { since: at(1), attempts: 1, retry_at: at(9), is_urgent })
+        };
+        let due = Some(PushMark { owed_since: None, retry_at: Some(at(9)) });
+        register(&storage, &["a"]).await;
+        for (outcome, expected) in [
+            (failed(false), due),
+            (PushOutcome::DoneSilently, None),
+            (failed(true), due),
+            (failed(false), due),
+            (PushOutcome::DoneSilently, due),
+            (PushOutcome::Done, None),
+        ] {
+            assert_eq!(settle(&storage, "a", (0, 0), outcome).await, expected, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let (user, service) = (jid("j@d"), PushServiceId(7));
+        let failure = PushFailure { since: at(1), attempts: 2, retry_at: at(3), is_urgent: true };
+        let position = PushPosition { message: 4, room_text: 5 };
+        let results =
+            vec![PushResult { service, through: Some(position), outcome: PushOutcome::Failed(failure) }];
+        let commands: [(&str, Command); 2] = [
+            ("0190036a406401070104050201020301", SettlePushes { user: user.clone(), results }.into()),
+            (
+                "0191036a4064010706",
+                OweRoomPush { user: user.clone(), services: vec![service], now: at(6) }.into(),
+            ),
+        ];
+        assert_golden!(Command, commands);
+        let (owed_since, failure) = (Some(at(6)), Some(failure));
+        let record =
+            PushRecord { service, owed_since, first_message: Some(4), last_room_text: None, failure };
+        let marks = Page { rows: vec![(user, record.mark())], more: false };
+        let ledger = PushLedger { position, stamp: at(6), services: vec![record] };
+        let answers = [
+            ("019001040506010701060104000101020301", Answer::GetPushLedger(Some(ledger))),
+            ("019101036a40640106010300", Answer::ListPushMarks(marks)),
+        ];
+        assert_golden!(Answer, answers);
+    }
+}

@@ -12,11 +12,13 @@ import urllib.request
 
 import pytest
 
+from harness import pgbouncer
 from harness.certificates import Authority
 from harness.endpoint import Account
 from harness.node import Cluster, Node, free_address
 from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
 from harness.slix import SlixClient
+from harness.sources import available, begin_plain
 from harness.wait import TIMEOUT_S, until
 from harness.xmpp import b64, scram_keys
 
@@ -272,8 +274,6 @@ def test_a_single_server_becomes_a_cluster_whose_nodes_agree_on_the_store(postgr
     second.until_ready()
     use(third, postgres.chat_url(postgres.create())).spawn()
     waits_for(third, "the database has no data of this server")
-    # The node can refuse only after it has learned that the others are up.
-    waits_for(third, "2 of 3 members up")
     assert "another database" in run(third, "database", "take-over", code=1)
     third.end(signal.SIGTERM)
     use(third, url).start()
@@ -317,3 +317,80 @@ def test_a_failover_that_loses_commits_is_noticed(postgres, nodes, run_async):
 
         run_async(conversation())
         assert node.metric("althing_database_lost_commits_total") == 1
+
+
+def findings(node, verdict):
+    """The texts of `althing check database` with this verdict, by their steps."""
+    report = json.loads(node.execute("check", "database", "--json", code=None).stdout.splitlines()[0])
+    return {check["step"]: check["text"] for check in report["checks"] if check["verdict"] == verdict}
+
+
+def test_logins_share_few_connections_and_a_node_without_one_is_not_ready(postgres, nodes):
+    name = postgres.create("OWNER chat CONNECTION LIMIT 1")
+    node = nodes(postgres.chat_url(name))
+    assert "connections" in findings(node, "failed")
+    node.spawn()
+    waits_for(node, "accepts no further connection")
+    postgres.sql(f"ALTER DATABASE {name} CONNECTION LIMIT 2")
+    node.until_ready()
+    account = node.add_user()
+    logins = [begin_plain(node, account.jid, account.password) for _ in range(8)]
+    assert [login.result() for login in logins] == ["success"] * 8
+
+
+def test_the_check_tries_to_commit(postgres, nodes):
+    name = postgres.create()
+    node = nodes(postgres.chat_url(name))
+    node.start()
+    assert "commit" in findings(node, "ok")
+    postgres.sql("REVOKE INSERT ON althing_cold FROM chat", name)
+    assert "althing_cold" in findings(node, "failed")["commit"]
+    postgres.sql("GRANT INSERT ON althing_cold TO chat", name)
+    try:
+        postgres.sql("ALTER SYSTEM SET synchronous_standby_names = 'absent'; SELECT pg_reload_conf()")
+        stuck = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND now() - query_start > '2 s'"
+        until(lambda: postgres.sql(stuck) != "0")
+        assert "synchronous standby" in findings(node, "failed")["commit"]
+    finally:
+        postgres.sql("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
+
+
+def test_roster_versions_do_not_repeat_after_a_restore_of_the_database(postgres, nodes):
+    def add(contact):
+        client = available(node, account.jid, account.password)
+        client.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{contact}@localhost'/></query>")
+        return client
+
+    name = postgres.create()
+    node = nodes(postgres.chat_url(name))
+    account = node.add_user()
+    copy = postgres.create(f"OWNER chat TEMPLATE {name}")
+    node.start()
+    known = add("lost").ask("get", "<query xmlns='jabber:iq:roster' ver=''/>")[0].get("ver")
+    node.end()
+    use(node, postgres.chat_url(copy)).start()
+    assert node.metric("althing_database_lost_commits_total") == 1
+    answer = add("new").ask("get", f"<query xmlns='jabber:iq:roster' ver='{known}'/>")
+    assert [item.get("jid") for item in answer[0]] == ["new@localhost"]
+
+
+@pytest.mark.skipif(not pgbouncer.PROGRAM.exists(), reason="PgBouncer is not installed: apt install pgbouncer")
+def test_a_cluster_works_through_a_pooler_in_transaction_mode(postgres, nodes, tmp_path):
+    name = postgres.create()
+    settings = ("pool_mode = transaction", "default_pool_size = 3", "server_round_robin = 1")
+    with pgbouncer.pooler(postgres, "chat", PASSWORD, *settings) as address:
+        url, cluster = f"postgresql://chat@{address}:{PORT}/{name}", Cluster(tmp_path)
+        first, second, third = (nodes(url, node) for node in cluster.nodes)
+        cluster.start()
+        assert findings(first, "ok")["connections"] == "through a pooler" and not findings(first, "failed")
+        accounts, texts = [first.add_user(), second.add_user()], [str(number) for number in range(100)]
+        clients = [available(node, it.jid, it.password) for node, it in zip((second, third), accounts)]
+        for client, other in zip(clients, reversed(accounts)):
+            client.chat(other.jid, *texts)
+        for client in clients:
+            assert [client.body() for _ in texts] == texts
+        run(first, "backup", tmp_path / "backup")
+        # Other clients of the pooler get the same sessions.
+        left = "SELECT current_setting('lock_timeout'), count(*) FROM pg_prepared_statements;"
+        other = f"{url}?password={urllib.parse.quote(PASSWORD)}"
+        assert set(postgres.sql(f"\\connect {other}\n{left * 6}").split()) == {"0|0"}

@@ -45,6 +45,7 @@ pub mod embedded;
 mod metered;
 pub mod postgres;
 pub mod replicated;
+pub mod x509;
 
 #[cfg(test)]
 mod conformance;

@@ -43,7 +43,9 @@ impl DatabaseCollector {
             database,
             scraping: Mutex::new(()),
             flags: [
-                (gauge("althing_database_up")?, |status| status.is_connected),
+                (gauge("althing_database_up")?, |status| {
+                    status.is_connected && status.query_problem.is_none()
+                }),
                 (gauge("althing_database_durable")?, |status| {
                     status.durability.as_ref().is_none_or(|durability| durability.warnings().is_empty())
                 }),
@@ -60,7 +62,9 @@ impl DatabaseCollector {
                 (counter("althing_database_connects_total")?, |counts, _| counts.connects),
                 (counter("althing_database_queries_total")?, |counts, _| counts.queries),
                 (counter("althing_database_query_round_trips_total")?, |counts, _| counts.query_round_trips),
-                (counter("althing_database_lost_commits_total")?, |_, status| status.losses),
+                (counter("althing_database_lost_commits_total")?, |_, status| {
+                    status.losses + u64::from(status.has_lost_before_start)
+                }),
             ],
         })
     }

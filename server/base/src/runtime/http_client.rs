@@ -21,6 +21,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use althing_storage::x509::{self, Authorities, Verifier};
+
 /// The body of a request.
 pub type RequestBody = BoxBody<Bytes, io::Error>;
 
@@ -42,7 +44,7 @@ pub enum HttpError {
         error: io::Error,
     },
     /// The TLS handshake has failed.
-    #[error("no TLS connection to {to}: {error}")]
+    #[error("no TLS connection to {to}: {}", x509::explain(error))]
     Tls {
         /// The host and the port.
         to: String,
@@ -76,7 +78,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 #[derive(Clone)]
 pub struct HttpClient {
     tls: Arc<ClientConfig>,
-    authorities: Arc<RootCertStore>,
+    authorities: Arc<Authorities>,
 }
 
 impl std::fmt::Debug for HttpClient {
@@ -91,8 +93,7 @@ impl HttpClient {
     /// # Errors
     /// The file cannot be read, or contains something else.
     pub fn new(authority: Option<&Path>) -> io::Result<Self> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        let mut roots = Authorities::of_system();
         for certificate in authority
             .map(CertificateDer::pem_file_iter)
             .transpose()
@@ -102,24 +103,22 @@ impl HttpClient {
         {
             roots.add(certificate.map_err(io::Error::other)?).map_err(io::Error::other)?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(io::Error::other)?;
         let authorities = Arc::new(roots);
-        let tls = Arc::new(builder.with_root_certificates(Arc::clone(&authorities)).with_no_client_auth());
+        let builder = Verifier::new(Some(Arc::clone(&authorities)), true).client(rustls::DEFAULT_VERSIONS);
+        let tls = Arc::new(builder.map_err(io::Error::other)?.with_no_client_auth());
         Ok(HttpClient { tls, authorities })
     }
 
     /// Whether the client trusts any certificate authority. Otherwise, no request over TLS succeeds.
     #[must_use]
     pub fn has_authorities(&self) -> bool {
-        !self.authorities.is_empty()
+        !self.authorities().is_empty()
     }
 
     /// The certificate authorities that the client trusts.
     #[must_use]
     pub fn authorities(&self) -> &RootCertStore {
-        &self.authorities
+        self.authorities.roots()
     }
 
     /// A connector that trusts these authorities.

@@ -5,15 +5,11 @@ use std::sync::Arc;
 
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// The algorithms that are accepted for signatures of certificates and handshakes.
-pub fn algorithms() -> WebPkiSupportedAlgorithms {
-    rustls::crypto::ring::default_provider().signature_verification_algorithms
-}
+pub use althing_storage::x509::{algorithms, explain, verify_tls12_signature, verify_tls13_signature};
 
 /// The methods by which a verifier checks that the peer has the key of its certificate. The traits for servers and for clients
 /// both require them, and have no defaults.
@@ -26,8 +22,7 @@ macro_rules! signature_checks {
             certificate: &rustls_pki_types::CertificateDer<'_>,
             signature: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            let algorithms = $crate::tls::trust::algorithms();
-            rustls::crypto::verify_tls12_signature(message, certificate, signature, &algorithms)
+            $crate::tls::trust::verify_tls12_signature(message, certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -36,8 +31,7 @@ macro_rules! signature_checks {
             certificate: &rustls_pki_types::CertificateDer<'_>,
             signature: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
-            let algorithms = $crate::tls::trust::algorithms();
-            rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
+            $crate::tls::trust::verify_tls13_signature(message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {

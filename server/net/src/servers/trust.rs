@@ -21,7 +21,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use althing_base::config::Federation;
 use althing_base::tls::a_label;
 use althing_base::tls::certificate::{has_xmpp_server_name, parse, read_chain};
-use althing_base::tls::trust::{algorithms, signature_checks};
+use althing_base::tls::trust::{self as shared, algorithms, signature_checks};
 use althing_base::tls::{TlsContext, versions};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::DomainRef;
@@ -110,7 +110,13 @@ impl PeerChain {
         if is_unconstrained && parse(der).is_ok_and(|parsed| has_xmpp_server_name(&parsed, domain)) {
             return Ok(());
         }
-        Err(format!("the certificate is not for {domain}"))
+        match parse(der).is_ok_and(|parsed| matches!(parsed.subject_alternative_name(), Ok(None))) {
+            true => {
+                Err("the certificate has no subjectAltName, and its common name (CN) does not count"
+                    .to_owned())
+            }
+            false => Err(format!("the certificate is not for {domain}")),
+        }
     }
 }
 
@@ -120,6 +126,13 @@ fn explain(error: &webpki::Error) -> String {
         webpki::Error::CertNotValidYet { .. } => "the certificate is not valid yet".to_owned(),
         webpki::Error::UnknownIssuer | webpki::Error::CaUsedAsEndEntity => {
             "the certificate is not from a trusted authority, or its chain is incomplete".to_owned()
+        }
+        webpki::Error::UnsupportedCertVersion => {
+            "the certificate is of X.509 version 1, which has no subjectAltName".to_owned()
+        }
+        webpki::Error::UnsupportedSignatureAlgorithmContext(_)
+        | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+            "its authority signs with an algorithm that is not supported, such as SHA-1 or P-521".to_owned()
         }
         other => format!("the certificate is not valid: {other}"),
     }
@@ -158,7 +171,8 @@ pub async fn connect(
     config.resumption = Resumption::disabled();
     config.alpn_protocols.extend(is_direct_tls.then(|| ALPN_SERVER.to_vec()));
     let name = server_name(pair.remote().as_str())?;
-    let stream = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, tcp)).await?;
+    let stream = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, tcp)).await;
+    let stream = stream.map_err(|error| io::Error::new(error.kind(), shared::explain(&error)))?;
     let chain = PeerChain::of(stream.get_ref().1);
     Ok((stream, chain))
 }

@@ -48,6 +48,9 @@ const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration
 /// How long a node of a cluster waits without a warning for the founder to claim the database.
 const QUIET_TIME: Duration = Duration::from_secs(20);
 
+/// The file in the data directory with the last transaction of the node.
+const POSITION_FILE: &str = "database-position";
+
 /// The database of a node.
 pub struct Database {
     engine: Arc<Postgres>,
@@ -120,8 +123,9 @@ impl Database {
         node: NodeId,
         lock: Option<File>,
     ) -> anyhow::Result<Self> {
+        let position_file = Some(config.node.data_dir.join(POSITION_FILE));
         Ok(Database {
-            engine: Postgres::start(options.clone())?,
+            engine: Postgres::start(PostgresOptions { position_file, ..options.clone() })?,
             options,
             data_dir: config.node.data_dir.clone(),
             node,
@@ -157,7 +161,9 @@ impl Database {
         obstacle.or_else(|| {
             let problem =
                 || status.problem.as_ref().map_or("not connected yet".to_owned(), ToString::to_string);
-            (!status.is_connected).then(problem)
+            (!status.is_connected)
+                .then(problem)
+                .or_else(|| status.query_problem.as_ref().map(ToString::to_string))
         })
     }
 

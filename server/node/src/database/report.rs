@@ -8,6 +8,9 @@ use althing_storage::postgres::{DatabaseError, PostgresOptions, Report};
 use super::Database;
 use super::claim::Claim;
 
+/// The cure for too few connections.
+pub const MORE_CONNECTIONS: &str = "Raise max_connections, the CONNECTION LIMIT of the user or the database, or max_client_conn of the pooler.";
+
 /// Whose the database is, as one node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -51,6 +54,9 @@ pub struct DatabaseReport {
     pub name: String,
     /// The hosts, in the order of `storage.url`.
     pub hosts: Vec<Host>,
+    /// How many connections the node opens if it can.
+    #[serde(default)]
+    pub wanted_connections: usize,
     /// Why the running node cannot use the database now.
     pub problem: Option<String>,
 }
@@ -71,6 +77,9 @@ pub struct Failure {
     pub step: Step,
     /// The error.
     pub text: String,
+    /// What to do, if the step does not tell.
+    #[serde(default)]
+    pub cure: Option<String>,
 }
 
 /// The steps of a connection.
@@ -108,6 +117,15 @@ pub struct Server {
     pub standbys: Option<u32>,
     /// How acknowledged data can be lost, each with its cure.
     pub warnings: Vec<String>,
+    /// Whether the connection goes through a pooler.
+    #[serde(default)]
+    pub is_pooled: bool,
+    /// How many connections all nodes together can have, if that is known.
+    #[serde(default)]
+    pub available_connections: Option<u32>,
+    /// The result of a transaction that writes; `None` if none was tried.
+    #[serde(default)]
+    pub trial: Option<Result<(), Failure>>,
 }
 
 impl Server {
@@ -124,6 +142,9 @@ impl Server {
             ownership,
             standbys: report.durability.map(|durability| durability.standbys),
             warnings,
+            is_pooled: report.is_pooled,
+            available_connections: report.available_connections,
+            trial: report.trial.map(|trial| trial.map_err(Failure::from)),
         }
     }
 }
@@ -131,14 +152,28 @@ impl Server {
 impl From<DatabaseError> for Failure {
     fn from(error: DatabaseError) -> Self {
         // Without the cure in the text of the error: the checklist has its own.
+        let cure = match &error {
+            DatabaseError::TooManyConnections(_) => Some(MORE_CONNECTIONS),
+            DatabaseError::NoStandby => {
+                Some("Start the standby, or change synchronous_standby_names on the primary.")
+            }
+            DatabaseError::NoRights(_) => {
+                Some("Make the user of storage.url the owner of the database and its tables.")
+            }
+            DatabaseError::DiskFull(_) => Some("Enlarge the disk of the database."),
+            _ => None,
+        };
         let (step, text) = match error {
-            DatabaseError::Away(why) => (Step::Connection, why),
+            DatabaseError::NoStandby => {
+                (Step::Database, "commits wait for a synchronous standby that does not answer".to_owned())
+            }
+            DatabaseError::Away(why) | DatabaseError::TooManyConnections(why) => (Step::Connection, why),
             DatabaseError::Tls(why) => (Step::Tls, why),
             DatabaseError::Login(why) => (Step::Login, why),
             DatabaseError::NoDatabase(why) | DatabaseError::NoRights(why) => (Step::Database, why),
             other => (Step::Database, other.to_string()),
         };
-        Failure { step, text }
+        Failure { step, text, cure: cure.map(str::to_owned) }
     }
 }
 
@@ -158,7 +193,12 @@ impl DatabaseReport {
             });
             Host { address: host.host, answer }
         });
-        Ok(DatabaseReport { name: options.describe(), hosts: hosts.collect(), problem: None })
+        Ok(DatabaseReport {
+            name: options.describe(),
+            hosts: hosts.collect(),
+            wanted_connections: options.readers + 1,
+            problem: None,
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::info;
 
+use althing_cluster::routes::NodeState;
 use althing_engine::core::context::NodeContext;
 use althing_storage::postgres;
 use althing_storage::postgres::DatabaseError;
@@ -34,15 +35,12 @@ impl Database {
     /// Why the database was not taken over.
     pub(crate) async fn take_over(
         self: &Arc<Self>,
-        node: &NodeContext,
+        node: &Arc<NodeContext>,
         force: bool,
     ) -> anyhow::Result<Answer> {
         let mut running = self.take_over.0.lock().await;
-        let task = running.get_or_insert_with(|| {
-            let others = node.nodes_up().into_iter().filter(|other| *other != self.node);
-            let others = others.map(|other| node.links.name(other)).collect();
-            tokio::spawn(Arc::clone(self).take(others, force))
-        });
+        let task =
+            running.get_or_insert_with(|| tokio::spawn(Arc::clone(self).take(Arc::clone(node), force)));
         let Ok(result) = timeout(ANSWER_DELAY, task).await else {
             let what = "the database to forget the sessions of its former owner";
             return Ok(Answer::Progress { waiting_for: Some(what.to_owned()) });
@@ -58,8 +56,21 @@ impl Database {
         Ok(primary.context("no host of the database accepts changes: see `althing check database`")?.owner)
     }
 
-    /// `others` are the other nodes that are up. Returns whether the owner has changed.
-    async fn take(self: Arc<Self>, others: Vec<String>, force: bool) -> anyhow::Result<bool> {
+    /// The names of the other nodes that are up.
+    async fn others_up(&self, node: &NodeContext) -> anyhow::Result<Vec<String>> {
+        // A node that has just joined has an empty route table, and may not have links to all members.
+        node.routes
+            .barrier()
+            .await
+            .context("a take-over needs a majority of the nodes: see `althing cluster status`")?;
+        let table = node.routes.table();
+        let up =
+            table.nodes().iter().filter(|(id, state)| **id != self.node && matches!(state, NodeState::Up(_)));
+        Ok(up.map(|(id, _)| node.links.name(*id)).collect())
+    }
+
+    /// Returns whether the owner has changed.
+    async fn take(self: Arc<Self>, node: Arc<NodeContext>, force: bool) -> anyhow::Result<bool> {
         let owner = *self
             .owner
             .get()
@@ -67,8 +78,10 @@ impl Database {
         // An interrupted take-over has changed the owner already, and has to be completed.
         let is_new = Box::pin(self.present_owner()).await? != Some(owner.0);
         // A node comes up only with a database of its cluster.
+        let is_doubtful = is_new && !self.was_used.load(Ordering::Relaxed);
+        let others = if is_doubtful { self.others_up(&node).await? } else { Vec::new() };
         ensure!(
-            !is_new || others.is_empty() || self.was_used.load(Ordering::Relaxed),
+            others.is_empty(),
             "other nodes of this cluster are up with another database ({}): give this node their storage.url. If they have just \
              stopped, repeat the command when `althing cluster status` shows them as down",
             others.join(", ")

@@ -1,4 +1,4 @@
-//! The part of `althing check` for PostgreSQL: connection, TLS, rights, owner and durability.
+//! The part of `althing check` for PostgreSQL: connections, TLS, rights, a commit, owner and durability.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,9 @@ use serde_json::json;
 
 use althing_node::admin::AdminClient;
 use althing_node::admin::protocol::{Answer, Request};
-use althing_node::database::report::{DatabaseReport, Failure, Host, Ownership, Server, Step};
+use althing_node::database::report::{
+    DatabaseReport, Failure, Host, MORE_CONNECTIONS, Ownership, Server, Step,
+};
 use althing_storage::postgres::{FORMAT, PostgresOptions};
 
 use super::finding::{Finding, Verdict};
@@ -45,7 +47,9 @@ fn findings(report: &DatabaseReport) -> Vec<Finding> {
             Ok(server) => {
                 findings.extend([role(address, server), tls(address, server)]);
                 if server.is_primary {
+                    findings.extend(connections(server, report.wanted_connections));
                     findings.push(tables(server));
+                    findings.extend(server.trial.as_ref().map(commit));
                     findings.extend(owner(server.ownership).into_iter().chain(durability(server)));
                 }
             }
@@ -79,7 +83,8 @@ fn unreached(address: &str, failure: &Failure) -> Finding {
         }
         Step::Tls => (
             "TLS",
-            "The server needs ssl = on, and a certificate for this host from the authority in storage.ca.",
+            "The server needs ssl = on, and a valid certificate for this host. Name its authority in storage.ca, or the \
+             certificate itself if it is self-signed.",
         ),
         Step::Login => ("login", "Check the user in storage.url, storage.password_file, and pg_hba.conf."),
         Step::Database => {
@@ -90,7 +95,34 @@ fn unreached(address: &str, failure: &Failure) -> Finding {
         true => failure.text.clone(),
         false => format!("{address}: {}", failure.text),
     };
-    Verdict::Failed.of(step, text).with_cure(cure)
+    Verdict::Failed.of(step, text).with_cure(failure.cure.as_deref().unwrap_or(cure))
+}
+
+fn connections(primary: &Server, wanted: usize) -> Option<Finding> {
+    const STEP: &str = "connections";
+    if primary.is_pooled {
+        return Some(Verdict::Ok.of(STEP, "through a pooler"));
+    }
+    let available = primary.available_connections?;
+    let text = format!("{available} for all nodes; each needs 2, and uses up to {wanted}");
+    Some(match available as usize {
+        ..2 => Verdict::Failed.of(STEP, text).with_cure(MORE_CONNECTIONS),
+        // A backup needs one more.
+        count if count <= wanted => Verdict::Warning.of(STEP, text).with_cure(MORE_CONNECTIONS),
+        _ => Verdict::Ok.of(STEP, text),
+    })
+}
+
+fn commit(trial: &Result<(), Failure>) -> Finding {
+    match trial {
+        Ok(()) => Verdict::Ok.of("commit", ""),
+        Err(failure) => Verdict::Failed.of("commit", failure.text.clone()).with_cure(
+            failure
+                .cure
+                .as_deref()
+                .unwrap_or("Nothing can be stored. See the log of the database or its pooler."),
+        ),
+    }
 }
 
 fn role(address: &str, server: &Server) -> Finding {

@@ -132,8 +132,7 @@ pub(super) fn verdict_of(error: &anyhow::Error) -> Verdict {
 
 /// Whether a handshake has failed since this machine does not know the issuer. The clients may trust it.
 pub(super) fn is_unknown_authority(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    matches!(cause, Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)))
+    althing_storage::x509::is_untrusted(error)
 }
 
 /// The text of `error`, with its causes.

@@ -22,7 +22,7 @@ use crate::outcomes::Changed;
 pub(crate) const ROSTERS: Keyspace = Keyspace::of_users(b'r').restored(restored);
 /// `h` user version (u64, big-endian): the contact that a change was about. A backup is restored without these rows,
 /// because the roster gets a new version that no client knows.
-const CHANGES: Keyspace = Keyspace::of_users(b'h').restored(left_out);
+pub(crate) const CHANGES: Keyspace = Keyspace::of_users(b'h').restored(left_out);
 pub(crate) const ROWS: &[Keyspace] = &[ROSTERS, CHANGES];
 
 /// The key of the item for `contact` in the roster of `owner`.

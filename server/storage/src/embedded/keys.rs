@@ -62,6 +62,9 @@ pub(crate) const RESTORED: &[u8] = b"mrestored";
 /// The number of the restore in progress, once it has written rows.
 pub(crate) const RESTORING_ROWS: &[u8] = b"mrestoring-rows";
 
+/// How far the repair of a PostgreSQL database that has gone back has got. Exists only during the repair.
+pub(crate) const REPAIRING: &[u8] = b"mrepairing";
+
 /// Whether a row describes only this replica. Such rows are not sent to others.
 pub(crate) fn is_local(key: &[u8]) -> bool {
     key == MARK || key == REPLACING

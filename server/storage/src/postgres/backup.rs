@@ -19,7 +19,7 @@ use crate::embedded::chunk::{Chunk, MAX_CHUNK};
 use crate::embedded::keys;
 
 /// The snapshot holds no lock, and may wait for a slow client. The node gives a backup up earlier.
-const SET_IDLE_TIMEOUT: &str = "SET idle_in_transaction_session_timeout = '5min'";
+const SET_IDLE_TIMEOUT: &str = "SET LOCAL idle_in_transaction_session_timeout = '5min'";
 
 /// The number of rows in a page follows their size, within these limits.
 const MIN_PAGE_ROWS: usize = 16;
@@ -75,10 +75,12 @@ pub(super) async fn begin(shared: Arc<Shared>) -> Result<Box<dyn RowReader>, Sto
 fn open_snapshot(shared: &Shared, writing: Writing) -> Result<Connection, StorageError> {
     let open = || -> Result<Option<Connection>, Failure> {
         let connection = shared.connector.connect()?;
-        connection.execute(SET_IDLE_TIMEOUT)?;
         let wanted = Wanted { keys: [keys::RESTORING.to_vec()].into(), ..Wanted::default() };
-        let fetched =
-            tables::fetch(&connection, vec![Call::new(BEGIN_SNAPSHOT), writing.find_batch()], &wanted)?;
+        let fetched = tables::fetch(
+            &connection,
+            vec![Call::new(BEGIN_SNAPSHOT), Call::new(SET_IDLE_TIMEOUT), writing.find_batch()],
+            &wanted,
+        )?;
         Writing::check(fetched.answers.last())?;
         Ok(fetched.rows.is_empty().then_some(connection))
     };

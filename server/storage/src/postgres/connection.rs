@@ -2,10 +2,13 @@
 //!
 //! Each connection has a runtime of its own, which runs only while a thread of the store waits for an answer. So these threads are
 //! ordinary blocking code, and dropping a connection closes its socket at once.
+//!
+//! A pooler such as PgBouncer may give each transaction another session of the server, which other clients use too. So a connection
+//! through a pooler leaves nothing in a session: its statements have no names, and each transaction makes its own settings.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -17,11 +20,10 @@ use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type};
 use tokio_postgres::{Client, Config, Row, Statement};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::error::{DatabaseError, Failure, optional};
 use super::options::PostgresOptions;
-use super::tls::TlsMode;
+use super::tls::{Handshake, TlsMode};
 use super::url::{Host, Target};
 
 /// The default of `connect_timeout`, for each address of a host. The whole login may take twice as long.
@@ -30,16 +32,26 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default of `tcp_user_timeout`: a connection ends if sent data is not acknowledged for this long.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The `application_name` of the login. A pooler logs in by itself, and then sets the name of its client with a statement.
+const LOGIN_NAME: &str = "althing (connecting)";
+const IS_DIRECT: &str = "SELECT EXISTS (SELECT 1 FROM pg_settings \
+                         WHERE name = 'application_name' AND setting = 'althing (connecting)' AND source = 'client')";
+/// Poolers keep this setting for each of their clients.
+const SET_NAME: &str = "SELECT set_config('application_name', $1, false)";
+
+/// The types of all values of statements.
+const TYPES: [Type; 5] = [Type::INT8, Type::BYTEA, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::TEXT];
+
 /// A node that is paused in a transaction keeps its locks for 5 s at most, and others wait for 1 s at a time.
 const SETTINGS: &str = "SET lock_timeout = '1s'; SET idle_in_transaction_session_timeout = '5s'";
 
-/// Settings that only PostgreSQL itself may know.
-const TUNING: [&str; 2] = [
-    // Each statement has one good plan, by the primary key. A plan for a table that was empty would be kept while it grows.
-    "SET jit = off; SET enable_seqscan = off; SET enable_bitmapscan = off; SET plan_cache_mode = force_generic_plan",
-    // The server notices a node that has vanished, also while it sends to it.
-    "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_user_timeout = 10000",
-];
+/// Each statement has one good plan, by the primary key. A plan for a table that was empty would be kept while it grows. Only
+/// PostgreSQL itself may know these settings.
+const PLANNING: &str = "SET jit = off; SET enable_seqscan = off; SET enable_bitmapscan = off; SET plan_cache_mode = force_generic_plan";
+
+/// The server notices a node that has vanished, also while it sends to it. Only PostgreSQL itself may know this.
+const KEEPALIVE: &str =
+    "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 2; SET tcp_user_timeout = 10000";
 
 /// Begins a transaction in which each statement sees what was committed before it, and so what the last holder of a lock wrote.
 pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
@@ -55,14 +67,21 @@ pub(super) struct Connector {
     timeout: Duration,
     /// The index of the host that worked last. It is tried first, so a former primary that comes back does not get the node back.
     preferred: AtomicUsize,
+    /// Whether the log has said that a server offers no TLS.
+    has_warned: AtomicBool,
 }
 
 impl Connector {
     /// Checks the options and the files that they name.
     pub(super) fn new(options: &PostgresOptions) -> Result<Self, DatabaseError> {
         let target = Target::of(options)?;
-        let connector = Connector { target, timeout: options.patience, preferred: AtomicUsize::new(0) };
-        connector.target.tls.connector()?;
+        let connector = Connector {
+            target,
+            timeout: options.patience,
+            preferred: AtomicUsize::new(0),
+            has_warned: AtomicBool::new(false),
+        };
+        connector.target.tls.handshake()?;
         connector.config()?;
         Ok(connector)
     }
@@ -75,6 +94,17 @@ impl Connector {
             match self.connect_to(host).and_then(|connection| Ok((connection.is_writable()?, connection))) {
                 Ok((true, connection)) => {
                     self.preferred.store(index, Ordering::Relaxed);
+                    let is_unasked = self.target.tls.mode == TlsMode::Prefer && !host.is_local();
+                    if is_unasked
+                        && !connection.is_encrypted
+                        && !self.has_warned.swap(true, Ordering::Relaxed)
+                    {
+                        tracing::warn!(
+                            host = connection.host,
+                            "the database offers no TLS, so its data crosses the network as plain text; set ssl = on there, or \
+                             sslmode=disable in storage.url"
+                        );
+                    }
                     return Ok(connection);
                 }
                 Ok((false, _)) => reasons.push(format!("{host}: it accepts no writes")),
@@ -89,7 +119,7 @@ impl Connector {
 
     /// Connects to one host, which may be a standby.
     pub(super) fn connect_to(&self, host: &Host) -> Result<Connection, Failure> {
-        let (mut config, tls) = (self.config()?, self.target.tls.connector()?);
+        let (mut config, tls) = (self.config()?, self.target.tls.handshake()?);
         config.host(host.name.as_str()).port(host.port);
         if let Some(address) = host.address {
             config.hostaddr(address);
@@ -101,16 +131,8 @@ impl Connector {
             TlsMode::Prefer => SslMode::Prefer,
             TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
         };
-        let connection = match self.log_in(config.ssl_mode(mode), tls.clone(), host) {
-            Err(Failure { error: DatabaseError::Tls(_), .. }) if mode == SslMode::Prefer => {
-                self.log_in(config.ssl_mode(SslMode::Disable), tls, host)
-            }
-            other => other,
-        }?;
-        connection.execute(SETTINGS)?;
-        for settings in TUNING {
-            optional(connection.execute(settings))?;
-        }
+        let mut connection = self.log_in(config.ssl_mode(mode), tls, host)?;
+        connection.set_up(self.target.config.get_application_name().unwrap_or("althing"))?;
         Ok(connection)
     }
 
@@ -126,9 +148,7 @@ impl Connector {
             })?;
             config.password(password.trim_end_matches(['\r', '\n']));
         }
-        if config.get_application_name().is_none() {
-            config.application_name("althing");
-        }
+        config.application_name(LOGIN_NAME);
         if config.get_connect_timeout().is_none() {
             config.connect_timeout(CONNECT_TIMEOUT);
         }
@@ -144,15 +164,17 @@ impl Connector {
         Ok(config)
     }
 
-    fn log_in(&self, config: &Config, tls: MakeRustlsConnect, host: &Host) -> Result<Connection, Failure> {
+    fn log_in(&self, config: &Config, tls: Handshake, host: &Host) -> Result<Connection, Failure> {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::away(error.to_string()))?;
         let limit = config.get_connect_timeout().copied().unwrap_or(CONNECT_TIMEOUT).saturating_mul(2);
-        match wait(&runtime, limit, Box::pin(config.connect(tls))) {
+        match wait(&runtime, limit, Box::pin(config.connect(tls.connector))) {
             Ok((client, socket)) => {
                 runtime.spawn(socket);
                 let (host, timeout) = (host.to_string(), self.timeout);
-                Ok(Connection { host, client, statements: Mutex::default(), timeout, runtime })
+                let (is_encrypted, session) =
+                    (tls.verifier.was_asked(), Session::Shared { settings: String::new() });
+                Ok(Connection { host, is_encrypted, client, session, timeout, runtime })
             }
             Err(failure) => {
                 // The lookup of a name may still run.
@@ -170,31 +192,84 @@ fn wait<T>(
 ) -> Result<T, Failure> {
     match runtime.block_on(async { timeout(limit, answer).await }) {
         Ok(answer) => Ok(answer?),
-        Err(_) => Err(Failure::away(format!("no answer within {limit:?}"))),
+        Err(_) => Err(Failure { is_timeout: true, ..Failure::away(format!("no answer within {limit:?}")) }),
     }
+}
+
+/// The session of the server behind a connection.
+enum Session {
+    /// Only this connection uses it. It keeps the settings, and these prepared statements.
+    Own(Mutex<HashMap<&'static str, Statement>>),
+    /// It belongs to a pooler. These statements follow each `BEGIN`.
+    Shared { settings: String },
+}
+
+/// How a call is sent.
+enum Form {
+    Prepared(Statement),
+    Unnamed,
+    /// Several statements without values and rows.
+    Script(String),
 }
 
 /// An open connection. It must not be used or dropped in a task of another runtime.
 pub(super) struct Connection {
     /// Name and port.
     pub(super) host: String,
+    pub(super) is_encrypted: bool,
     client: Client,
-    statements: Mutex<HashMap<&'static str, Statement>>,
+    session: Session,
     timeout: Duration,
     runtime: Runtime,
 }
 
 impl Connection {
+    /// Finds out whether a pooler is in between, and makes the settings. Until then, nothing relies on the session.
+    fn set_up(&mut self, name: &str) -> Result<(), Failure> {
+        let is_direct = optional(self.value(IS_DIRECT))?.unwrap_or(false);
+        self.query(Call::new(SET_NAME).with(name))?;
+        if is_direct {
+            self.session = Session::Own(Mutex::default());
+            self.execute(SETTINGS)?;
+            optional(self.execute(PLANNING))?;
+            return optional(self.execute(KEEPALIVE)).map(drop);
+        }
+        let [mut settings, planning] = [SETTINGS, PLANNING].map(|sql| sql.replace("SET ", "SET LOCAL "));
+        // The statements of one script are a transaction.
+        if optional(self.run_script(&planning))?.is_some() {
+            settings = format!("{settings}; {planning}");
+        }
+        self.session = Session::Shared { settings };
+        Ok(())
+    }
+
     /// Sends all calls at once, and returns the rows of each, or the first failure.
     pub(super) fn round_trip(&self, calls: &[Call<'_>]) -> Result<Vec<Vec<Row>>, Failure> {
-        let statements = calls.iter().map(|call| self.prepare(call.sql)).collect::<Result<Vec<_>, _>>()?;
+        // PgBouncer takes the session away after a commit, also if it has already forwarded a part of the next statement.
+        let mut answers = Vec::with_capacity(calls.len());
+        for part in calls.split_inclusive(|call| self.is_pooled() && call.sql == COMMIT) {
+            answers.extend(self.pipeline(part)?);
+        }
+        Ok(answers)
+    }
+
+    fn pipeline(&self, calls: &[Call<'_>]) -> Result<Vec<Vec<Row>>, Failure> {
+        let forms = calls.iter().map(|call| self.prepare(call.sql)).collect::<Result<Vec<_>, _>>()?;
         wait(&self.runtime, self.timeout, async {
             let mut sent = Vec::with_capacity(calls.len());
-            for (call, statement) in calls.iter().zip(&statements) {
+            for (call, form) in calls.iter().zip(&forms) {
                 let mut answer = Box::pin(async move {
-                    let values: Vec<_> =
-                        call.values.iter().map(|value| value as &(dyn ToSql + Sync)).collect();
-                    self.client.query(statement, &values).await
+                    let values = call.values.iter().map(|value| value as &(dyn ToSql + Sync));
+                    match form {
+                        Form::Prepared(statement) => {
+                            self.client.query(statement, &values.collect::<Vec<_>>()).await
+                        }
+                        Form::Unnamed => {
+                            let types = call.values.iter().map(|value| value.1.clone());
+                            self.client.query_typed(call.sql, &values.zip(types).collect::<Vec<_>>()).await
+                        }
+                        Form::Script(sql) => self.client.batch_execute(sql).await.map(|()| Vec::new()),
+                    }
                 });
                 // The first poll queues the request. If that fails, no later call is sent, and so no COMMIT.
                 sent.push(match answer.as_mut().now_or_never() {
@@ -221,9 +296,18 @@ impl Connection {
         Ok(rows.first().ok_or_else(|| Failure::away("a statement has returned no row"))?.try_get(0)?)
     }
 
-    /// Runs statements without values.
+    /// Runs statements without values. A transaction has to begin with a [`Call`], which adds its settings.
     pub(super) fn execute(&self, sql: &'static str) -> Result<(), Failure> {
+        self.run_script(sql)
+    }
+
+    fn run_script(&self, sql: &str) -> Result<(), Failure> {
         wait(&self.runtime, self.timeout, self.client.batch_execute(sql))
+    }
+
+    /// Whether the connection goes through a pooler.
+    pub(super) fn is_pooled(&self) -> bool {
+        matches!(self.session, Session::Shared { .. })
     }
 
     /// Whether the server is a primary that accepts writes.
@@ -231,14 +315,20 @@ impl Connection {
         Ok(self.value::<String>("SELECT current_setting('transaction_read_only')")? == "off")
     }
 
-    fn prepare(&self, sql: &'static str) -> Result<Statement, Failure> {
-        let mut statements = self.statements.lock();
+    fn prepare(&self, sql: &'static str) -> Result<Form, Failure> {
+        let mut statements = match &self.session {
+            Session::Own(statements) => statements.lock(),
+            Session::Shared { settings } if [BEGIN, BEGIN_SNAPSHOT].contains(&sql) => {
+                return Ok(Form::Script(format!("{sql}; {settings}")));
+            }
+            Session::Shared { .. } => return Ok(Form::Unnamed),
+        };
         if let Some(known) = statements.get(sql) {
-            return Ok(known.clone());
+            return Ok(Form::Prepared(known.clone()));
         }
         let statement = wait(&self.runtime, self.timeout, self.client.prepare(sql))?;
         statements.insert(sql, statement.clone());
-        Ok(statement)
+        Ok(Form::Prepared(statement))
     }
 }
 
@@ -254,14 +344,16 @@ impl<'a> Call<'a> {
     }
 
     /// Adds the next value: `$1`, then `$2`.
-    pub(super) fn with(mut self, value: impl ToSql + Sync + 'a) -> Self {
-        self.values.push(Value(Box::new(value)));
+    pub(super) fn with<T: ToSql + Sync + 'a>(mut self, value: T) -> Self {
+        // With another type, the call fails when it is sent.
+        let kind = TYPES.into_iter().find(T::accepts).unwrap_or(Type::UNKNOWN);
+        self.values.push(Value(Box::new(value), kind));
         self
     }
 }
 
 /// A value that is hidden from the log. At the level `debug` the library logs all values, which are messages and credentials.
-struct Value<'a>(Box<dyn ToSql + Sync + 'a>);
+struct Value<'a>(Box<dyn ToSql + Sync + 'a>, Type);
 
 impl fmt::Debug for Value<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -5,7 +5,7 @@ use std::error::Error as _;
 use tokio_postgres::error::Severity;
 
 use super::schema::FORMAT;
-use crate::StorageError;
+use crate::{StorageError, x509};
 
 /// Why the database cannot be used. The texts are for operators, and never contain a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -17,8 +17,18 @@ pub enum DatabaseError {
     #[error("the database is not available: {0}")]
     Away(String),
     /// There is no TLS connection as `sslmode` demands it.
-    #[error("no TLS connection to the database: {0}; check storage.ca, and sslmode in storage.url")]
+    #[error("no TLS connection to the database: {0}; see `althing check database`")]
     Tls(String),
+    /// The server or the pooler accepts no further connection.
+    #[error(
+        "the database accepts no further connection: {0}; raise max_connections, or the limit of the user or the pooler"
+    )]
+    TooManyConnections(String),
+    /// Commits do not end, because no synchronous standby confirms them.
+    #[error(
+        "commits wait for a synchronous standby that does not answer; start it, or change synchronous_standby_names"
+    )]
+    NoStandby,
     /// The server refuses the user or the password.
     #[error("the database refuses the login: {0}; check the user, the password and pg_hba.conf")]
     Login(String),
@@ -75,6 +85,11 @@ impl DatabaseError {
     pub fn is_of_owner(&self) -> bool {
         matches!(self, DatabaseError::Unclaimed | DatabaseError::Foreign { .. } | DatabaseError::TakingOver)
     }
+
+    /// Whether the server works, but has no free connection.
+    pub(super) fn is_connection_limit(&self) -> bool {
+        matches!(self, DatabaseError::TooManyConnections(_))
+    }
 }
 
 impl From<&DatabaseError> for StorageError {
@@ -89,6 +104,8 @@ pub(super) struct Failure {
     pub(super) error: DatabaseError,
     /// The SQLSTATE (appendix A of PostgreSQL's manual), if the server has refused a statement and keeps the connection.
     pub(super) code: Option<String>,
+    /// Whether the server has not answered in time.
+    pub(super) is_timeout: bool,
 }
 
 impl Failure {
@@ -133,7 +150,7 @@ pub(super) fn optional<T>(result: Result<T, Failure>) -> Result<Option<T>, Failu
 
 impl From<DatabaseError> for Failure {
     fn from(error: DatabaseError) -> Self {
-        Failure { error, code: None }
+        Failure { error, code: None, is_timeout: false }
     }
 }
 
@@ -144,7 +161,10 @@ impl From<tokio_postgres::Error> for Failure {
             let why = error.source().map_or_else(|| kind.clone(), ToString::to_string);
             // The library does not export the kinds of its errors.
             return match kind.as_str() {
-                "error performing TLS handshake" => DatabaseError::Tls(why),
+                "error performing TLS handshake" => {
+                    let cause = error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>());
+                    DatabaseError::Tls(cause.map_or(why, x509::explain))
+                }
                 "authentication error" | "invalid configuration" => DatabaseError::Login(why),
                 _ => DatabaseError::Away(why),
             }
@@ -157,9 +177,14 @@ impl From<tokio_postgres::Error> for Failure {
             "3D000" => DatabaseError::NoDatabase(why),
             "42501" | "3F000" => DatabaseError::NoRights(why),
             "53100" => DatabaseError::DiskFull(why),
+            "53300" => DatabaseError::TooManyConnections(why),
+            // PgBouncer has one code for all its refusals.
+            "08P01" if why.contains("authentication failed") => DatabaseError::Login(why),
+            "08P01" if why.contains("no such database") => DatabaseError::NoDatabase(why),
+            "08P01" if why.contains("no more connections") => DatabaseError::TooManyConnections(why),
             _ => DatabaseError::Away(why),
         };
         let is_final = matches!(refusal.parsed_severity(), Some(Severity::Fatal | Severity::Panic));
-        Failure { error, code: (!is_final).then(|| code.to_owned()) }
+        Failure { error, code: (!is_final).then(|| code.to_owned()), is_timeout: false }
     }
 }

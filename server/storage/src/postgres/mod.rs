@@ -6,7 +6,7 @@
 //! | `store`       | the handle, and what its threads share                               |
 //! | `options`     | the options                                                          |
 //! | `url`         | libpq's connection strings                                           |
-//! | `tls`         | the check of the server's certificate                                |
+//! | `tls`         | the files and modes of TLS                                           |
 //! | `connection`  | a connection to the first host that accepts writes; round trips      |
 //! | `error`       | why the database cannot be used                                      |
 //! | `schema`      | creates and upgrades the tables                                      |
@@ -20,6 +20,9 @@
 //! | `writer`      | the thread that writes, and connects again after a failure           |
 //! | `writers`     | the row of each node: the result of an interrupted commit, and fences |
 //! | `reader`      | the threads that answer queries                                      |
+//! | `pool`        | the connections that these threads share                             |
+//! | `position`    | the file with the last transaction of the node                       |
+//! | `rewind`      | repairs a database that has lost commits                             |
 //! | `backup`      | reads all rows from one snapshot                                     |
 //! | `take_over`   | gives the database to another cluster                                |
 //! | `status`      | the state of the connection, durability and counters                 |
@@ -32,9 +35,12 @@ mod error;
 mod inspect;
 mod layout;
 mod options;
+mod pool;
+mod position;
 mod queue;
 mod reader;
 mod remote;
+mod rewind;
 mod schema;
 mod split;
 mod status;

@@ -22,7 +22,9 @@ pub struct PostgresOptions {
     pub password_file: Option<PathBuf>,
     /// A PEM file with the authorities of the server's certificate. With it, `sslmode` is `verify-full` by default.
     pub ca: Option<PathBuf>,
-    /// Number of connections for queries. One more writes.
+    /// A file in which the node notes its last transaction. With it, a node notices at its start that the database has gone back.
+    pub position_file: Option<PathBuf>,
+    /// Maximum number of connections for queries. One more writes.
     pub readers: usize,
     /// Maximum number of waiting changes, and of waiting queries. Beyond it requests fail with [`StorageError::Busy`].
     pub queue: usize,
@@ -43,6 +45,7 @@ impl PostgresOptions {
             url: url.into(),
             password_file: None,
             ca: None,
+            position_file: None,
             readers: 4,
             queue: 16_384,
             batch: 512,

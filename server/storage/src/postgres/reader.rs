@@ -2,7 +2,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -24,6 +23,9 @@ const GROUP: usize = 32;
 /// An idle thread wakes up this often, for nothing.
 const IDLE_TIME: Duration = Duration::from_secs(3_600);
 
+/// Time between two attempts to open a connection, if there is none and no query waits.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
 /// A query that waits.
 pub(super) struct Read {
     pub(super) query: Query,
@@ -42,13 +44,11 @@ impl Read {
 pub(super) struct Reader<'a> {
     shared: &'a Shared,
     reads: Vec<Read>,
-    /// With the [`Shared::generation`] in which it was opened.
-    connection: Option<(u64, Arc<Connection>)>,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
-        Reader { shared, reads: Vec::new(), connection: None }
+        Reader { shared, reads: Vec::new() }
     }
 
     /// Runs until the queue is closed, and is empty or cannot be answered.
@@ -56,9 +56,11 @@ impl<'a> Reader<'a> {
         let (queue, mut failures) = (&self.shared.reads, 0_u32);
         loop {
             let is_closed = queue.is_closed();
-            queue.take(&mut self.reads, GROUP, Instant::now() + IDLE_TIME);
+            let idle_time = if self.shared.has_query_problem() { RETRY_DELAY } else { IDLE_TIME };
+            queue.take(&mut self.reads, GROUP, Instant::now() + idle_time);
             self.reads.retain(|read| !read.reply.is_closed());
             if is_closed && (self.reads.is_empty() || failures > 0) {
+                self.shared.pool.close();
                 // Their callers learn that the store is closed.
                 return drop(queue.take_if(|_| true));
             }
@@ -70,7 +72,7 @@ impl<'a> Reader<'a> {
                 failures = 0;
                 continue;
             };
-            (self.connection, failures) = (None, failures.saturating_add(1));
+            failures = failures.saturating_add(1);
             let now = Instant::now();
             let expired = self.reads.extract_if(.., |read| read.deadline <= now);
             for read in expired.chain(queue.take_if(|read| read.deadline <= now)) {
@@ -82,10 +84,21 @@ impl<'a> Reader<'a> {
 
     fn step(&mut self) -> Result<(), StorageError> {
         if self.reads.is_empty() {
+            // A node that is not ready gets no queries, so it has to find out by itself that it can answer again.
+            if self.shared.has_query_problem()
+                && let Ok(loan) = self.shared.borrow()
+            {
+                loan.give_back();
+            }
             return Ok(());
         }
         let writing = self.shared.writing()?;
-        self.answer_all(writing).map_err(|failure| {
+        let answered = self.shared.borrow().and_then(|loan| {
+            self.answer_all(&loan.connection, writing)?;
+            loan.give_back();
+            Ok(())
+        });
+        answered.map_err(|failure| {
             let error = StorageError::from(&failure.error);
             if failure.is_rejection() {
                 // A damaged page. Repeating the queries would make all later ones fail with them.
@@ -96,19 +109,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// The open connection, unless the writer has connected since: the primary may be another server then.
-    fn connect(&mut self) -> Result<Arc<Connection>, Failure> {
-        let generation = self.shared.generation.load(Ordering::SeqCst);
-        let connection = match self.connection.take().filter(|(opened, _)| *opened == generation) {
-            Some((_, connection)) => connection,
-            None => Arc::new(self.shared.connector.connect()?),
-        };
-        self.connection = Some((generation, Arc::clone(&connection)));
-        Ok(connection)
-    }
-
-    fn answer_all(&mut self, writing: Writing) -> Result<(), Failure> {
-        let (connection, remote) = (self.connect()?, Remote::new(false));
+    fn answer_all(&mut self, connection: &Arc<Connection>, writing: Writing) -> Result<(), Failure> {
+        let remote = Remote::new(false);
         let rows = Rows::remote(remote.clone());
         let mut begin = vec![Call::new(BEGIN_SNAPSHOT), writing.find_batch()];
         let mut width = GROUP;
@@ -121,7 +123,7 @@ impl<'a> Reader<'a> {
                 remote.reset(None);
             } else if remote.bytes() > MAX_FETCHED_BYTES {
                 // The queries go on one at a time. One that is too large by itself waits for each of its pages.
-                remote.reset((width == 1).then(|| Arc::clone(&connection)));
+                remote.reset((width == 1).then(|| Arc::clone(connection)));
                 width = 1;
             } else {
                 let is_first = !begin.is_empty();
@@ -129,7 +131,7 @@ impl<'a> Reader<'a> {
                     counters.query_round_trips += 1;
                     counters.misses += u64::from(!is_first);
                 });
-                let fetched = tables::fetch(&connection, std::mem::take(&mut begin), &wanted)?;
+                let fetched = tables::fetch(connection, std::mem::take(&mut begin), &wanted)?;
                 if is_first {
                     Writing::check(fetched.answers.last())?;
                 }

@@ -113,12 +113,26 @@ pub(super) fn upgrade(connection: &Connection, found: u32, slots: u32) -> Result
 }
 
 fn set_format(connection: &Connection, from: i64, step: &Step) -> Result<(), Failure> {
-    connection.execute(BEGIN)?;
+    connection.query(Call::new(BEGIN))?;
     // Without a row, another node has made this step.
     if !connection.query(Call::new(SET_FORMAT).with(from))?.is_empty() {
         step.rows.iter().try_for_each(|sql| connection.execute(sql))?;
     }
     connection.execute(COMMIT)
+}
+
+/// Runs `work` in a transaction that has locked `althing_meta`.
+pub(super) fn transact<T>(
+    connection: &Connection,
+    work: impl Fn(Meta) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let attempt = || -> Result<T, Failure> {
+        let answers = connection.round_trip(&[Call::new(BEGIN), Call::new(LOCK_META)])?;
+        let result = work(Meta::of(answers.last().map(Vec::as_slice).unwrap_or_default())?)?;
+        connection.execute(COMMIT)?;
+        Ok(result)
+    };
+    repeat(|| attempt().or_else(|failure| roll_back(connection, failure)))
 }
 
 /// Ends a transaction in which the server has refused a statement, and returns the failure.

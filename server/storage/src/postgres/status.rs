@@ -7,6 +7,11 @@ const DURABILITY: &str = "SELECT current_setting('fsync'), current_setting('sync
                           current_setting('synchronous_standby_names'), (SELECT count(*) FROM pg_stat_replication)";
 const SIZE: &str = "SELECT pg_total_relation_size('althing_hot') + pg_total_relation_size('althing_cold')";
 
+/// Whether a commit of a node has waited for a standby for two seconds. It goes on waiting after its connection has ended.
+const AWAITS_STANDBY: &str = "SELECT EXISTS (SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep' \
+                              AND datname = current_database() AND application_name = current_setting('application_name') \
+                              AND query_start < now() - interval '2 seconds')";
+
 /// The state of the database, as this node sees it. It is updated each second.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
@@ -14,6 +19,8 @@ pub struct Status {
     pub is_connected: bool,
     /// Why it is not; `None` before the first attempt.
     pub problem: Option<DatabaseError>,
+    /// Why no connection for queries can be opened, if none is open.
+    pub query_problem: Option<DatabaseError>,
     /// Name and port of the last host to which it was attached.
     pub host: String,
     /// `None` if the server does not tell.
@@ -27,6 +34,8 @@ pub struct Status {
     /// How often the database has come back without changes that this node had acknowledged. The numbers of these messages are
     /// given out again.
     pub losses: u64,
+    /// Whether it had also lost such changes of an earlier process of this node.
+    pub has_lost_before_start: bool,
 }
 
 /// The settings of the server that decide what a commit survives.
@@ -112,6 +121,14 @@ pub(super) fn read_durability(connection: &Connection, hosts: usize) -> Result<O
         standbys: u32::try_from(row.try_get::<_, i64>(3)?).unwrap_or(u32::MAX),
         hosts,
     }))
+}
+
+/// Fails with [`DatabaseError::NoStandby`] if commits of nodes are stuck.
+pub(super) fn check_standby(connection: &Connection) -> Result<(), Failure> {
+    match optional(connection.value(AWAITS_STANDBY))? {
+        Some(true) => Err(DatabaseError::NoStandby.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Asks the server for the size of the rows.

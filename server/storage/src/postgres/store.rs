@@ -15,6 +15,8 @@ use super::batch::Waiting;
 use super::connection::{Connection, Connector, on_own_thread, spawn};
 use super::error::{DatabaseError, Failure};
 use super::options::PostgresOptions;
+use super::pool::{Loan, Pool};
+use super::position::PositionFile;
 use super::queue::Queue;
 use super::reader::{Read, Reader};
 use super::status::{Counters, Durability, Status};
@@ -39,8 +41,7 @@ pub(super) struct Shared {
     pub(super) attach_requests: Mutex<Vec<AttachRequest>>,
     /// The last commit of the writer; `None` while the database is not that of this node.
     pub(super) writing: Mutex<Option<Writing>>,
-    /// Counts how often the writer has attached.
-    pub(super) generation: AtomicU64,
+    pub(super) pool: Pool,
     /// Locked while a backup is read.
     pub(super) backup: Arc<tokio::sync::Mutex<()>>,
     status: watch::Sender<Status>,
@@ -81,8 +82,34 @@ impl Shared {
             tracing::info!(host, "connected to the database");
         }
         self.update(|status| {
-            (status.is_connected, status.problem, status.host) = (true, None, host.to_owned())
+            (status.is_connected, status.problem, status.host) = (true, None, host.to_owned());
+            status.query_problem = None;
         });
+    }
+
+    /// Takes a connection for queries, and notes in the status whether there is one.
+    pub(super) fn borrow(&self) -> Result<Loan<'_>, Failure> {
+        // The writer gets the next connection that is free.
+        if let Some(error) = self.problem().filter(DatabaseError::is_connection_limit) {
+            return Err(error.into());
+        }
+        let loan = self.pool.borrow(&self.connector);
+        let problem = loan.as_ref().err().map(|failure| failure.error.clone());
+        let (is_new, is_connected) = {
+            let status = self.status.borrow();
+            (status.query_problem != problem, status.is_connected)
+        };
+        if is_new {
+            if let Some(error) = problem.as_ref().filter(|_| is_connected) {
+                tracing::warn!(%error, "there is no connection for queries; requests wait");
+            }
+            self.update(|status| status.query_problem = problem);
+        }
+        loan
+    }
+
+    pub(super) fn has_query_problem(&self) -> bool {
+        self.status.borrow().query_problem.is_some()
     }
 
     pub(super) fn set_problem(&self, error: DatabaseError) {
@@ -123,13 +150,14 @@ impl Postgres {
     /// # Errors
     /// [`DatabaseError::Settings`] if the URL is wrong, or a file cannot be read.
     pub fn start(options: PostgresOptions) -> Result<Arc<Self>, DatabaseError> {
+        let position = options.position_file.as_deref().map(PositionFile::open).transpose()?;
         let shared = Arc::new(Shared {
             connector: Connector::new(&options)?,
             changes: Queue::new(options.queue),
             reads: Queue::new(options.queue),
             attach_requests: Mutex::default(),
             writing: Mutex::default(),
-            generation: AtomicU64::new(0),
+            pool: Pool::default(),
             backup: Arc::default(),
             status: watch::Sender::new(Status::default()),
             counters: Mutex::default(),
@@ -142,7 +170,7 @@ impl Postgres {
             spawn("store-read", move || Reader::new(&shared).run())?;
         }
         spawn("store-write", move || {
-            Writer::new(&shared).run();
+            Writer::new(&shared, position).run();
             drop(running);
         })?;
         Ok(Arc::new(store))
@@ -219,7 +247,12 @@ impl Postgres {
         work: impl FnOnce(&Connection) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, DatabaseError> {
         let shared = Arc::clone(&self.shared);
-        on_own_thread(move || work(&shared.connector.connect()?)).await
+        on_own_thread(move || match shared.connector.connect() {
+            // A fence must not wait for a free connection. The borrowed one is closed afterwards.
+            Err(failure) if failure.error.is_connection_limit() => work(&shared.borrow()?.connection),
+            opened => work(&opened?),
+        })
+        .await
     }
 
     /// Whether the database has reported a full disk in the last seconds.

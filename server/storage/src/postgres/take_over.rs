@@ -3,16 +3,16 @@
 //! Rows name sessions by their positions in the route log of a cluster, and the log of the new one begins again. So these rows are
 //! converted as in a restore. Until that is done, no node can attach.
 
-use super::connection::{BEGIN, COMMIT, Call, Connection};
+use super::connection::{Call, Connection};
 use super::error::{DatabaseError, Failure};
 use super::layout::KeyRange;
-use super::schema::{self, LOCK_META, Meta, repeat, roll_back};
+use super::rewind;
+use super::schema::{self, Meta, transact};
 use super::tables::{self, Scan};
 use crate::concerns::keyspaces;
 use crate::keyspace::Keyspace;
 
 const BEGIN_TAKE_OVER: &str = "UPDATE althing_meta SET owner = $1, is_taking_over = true";
-const END_TAKE_OVER: &str = "UPDATE althing_meta SET is_taking_over = false WHERE owner = $1";
 
 /// Waits for the open transactions of the old nodes. Without their rows they can begin no other.
 const DELETE_WRITERS: &str = "DELETE FROM althing_writers";
@@ -29,6 +29,7 @@ pub(super) fn take_over(connection: &Connection, owner: u128, slots: u32) -> Res
     transact(connection, |meta| {
         if meta.owner != Some(owner) {
             connection.round_trip(&[Call::new(BEGIN_TAKE_OVER).with(&id), Call::new(DELETE_WRITERS)])?;
+            rewind::cancel(connection)?;
         }
         Ok(())
     })?;
@@ -48,19 +49,13 @@ pub(super) fn take_over(connection: &Connection, owner: u128, slots: u32) -> Res
             changed += step.changed;
         }
     }
-    transact(connection, |_| connection.query(Call::new(END_TAKE_OVER).with(&id)).map(drop))?;
+    // The database may have been restored too, and no node is left that would notice. The repair ends the take-over.
+    transact(connection, |meta| match meta.is_taking_over && meta.owner == Some(owner) {
+        true => rewind::schedule(connection),
+        false => Ok(()),
+    })?;
+    rewind::complete(connection, owner)?;
     Ok(changed)
-}
-
-/// Runs `work` in a transaction that has locked `althing_meta`.
-fn transact<T>(connection: &Connection, work: impl Fn(Meta) -> Result<T, Failure>) -> Result<T, Failure> {
-    let attempt = || -> Result<T, Failure> {
-        let answers = connection.round_trip(&[Call::new(BEGIN), Call::new(LOCK_META)])?;
-        let result = work(Meta::of(answers.last().map(Vec::as_slice).unwrap_or_default())?)?;
-        connection.execute(COMMIT)?;
-        Ok(result)
-    };
-    repeat(|| attempt().or_else(|failure| roll_back(connection, failure)))
 }
 
 struct Converted {

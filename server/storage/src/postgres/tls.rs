@@ -3,22 +3,19 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::error::DatabaseError;
+use crate::x509::{self, Authorities, SUPPORTED_KEYS, Verifier};
 
 /// libpq's `sslmode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TlsMode {
     Disable,
-    /// TLS if it works, with any certificate.
+    /// TLS if the server offers it, with any certificate. Unlike in libpq, a failed handshake does not lead to plain text.
     Prefer,
     /// TLS with any certificate.
     Require,
@@ -31,6 +28,8 @@ pub(super) enum TlsMode {
 /// The options for TLS.
 pub(super) struct Tls {
     pub(super) mode: TlsMode,
+    /// Whether TLS 1.2 is refused.
+    pub(super) needs_tls13: bool,
     /// The authorities; `None` for those of the system.
     pub(super) ca: Option<PathBuf>,
     /// The certificate with which the node logs in.
@@ -39,112 +38,83 @@ pub(super) struct Tls {
     pub(super) key: Option<PathBuf>,
 }
 
+/// The TLS of one connection.
+pub(super) struct Handshake {
+    pub(super) connector: MakeRustlsConnect,
+    /// Tells whether there was a handshake. Behind a pooler, the server does not know.
+    pub(super) verifier: Arc<Verifier>,
+}
+
 impl Tls {
     /// Reads the files. Each connection does so, because certificates are renewed.
-    pub(super) fn connector(&self) -> Result<MakeRustlsConnect, DatabaseError> {
-        self.config().map(MakeRustlsConnect::new).map_err(DatabaseError::Settings)
+    pub(super) fn handshake(&self) -> Result<Handshake, DatabaseError> {
+        self.read().map_err(DatabaseError::Settings)
     }
 
-    fn config(&self) -> Result<ClientConfig, String> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+    fn read(&self) -> Result<Handshake, String> {
         let is_verified = matches!(self.mode, TlsMode::VerifyCa | TlsMode::VerifyFull);
-        let verifier = Verifier {
-            roots: is_verified.then(|| self.roots()).transpose()?,
-            checks_name: self.mode == TlsMode::VerifyFull,
-            algorithms: provider.signature_verification_algorithms,
-        };
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+        let authorities = is_verified.then(|| self.authorities().map(Arc::new)).transpose()?;
+        let verifier = Verifier::new(authorities, self.mode == TlsMode::VerifyFull);
+        let versions =
+            if self.needs_tls13 { &[&rustls::version::TLS13][..] } else { rustls::DEFAULT_VERSIONS };
+        let builder = verifier.client(versions).map_err(|error| error.to_string())?;
         let mut config = match (&self.certificate, &self.key) {
-            (Some(certificate), Some(path)) => {
-                let key = PrivateKeyDer::from_pem_file(path)
-                    .map_err(|error| format!("cannot read the key {}: {error}", path.display()))?;
-                let config = builder.with_client_auth_cert(certificates(certificate)?, key);
-                config.map_err(|error| format!("cannot use the key {}: {error}", path.display()))?
-            }
+            (Some(certificate), Some(key)) => builder
+                .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own_pair(certificate, key)?))),
             _ => builder.with_no_client_auth(),
         };
         // Needed for `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(config)
+        Ok(Handshake { connector: MakeRustlsConnect::new(config), verifier })
     }
 
-    fn roots(&self) -> Result<RootCertStore, String> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &self.ca {
-            Some(path) => certificates(path)?,
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        match &self.ca {
-            _ if !roots.is_empty() => Ok(roots),
-            Some(path) => Err(format!("{} has no certificate of an authority", path.display())),
-            None => Err("the system knows no certificate authority: set storage.ca".to_owned()),
+    fn authorities(&self) -> Result<Authorities, String> {
+        let Some(path) = &self.ca else {
+            let known = Some(Authorities::of_system()).filter(|known| !known.roots().is_empty());
+            return known
+                .ok_or_else(|| "the system knows no certificate authority: set storage.ca".to_owned());
+        };
+        let mut authorities = Authorities::none();
+        // The bundle of a system can have certificates that rustls cannot read.
+        match certificates(path)?.into_iter().filter_map(|der| authorities.add(der).ok()).count() {
+            0 => Err(format!("{} has no certificate of an authority", path.display())),
+            _ => Ok(authorities),
         }
     }
+}
+
+/// The certificate with which the node logs in. rustls would refuse one of version 1, which only the server has to accept.
+fn own_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
+    let unusable = |why: &str| format!("cannot use the key {}: {why}", key.display());
+    let content = std::fs::read(key).map_err(|error| unusable(&error.to_string()))?;
+    if content.windows(b"ENCRYPTED".len()).any(|word| word == b"ENCRYPTED") {
+        return Err(unusable(
+            "it has a passphrase; write it without one, with `openssl pkey -in OLD -out NEW`",
+        ));
+    }
+    // As libpq. The texts of these errors could quote the key.
+    let private = PrivateKeyDer::from_pem_slice(&content).or_else(|_| PrivateKeyDer::try_from(content));
+    let private = private.map_err(|_| unusable("it is neither PEM nor DER"))?;
+    let signing =
+        rustls::crypto::ring::sign::any_supported_type(&private).map_err(|_| unusable(SUPPORTED_KEYS))?;
+    let chain = certificates(certificate)?;
+    if chain.first().and_then(|leaf| x509::public_key(leaf).ok()) != signing.public_key() {
+        return Err(unusable(&format!(
+            "it is not that of the first certificate in {}",
+            certificate.display()
+        )));
+    }
+    Ok(CertifiedKey::new(chain, signing))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    CertificateDer::pem_file_iter(path)
-        .and_then(|certificates| certificates.collect())
-        .map_err(|error| format!("cannot read the certificate {}: {error}", path.display()))
-}
-
-/// Checks as much of the server's certificate as the mode demands.
-#[derive(Debug)]
-struct Verifier {
-    /// `None` accepts any certificate.
-    roots: Option<RootCertStore>,
-    checks_name: bool,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            let parsed = ParsedCertificate::try_from(certificate)?;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?;
-            if self.checks_name {
-                verify_server_name(&parsed, name)?;
-            }
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+    let unreadable = |why: &str| format!("cannot read the certificate {}: {why}", path.display());
+    let content = std::fs::read(path).map_err(|error| unreadable(&error.to_string()))?;
+    // The text of the error would quote a line, and the file may have the key too.
+    let found = CertificateDer::pem_slice_iter(&content).collect::<Result<Vec<_>, _>>().unwrap_or_default();
+    if found.is_empty() {
+        Err(unreadable("it is not in PEM; convert it with `openssl x509`"))
+    } else {
+        Ok(found)
     }
 }

@@ -33,6 +33,16 @@ pub(super) struct Host {
     pub(super) port: u16,
 }
 
+impl Host {
+    /// Whether it is on the machine of the node.
+    pub(super) fn is_local(&self) -> bool {
+        match self.address.or_else(|| self.name.parse().ok()) {
+            Some(address) => address.is_loopback(),
+            None => self.name == "localhost" || self.name.starts_with('/'),
+        }
+    }
+}
+
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.name.contains(':') {
@@ -85,6 +95,7 @@ impl Target {
         if !matches!(wanted.as_deref(), None | Some("any" | "read-write" | "primary")) {
             return Err("target_session_attrs must be read-write: all requests go to the primary".to_owned());
         }
+        translate(&mut pairs)?;
         let (hosts, tls) = (take_hosts(&mut pairs)?, take_tls(&mut pairs, options.ca.clone())?);
         let quoted = |value: &str| value.replace('\\', "\\\\").replace('\'', "\\'");
         let rest: Vec<_> = pairs.iter().map(|(key, value)| format!("{key}='{}'", quoted(value))).collect();
@@ -166,6 +177,50 @@ fn pairs_of_text(mut text: &str) -> Option<Pairs> {
     Some(pairs)
 }
 
+/// Handles the options of libpq that tokio-postgres does not know. One that would make a connection safer is never ignored.
+fn translate(pairs: &mut Pairs) -> Result<(), String> {
+    for (key, value) in std::mem::take(pairs) {
+        let refused = |advice: &str| Err(format!("the option {key} is not supported{advice}"));
+        match (key.as_str(), value.as_str()) {
+            // These are the defaults, or have no effect: the node sends no text, and never uses GSSAPI.
+            ("client_encoding" | "sslcompression" | "krbsrvname" | "gsslib" | "gssdelegation", _)
+            | ("gssencmode", "disable" | "prefer")
+            | ("sslsni", "1")
+            | ("sslcertmode", "allow")
+            | ("requiressl", "0")
+            | ("ssl_max_protocol_version", "TLSv1.3") => {}
+            // The full name of such an option wins.
+            ("ssl", "true") | ("requiressl", "1") => {
+                pairs.entry("sslmode".to_owned()).or_insert_with(|| "require".to_owned());
+            }
+            ("fallback_application_name", _) => {
+                pairs.entry("application_name".to_owned()).or_insert(value);
+            }
+            ("keepalives_count", _) => {
+                pairs.insert("keepalives_retries".to_owned(), value);
+            }
+            ("passfile", _) => return refused(": use storage.password_file"),
+            ("service", _) => return refused(": write the options of the service into the URL"),
+            ("sslpassword", _) => {
+                return refused(": write the key without a passphrase, with `openssl pkey`");
+            }
+            (
+                "gssencmode" | "sslsni" | "sslcertmode" | "ssl" | "requiressl" | "ssl_max_protocol_version",
+                _,
+            ) => {
+                return refused(" with this value");
+            }
+            ("sslcrl" | "sslcrldir" | "requirepeer" | "require_auth" | "replication", _) => {
+                return refused("");
+            }
+            _ => {
+                pairs.insert(key, value);
+            }
+        }
+    }
+    Ok(())
+}
+
 fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, String> {
     let mut list = |key: &str| -> Vec<String> {
         pairs.remove(key).map_or_else(Vec::new, |list| list.split(',').map(str::to_owned).collect())
@@ -181,6 +236,11 @@ fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, String> {
         let [name, address, port] =
             [names.get(index), addresses.get(index), ports.get(index).or(ports.first())]
                 .map(|text| text.map(String::as_str).filter(|text| !text.is_empty()));
+        if name.is_some_and(|name| name.starts_with('@')) {
+            return Err(
+                "abstract Unix sockets are not supported: name the directory of the socket".to_owned()
+            );
+        }
         Ok(Host {
             name: name.or(address).unwrap_or(DEFAULT_HOST).to_owned(),
             address: address
@@ -220,11 +280,15 @@ fn take_tls(pairs: &mut Pairs, ca: Option<PathBuf>) -> Result<Tls, String> {
             return Err("sslmode must be disable, prefer, require, verify-ca or verify-full".to_owned());
         }
     };
-    match (pairs.remove("sslcert"), pairs.remove("sslkey")) {
-        (Some(certificate), Some(key)) => {
-            Ok(Tls { mode, ca, certificate: Some(certificate.into()), key: Some(key.into()) })
-        }
-        (None, None) => Ok(Tls { mode, ca, certificate: None, key: None }),
-        _ => Err("sslcert and sslkey belong together".to_owned()),
+    let needs_tls13 =
+        match pairs.remove("ssl_min_protocol_version").map(|name| name.to_lowercase()).as_deref() {
+            None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => false,
+            Some("tlsv1.3") => true,
+            Some(_) => return Err("ssl_min_protocol_version must be TLSv1.2 or TLSv1.3".to_owned()),
+        };
+    let [certificate, key] = ["sslcert", "sslkey"].map(|name| pairs.remove(name).map(PathBuf::from));
+    if certificate.is_some() != key.is_some() {
+        return Err("sslcert and sslkey belong together".to_owned());
     }
+    Ok(Tls { mode, needs_tls13, ca, certificate, key })
 }

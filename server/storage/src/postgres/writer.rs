@@ -2,7 +2,6 @@
 //! failure. No failure ends it: changes wait until their deadlines.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use althing_cluster::disk::SpaceLevel;
@@ -10,12 +9,13 @@ use althing_cluster::disk::SpaceLevel;
 use super::batch::Waiting;
 use super::connection::{BEGIN, COMMIT, Call, Connection, ROLLBACK};
 use super::error::{DatabaseError, Failure};
+use super::position::PositionFile;
 use super::schema::roll_back;
-use super::status;
 use super::store::Shared;
 use super::tables::{self, Wanted};
 use super::transaction::Transaction;
-use super::writers::{Attaching, History, Identity, Writing};
+use super::writers::{Attaching, History, Identity, Known, Writing};
+use super::{rewind, status};
 use crate::StorageError;
 use crate::embedded::keys;
 
@@ -43,6 +43,7 @@ pub(super) struct Writer<'a> {
     connection: Option<Connection>,
     /// `None` until this process has attached.
     writing: Option<Writing>,
+    position: Option<PositionFile>,
     /// Whether a commit was interrupted, and its result is not known yet.
     is_unsure: bool,
     /// The batch after which lost commits were last reported.
@@ -61,7 +62,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(shared: &'a Shared) -> Self {
+    pub(super) fn new(shared: &'a Shared, position: Option<PositionFile>) -> Self {
         let now = Instant::now();
         Writer {
             shared,
@@ -69,6 +70,7 @@ impl<'a> Writer<'a> {
             identity: None,
             connection: None,
             writing: None,
+            position,
             is_unsure: false,
             lost_after: None,
             failures: 0,
@@ -169,15 +171,9 @@ impl<'a> Writer<'a> {
         self.shared.count(|counters| counters.connects += 1);
         // A database that was emptied while the node runs is not taken for a new one.
         identity.may_claim &= self.writing.is_none();
-        let (slots, known) = (self.shared.options.slots, self.writing.map(|writing| writing.batch));
-        let attaching = Attaching::begin(&connection, identity, slots, known, self.is_unsure)?;
-        if attaching.history == History::Lost && std::mem::replace(&mut self.lost_after, known) != known {
-            tracing::error!(
-                host = connection.host,
-                "the database has lost changes that were acknowledged; use a synchronous standby, and keep fsync on"
-            );
-            self.shared.update(|status| status.losses += 1);
-        }
+        // A commit that waits for a standby keeps its locks, so the next steps would only report a timeout.
+        status::check_standby(&connection)?;
+        let attaching = self.begin_attaching(&connection, identity)?;
         attaching.confirm(&connection)?;
         self.settle(attaching.writing, attaching.history == History::Committed);
         if attaching.is_fenced {
@@ -185,7 +181,8 @@ impl<'a> Writer<'a> {
         }
         let is_old = |change: &Waiting| (1..identity.incarnation.0).contains(&change.incarnation.0);
         self.refuse_if(is_old, &(&DatabaseError::Fenced).into());
-        self.shared.generation.fetch_add(1, Ordering::SeqCst);
+        // The primary may be another server now.
+        self.shared.pool.clear();
         self.read_state(&connection, Vec::new())?;
         self.read_settings(&connection)?;
         self.shared.set_connected(&connection.host);
@@ -193,10 +190,47 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    /// Locks the row of the node. If the database has lost commits, it is repaired first.
+    fn begin_attaching(&mut self, connection: &Connection, identity: Identity) -> Result<Attaching, Failure> {
+        let known = match self.writing {
+            Some(writing) => Known::Seen { batch: writing.batch, is_unsure: self.is_unsure },
+            None => Known::Noted(self.position.as_ref().and_then(|file| file.read(identity)).unwrap_or(0)),
+        };
+        let slots = self.shared.options.slots;
+        rewind::complete(connection, identity.owner)?;
+        let attaching = Attaching::begin(connection, identity, slots, known)?;
+        if attaching.history != History::Lost {
+            return Ok(attaching);
+        }
+        let batch = Some(attaching.writing.batch);
+        if std::mem::replace(&mut self.lost_after, batch) != batch {
+            tracing::error!(
+                host = connection.host,
+                "the database has lost changes that were acknowledged; unless you have restored it, use a synchronous standby, and \
+                 keep fsync on"
+            );
+            self.shared.update(|status| match known {
+                Known::Seen { .. } => status.losses += 1,
+                Known::Noted(_) => status.has_lost_before_start = true,
+            });
+        }
+        if attaching.is_repaired {
+            return Ok(attaching);
+        }
+        connection.execute(ROLLBACK)?;
+        tracing::info!("giving all rosters new versions, and deleting the records of streams");
+        rewind::begin(connection, identity.owner, identity.node)?;
+        rewind::complete(connection, identity.owner)?;
+        Attaching::begin(connection, identity, slots, known)
+    }
+
     /// Answers the changes of a committed transaction, or lets those of a failed one wait again.
     fn settle(&mut self, writing: Writing, is_committed: bool) {
         (self.writing, self.is_unsure) = (Some(writing), false);
         *self.shared.writing.lock() = Some(writing);
+        if let Some(position) = &mut self.position {
+            position.write(writing);
+        }
         if !is_committed {
             return self.changes.iter_mut().for_each(|change| change.result = None);
         }
@@ -212,7 +246,12 @@ impl<'a> Writer<'a> {
     fn detach(&mut self, error: DatabaseError) {
         self.connection = None;
         self.failures = self.failures.saturating_add(1);
+        let is_at_limit = error.is_connection_limit();
         self.shared.set_problem(error);
+        // The database frees the place of a closed connection a moment later, so the first refusal means nothing.
+        if is_at_limit && self.failures > 2 {
+            self.shared.pool.clear();
+        }
     }
 
     fn refuse_if(&mut self, is_refused: impl Fn(&Waiting) -> bool, error: &StorageError) {

@@ -13,7 +13,7 @@ use super::error::{DatabaseError, Failure};
 use super::schema::{self, Meta, SHARE_META, repeat, roll_back};
 
 const CLAIM: &str = "UPDATE althing_meta SET owner = $1 WHERE owner IS NULL";
-const LOCK: &str = "SELECT batch, fenced FROM althing_writers WHERE node = $1 FOR UPDATE";
+const LOCK: &str = "SELECT batch, fenced, incarnation FROM althing_writers WHERE node = $1 FOR UPDATE";
 const CONFIRM: &str = "INSERT INTO althing_writers VALUES ($1, $2, 0, $3, now()) ON CONFLICT (node) \
                        DO UPDATE SET incarnation = excluded.incarnation, batch = excluded.batch, seen = excluded.seen";
 const ADVANCE: &str = "UPDATE althing_writers SET batch = batch + $4, seen = now() \
@@ -22,6 +22,10 @@ const LEAVE: &str = "UPDATE althing_writers SET seen = NULL WHERE node = $1 AND 
 const HAS_BATCH: &str = "SELECT batch FROM althing_writers WHERE node = $1 AND batch >= $2";
 const FENCE: &str = "INSERT INTO althing_writers VALUES ($1, 0, $2, 0, NULL) ON CONFLICT (node) \
                      DO UPDATE SET fenced = GREATEST(althing_writers.fenced, excluded.fenced)";
+const MARK_OTHERS: &str =
+    "UPDATE althing_writers SET fenced = GREATEST(fenced, incarnation), incarnation = $2 WHERE node <> $1";
+const MARK_OWN: &str = "INSERT INTO althing_writers VALUES ($1, $2, 0, 0, NULL) ON CONFLICT (node) \
+                        DO UPDATE SET incarnation = $2 WHERE althing_writers.incarnation <> $2 RETURNING node";
 const LAST_SEEN: &str =
     "SELECT extract(epoch FROM now() - max(seen))::float8 FROM althing_writers WHERE incarnation > fenced";
 
@@ -30,6 +34,10 @@ pub(super) const LOCK_ALL_WRITERS: &str = "SELECT node FROM althing_writers ORDE
 
 /// A new process adds this to `batch`. The process before it cannot take that for a commit of its own.
 const NEW_PROCESS_STEP: i64 = 2;
+
+/// Takes the place of the incarnation when a repair begins, until the node attaches again. So the database is repaired once, and
+/// not once by each node that misses commits.
+const REPAIRED: i64 = -1;
 
 /// The node that uses the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,22 +115,31 @@ pub(super) enum History {
     Lost,
 }
 
+/// What a node knows of its transactions before it attaches.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Known {
+    /// The process has not attached yet. An earlier one has committed at least this batch.
+    Noted(i64),
+    /// The process has seen this batch committed. If it is unsure, the next one may have been committed too.
+    Seen { batch: i64, is_unsure: bool },
+}
+
 /// An open transaction that has locked the row of the node.
 pub(super) struct Attaching {
     pub(super) writing: Writing,
     pub(super) history: History,
     pub(super) is_fenced: bool,
+    /// Whether the database was repaired since the node has last attached.
+    pub(super) is_repaired: bool,
 }
 
 impl Attaching {
-    /// Checks owner and format, and waits until an earlier transaction of the node has ended. `known` is the last batch that this
-    /// process has seen committed, and `is_unsure` whether a later one may have been committed.
+    /// Checks owner and format, and waits until an earlier transaction of the node has ended.
     pub(super) fn begin(
         connection: &Connection,
         identity: Identity,
         slots: u32,
-        known: Option<i64>,
-        is_unsure: bool,
+        known: Known,
     ) -> Result<Self, Failure> {
         let meta = Meta::read(connection)?;
         meta.check_owner(identity.owner, identity.may_claim)?;
@@ -136,16 +153,22 @@ impl Attaching {
         let (own, meta) = (answers.pop().unwrap_or_default(), Meta::of(&answers.pop().unwrap_or_default())?);
         meta.check_owner(identity.owner, false)?;
         let column = |index: usize| own.first().map_or(Ok(0), |row| row.try_get::<_, i64>(index));
-        let (found, fenced) = (column(0)?, column(1)?);
+        let (found, fenced, is_repaired) = (column(0)?, column(1)?, column(2)? == REPAIRED);
         let (batch, history) = match known {
-            None => (found + NEW_PROCESS_STEP, History::AsKnown),
-            Some(known) if found == known => (known, History::AsKnown),
-            Some(known) if found < known => (known, History::Lost),
-            Some(known) if found == known + 1 && is_unsure => (found, History::Committed),
-            Some(_) => return Err(DatabaseError::Replaced.into()),
+            Known::Noted(noted) if found < noted => (noted + NEW_PROCESS_STEP, History::Lost),
+            Known::Noted(_) => (found + NEW_PROCESS_STEP, History::AsKnown),
+            Known::Seen { batch, .. } if found == batch => (batch, History::AsKnown),
+            Known::Seen { batch, .. } if found < batch => (batch, History::Lost),
+            Known::Seen { batch, is_unsure: true } if found == batch + 1 => (found, History::Committed),
+            Known::Seen { .. } => return Err(DatabaseError::Replaced.into()),
         };
         let is_fenced = fenced >= signed(identity.incarnation.0);
-        Ok(Attaching { writing: Writing { identity, batch, slots: meta.slots }, history, is_fenced })
+        Ok(Attaching {
+            writing: Writing { identity, batch, slots: meta.slots },
+            history,
+            is_fenced,
+            is_repaired,
+        })
     }
 
     /// Commits. This also waits until a synchronous standby has all that the row has shown: after a crash, a server shows commits
@@ -162,6 +185,18 @@ pub(super) fn fence(connection: &Connection, node: NodeId, through: Incarnation)
     let fence = Call::new(FENCE).with(signed(node.get())).with(signed(through.0));
     let calls = [Call::new(BEGIN), fence, Call::new(COMMIT)];
     repeat(|| connection.round_trip(&calls).map(drop).or_else(|failure| roll_back(connection, failure)))
+}
+
+/// Fences all nodes but `node`, and notes in all rows that a repair begins. Returns `false` and changes nothing if the row of `node`
+/// says so already. `althing_meta` is locked before.
+pub(super) fn mark_repaired(connection: &Connection, node: NodeId) -> Result<bool, Failure> {
+    let mark = |sql| Call::new(sql).with(signed(node.get())).with(REPAIRED);
+    connection.query(Call::new(LOCK_ALL_WRITERS))?;
+    let is_new = !connection.query(mark(MARK_OWN))?.is_empty();
+    if is_new {
+        connection.query(mark(MARK_OTHERS))?;
+    }
+    Ok(is_new)
 }
 
 /// The time since a node that has neither stopped nor been fenced was in contact.

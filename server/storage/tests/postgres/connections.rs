@@ -16,6 +16,11 @@ fn connection_strings_are_read_as_libpq_reads_them() {
             "host=a,b port = 6 user='u v' password='se\\'cret' dbname=d target_session_attrs=read-write",
             "u v@a:6,b:6/d",
         ),
+        (
+            "postgresql://u@a/d?ssl=true&gssencmode=disable&client_encoding=utf8&keepalives_count=3",
+            "u@a:5432/d",
+        ),
+        ("host=a dbname=d fallback_application_name=x ssl_min_protocol_version=TLSv1.3", "a:5432/d"),
         ("dbname=d", "/var/run/postgresql:5432/d"),
     ] {
         assert_eq!(PostgresOptions::new(url).describe(), described);
@@ -37,6 +42,9 @@ fn errors_never_quote_the_password() {
         "postgresql://u:secret@a/d?target_session_attrs=standby",
         "host=a,b port=1,2,3 password=secret",
         "host=a password='secret",
+        "host=a sslpassword=secret",
+        "host=a sslcrl=secret",
+        "host=a gssencmode=require password=secret",
         "host=a dbname=postgresql://u:secret@a/d",
         "host=a dbname= password=secret",
     ] {

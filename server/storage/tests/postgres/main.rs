@@ -8,6 +8,7 @@ mod failures;
 mod owners;
 mod proxy;
 mod random;
+mod rewinds;
 mod rows;
 mod server;
 mod writers;

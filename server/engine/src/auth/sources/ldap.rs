@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use althing_base::config::{Hidden, LdapSource};
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
+use althing_storage::x509;
 
 use super::name::{is_name_of, local_part};
 use super::steps::{Step, StepResult, quote};
@@ -216,7 +217,13 @@ fn not_connected(error: LdapError) -> Step {
     let is_tls = |error: &std::io::Error| error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     let cure = match &error {
         LdapError::Io { source } if is_tls(source) => {
-            "Set ca in sources.ldap to the authority of the directory's certificate, and use a host name that it has."
+            let cure = match x509::is_untrusted(source) {
+                true => {
+                    "Set ca in sources.ldap to the authority of the directory's certificate, or to a self-signed one itself."
+                }
+                false => "Correct the directory's certificate, or the host in servers of sources.ldap.",
+            };
+            return Step::unavailable("connect", quote(&x509::explain(source)), cure);
         }
         LdapError::LdapResult { .. } => {
             "The directory refuses StartTLS. Give it a certificate, or use ldaps://."

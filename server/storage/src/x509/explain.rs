@@ -1,0 +1,63 @@
+//! PURE: the cause of a failed TLS handshake, in words for an operator.
+
+use std::io;
+
+use rustls::{AlertDescription, CertificateError, Error};
+
+/// The keys that the cryptography of rustls knows.
+pub const SUPPORTED_KEYS: &str =
+    "keys have to be RSA with 2,048 bits or more, P-256, P-384 or Ed25519; P-521 and Ed448 are not supported";
+
+fn cause_of(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Whether the handshake has failed because the authority of the certificate is not trusted.
+#[must_use]
+pub fn is_untrusted(error: &io::Error) -> bool {
+    matches!(cause_of(error), Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)))
+}
+
+/// Why the handshake with a server has failed.
+#[must_use]
+pub fn explain(error: &io::Error) -> String {
+    match cause_of(error) {
+        Some(Error::InvalidCertificate(flaw)) => explain_certificate(flaw),
+        // RFC 8446 §4.4.2.2: a server that cannot sign with one of the offered algorithms sends only this alert.
+        Some(Error::AlertReceived(
+            AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity,
+        )) => {
+            format!("the server has no key or cipher that this node supports ({SUPPORTED_KEYS})")
+        }
+        Some(Error::AlertReceived(AlertDescription::ProtocolVersion)) => {
+            "the server speaks no version of TLS that this node permits".to_owned()
+        }
+        Some(Error::General(cause)) => cause.clone(),
+        _ => error.to_string(),
+    }
+}
+
+fn explain_certificate(flaw: &CertificateError) -> String {
+    match flaw {
+        CertificateError::UnknownIssuer => {
+            "the certificate is not from a trusted authority, or its chain is incomplete".to_owned()
+        }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "the certificate or its authority has expired".to_owned()
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "the certificate or its authority is not valid yet".to_owned()
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "the certificate is not for servers: its extendedKeyUsage lacks serverAuth".to_owned()
+        }
+        CertificateError::BadSignature
+        | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
+            "a signature is by another key than that of the trusted authority, or its algorithm is not supported, such as SHA-1 \
+             ({SUPPORTED_KEYS})"
+        ),
+        CertificateError::NotValidForNameContext { .. } => format!("the {flaw}"),
+        other => format!("the certificate cannot be used: {other}"),
+    }
+}

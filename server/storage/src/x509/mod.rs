@@ -1,0 +1,21 @@
+//! The certificates of servers that a node connects to: PostgreSQL, directories, web services and other XMPP servers. The store is
+//! the first crate that needs them.
+//!
+//! rustls verifies certificates as browsers do. Private installations have others, which OpenSSL makes and accepts: of version 1,
+//! self-signed, or with the host only in the common name.
+//!
+//! | file        | content                                                       |
+//! |-------------|---------------------------------------------------------------|
+//! | `signature` | the proof that a peer has the key of its certificate          |
+//! | `verifier`  | whether a certificate is from a trusted authority, for a host |
+//! | `private`   | the same for the certificates that rustls refuses by form     |
+//! | `explain`   | the cause of a failed handshake, for an operator              |
+
+mod explain;
+mod private;
+mod signature;
+mod verifier;
+
+pub use explain::{SUPPORTED_KEYS, explain, is_untrusted};
+pub use signature::{algorithms, public_key, verify_tls12_signature, verify_tls13_signature};
+pub use verifier::{Authorities, Verifier};

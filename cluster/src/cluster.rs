@@ -6,6 +6,7 @@ mod external;
 mod founding;
 mod last_command;
 mod membership;
+mod recovery;
 mod removed;
 mod store;
 mod view;
@@ -29,7 +30,7 @@ use crate::lease::{Lease, LeaseTimes};
 use crate::link::frame::Lane;
 use crate::link::hello::{ClusterId, Hello};
 use crate::link::{LinkTls, Links};
-use crate::members::{Discovery, Seed};
+use crate::members::{Discovery, IdentityFile, Seed};
 use crate::node_id::NodeId;
 use crate::raft::state_machine::RouteEvents;
 use crate::raft::{
@@ -41,6 +42,7 @@ use crate::store_log::{Replica, StoreLog};
 
 pub use crate::raft::GroupNumbers;
 pub use external::ExternalStore;
+pub use recovery::{RecoveryError, RecoverySurvey, Remains, SurveyedMember, is_recovering};
 pub use view::{ClusterView, MemberView};
 
 /// Number of threads of the cluster's runtime. Its tasks are short, and disk access has other threads.
@@ -123,6 +125,11 @@ struct Parts {
     lease: Lease,
     /// Takes the command `althing cluster init`.
     init: Arc<crate::members::founder::Init>,
+    /// The directory of the logs.
+    dir: PathBuf,
+    identity: Arc<IdentityFile>,
+    /// Set when `althing cluster recover` is recorded.
+    recovering: watch::Sender<bool>,
     /// Set when the node stops. From then on, it does not come up again.
     leaving: watch::Sender<bool>,
     /// The nodes with low disk space.

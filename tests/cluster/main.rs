@@ -17,6 +17,7 @@ mod offline;
 mod partition;
 mod pause;
 mod power_cut;
+mod recover;
 mod rooms;
 mod start;
 mod streams;

@@ -167,6 +167,30 @@ async fn a_drain_waits_for_the_majority_and_the_status_tells_the_truth() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stall_of_the_other_replica_does_not_release_a_drain() {
+    let mut cluster = founded(3, "").await;
+    cluster.drain_and_stop(2).await.unwrap();
+    let stall = async {
+        cluster.node(0).pause().unwrap();
+        while cluster.status(1).await.unwrap().node.standing != "lost" {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        let (code, output) = cluster.node(1).run(&["drain", "--timeout", "3"]).await.unwrap();
+        assert!(code == 1 && output.contains("may need this node"), "{output}");
+        cluster.node(0).resume().unwrap();
+        for node in [0, 1] {
+            while cluster.node(node).http("/readyz").await.unwrap().0 != 200 {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    };
+    tokio::select! {
+        ended = cluster.node(1).run(&["drain"]) => panic!("the drain has ended: {ended:?}"),
+        returned = tokio::time::timeout(TIMEOUT, stall) => returned.unwrap(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_shrinks_to_any_one_member_and_grows_again() {
     let mut cluster = founded(3, "").await;
     let mut mailbox = Mailbox::new(&cluster).await;

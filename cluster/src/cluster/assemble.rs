@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::external::SameStore;
+use super::recovery::Recovery;
 use super::{
     ClusterConfig, ClusterError, DiscoveryService, Hooks, LOG_CACHE_BYTES, Parts, founding, membership,
     removed,
@@ -23,13 +24,13 @@ use crate::members::founder::Founder;
 use crate::members::group::{Group as MemberGroup, GroupName};
 use crate::members::{Bootstrap, BootstrapError, ClusterIdentity, Discovery, IdentityFile, NodeAddress};
 use crate::node_id::{Incarnation, NodeId};
-use crate::raft::fatal;
 use crate::raft::group::GroupParts;
 use crate::raft::service::{Deferred, Groups};
 use crate::raft::state_machine::{RouteEvents, RouteSpool};
 use crate::raft::yielding::yield_when_low;
 use crate::raft::{
-    GroupHandle, LogOptions, LogStore, RaftGroup, RaftRoutes, RouteStateMachine, StoreMachine, StoreSpool,
+    GroupHandle, LogOptions, LogStore, Member, RaftGroup, RaftRoutes, RouteGroup, RouteStateMachine,
+    StoreGroup, StoreMachine, StoreSpool, fatal, sole_voter,
 };
 use crate::store_log::Replica;
 use crate::upkeep::granting::Granting;
@@ -58,6 +59,46 @@ async fn open<T: Send + 'static>(
 
 fn log_options() -> LogOptions {
     LogOptions { cache_bytes: LOG_CACHE_BYTES, ..LogOptions::default() }
+}
+
+/// The logs and the state machines of both groups.
+struct Storage {
+    route_log: LogStore<RouteGroup>,
+    route_machine: RouteStateMachine,
+    store_log: LogStore<StoreGroup>,
+    store_machine: StoreMachine,
+}
+
+/// Opens the storage of both groups, and performs a recovery that is recorded. `votes` is the gate of the logs: they write votes, and
+/// the entries that a group has accepted, at a lower level than `store` itself needs.
+async fn open_storage(
+    config: &ClusterConfig,
+    replica: Arc<dyn Replica>,
+    votes: Gate,
+) -> Result<Storage, ClusterError> {
+    let (dir, gate) = (config.dir.join("routes"), votes.clone());
+    let (mut route_machine, mut route_log) =
+        open(move || Ok((RouteStateMachine::open(&dir)?, LogStore::open_behind(&dir, log_options(), gate)?)))
+            .await?;
+    route_machine.set_gate(votes.clone());
+    let dir = config.dir.join("store");
+    let mut store_machine = StoreMachine::open(replica, &dir).await.map_err(ClusterError::of)?;
+    let mut store_log = open(move || LogStore::open_behind(&dir, log_options(), votes)).await?;
+    let dir = config.dir.clone();
+    if let Some(recovery) = open(move || Recovery::read(&dir)).await? {
+        let (node, member) =
+            (config.node, Member { name: config.name.clone(), address: config.address.clone() });
+        let routes =
+            sole_voter::take_routes(&mut route_log, &mut route_machine, recovery.table(), node, &member);
+        routes.await.map_err(ClusterError::of)?;
+        sole_voter::take_store(&mut store_log, &mut store_machine, node, &member)
+            .await
+            .map_err(ClusterError::of)?;
+        let dir = config.dir.clone();
+        open(move || Recovery::finish(&dir)).await?;
+        tracing::warn!("cluster recovered from this node: all other members are removed");
+    }
+    Ok(Storage { route_log, route_machine, store_log, store_machine })
 }
 
 /// Opens the logs and the store, and starts the groups and the background tasks.
@@ -106,24 +147,16 @@ pub(super) async fn assemble(
     let disks = DiskReports { disk: replica.disk(), low: Arc::default() };
     let gate = |least| Gate::new(disks.disk.clone(), least);
     let (routes_gate, store_gate) = (gate(SpaceLevel::Routes), gate(SpaceLevel::Low));
-    let mut machine = open({
-        let dir = route_dir.clone();
-        move || RouteStateMachine::open(&dir)
-    })
-    .await?;
-    machine.set_gate(routes_gate.clone());
-    let (table, events) = (machine.routes(), machine.events());
+    let Storage { route_log, mut route_machine, store_log, store_machine } =
+        open_storage(&config, replica.clone(), routes_gate.clone()).await?;
+    let (table, events) = (route_machine.routes(), route_machine.events());
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,
-        dir: route_dir.clone(),
+        dir: route_dir,
         times: config.groups,
-        log: open({
-            let votes = routes_gate.clone();
-            move || LogStore::open_behind(&route_dir, log_options(), votes)
-        })
-        .await?,
-        machine,
+        log: route_log,
+        machine: route_machine,
         applied: table.watch(),
         spool: RouteSpool,
         members: granting.clone(),
@@ -132,21 +165,14 @@ pub(super) async fn assemble(
     })
     .await
     .map_err(ClusterError::of)?;
-    let machine = StoreMachine::open(replica.clone(), &store_dir).await.map_err(ClusterError::of)?;
     let (store_group, store_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,
-        dir: store_dir.clone(),
+        dir: store_dir,
         times: config.groups,
-        log: open({
-            // The log writes votes, and the entries that the group has accepted, at a lower level than the group
-            // itself needs.
-            let votes = gate(SpaceLevel::Routes);
-            move || LogStore::open_behind(&store_dir, log_options(), votes)
-        })
-        .await?,
-        applied: machine.applied(),
-        machine,
+        log: store_log,
+        applied: store_machine.applied(),
+        machine: store_machine,
         spool: StoreSpool(replica.clone()),
         members: member_requests.clone(),
         on_batch: on_batch("store"),
@@ -162,6 +188,9 @@ pub(super) async fn assemble(
         store_group,
         lease,
         init: Arc::new(init),
+        dir: config.dir.clone(),
+        identity: identity.clone(),
+        recovering: watch::Sender::new(false),
         leaving: watch::Sender::new(false),
         low: disks.low.clone(),
         external: hooks.external.clone(),

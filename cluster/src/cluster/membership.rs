@@ -33,6 +33,13 @@ impl Cluster {
         }
     }
 
+    /// Whether this node may stop although no leader gives the permission: it has no vote, this process has never served, or all other
+    /// members have stopped or want to. A member that is merely silent may return, and then needs this node for a majority.
+    #[must_use]
+    pub fn may_stop_alone(&self) -> bool {
+        self.controller.may_stop_alone()
+    }
+
     /// Reports the state of this node's membership.
     #[must_use]
     pub fn membership_state(&self) -> watch::Receiver<MembershipState> {

@@ -124,7 +124,14 @@ impl Controller {
         if state.leave(node).is_some_and(|leave| leave.permitted) {
             return Ok(reply);
         }
-        if reply == MemberReply::Done {
+        if reply == MemberReply::AllStop {
+            if let Some(other) = self.returning(&state, node).into_iter().find(|other| self.answers(*other)) {
+                return Ok(MemberReply::Wait(format!(
+                    "{} to come up again, or to stay down",
+                    state.name(other)
+                )));
+            }
+        } else {
             let Some(store) = self.store_report().await else {
                 return Ok(MemberReply::Wait(NO_STORE.to_owned()));
             };

@@ -15,10 +15,10 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::lease::Lease;
+use crate::lease::{Lease, boot_time};
 use crate::link::Links;
 use crate::members::state::{ClusterState, LAST_INCARNATION};
-use crate::members::{Group, GroupName, seats};
+use crate::members::{Group, GroupName, quorum, seats};
 use crate::node_id::NodeId;
 use crate::raft::{
     AppliedRoutes, GroupHandle, RaftGroup, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
@@ -31,6 +31,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum time to wait until the removal of this node is applied.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A replica that has lost its lease, as after a stall, is down for a moment and comes up again within this time.
+const RETURN_GRACE: Duration = Duration::from_secs(5);
 
 /// The limits that an operator sets for members. Those of the leader of `routes` apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -84,6 +87,10 @@ pub(crate) struct Controller {
     pub(crate) membership_state: watch::Sender<MembershipState>,
     /// Whether this process was ready once. From then on, a seat that becomes free does not make it unready.
     was_ready: AtomicBool,
+    /// When this process last had a lease, by [`boot_time`].
+    served_at: Mutex<Option<Duration>>,
+    /// Since when this node has seen each replica that is not up in this state.
+    down_since: Mutex<BTreeMap<NodeId, Duration>>,
     /// The reason why the seats do not change yet, while this node leads `store`.
     store_waits: Mutex<Option<String>>,
     /// When each member last asked for the permission to stop, while this node leads `routes`. The lock is held from a decision
@@ -102,6 +109,8 @@ impl Controller {
             replica_data: OnceLock::new(),
             membership_state: watch::Sender::new(MembershipState::Member),
             was_ready: AtomicBool::new(false),
+            served_at: Mutex::default(),
+            down_since: Mutex::default(),
             store_waits: Mutex::default(),
             asked: tokio::sync::Mutex::default(),
         }
@@ -139,6 +148,43 @@ impl Controller {
         waits
     }
 
+    /// When this process last had a lease, by [`boot_time`]; `None` if it never had one.
+    pub(crate) fn served_at(&self) -> Option<Duration> {
+        *self.served_at.lock()
+    }
+
+    /// As [`Cluster::may_stop_alone`](crate::cluster::Cluster::may_stop_alone).
+    pub(crate) fn may_stop_alone(&self) -> bool {
+        let (state, own) = (self.state(), self.own());
+        let majorities = [self.parts.routes.majorities(), self.parts.store.majorities()].concat();
+        let has_served = self.served_at().is_some() || self.was_ready.load(Ordering::Relaxed);
+        let votes = majorities.iter().any(|voters| voters.contains(&own));
+        !has_served || !votes || (quorum::others_leave(&state, own) && self.returning(&state, own).is_empty())
+    }
+
+    /// The replicas besides `node` that have only just gone down, and so may be about to come up again.
+    fn returning(&self, state: &ClusterState, node: NodeId) -> Vec<NodeId> {
+        let (down_since, now) = (self.down_since.lock(), boot_time());
+        let is_recent = |other: &NodeId| {
+            down_since.get(other).is_none_or(|since| now.saturating_sub(*since) < RETURN_GRACE)
+        };
+        let seats = state.metadata().seats.iter().copied();
+        seats.filter(|other| *other != node && !state.is_up(*other) && is_recent(other)).collect()
+    }
+
+    /// Records the times for [`Controller::served_at`] and [`Controller::returning`].
+    fn record_times(&self, state: &ClusterState) {
+        let (now, seats) = (boot_time(), &state.metadata().seats);
+        if self.parts.lease.holds() {
+            *self.served_at.lock() = Some(now);
+        }
+        let mut down_since = self.down_since.lock();
+        down_since.retain(|node, _| seats.contains(node) && !state.is_up(*node));
+        for node in seats.iter().filter(|node| !state.is_up(**node)) {
+            down_since.entry(*node).or_insert(now);
+        }
+    }
+
     /// Moves the membership state of this node forward.
     pub(crate) fn advance_to(&self, membership_state: MembershipState) {
         self.membership_state
@@ -157,6 +203,7 @@ impl Controller {
             let is_gone = |node: &NodeId| state.is_removed(*node) && !state.members.contains_key(node);
             links.peers().into_iter().filter(is_gone).for_each(|node| links.forget(node));
             self.waits_for_seat();
+            self.record_times(&state);
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }

@@ -54,6 +54,12 @@ pub fn all_leave(state: &ClusterState) -> bool {
     state.members.keys().all(|node| !state.is_up(*node) || state.leave(*node).is_some())
 }
 
+/// As [`all_leave`], if `node` wants to stop.
+#[must_use]
+pub fn others_leave(state: &ClusterState, node: NodeId) -> bool {
+    state.members.keys().all(|other| *other == node || !state.is_up(*other) || state.leave(*other).is_some())
+}
+
 /// Decides whether both groups can spare `node`.
 ///
 /// # Errors
@@ -131,6 +137,8 @@ mod tests {
     fn nobody_waits_if_everything_stops() {
         assert!(all_leave(&ClusterState::of(3, "WPD")) && all_leave(&ClusterState::of(3, "Wd")));
         assert!(!all_leave(&ClusterState::of(3, "WWWu")));
+        let leave = |letters| others_leave(&ClusterState::of(3, letters), NodeId::new(0));
+        assert!(leave("UPD") && leave("DDD") && !leave("WUD"));
     }
 
     #[test]

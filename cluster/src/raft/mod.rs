@@ -18,6 +18,7 @@ mod rpc;
 mod search;
 pub(crate) mod service;
 pub mod snapshot;
+pub(crate) mod sole_voter;
 pub mod spool;
 pub mod state_machine;
 pub mod store_machine;

@@ -10,6 +10,7 @@ pub mod drain;
 pub mod identity;
 pub mod missing_keys;
 mod parts;
+mod recovery;
 mod rejoin;
 mod reload;
 mod renewal;
@@ -122,6 +123,7 @@ impl Node {
                 .with_context(|| format!("node.data_dir: {} cannot be made", dir.display()))?;
         }
         rejoin::discard_if_marked(&config)?;
+        recovery::prepare(&config)?;
         let identity = Identity::load_or_create(&config)?;
         let node_id = NodeId::new(identity.node_id);
         let CoreServices { storage, database, executor, routes, lease, links, runtime, part } =

@@ -108,7 +108,11 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
     let reason = tokio::select! {
         () = reload => "no signals come any more",
         () = node.drain_on_request() => "the node is drained",
-        marked = node.must_rejoin() => return marked.and_then(|()| start_again()),
+        marked = node.must_rejoin() => {
+            let cure = "this node was removed from its cluster: start it again, and it joins as a new member";
+            return marked.and_then(|()| start_again().context(cure));
+        }
+        () = node.must_recover() => return start_again().context("start this node again, and it recovers its cluster"),
         signal = signals.next() => signal,
         () = parent => "the parent process has ended it",
         why = node.failed() => {
@@ -124,9 +128,9 @@ async fn serve(config: Config, source: Source, exit_with_parent: bool) -> anyhow
     Err(anyhow::anyhow!(why))
 }
 
-/// Replaces this process by a new one with the same arguments and process id, which discards the data of the removed node. Nothing
-/// has to be closed in order before that. Returns only after a failure.
+/// Replaces this process by a new one with the same arguments and process id, which continues with a recorded removal or recovery.
+/// Nothing has to be closed in order before that. Returns only after a failure.
 fn start_again() -> anyhow::Result<()> {
     let error = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
-    Err(error).context("this node was removed from its cluster: start it again, and it joins as a new member")
+    Err(error.into())
 }

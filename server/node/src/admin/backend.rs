@@ -115,6 +115,7 @@ impl NodeAdmin {
             Request::RemoveMember { id } => self.members.remove(&id).await?,
             Request::SetReplicas { replicas } => self.members.set_replicas(replicas).await?,
             Request::Drain => self.members.drain(&self.context).await?,
+            Request::ClusterRecover { confirmed } => Box::pin(self.members.recover(confirmed)).await?,
             Request::ClusterInit => {
                 let single =
                     "this node runs as a single server: restart it with cluster.enabled = true first";

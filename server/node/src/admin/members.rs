@@ -50,6 +50,18 @@ impl Members {
         Ok(answer)
     }
 
+    /// Says what a recovery from this node would do, and begins it if it is confirmed.
+    pub(super) async fn recover(&self, is_confirmed: bool) -> anyhow::Result<Answer> {
+        let cluster =
+            self.cluster.as_ref().context("this node is a single server: cluster.enabled is false")?;
+        if !is_confirmed {
+            return Ok(Answer::Recovery(cluster.survey_recovery().await?));
+        }
+        let survey = cluster.begin_recovery().await?;
+        tracing::warn!("recovery of the cluster begun by an operator: this node starts again");
+        Ok(Answer::Recovery(survey))
+    }
+
     /// Asks for the permission to stop, and begins to drain the node when it has it.
     pub(super) async fn drain(&self, node: &NodeContext) -> anyhow::Result<Answer> {
         if self.drain.stage() == DrainStage::Serving {
@@ -66,7 +78,13 @@ impl Members {
                 }
                 MemberReply::Done | MemberReply::TooOld(_) => self.drain.begin(true),
                 MemberReply::AllStop => self.drain.begin(false),
-                MemberReply::NoLeader(_) if node.lease.state() == LeaseState::Lost => self.drain.begin(false),
+                MemberReply::NoLeader(_) if node.lease.state() == LeaseState::Lost => {
+                    if self.cluster.as_ref().is_some_and(|cluster| !cluster.may_stop_alone()) {
+                        let what = "a majority: the other replicas may need this node to form one again";
+                        return progress(MemberReply::Wait(what.to_owned()));
+                    }
+                    self.drain.begin(false);
+                }
                 other => return progress(other),
             }
             tracing::info!("drain begun by an operator");

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use althing_cluster::cluster::RecoverySurvey;
 use althing_engine::auth::devices::{DeviceList, Revoked};
 use althing_modules::rooms::operator::{Change, RoomDetails, RoomPage};
 use althing_modules::upload::Absence;
@@ -118,6 +119,12 @@ pub enum Request {
     /// Founds a cluster from the data of a single server: [`Answer::Done`].
     #[serde(rename = "cluster_init.1")]
     ClusterInit,
+    /// Continues the cluster from this node's copy, without the other members: [`Answer::Recovery`].
+    #[serde(rename = "cluster_recover.1")]
+    ClusterRecover {
+        /// Whether that is done. The node then starts again after its answer.
+        confirmed: bool,
+    },
     /// Gives the PostgreSQL database to this server: [`Answer::Progress`] while that runs, then [`Answer::Done`].
     #[serde(rename = "database_take_over.1")]
     DatabaseTakeOver {
@@ -368,6 +375,9 @@ pub enum Answer {
         /// What is missing, for the operator. `None` if it is done.
         waiting_for: Option<String>,
     },
+    /// To [`Request::ClusterRecover`].
+    #[serde(rename = "recovery.1")]
+    Recovery(RecoverySurvey),
     /// To [`Request::DatabaseCheck`].
     #[serde(rename = "database.1")]
     Database(Box<DatabaseReport>),

@@ -2,6 +2,7 @@
 
 mod init;
 mod members;
+mod recover;
 mod status;
 
 use std::process::ExitCode;
@@ -23,6 +24,11 @@ pub(super) enum ClusterCommand {
     Replicas(members::ReplicasArgs),
     /// Remove a member for good; if it runs, it first hands over its copy of the store and its sessions
     Remove(members::RemoveArgs),
+    /// Continue the cluster from its last replica, after most replicas are lost for good
+    ///
+    /// Run this on the node that still has its data, while it runs. It removes all other members, and changes that have
+    /// not reached this node are lost.
+    Recover(recover::RecoverArgs),
 }
 
 pub(super) fn cluster(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
@@ -32,6 +38,7 @@ pub(super) fn cluster(command: &ClusterCommand) -> anyhow::Result<ExitCode> {
             ClusterCommand::Init(args) => init::init(args).await?,
             ClusterCommand::Replicas(args) => members::replicas(args).await?,
             ClusterCommand::Remove(args) => members::remove(args).await?,
+            ClusterCommand::Recover(args) => recover::recover(args).await?,
         }
         Ok(ExitCode::SUCCESS)
     })

@@ -1,0 +1,99 @@
+//! `althing cluster recover`: continues a cluster from its last replica, after the others are lost for good.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use tokio::time::{sleep, timeout};
+
+use althing_cluster::cluster::{RecoverySurvey, Remains};
+use althing_node::admin::protocol::{Answer, Request};
+use althing_node::admin::status::ClusterStatus;
+
+use super::status::read;
+use crate::cli::console::print_line;
+use crate::cli::{NodeOptions, OTHER_ANSWER};
+
+/// Interval between two requests to the node that starts again.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for that start.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Arguments of `althing cluster recover`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RecoverArgs {
+    #[command(flatten)]
+    node_options: NodeOptions,
+    /// Recover the cluster; without this, only show what may be lost, with exit code 1
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
+    let mut node = args.node_options.connect_to_one().await?;
+    let before = read(&mut node).await?;
+    let Answer::Recovery(survey) = node.ask(&Request::ClusterRecover { confirmed: args.yes }).await? else {
+        bail!(OTHER_ANSWER);
+    };
+    print_line(describe(&before, &survey))?;
+    ensure!(
+        args.yes,
+        "nothing was changed. If the other replicas are lost for good, repeat the command with --yes"
+    );
+    print_line("waiting for the node to start again")?;
+    timeout(START_TIMEOUT, wait_until_serving(&args.node_options, &before.node.id)).await.context(
+        "the node does not serve yet: see `althing cluster status` and its log. The recovery continues",
+    )?;
+    Ok(print_line(
+        "the cluster is recovered; it depends on this node until `althing cluster status` says that a replica may fail",
+    )?)
+}
+
+/// Returns when the node serves under another ID than `old_id`.
+async fn wait_until_serving(options: &NodeOptions, old_id: &str) {
+    loop {
+        // The node does not answer while it starts.
+        if let Ok(mut node) = options.connect_to_one().await
+            && let Ok(status) = read(&mut node).await
+            && status.node.id != old_id
+            && status.settled()
+            && status.waiting_for.is_none()
+        {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// PURE: what the recovery does with each member, and what may be lost.
+fn describe(status: &ClusterStatus, survey: &RecoverySurvey) -> String {
+    let own = &status.node.name;
+    let mut lines =
+        vec![format!("{own}: continues the cluster with its copy, up to entry {}", survey.last_entry)];
+    lines.extend(survey.others.iter().map(|other| {
+        let fate = match other.remains {
+            Remains::Silent => "does not answer. Make sure that it does not run, and start it only with an empty data directory",
+            Remains::Empty => "is empty, and joins by itself",
+            Remains::Spare => "has no copy. Restart it afterwards",
+            Remains::Replica => {
+                "HAS A COPY TOO. Run this command there without --yes, and recover the node with the higher entry. Restart the \
+                 other one afterwards: it then discards its copy"
+            }
+        };
+        format!("{}: {fate}", other.name)
+    }));
+    lines.push("may be lost:".to_owned());
+    if status.database.is_none() {
+        let contact = match survey.seconds_alone {
+            Some(seconds) => format!("{seconds} s ago"),
+            None => "before its last start".to_owned(),
+        };
+        lines.push(format!(
+            "- changes that have not reached {own}, also acknowledged ones: messages, accounts, passwords, contacts, bans. Its \
+             last contact with a majority was {contact}. Messages that were delivered after that can arrive again"
+        ));
+    }
+    lines.push(format!("- uploaded files that were not copied to {own} yet, unless they are in a bucket"));
+    lines.push("- all sessions: clients log in anew".to_owned());
+    lines.join("\n")
+}

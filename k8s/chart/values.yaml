@@ -12,13 +12,15 @@ ipv6Only: false
 # The user and group of the pods. `null` leaves the choice to the platform, as OpenShift requires.
 userId: 10001
 
-# The number of pods of a new installation. Afterwards, use `kubectl scale` or `autoscaling`.
+# The number of pods of a new installation, and their minimum until the first upgrade. Afterwards, use `kubectl scale` or `autoscaling`.
 initialPods: 3
 
 # `make image` builds althing:dev.
 image:
   repository: althing
   tag: dev
+  # sha256:..., to pin the content of the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -32,6 +34,16 @@ config: {}
 extraSecrets: []
 # Further environment variables of the servers and jobs.
 extraEnv: []
+# Further volumes of the servers and jobs, and their mounts.
+extraVolumes: []
+extraVolumeMounts: []
+
+# The account of all pods. It needs no permissions.
+serviceAccount:
+  create: true
+  # Empty: RELEASE-althing.
+  name: ""
+  annotations: {}
 
 # The certificate for clients. Without a Secret or an issuer, the chart makes a self-signed one for a trial.
 tls:
@@ -49,7 +61,7 @@ federation:
 
 # The CA with which the nodes authenticate each other. The chart makes it once, and keeps it after an uninstall.
 clusterCA:
-  # Your own Secret. Required with `helm template` and Argo CD, which would make a new CA each time.
+  # Your own Secret. With `helm template` and Argo CD, the chart makes no Secrets.
   existingSecret: ""
   certificateKey: ca.pem
   privateKeyKey: ca.key
@@ -78,15 +90,23 @@ persistence:
   storageClass: ""
 
 # Empty: 1 CPU and 2Gi of memory, or less with `singleNode`. Set no CPU limit: a throttled node misses heartbeats.
+# With resources of your own, set config.limits.connections to 10,000 for each GiB, and config.storage.cache_mib to a quarter of the memory.
 resources: {}
 
 # `required`: each pod needs a node of its own, and stays Pending without one.
 # `preferred`: pods share a node if necessary. The loss of that node can then stop the service.
 antiAffinity: required
+# For the servers. A podAntiAffinity in it replaces that of `antiAffinity`.
+affinity: {}
+# Empty: the servers are spread over the zones if possible.
+topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# For the servers.
 podAnnotations: {}
+# For the servers and jobs.
+podLabels: {}
 
 # How long a pod that has to stop waits until the cluster can spare it. After that, it stops anyway.
 drainTimeoutSeconds: 900
@@ -103,12 +123,18 @@ autoscaling:
   cpuPercent: 70
   # Metrics of autoscaling/v2 to use instead of CPU.
   metrics: []
+  # Set this if an autoscaler of your own, such as KEDA, scales the StatefulSet. Otherwise the chart has one that keeps the minimum.
+  external: false
 
 # The Service for clients: ports 5222, 5223 and 5281. With `federation`, also 5269 and 5270 for other servers.
 service:
   # Empty: LoadBalancer, or ClusterIP with `singleNode`.
   type: ""
   annotations: {}
+  labels: {}
+  # The address that the DNS records name. Some providers take it from an annotation instead.
+  loadBalancerIP: ""
+  loadBalancerClass: ""
   # `Local` keeps the addresses of clients, if the load balancer does.
   externalTrafficPolicy: Local
   loadBalancerSourceRanges: []

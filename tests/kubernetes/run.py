@@ -109,16 +109,25 @@ class Trial:
         output = self.release.helm("test", RELEASE)
         require("Succeeded" in output, f"helm has run no test: {output}")
 
+    def upgrade_with_wrong_key(self) -> None:
+        before = self.release.get("statefulset", NAME)["spec"]
+        with suppress(Failed):
+            self.release.helm("upgrade", RELEASE, str(CHART), "--reuse-values", "--set=config.limits.conections=5")
+        require(self.release.get("statefulset", NAME)["spec"] == before, "the upgrade has changed the pods")
+        require("conections" in self.release.kubectl("logs", f"job/{NAME}-check"), "the check does not name the key")
+
     def scale_up(self) -> None:
         self.release.kubectl("scale", f"statefulset/{NAME}", "--replicas=6")
         self.release.settle(6)
         states = [member["state"] for member in self.release.status(FIRST_POD)["members"]]
         require(states == ["up"] * 6, f"the members are {states}")
         before = {pod.uid for pod in self.release.pods().values()}
-        self.release.helm("upgrade", RELEASE, str(CHART), "--reuse-values")
-        require(self.release.get("statefulset", NAME)["spec"]["replicas"] == 6, "helm upgrade has changed the scale")
-        self.release.settle(6)
-        require({pod.uid for pod in self.release.pods().values()} == before, "helm upgrade has replaced pods")
+        for command, *arguments in (("upgrade", str(CHART), "--reuse-values"), ("rollback", "1")):
+            self.release.helm(command, RELEASE, *arguments)
+            count = self.release.get("statefulset", NAME)["spec"]["replicas"]
+            require(count == 6, f"helm {command} has changed the scale")
+            self.release.settle(6)
+            require({pod.uid for pod in self.release.pods().values()} == before, f"helm {command} has replaced pods")
 
     def scale(self) -> None:
         self.scale_up()
@@ -251,6 +260,7 @@ class Step:
 STEPS = [
     Step("install", Trial.install),
     Step("helm-test", Trial.helm_test, only_checks=True),
+    Step("wrong-key", Trial.upgrade_with_wrong_key),
     Step("scale", Trial.scale),
     Step("rollout", Trial.rollout),
     Step("backup", Trial.backup),

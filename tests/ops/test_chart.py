@@ -1,5 +1,6 @@
 """k8s/chart: what it renders for each group of values, and that it agrees with the Kustomize base."""
 
+import copy
 import json
 import os
 import subprocess
@@ -8,6 +9,7 @@ import tomllib
 import pytest
 import yaml
 
+import api_server
 from conftest import KUBERNETES, ROOT, run
 
 CHART = ROOT / "k8s/chart"
@@ -19,6 +21,14 @@ EVERYTHING = {
     "extraSecrets": ["gateway"],
     "extraEnv": [{"name": "SSL_CERT_FILE", "value": "/etc/althing/secrets/gateway/ca.pem"}],
     "imagePullSecrets": [{"name": "registry"}],
+    "extraVolumes": [{"name": "more", "configMap": {"name": "more-files"}}],
+    "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
+    "image": {"digest": "sha256:" + 64 * "0"},
+    "podLabels": {"team": 7, "app.kubernetes.io/component": "other"},
+    "serviceAccount": {"name": "chat", "annotations": {"role": "backup"}},
+    "service": {"loadBalancerIP": "192.0.2.7", "loadBalancerClass": "example.org/lb", "labels": {"pool": "public"}},
+    "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}},
+    "topologySpreadConstraints": [{"topologyKey": "rack", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}],
     "nodeSelector": {"disk": "fast"},
     "priorityClassName": "high",
     "antiAffinity": "preferred",
@@ -35,6 +45,8 @@ EVERYTHING = {
     },
     "restore": {"from": "old.backup"},
 }
+# The memory to plan for a connection: k8s/README.md.
+CONNECTION_KIB = 50
 TEMPLATE = ["helm", "template", "chat", str(CHART), "--kube-version", KUBERNETES[0], "--values", "-"]
 
 
@@ -44,6 +56,25 @@ def by_name(text):
 
 def render(values):
     return by_name(run(*TEMPLATE, input=json.dumps({"domain": "example.org"} | values)))
+
+
+def render_in(cluster, values, *options):
+    """What `helm install` would apply to a cluster with these objects, or with `--is-upgrade` what `helm upgrade` would."""
+    with api_server.serve(list(cluster)) as url:
+        command = [*TEMPLATE, "--dry-run=server", "--disable-openapi-validation", f"--kube-apiserver={url}", *options]
+        environment = os.environ | {"KUBECONFIG": os.devnull}
+        return by_name(run(*command, input=json.dumps({"domain": "example.org"} | values), env=environment))
+
+
+def scaled(objects, count):
+    """The objects after `kubectl scale`."""
+    objects = copy.deepcopy(objects)
+    objects["StatefulSet", NAME]["spec"]["replicas"] = count
+    return objects.values()
+
+
+def secret(name):
+    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}
 
 
 def configuration(objects):
@@ -75,7 +106,12 @@ def default():
 
 @pytest.fixture(scope="module")
 def to_volume():
-    return render(TO_VOLUME)
+    return render_in([], TO_VOLUME)
+
+
+@pytest.fixture(scope="module")
+def upgraded(to_volume):
+    return render_in(scaled(to_volume, 5), {"config": {"log": {"filter": "debug"}}}, "--is-upgrade")
 
 
 @pytest.fixture(scope="module")
@@ -98,11 +134,11 @@ def test_lint():
 
 
 @pytest.mark.parametrize("version", [KUBERNETES[0], KUBERNETES[-1]])
-def test_schemas_hold(to_volume, everything, with_components, version):
+def test_schemas_hold(to_volume, upgraded, everything, with_components, version):
     import kubernetes_validate
 
     scaler = with_components["HorizontalPodAutoscaler", "althing"]
-    for one in [*to_volume.values(), *everything.values(), scaler]:
+    for one in [*to_volume.values(), *everything.values(), upgraded["Job", f"{NAME}-check"], scaler]:
         kubernetes_validate.validate(one, version, strict=True)
 
 
@@ -114,6 +150,9 @@ def test_schemas_hold(to_volume, everything, with_components, version):
         ({"replicas": 5}, "replicas"),
         ({"initialPods": 1}, "initialPods"),
         ({"autoscaling": {"minPods": 2}}, "minPods"),
+        ({"autoscaling": {"enabled": True, "external": True}}, "either"),
+        ({"serviceAccount": {"create": False}}, "needs serviceAccount.name"),
+        ({"singleNode": True, "service": {"loadBalancerIP": "192.0.2.7"}}, "needs service.type=LoadBalancer"),
         ({"tls": {"existingSecret": "a", "certManager": {"issuer": "b"}}}, "either"),
         ({"upload": {"bucket": {"url": "https://example.org/a"}}}, "upload.bucket.existingSecret"),
         ({"backup": {"enabled": True}, "remoteAdmin": False}, "remoteAdmin=true"),
@@ -184,9 +223,89 @@ def test_the_ca_and_the_backups_outlive_an_uninstall(to_volume):
         assert to_volume[key]["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
 
 
-def test_own_secrets_make_the_output_repeatable(everything):
-    assert render(EVERYTHING) == everything
-    assert "Secret" not in {kind for kind, _ in everything}
+def test_without_a_cluster_the_output_repeats_and_names_the_secrets_that_it_lacks(default):
+    text = run(*TEMPLATE, input="domain: example.org")
+    assert by_name(text) == default and "Secret" not in {kind for kind, _ in default}
+    assert f"create secret generic {NAME}-ca" in text and f"create secret tls {NAME}-tls" in text
+    assert default["StatefulSet", NAME]["spec"]["replicas"] == 3
+
+
+def test_an_upgrade_keeps_the_ca_and_the_certificate(to_volume, upgraded):
+    for key in (("Secret", f"{NAME}-ca"), ("Secret", f"{NAME}-tls")):
+        assert upgraded[key]["data"] == to_volume[key]["data"]
+
+
+def test_own_secrets_replace_those_of_the_chart():
+    assert "Secret" not in {kind for kind, _ in render_in([], EVERYTHING)}
+
+
+def test_no_revision_has_a_number_of_pods_to_roll_back_to(upgraded):
+    for objects, minimum in ((render_in([], {"initialPods": 5}), 5), (upgraded, 3)):
+        assert "replicas" not in objects["StatefulSet", NAME]["spec"]
+        scaler = objects["HorizontalPodAutoscaler", NAME]["spec"]
+        assert scaler["minReplicas"] == minimum
+        assert [one["selectPolicy"] for one in scaler["behavior"].values()] == ["Disabled", "Disabled"]
+
+
+def test_the_number_of_pods_is_stated_where_kubernetes_would_go_back_to_one(default, to_volume):
+    older = render_in(scaled(default, 5), {}, "--is-upgrade")
+    recreated = render_in([], {"initialPods": 5}, "--is-upgrade")
+    external = render_in(scaled(to_volume, 5), {"autoscaling": {"external": True}}, "--is-upgrade")
+    for objects in (older, recreated, external):
+        assert objects["StatefulSet", NAME]["spec"]["replicas"] == 5
+        assert ("HorizontalPodAutoscaler", NAME) not in objects
+
+
+def test_an_upgrade_first_checks_what_the_servers_will_get(to_volume):
+    secrets = [secret(name) for name in ("public", "own", "gateway", "uploads", "db-app", "db-ca")]
+    objects = render_in([*to_volume.values(), *secrets], EVERYTHING, "--is-upgrade")
+    job, server = objects["Job", f"{NAME}-check"], objects["StatefulSet", NAME]["spec"]["template"]["spec"]
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade"
+    pod = job["spec"]["template"]
+    assert tomllib.loads(pod["metadata"]["annotations"]["althing/config"]) == configuration(objects)
+    assert pod["spec"]["serviceAccountName"] == NAME, "the new account does not exist yet"
+    assert pod["spec"]["volumes"][1:] == server["volumes"][1:]
+    (check,), (node,) = pod["spec"]["containers"], server["containers"]
+    assert (check["args"], check["image"]) == (["check-config"], node["image"])
+    assert check["volumeMounts"] == node["volumeMounts"][1:]
+    assert [one["name"] for one in check["env"] if one not in node["env"]] == ["POD_NAME"]
+    assert len(check["env"]) == len(node["env"])
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"tls": {"certManager": {"issuer": "public"}}},
+        {"postgresql": {"urlSecret": {"name": "new"}}},
+        {"postgresql": {"url": DATABASE, "caSecret": {"name": "new"}}},
+    ],
+)
+def test_the_check_does_not_wait_for_a_secret_that_the_upgrade_may_create(to_volume, values):
+    assert ("Job", f"{NAME}-check") not in render_in(to_volume.values(), values, "--is-upgrade")
+
+
+def test_the_usual_values_reach_their_objects(everything):
+    service, server = everything["Service", NAME], everything["StatefulSet", NAME]["spec"]["template"]
+    assert (service["spec"]["loadBalancerIP"], service["spec"]["loadBalancerClass"]) == ("192.0.2.7", "example.org/lb")
+    assert service["metadata"]["labels"]["pool"] == "public"
+    assert everything["ServiceAccount", "chat"]["metadata"]["annotations"] == {"role": "backup"}
+    assert set(server["spec"]["affinity"]) == {"nodeAffinity", "podAntiAffinity"}
+    assert server["spec"]["topologySpreadConstraints"] == EVERYTHING["topologySpreadConstraints"]
+    for pod in [server, *job_pods(everything).values()]:
+        labels, (container,) = pod["metadata"]["labels"], pod["spec"]["containers"]
+        assert labels["team"] == "7" and labels["app.kubernetes.io/component"] != "other"
+        assert pod["spec"]["serviceAccountName"] == "chat"
+        assert container["image"] == f"althing:dev@{EVERYTHING['image']['digest']}"
+        assert EVERYTHING["extraVolumes"][0] in pod["spec"]["volumes"]
+        assert EVERYTHING["extraVolumeMounts"][0] in container["volumeMounts"]
+
+
+@pytest.mark.parametrize("values", [{}, {"singleNode": True}])
+def test_the_connections_fit_the_memory(values):
+    objects = render(values)
+    (container,) = objects["StatefulSet", NAME]["spec"]["template"]["spec"]["containers"]
+    limit_kib = int(container["resources"]["limits"]["memory"].removesuffix("Gi")) << 20
+    assert configuration(objects)["limits"]["connections"] * CONNECTION_KIB <= limit_kib / 2
 
 
 def test_cert_manager_fills_the_secret_of_the_pods():
@@ -272,8 +391,11 @@ def test_ports_in_the_options_of_the_database_are_open(url):
     assert open_ports(render({"postgresql": {"url": url}})["NetworkPolicy", NAME]) == {53, 5432, 6432, 6433}
 
 
-def test_values_without_a_section_for_the_database_change_nothing(default):
-    assert render({"postgresql": None})["StatefulSet", NAME] == default["StatefulSet", NAME]
+def test_values_that_an_older_release_lacks_change_nothing(default):
+    """`helm upgrade --reuse-values` does not add their defaults."""
+    missing = dict.fromkeys(["postgresql", "serviceAccount", "podLabels", "affinity", "extraVolumes"])
+    missing["service"] = dict.fromkeys(["labels", "loadBalancerIP"])
+    assert render(missing) == default
 
 
 def test_other_servers_reach_the_pods_and_the_pods_reach_public_addresses_only(default):

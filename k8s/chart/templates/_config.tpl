@@ -36,10 +36,15 @@ federation:
 {{- end }}
 log:
   format: json
-{{- if not (or .Values.singleNode .Values.resources) }}
-# A quarter of the default memory.
+{{- if not .Values.resources }}
+# Half of the default memory.
+limits:
+  connections: {{ ternary 10000 20000 .Values.singleNode }}
+{{- if not .Values.singleNode }}
+# A quarter of it.
 storage:
   cache_mib: 512
+{{- end }}
 {{- end }}
 {{- if .Values.ingress.enabled }}
 web:

@@ -25,7 +25,7 @@ After `helm upgrade --reuse-values`, values that the release did not have are mi
 {{- end }}
 
 {{/*
-The next templates take these values. The keys of the server are variables of its pods and not in althing.toml,
+Takes these values. The keys of the server are variables of its pods and not in althing.toml,
 because the jobs read that file too: they ask the servers, and get no access to the database.
 */}}
 {{- define "althing.databaseEnv" -}}
@@ -48,8 +48,10 @@ because the jobs read that file too: they ask the servers, and get no access to 
 {{- end }}
 {{- end }}
 
-{{/* Only these keys: the Secret of a CA can have its private key too. */}}
+{{/* Empty without such Secrets. Only these keys: the Secret of a CA can have its private key too. */}}
 {{- define "althing.databaseVolume" -}}
+{{- with include "althing.database" . | fromJson -}}
+{{- if or .passwordSecret.name .caSecret.name -}}
 - name: database
   projected:
     defaultMode: 0400
@@ -62,9 +64,11 @@ because the jobs read that file too: they ask the servers, and get no access to 
             - { key: {{ quote $secret.key }}, path: {{ $path }} }
       {{- end }}
       {{- end }}
+{{- end -}}
+{{- end -}}
 {{- end }}
 
-{{/* `port`, and the ports that the URL names after a host or as an option, with commas between them. */}}
+{{/* Takes the values of the database. `port`, and the ports that the URL names after a host or as an option, with commas between them. */}}
 {{- define "althing.databasePorts" -}}
 {{- $hosts := regexReplaceAll "\\[[^]]*\\]|^[^@]*@" (regexFind "://[^/?]*" .url) "" -}}
 {{- $named := append (regexFindAll ":[0-9]+" $hosts -1) (regexFind "(^|[?& ])port *= *'?[0-9,]+" .url) | join " " -}}

@@ -13,6 +13,30 @@
 {{- printf "%s-config-%s" (include "althing.fullname" .) (include "althing.toml" . | sha256sum | trunc 10) -}}
 {{- end }}
 
+{{/*
+Not empty if Helm can look at the cluster, as `helm install` and `helm upgrade` can. `helm template` and Argo CD cannot:
+they get nothing for a list, while a cluster answers with an empty one.
+*/}}
+{{- define "althing.seesCluster" -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
+{{- end }}
+
+{{/*
+Not empty if the StatefulSet has no `replicas`, so that no upgrade or rollback can change the number of pods. autoscaler.yaml starts them.
+A StatefulSet that has the field keeps it, because Kubernetes would go back to one pod.
+*/}}
+{{- define "althing.omitsReplicas" -}}
+{{- if and (include "althing.seesCluster" .) (not .Values.autoscaling.external) -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "althing.fullname" .) -}}
+{{- if or (dig "metadata" "annotations" "althing/omits-replicas" "" $running) (and .Release.IsInstall (not $running)) }}true{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/* After `helm upgrade --reuse-values`, values that the release did not have are missing. */}}
+{{- define "althing.serviceAccount" -}}
+{{- (.Values.serviceAccount).name | default (include "althing.fullname" .) -}}
+{{- end }}
+
 {{/* The labels of a map, with each value as a text: `--set` makes a number of 1. */}}
 {{- define "althing.textLabels" -}}
 {{- range $key, $value := . }}
@@ -30,6 +54,13 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "althing.selectorLabels" -}}
 {{ include "althing.releaseLabels" . }}
 app.kubernetes.io/component: server
+{{- end }}
+
+{{/* All labels of a pod. Takes `root` and `component`. Those of the chart win, because its selectors need them. */}}
+{{- define "althing.podLabels" -}}
+{{- $labels := include "althing.releaseLabels" .root | fromYaml -}}
+{{- $_ := set $labels "app.kubernetes.io/component" .component -}}
+{{- include "althing.textLabels" (merge $labels (.root.Values.podLabels | default dict)) | trim -}}
 {{- end }}
 
 {{- define "althing.labels" -}}

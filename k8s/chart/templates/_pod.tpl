@@ -2,7 +2,7 @@
 {{- define "althing.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-serviceAccountName: {{ include "althing.fullname" . }}
+serviceAccountName: {{ include "althing.serviceAccount" . }}
 securityContext:
   runAsNonRoot: true
   {{- with .Values.userId }}
@@ -22,7 +22,7 @@ securityContext:
 
 {{- define "althing.container" -}}
 {{- $tag := .Values.image.tag -}}
-image: "{{ .Values.image.repository }}:{{ ternary $tag (int64 $tag) (kindIs "string" $tag) }}"
+image: "{{ .Values.image.repository }}:{{ ternary $tag (int64 $tag) (kindIs "string" $tag) }}{{ with .Values.image.digest }}@{{ . }}{{ end }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -47,6 +47,17 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/* The further variables of a server, after POD_NAME. */}}
+{{- define "althing.serverEnv" -}}
+- name: ALTHING__NODE__NAME
+  value: $(POD_NAME)
+- name: ALTHING__CLUSTER__ADVERTISE
+  value: $(POD_NAME).{{ include "althing.fullname" . }}-headless:5275
+{{- with include "althing.database" . | fromJson }}
+{{ include "althing.databaseEnv" . }}
+{{- end }}
+{{- end }}
+
 {{- define "althing.mounts" -}}
 - { name: config, mountPath: /etc/althing/config, readOnly: true }
 - { name: tls, mountPath: /etc/althing/tls, readOnly: true }
@@ -56,6 +67,9 @@ securityContext:
 {{- end }}
 {{- range $number, $name := .Values.extraSecrets }}
 - { name: secret-{{ $number }}, mountPath: /etc/althing/secrets/{{ $name }}, readOnly: true }
+{{- end }}
+{{- with .Values.extraVolumeMounts }}
+{{ toYaml . }}
 {{- end }}
 {{- end }}
 
@@ -86,6 +100,24 @@ securityContext:
   secret:
     secretName: {{ $name }}
     defaultMode: 0400
+{{- end }}
+{{- with .Values.extraVolumes }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The mounts and volumes of a server, without its data. */}}
+{{- define "althing.serverMounts" -}}
+{{- include "althing.mounts" . }}
+{{- if include "althing.databaseVolume" . }}
+- { name: database, mountPath: /etc/althing/database, readOnly: true }
+{{- end }}
+{{- end }}
+
+{{- define "althing.serverVolumes" -}}
+{{- include "althing.volumes" . }}
+{{- with include "althing.databaseVolume" . }}
+{{ . }}
 {{- end }}
 {{- end }}
 
@@ -139,8 +171,7 @@ volumes:
 {{- define "althing.jobTemplate" -}}
 metadata:
   labels:
-    {{- include "althing.releaseLabels" .root | nindent 4 }}
-    app.kubernetes.io/component: {{ .component }}
+    {{- include "althing.podLabels" . | nindent 4 }}
 spec:
   {{- include "althing.jobPod" . | nindent 2 }}
 {{- end }}

@@ -1,4 +1,6 @@
-{{- if .Values.autoscaling.enabled }}
+{{- if and .Values.autoscaling.enabled .Values.autoscaling.external }}
+{{- fail "set either autoscaling.enabled or autoscaling.external" }}
+{{- else if or .Values.autoscaling.enabled (include "althing.omitsReplicas" .) }}
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
@@ -8,6 +10,15 @@ metadata:
     {{- include "althing.labels" . | nindent 4 }}
 spec:
   scaleTargetRef: { apiVersion: apps/v1, kind: StatefulSet, name: {{ include "althing.fullname" . }} }
+  {{- if not .Values.autoscaling.enabled }}
+  # A StatefulSet without `replicas` begins with one pod. This raises a smaller number to the minimum, and leaves all others alone,
+  # also 0. It needs no metrics server for that.
+  minReplicas: {{ ternary .Values.initialPods 3 .Release.IsInstall }}
+  maxReplicas: 1000
+  behavior:
+    scaleUp: { selectPolicy: Disabled }
+    scaleDown: { selectPolicy: Disabled }
+  {{- else }}
   minReplicas: {{ .Values.autoscaling.minPods }}
   maxReplicas: {{ .Values.autoscaling.maxPods }}
   metrics:
@@ -27,4 +38,5 @@ spec:
     scaleDown:
       stabilizationWindowSeconds: 1800
       policies: [{ type: Pods, value: 1, periodSeconds: 600 }]
+  {{- end }}
 {{- end }}

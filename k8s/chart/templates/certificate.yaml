@@ -15,7 +15,12 @@ spec:
   issuerRef:
     name: {{ .Values.tls.certManager.issuer }}
     kind: {{ .Values.tls.certManager.kind }}
-{{- else if not .Values.tls.existingSecret }}
+{{- else if .Values.tls.existingSecret }}
+{{- else if not (include "althing.seesCluster" .) }}
+# The Secret {{ include "althing.tlsSecret" . }} is left out: without a cluster to look at, each rendering would replace the certificate.
+# The pods wait until it exists. Create it once, or set tls.existingSecret or tls.certManager.issuer:
+#     kubectl -n {{ .Release.Namespace }} create secret tls {{ include "althing.tlsSecret" . }} --cert=fullchain.pem --key=privkey.pem
+{{- else }}
 {{- /* Clients have accepted this certificate by hand, so it changes only with its names. */}}
 {{- $old := lookup "v1" "Secret" .Release.Namespace (include "althing.tlsSecret" .) }}
 {{- $data := $old.data }}

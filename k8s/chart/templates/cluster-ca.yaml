@@ -1,4 +1,10 @@
-{{- if not .Values.clusterCA.existingSecret }}
+{{- if .Values.clusterCA.existingSecret }}
+{{- else if not (include "althing.seesCluster" .) }}
+# The Secret {{ include "althing.caSecret" . }} is left out: without a cluster to look at, each rendering would replace the CA.
+# The pods wait until it exists. Create it once, or set clusterCA.existingSecret:
+#     althing cert cluster --dir pki
+#     kubectl -n {{ .Release.Namespace }} create secret generic {{ include "althing.caSecret" . }} --from-file=pki
+{{- else }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace (include "althing.caSecret" .)).data }}
 {{- if not $data }}
 {{- $ca := genCA (printf "%s cluster CA" (include "althing.fullname" .)) 7300 }}

@@ -23,7 +23,8 @@ metadata:
   name: {{ include "althing.fullname" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- include "althing.labels" . | nindent 4 }}
+    {{- $labels := merge (include "althing.labels" . | fromYaml) (.Values.service.labels | default dict) }}
+    {{- include "althing.textLabels" $labels | trim | nindent 4 }}
   {{- with .Values.service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
@@ -33,9 +34,11 @@ spec:
   {{- if ne $type "ClusterIP" }}
   externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
   {{- end }}
-  {{- with .Values.service.loadBalancerSourceRanges }}
-  {{- if ne $type "LoadBalancer" }}{{ fail "service.loadBalancerSourceRanges needs service.type=LoadBalancer" }}{{ end }}
-  loadBalancerSourceRanges: {{ toJson . }}
+  {{- range $key := list "loadBalancerIP" "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- with get $.Values.service $key }}
+  {{- if ne $type "LoadBalancer" }}{{ fail (printf "service.%s needs service.type=LoadBalancer" $key) }}{{ end }}
+  {{ $key }}: {{ toJson . }}
+  {{- end }}
   {{- end }}
   ipFamilyPolicy: PreferDualStack
   selector:

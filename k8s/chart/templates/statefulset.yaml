@@ -1,7 +1,6 @@
 {{- $name := include "althing.fullname" . -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- $database := include "althing.database" . | fromJson -}}
-{{- $hasDatabaseFiles := and $database (or $database.passwordSecret.name $database.caSecret.name) -}}
+{{- $omitsReplicas := include "althing.omitsReplicas" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,9 +8,15 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "althing.labels" . | nindent 4 }}
+  {{- if $omitsReplicas }}
+  annotations:
+    althing/omits-replicas: "true"
+  {{- end }}
 spec:
-  # An upgrade repeats the present number. Without the field, Kubernetes would go back to one pod.
+  {{- if not $omitsReplicas }}
+  # An upgrade repeats the present number.
   replicas: {{ dig "spec" "replicas" .Values.initialPods $running }}
+  {{- end }}
   serviceName: {{ $name }}-headless
   # With OrderedReady, a stopped cluster never starts: the first pod waits for a majority, and the others for the first.
   podManagementPolicy: Parallel
@@ -28,8 +33,8 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "althing.selectorLabels" . | nindent 8 }}
-        app.kubernetes.io/part-of: althing
+        {{- $labels := include "althing.podLabels" (dict "root" . "component" "server") | fromYaml }}
+        {{- set $labels "app.kubernetes.io/part-of" "althing" | toYaml | nindent 8 }}
       annotations:
         kubectl.kubernetes.io/default-container: althing
         {{- if not .Values.monitoring.enabled }}
@@ -45,6 +50,10 @@ spec:
       # The drain, and a minute for the stop after SIGTERM.
       terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 60 }}
       affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (.Values.affinity).podAntiAffinity }}
         podAntiAffinity:
           {{- if or .Values.singleNode (eq .Values.antiAffinity "preferred") }}
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -61,13 +70,18 @@ spec:
                 matchLabels:
                   {{- include "althing.selectorLabels" . | nindent 18 }}
           {{- end }}
+        {{- end }}
       topologySpreadConstraints:
+        {{- with .Values.topologySpreadConstraints }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
               {{- include "althing.selectorLabels" . | nindent 14 }}
+        {{- end }}
       containers:
         - name: althing
           {{- include "althing.container" . | nindent 10 }}
@@ -78,13 +92,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            - name: ALTHING__NODE__NAME
-              value: $(POD_NAME)
-            - name: ALTHING__CLUSTER__ADVERTISE
-              value: $(POD_NAME).{{ $name }}-headless:5275
-            {{- with $database }}
-            {{- include "althing.databaseEnv" . | nindent 12 }}
-            {{- end }}
+            {{- include "althing.serverEnv" . | nindent 12 }}
           ports:
             - { name: c2s, containerPort: 5222 }
             - { name: c2s-tls, containerPort: 5223 }
@@ -138,15 +146,9 @@ spec:
             {{- end }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/althing }
-            {{- include "althing.mounts" . | nindent 12 }}
-            {{- if $hasDatabaseFiles }}
-            - { name: database, mountPath: /etc/althing/database, readOnly: true }
-            {{- end }}
+            {{- include "althing.serverMounts" . | nindent 12 }}
       volumes:
-        {{- include "althing.volumes" . | nindent 8 }}
-        {{- if $hasDatabaseFiles }}
-        {{- include "althing.databaseVolume" $database | nindent 8 }}
-        {{- end }}
+        {{- include "althing.serverVolumes" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -6,8 +6,8 @@ metadata:
   name: {{ include "althing.fullname" . }}-test
   namespace: {{ .Release.Namespace | quote }}
   labels:
-    {{- include "althing.labels" . | nindent 4 }}
-    app.kubernetes.io/component: test
+    {{- $labels := include "althing.podLabels" (dict "root" . "component" "test") | fromYaml }}
+    {{- merge $labels (include "althing.labels" . | fromYaml) | toYaml | nindent 4 }}
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation

@@ -1,0 +1,72 @@
+{{/* The Secrets of the servers that do not exist, with commas between them. An upgrade may create them after its hooks. */}}
+{{- define "althing.missingSecrets" -}}
+{{- $names := list -}}
+{{- range include "althing.serverVolumes" . | fromYamlArray -}}
+{{- $names = append $names (.secret).secretName -}}
+{{- range (.projected).sources }}{{ $names = append $names (.secret).name }}{{ end -}}
+{{- end -}}
+{{- range printf "%s\n%s" (include "althing.env" .) (include "althing.serverEnv" .) | fromYamlArray -}}
+{{- $names = append $names ((.valueFrom).secretKeyRef).name -}}
+{{- end -}}
+{{- $missing := list -}}
+{{- range compact $names | uniq -}}
+{{- if not (lookup "v1" "Secret" $.Release.Namespace .) }}{{ $missing = append $missing . }}{{ end -}}
+{{- end -}}
+{{- join ", " $missing -}}
+{{- end }}
+
+{{- $name := include "althing.fullname" . }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if and $running (not (include "althing.missingSecrets" .)) }}
+{{- /* The upgrade creates its ConfigMap and a renamed account after this job. */}}
+{{- $pod := include "althing.pod" . | fromYaml }}
+{{- $_ := set $pod "serviceAccountName" $running.spec.template.spec.serviceAccountName }}
+# The new image checks the new configuration. If it cannot use it, the upgrade fails before it has changed anything.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-check
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "althing.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels:
+        {{- include "althing.podLabels" (dict "root" . "component" "check") | nindent 8 }}
+      annotations:
+        althing/config: {{ include "althing.toml" . | trim | quote }}
+    spec:
+      restartPolicy: Never
+      {{- toYaml $pod | nindent 6 }}
+      containers:
+        - name: check
+          {{- include "althing.container" . | nindent 10 }}
+          args: [check-config]
+          env:
+            {{- include "althing.env" . | nindent 12 }}
+            - name: POD_NAME
+              value: {{ $name }}-0
+            {{- include "althing.serverEnv" . | nindent 12 }}
+          resources:
+            {{- toYaml .Values.backup.resources | nindent 12 }}
+          volumeMounts:
+            {{- include "althing.serverMounts" . | nindent 12 }}
+      volumes:
+        - name: config
+          downwardAPI:
+            items:
+              - path: althing.toml
+                fieldRef:
+                  fieldPath: metadata.annotations['althing/config']
+        {{- range include "althing.serverVolumes" . | fromYamlArray }}
+        {{- if ne .name "config" }}
+        - {{ toJson . }}
+        {{- end }}
+        {{- end }}
+{{- end }}

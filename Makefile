@@ -77,6 +77,7 @@ scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and she
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/moving
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/benches
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/kubernetes
+	MYPYPATH=tests/python $(VENV)/bin/mypy tests/desktop
 	shellcheck $(SHELL_SCRIPTS)
 
 fix: ## format the code, apply lint suggestions and regenerate the reference pages
@@ -186,6 +187,10 @@ bench-soak: $(VENV)/.installed ## check that memory, descriptors and latency do 
 
 clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Prosody and ejabberd (root; installs them)
 	tests/clients/run
+
+.PHONY: desktop-test
+desktop-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test with Gajim and Dino under Xvfb (root; installs them below target/)
+	PYTHONPATH=tests/python $(VENV)/bin/python tests/desktop/run.py
 
 .PHONY: test-acme
 test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pebble (apt-get install pebble)

@@ -77,7 +77,7 @@ scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and she
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/moving
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/benches
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/kubernetes
-	MYPYPATH=tests/python $(VENV)/bin/mypy tests/desktop
+	MYPYPATH=tests/python $(VENV)/bin/mypy --disallow-untyped-defs tests/desktop
 	shellcheck $(SHELL_SCRIPTS)
 
 fix: ## format the code, apply lint suggestions and regenerate the reference pages

@@ -1,4 +1,4 @@
-"""Gajim and Dino log in, chat, send pictures and meet in a room, driven through their windows. `make desktop-test` runs it."""
+"""`make desktop-test`: Gajim and Dino log in, chat, send pictures and meet in a room, driven through their windows."""
 
 import os
 import shutil
@@ -70,8 +70,17 @@ def send_pictures(_: Node, gajim: Screen, dino: Screen) -> None:
 def meet_in_room(node: Node, gajim: Screen, dino: Screen) -> None:
     gajim.run("gajim", f"xmpp:{ROOM}?join")
     gajim.see(f"label: {ROOM}")
+    # The first Return closes a hint, and the second one chooses the room.
+    gajim.enter("Start / Join Chat", "")
+
+    def is_hint_closed() -> bool:
+        shown = gajim.widgets()
+        return f"label: {ROOM}" in shown and not any(line.startswith("label: Start a new chat") for line in shown)
+
+    until(is_hint_closed, "Gajim closes its hint")
     gajim.enter("Start / Join Chat", "")
     gajim.click("Join")
+    gajim.see("button: Toggle participants list")
     dino.run("dino", f"xmpp:{ROOM}?join")
     dino.click("Join")
     dino.see("button: Members")

@@ -106,6 +106,7 @@ class Screen:
         self.run("xdotool", "key", "Return")
 
     def paste(self, title: str, png: bytes) -> None:
+        """Pastes a picture. xclip also offers its bytes as text, which stays in the input field."""
         (self.home / "picture.png").write_bytes(png)
         clipboard = ("xclip", "-selection", "clipboard", "-target")
         self.spawn(*clipboard, "image/png", f"/tmp/{self.program}/picture.png")
@@ -113,13 +114,16 @@ class Screen:
         self.focus(title)
         self.run("xdotool", "key", "ctrl+v")
 
-    def see(self, widget: str, activate: bool = False) -> None:
-        """Waits for a line of widgets.py."""
-        command = ["python3", "/tmp/widgets.py", *[widget] * activate]
-        until(lambda: widget in self.run(*command, check=False).splitlines(), f"{self.program} shows {widget}")
+    def widgets(self, *to_activate: str) -> list[str]:
+        """The lines of widgets.py. It fails while the program starts, or if a window closes meanwhile."""
+        return self.run("python3", "/tmp/widgets.py", *to_activate, check=False).splitlines()
+
+    def see(self, widget: str) -> None:
+        until(lambda: widget in self.widgets(), f"{self.program} shows {widget}")
 
     def click(self, button: str) -> None:
-        self.see(f"button: {button}", activate=True)
+        widget = f"button: {button}"
+        until(lambda: widget in self.widgets(widget), f"{self.program} shows {widget}")
 
     def see_colour(self, colour: bytes) -> None:
         """Waits for a row of pixels with this red, green and blue."""
@@ -131,5 +135,7 @@ class Screen:
         until(is_shown, f"{self.program} shows the picture")
 
     def photograph(self, name: str) -> None:
+        """Stores a screenshot and the widgets."""
+        (LOGS / f"{self.program}-{name}.txt").write_text("\n".join(self.widgets()))
         self.run("scrot", "--overwrite", f"/tmp/{self.program}/screen.png")
         shutil.copy(self.home / "screen.png", LOGS / f"{self.program}-{name}.png")

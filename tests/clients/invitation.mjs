@@ -96,6 +96,21 @@ try {
     await shoot("used");
   });
 
+  // Gajim and Dino cannot open an invitation, so the form must be in view.
+  const [second] = run(althing, "invite", "--config", node.config).match(/https:\S+/);
+  await open(second, { userAgent: "Mozilla/5.0 (Windows NT 10.0; Win64; x64)" }, async (page, shoot) => {
+    const field = page.getByLabel("Password", { exact: true });
+    await page.getByLabel("User name").fill("desk");
+    await field.pressSequentially("1");
+    assert.ok(await field.evaluate((input) => input.validity.tooShort));
+    await field.fill("a long password");
+    await page.getByLabel("Repeat the password").fill("a long password");
+    await page.getByRole("button", { name: "Create account" }).click();
+    await page.getByText(`desk@${DOMAIN}`).waitFor();
+    await shoot("desktop-ready");
+    assert.ok(await page.getByText("Gajim").first().isVisible());
+  });
+
   await browser.end();
 
   const service = `xmpp://${node.address}:${node.c2s}`;

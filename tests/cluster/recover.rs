@@ -84,7 +84,7 @@ async fn the_last_replica_continues_and_the_empty_nodes_join() {
 
 /// The last replica has missed changes. The other two come back with them, against the advice of the command.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_the_old_data_does_not_disturb_the_recovered_cluster() {
+async fn nodes_with_the_old_data_never_merge_with_the_recovered_cluster() {
     let mut cluster = TestCluster::founded(3, SHORT_TIMES).await.unwrap();
     let alice = fill(&cluster, 0).await;
     cluster.node_mut(0).kill().unwrap();
@@ -99,14 +99,24 @@ async fn a_node_with_the_old_data_does_not_disturb_the_recovered_cluster() {
         "{output}"
     );
 
-    // The recovery is over, so another start keeps the ID.
+    // The former members still form a majority. Neither cluster takes a node or data of the other, also not at a start.
     let id = id_of_first(&cluster).await;
-    cluster.node_mut(0).kill().unwrap();
-    for node in 0..3 {
+    cluster.start_nodes(&[1, 2]).await.unwrap();
+    cluster.node(1).until_logged(&["recovered without this node"]).await.unwrap();
+    for node in [0, 1] {
+        cluster.node_mut(node).kill().unwrap();
         cluster.start_nodes(&[node]).await.unwrap();
     }
-    cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
+    connect(&cluster.endpoint(1), &late, "phone").await.unwrap();
+    register_at(&cluster.endpoint(0), &late).await.unwrap();
+    assert_eq!(cluster.status(0).await.unwrap().members.len(), 1);
     assert_eq!(id_of_first(&cluster).await, id);
+
+    for node in [1, 2] {
+        cluster.node_mut(node).kill().unwrap();
+        std::fs::remove_dir_all(cluster.node(node).setup().data()).unwrap();
+    }
+    cluster.start_nodes(&[1, 2]).await.unwrap();
+    cluster.until_members(&[0, 1, 2], &[0, 1, 2]).await.unwrap();
     take(&cluster.endpoint(1), &alice, MESSAGES, step()).await.unwrap();
-    register_at(&cluster.endpoint(1), &late).await.unwrap();
 }

@@ -73,6 +73,7 @@ struct Storage {
 /// the entries that a group has accepted, at a lower level than `store` itself needs.
 async fn open_storage(
     config: &ClusterConfig,
+    identity: &Arc<IdentityFile>,
     replica: Arc<dyn Replica>,
     votes: Gate,
 ) -> Result<Storage, ClusterError> {
@@ -86,6 +87,11 @@ async fn open_storage(
     let mut store_log = open(move || LogStore::open_behind(&dir, log_options(), votes)).await?;
     let dir = config.dir.clone();
     if let Some(recovery) = open(move || Recovery::read(&dir)).await? {
+        // A database names its cluster, and has the only copy of the rows.
+        if let Some(cluster) = identity.cluster().filter(|cluster| !cluster.has_external_store()) {
+            let (identity, cluster) = (identity.clone(), cluster.recovered(config.fresh));
+            open(move || identity.store(cluster)).await?;
+        }
         let (node, member) =
             (config.node, Member { name: config.name.clone(), address: config.address.clone() });
         let routes =
@@ -148,7 +154,7 @@ pub(super) async fn assemble(
     let gate = |least| Gate::new(disks.disk.clone(), least);
     let (routes_gate, store_gate) = (gate(SpaceLevel::Routes), gate(SpaceLevel::Low));
     let Storage { route_log, mut route_machine, store_log, store_machine } =
-        open_storage(&config, replica.clone(), routes_gate.clone()).await?;
+        open_storage(&config, &identity, replica.clone(), routes_gate.clone()).await?;
     let (table, events) = (route_machine.routes(), route_machine.events());
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),

@@ -34,7 +34,7 @@ impl ClusterId {
         ClusterId((TAG << RANDOM_BITS) | (self.0 & ((1 << RANDOM_BITS) - 1)))
     }
 
-    fn has_external_store(self) -> bool {
+    pub(super) fn has_external_store(self) -> bool {
         self.0 >> RANDOM_BITS == TAG
     }
 }

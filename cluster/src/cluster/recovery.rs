@@ -1,7 +1,7 @@
 //! `althing cluster recover`: the last replica continues the cluster as its only member (`docs/consensus.md`, "Recovery").
 //!
-//! The running node only records the decision in a file. The next process has a new node ID, rewrites the logs before it starts the
-//! groups, and deletes the file last. So a crash at any step leads to the same result.
+//! The running node only records the decision in a file. The next process has new IDs for itself and the cluster, rewrites the
+//! logs before it starts the groups, and deletes the file last. So a crash at any step leads to the same result.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -210,8 +210,10 @@ impl Cluster {
         };
         if !iam.initialized {
             Ok(Remains::Empty)
-        } else if iam.cluster != Some(cluster) {
+        } else if !iam.cluster.is_some_and(|other| other.has_origin_of(cluster)) {
             Ok(Remains::Silent)
+        } else if iam.cluster != Some(cluster) {
+            Err(RecoveryError::Outdated(member.name.clone()))
         } else if iam.node == member.id {
             Ok(if replicas.contains(&member.id) { Remains::Replica } else { Remains::Spare })
         } else if self.parts.route_group.metrics().membership_config.get_node(&iam.node).is_some() {

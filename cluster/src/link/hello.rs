@@ -20,6 +20,21 @@ pub struct ClusterId(pub u128);
 impl ClusterId {
     /// The ID in the hello of a node that belongs to no cluster yet. It matches no ID, not even itself.
     pub const NONE: ClusterId = ClusterId(0);
+
+    /// The bits that a recovery keeps.
+    const ORIGIN: u128 = (1 << 64) - 1;
+
+    /// The ID with which a recovery continues this cluster. Links then refuse the former members, which may still form a majority.
+    #[must_use]
+    pub(crate) fn recovered(self, random: ClusterId) -> ClusterId {
+        ClusterId((self.0 & Self::ORIGIN) | (random.0 & !Self::ORIGIN))
+    }
+
+    /// Whether both IDs stem from the same founding.
+    #[must_use]
+    pub(crate) fn has_origin_of(self, other: ClusterId) -> bool {
+        self.0 & Self::ORIGIN == other.0 & Self::ORIGIN
+    }
 }
 
 impl std::fmt::Display for ClusterId {

@@ -30,6 +30,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// The same interval, if the reason has not changed.
 const UNCHANGED_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Why a replica does not join a recovered cluster. Its copy may have changes that exist nowhere else, so only an operator discards it.
+const LEFT_OUT: &str =
+    "its cluster was recovered without this node: to join it, start this node with an empty data directory";
+
 /// The name and the address of a node that can be asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seed {
@@ -156,8 +160,7 @@ impl Bootstrap {
                 Plan::Join { cluster, via } => {
                     self.adopt(cluster).await?;
                     tracing::info!(cluster = %cluster, via, "joining the cluster");
-                    self.join_all(cluster, &mut waiting).await?;
-                    Bootstrapped::Joined(cluster)
+                    Bootstrapped::Joined(self.join_all(cluster, &mut waiting).await?)
                 }
                 Plan::Initialize(voters) => self.found(self.members(&voters)).await?,
                 Plan::FinishFounding => {
@@ -177,7 +180,7 @@ impl Bootstrap {
     pub async fn announce(&self, cluster: ClusterId) -> Result<(), BootstrapError> {
         // Readiness does not depend on this: the node serves while it has a lease.
         let mut waiting = Waiting::new(&watch::Sender::default());
-        self.join_all(cluster, &mut waiting).await
+        self.join_all(cluster, &mut waiting).await.map(drop)
     }
 
     /// Starts the groups first and stores the cluster ID after that, so that no node joins a cluster that does not
@@ -252,29 +255,32 @@ impl Bootstrap {
         join_all(asked).await.into_iter().collect()
     }
 
-    async fn join_all(&self, cluster: ClusterId, waiting: &mut Waiting) -> Result<(), BootstrapError> {
+    async fn join_all(
+        &self,
+        mut cluster: ClusterId,
+        waiting: &mut Waiting,
+    ) -> Result<ClusterId, BootstrapError> {
         for group in &self.groups {
-            let (group, address) = (group.as_ref(), self.own.address.clone());
-            let join = Join { cluster, group: group.name(), address, incarnation: self.incarnation };
-            self.join(group, &Question::Join(join), waiting).await?;
+            cluster = self.join(group.as_ref(), cluster, waiting).await?;
         }
-        Ok(())
+        Ok(cluster)
     }
 
-    /// Asks the nodes one after another until the leader has answered.
+    /// Asks the nodes one after another until the leader has answered. Returns the cluster, which differs from `cluster` if a
+    /// recovery has changed the ID while this node was waiting without data.
     async fn join(
         &self,
         group: &dyn Group,
-        join: &Question,
+        mut cluster: ClusterId,
         waiting: &mut Waiting,
-    ) -> Result<(), BootstrapError> {
+    ) -> Result<ClusterId, BootstrapError> {
         let seeds = self.seeds();
         let mut turn = 0;
         let mut hint: Option<Seed> = None;
         loop {
             if group.view().leads {
                 match self.put_self(group).await {
-                    Ok(()) => return Ok(()),
+                    Ok(()) => return Ok(cluster),
                     Err(error) => waiting.pause(&error.to_string()).await,
                 }
                 continue;
@@ -285,10 +291,23 @@ impl Bootstrap {
                 waiting.pause("there is nobody to ask").await;
                 continue;
             };
-            let why = match self.asker.ask(&seed, join).await {
-                Ok(Answer::Joined) => return Ok(()),
+            let address = self.own.address.clone();
+            let join = Join { cluster, group: group.name(), address, incarnation: self.incarnation };
+            let why = match self.asker.ask(&seed, &Question::Join(join)).await {
+                Ok(Answer::Joined) => return Ok(cluster),
                 Ok(Answer::Never(why)) => return Err(BootstrapError::Refused { by: seed.name, why }),
                 Ok(Answer::Removed) => return Err(BootstrapError::Removed),
+                Ok(Answer::Separated { has_removed: true, .. }) if !self.has_copy() => {
+                    return Err(BootstrapError::Removed);
+                }
+                Ok(Answer::Separated { has_removed: true, .. }) => LEFT_OUT.to_owned(),
+                Ok(Answer::Separated { cluster: other, leads, .. }) => {
+                    if leads && group.name() == GroupName::Routes && !self.is_initialized().await? {
+                        self.adopt(other).await?;
+                        (cluster, hint) = (other, Some(seed.clone()));
+                    }
+                    format!("it has been in cluster {other} since a recovery")
+                }
                 Ok(Answer::Elsewhere(address)) if address.node != self.own.node => {
                     // Ask that node at once, unless two nodes name each other.
                     let repeated = address.name == seed.name;
@@ -306,6 +325,11 @@ impl Bootstrap {
             };
             waiting.pause(&format!("{}: {why}", seed.name)).await;
         }
+    }
+
+    fn has_copy(&self) -> bool {
+        let mut stores = self.groups.iter().filter(|group| group.name() == GroupName::Store);
+        stores.any(|store| store.view().members.contains_key(&self.own.node))
     }
 
     async fn put_self(&self, group: &dyn Group) -> Result<(), GroupError> {

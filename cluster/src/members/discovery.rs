@@ -100,6 +100,10 @@ impl Discovery {
     async fn join(&self, from: &Hello, join: &Join) -> Answer {
         match self.identity.cluster() {
             Some(cluster) if cluster == join.cluster => {}
+            Some(cluster) if cluster.has_origin_of(join.cluster) => {
+                let leads = self.groups.first().is_some_and(|routes| routes.view().leads);
+                return Answer::Separated { cluster, leads, has_removed: self.removed.is_removed(from.node) };
+            }
             Some(cluster) => return Answer::Never(format!("{} belongs to cluster {cluster}", self.name)),
             None => return Answer::Later(format!("{} has no cluster yet", self.name)),
         }

@@ -20,7 +20,7 @@ pub trait ClusterIdentity: Send + Sync {
     /// Stores the cluster ID. It is on disk when this returns. Blocks.
     ///
     /// # Errors
-    /// An error of the file system; [`io::ErrorKind::AlreadyExists`] if another cluster ID is stored.
+    /// An error of the file system; [`io::ErrorKind::AlreadyExists`] if the ID of a cluster with another origin is stored.
     fn store(&self, cluster: ClusterId) -> io::Result<()>;
 }
 
@@ -95,7 +95,7 @@ impl ClusterIdentity for IdentityFile {
     fn store(&self, cluster: ClusterId) -> io::Result<()> {
         let path = self.path.display();
         self.write(|kept| match kept.cluster {
-            Some(other) if other != cluster => Err(io::Error::new(
+            Some(other) if !other.has_origin_of(cluster) => Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
                 format!("{path}: the node belongs to cluster {other}, not to {cluster}: give it an empty data directory"),
             )),

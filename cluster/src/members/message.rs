@@ -62,6 +62,15 @@ pub enum Answer {
     Never(String),
     /// The ID of the node was removed, and no group counts on it any more. So it may discard its data. Since protocol version 4.
     Removed,
+    /// A recovery has separated the cluster of the answering node from the one in the question. Since protocol version 5.
+    Separated {
+        /// The cluster of the answering node.
+        cluster: ClusterId,
+        /// Whether that node leads `routes`.
+        leads: bool,
+        /// Whether that cluster has removed the asking node.
+        has_removed: bool,
+    },
 }
 
 /// The identity and the state of the answering node.
@@ -103,5 +112,7 @@ mod tests {
         assert_eq!(wire::encode(&Answer::Later("x".to_owned())).unwrap(), [3, 1, b'x']);
         assert_eq!(wire::encode(&Answer::Never("x".to_owned())).unwrap(), [4, 1, b'x']);
         assert_eq!(wire::encode(&Answer::Removed).unwrap(), [5]);
+        let separated = Answer::Separated { cluster: ClusterId(3), leads: true, has_removed: false };
+        assert_eq!(wire::encode(&separated).unwrap(), [6, 3, 1, 0]);
     }
 }

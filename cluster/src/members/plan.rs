@@ -213,7 +213,8 @@ fn cluster_of(
     for (name, answer) in heard {
         let SeedAnswer::Member { cluster, leader, .. } = answer else { continue };
         match &found {
-            Some((one, first)) if first != cluster => {
+            // After a recovery, the node learns the present ID when it asks to join.
+            Some((one, first)) if !first.has_origin_of(*cluster) => {
                 let (one, first, other, second) = (one.clone(), *first, name.clone(), *cluster);
                 return Err(PlanError::TwoClusters { one, first, other, second });
             }

@@ -76,8 +76,8 @@ fn describe(status: &ClusterStatus, survey: &RecoverySurvey) -> String {
             Remains::Empty => "is empty, and joins by itself",
             Remains::Spare => "has no copy. Restart it afterwards",
             Remains::Replica => {
-                "HAS A COPY TOO. Run this command there without --yes, and recover the node with the higher entry. Restart the \
-                 other one afterwards: it then discards its copy"
+                "HAS A COPY TOO. Run this command there without --yes, and recover the node with the higher entry. Then start \
+                 the other one with an empty data directory"
             }
         };
         format!("{}: {fate}", other.name)

@@ -101,6 +101,7 @@ async fn head_has_the_length_of_get_and_no_content_over_http2() {
         (HOST_META, 200),
         ("/http-bind", 200),
         ("/bosh/", 200),
+        ("/xmpp-websocket", 426),
         ("/invite/x", 404),
         ("/", 404),
     ] {

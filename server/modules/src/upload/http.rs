@@ -196,6 +196,11 @@ pub(super) fn header(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
+/// The values of a header that is a list, which may be spread over several lines (RFC 9110 §5.3).
+fn lines(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    headers.get_all(name).iter().filter_map(|value| value.to_str().ok())
+}
+
 /// The record of a file.
 pub(super) async fn find(node: &NodeContext, id: UploadId) -> Result<Option<Upload>, StorageError> {
     Ok(node.storage.ask(GetUploads { ids: vec![id] }).await?.pop().flatten())
@@ -224,11 +229,11 @@ async fn get<B>(
     let (asked, tag) = (request.headers(), headers::etag(&id));
     // RFC 9110 §13.1.1: weak tags do not match.
     let is_named = |tags: &str| tags.split(',').map(str::trim).any(|one| one == "*" || one == tag);
-    if !header(asked, IF_MATCH).is_none_or(is_named) {
+    if asked.contains_key(IF_MATCH) && !lines(asked, IF_MATCH).any(is_named) {
         return Err(Refusal::OtherFile);
     }
     *answer.headers_mut() = headers::of_file(&id, &file, now);
-    if header(asked, IF_NONE_MATCH).is_some_and(|tags| headers::has_tag(tags, &tag)) {
+    if lines(asked, IF_NONE_MATCH).any(|tags| headers::has_tag(tags, &tag)) {
         *answer.status_mut() = StatusCode::NOT_MODIFIED;
         return Ok(answer);
     }

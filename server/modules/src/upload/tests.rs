@@ -227,6 +227,9 @@ async fn a_file_comes_back_as_it_was_sent() {
     let same = site.get(&slot, &format!("\r\nIf-None-Match: {tag}")).await;
     assert_eq!((same.status, same.body.len()), (304, 0));
     assert_eq!(site.get(&slot, &format!("\r\nIf-Match: \"x\", {tag}")).await.status, 200);
+    for (name, status) in [("If-Match", 200), ("If-None-Match", 304)] {
+        assert_eq!(site.get(&slot, &format!("\r\n{name}: \"x\"\r\n{name}: {tag}")).await.status, status);
+    }
     assert_eq!(site.get(&slot, &format!("\r\nIf-Match: W/{tag}")).await.status, 412);
     let head = site.http(&format!("HEAD {} HTTP/1.1", slot.path), b"").await;
     assert_eq!((head.status, head.body.len(), head.has("content-length: 1200000")), (200, 0, true));

@@ -134,13 +134,14 @@ impl<'a> Fields<'a> {
 fn websocket<'a, B>(config: &Config, request: &'a Request<B>) -> Result<&'a str, Answer> {
     let refuse = |status, more: &[_]| Err(refusal(WebAnswer::Refused, status, more));
     let fields = Fields(request.headers());
-    if request.method() != Method::GET {
-        return refuse(StatusCode::METHOD_NOT_ALLOWED, &[(header::ALLOW, "GET")]);
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return refuse(StatusCode::METHOD_NOT_ALLOWED, &[(header::ALLOW, "GET, HEAD")]);
     }
     // RFC 9110 §7.8: `Connection` names the field.
     let (upgrade, connection) = ((header::UPGRADE, "websocket"), (header::CONNECTION, "upgrade"));
-    // HTTP/2 has no upgrades (RFC 9113 §8.6).
+    // HTTP/2 has no upgrades (RFC 9113 §8.6), and only `GET` opens a WebSocket (RFC 6455 §4.2.1).
     if request.version() != Version::HTTP_11
+        || request.method() != Method::GET
         || !fields.lists(&header::UPGRADE, "websocket")
         || !fields.lists(&header::CONNECTION, "upgrade")
     {
@@ -338,6 +339,7 @@ mod tests {
             ("dGhlIHNhbXBsZSBub25jZQ==", "", 400),
             ("Sec-WebSocket-Key", "Key", 400),
             ("GET", "POST", 405),
+            ("GET", "HEAD", 426),
             ("HTTP/1.1", "HTTP/1.0", 404),
             ("HTTP/1.1", "HTTP/2", 426),
             ("/xmpp-websocket", "/metrics", 404),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Uri};
@@ -155,6 +155,12 @@ impl Service {
             "/startupz" if is_read => report(uri, &self.health.startup()),
             "/livez" if is_read => report(uri, &self.health.liveness()),
             "/readyz" if is_read => report(uri, &self.health.readiness()),
+            // RFC 9110 §15.5.6
+            "/metrics" | "/startupz" | "/livez" | "/readyz" => {
+                let mut refusal = response(StatusCode::METHOD_NOT_ALLOWED, "text/plain", String::new());
+                refusal.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+                refusal
+            }
             _ => response(StatusCode::NOT_FOUND, "text/plain", String::new()),
         }
     }

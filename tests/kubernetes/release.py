@@ -35,6 +35,15 @@ def run(*command: str, stdin: str = "") -> str:
     return done.stdout
 
 
+def failure_of(command: Callable[..., str], *arguments: str) -> str:
+    """The message of a command that must fail."""
+    try:
+        output = command(*arguments)
+    except Failed as error:
+        return str(error)
+    raise Failed(f"{' '.join(arguments)} has succeeded: {output}")
+
+
 def wait_until(what: str, condition: Callable[[], object], deadline_s: float = DEADLINE_S) -> None:
     """Waits for a condition. A command or request that fails counts as "not yet"."""
     end = time.monotonic() + deadline_s

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from chat import USERS, Chat, Series
 from monitoring import Prometheus
-from release import CHART, DEADLINE_S, HELM, NAME, RELEASE, Failed, Release, require, run, wait_until
+from release import CHART, DEADLINE_S, HELM, NAME, RELEASE, Failed, Release, failure_of, require, run, wait_until
 from service import DOMAIN, ROOM, Server, read_archive, upload
 
 LOGS = CHART.parents[1] / "target/kubernetes-test"
@@ -111,8 +111,9 @@ class Trial:
 
     def upgrade_with_wrong_key(self) -> None:
         before = self.release.get("statefulset", NAME)["spec"]
-        with suppress(Failed):
-            self.release.helm("upgrade", RELEASE, str(CHART), "--reuse-values", "--set=config.limits.conections=5")
+        failure_of(
+            self.release.helm, "upgrade", RELEASE, str(CHART), "--reuse-values", "--set=config.limits.conections=5"
+        )
         require(self.release.get("statefulset", NAME)["spec"] == before, "the upgrade has changed the pods")
         require("conections" in self.release.kubectl("logs", f"job/{NAME}-check"), "the check does not name the key")
 
@@ -155,12 +156,25 @@ class Trial:
         self.release.settle(3)
         require(not before & {pod.uid for pod in self.release.pods().values()}, "a pod was not replaced")
 
-    def backup(self) -> None:
+    def received_texts(self) -> dict[str, list[str]]:
+        """Some texts that have arrived so far, by the owner of the archive that must have them."""
+        texts = {}
         if self.chat is not None:
             sender, receiver = self.chat.clients[:2]
             for owner, kind in ((f"{receiver.user}@{DOMAIN}", "chat"), (ROOM, "groupchat")):
                 count = receiver.received[Series(sender.user, kind)]
-                self.saved[owner] = [f"{self.chat.name} {sender.user} {kind} {n + 1}" for n in range(count)]
+                texts[owner] = [f"{self.chat.name} {sender.user} {kind} {n + 1}" for n in range(count)]
+        return texts
+
+    def check_archives(self, expected: dict[str, list[str]]) -> None:
+        server = self.server()
+        for owner, texts in expected.items():
+            prefix = texts[0].removesuffix("1")
+            found = [text for text in read_archive(server, USERS[1], owner) if text.startswith(prefix)]
+            require(found[: len(texts)] == texts, f"the archive of {owner} has {len(found)} of {len(texts)} messages")
+
+    def backup(self) -> None:
+        self.saved = self.received_texts()
         self.release.kubectl("create", "job", "backup-now", f"--from=cronjob/{NAME}-backup")
         self.release.finish_job("backup-now")
 
@@ -208,6 +222,28 @@ class Trial:
             run(*on, victim.node)
         self.release.settle(3)
 
+    def recover(self) -> None:
+        """Follows "Two lost volumes" in k8s/README.md."""
+        *lost, last = (f"{NAME}-{n}" for n in range(3))
+        texts = self.received_texts()
+        # The last replica may lack the changes of its last moments, so these texts must be older.
+        self.catch_up()
+        self.stop_chat()
+        self.release.kubectl("delete", "pvc", *(f"data-{pod}" for pod in lost), "--wait=false")
+        self.release.kubectl("delete", "pod", *lost, "--force")
+
+        def are_both_empty() -> bool:
+            report = failure_of(self.release.althing, last, "cluster", "recover")
+            require(all(f"{pod}: is empty" in report for pod in lost) and "may be lost" in report, report)
+            return True
+
+        wait_until("the command finds two empty pods", are_both_empty)
+        self.release.althing(last, "cluster", "recover", "--yes")
+        self.release.settle(3)
+        self.check_archives(texts)
+        self.check_file()
+        self.start_chat("recovered")
+
     def check_dashboard(self) -> None:
         if (prometheus := self.prometheus) is None:
             raise Skipped("no Prometheus: set PROMETHEUS")
@@ -225,11 +261,7 @@ class Trial:
         require(not any(name.startswith("data-") for name in claims), f"old volumes are left: {claims}")
         self.install_chart("--set", f"restore.from={names[0]}", "--wait")
         self.release.settle(3)
-        server = self.server()
-        for owner, texts in self.saved.items():
-            prefix = texts[0].removesuffix("1")
-            found = [text for text in read_archive(server, USERS[1], owner) if text.startswith(prefix)]
-            require(found[: len(texts)] == texts, f"the archive of {owner} has {len(found)} of {len(texts)} messages")
+        self.check_archives(self.saved)
         self.check_file()
         self.start_chat("restored")
 
@@ -267,6 +299,7 @@ STEPS = [
     Step("dashboard", Trial.check_dashboard, only_checks=True),
     Step("lost-volume", Trial.lose_volume, is_failure=True),
     Step("node-off", Trial.roll_out_without_node, is_failure=True),
+    Step("recover", Trial.recover, is_failure=True, stops_service=True),
     Step("restore", Trial.restore, stops_service=True),
     Step("uninstall", Trial.uninstall, stops_service=True),
 ]

@@ -33,7 +33,7 @@ spec:
       # Variables about services would be of no use here.
       enableServiceLinks: false
       # The drain, and a minute for the stop after SIGTERM.
-      terminationGracePeriodSeconds: 960
+      terminationGracePeriodSeconds: 990
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -78,6 +78,10 @@ spec:
               value: /etc/althing/cluster/$(POD_NAME).pem
             - name: ALTHING__CLUSTER__KEY
               value: /etc/althing/cluster/$(POD_NAME).key
+            # For preStop: the seconds in which the load balancer notices that the pod stops. As an option, it would make the
+            # drain of an older image fail.
+            - name: ALTHING_DRAIN_DELAY
+              value: "30"
           ports:
             - { name: c2s, containerPort: 5222 }
             - { name: c2s-tls, containerPort: 5223 }
@@ -105,7 +109,7 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 3
           lifecycle:
-            # Waits until the majority can spare this node, then hands its sessions over.
+            # Waits for the load balancer, and until the majority can spare this node. Then it hands its sessions over.
             preStop:
               exec:
                 command: [/usr/bin/althing, drain, --timeout, "900"]

@@ -108,7 +108,9 @@ podAnnotations: {}
 # For the servers and jobs.
 podLabels: {}
 
-# How long a pod that has to stop waits until the cluster can spare it. After that, it stops anyway.
+# How long a pod that has to stop first goes on serving, until the load balancer has noticed. `null`: 30, or 2 with `singleNode`.
+drainDelaySeconds: null
+# How long it then waits until the cluster can spare it. After that, it stops anyway.
 drainTimeoutSeconds: 900
 
 podDisruptionBudget:

@@ -59,7 +59,7 @@ def render(values):
 
 
 def render_in(cluster, values, *options):
-    """What `helm install` would apply to a cluster with these objects, or with `--is-upgrade` what `helm upgrade` would."""
+    """What `helm install` would apply to a cluster with these objects; with `--is-upgrade`, `helm upgrade`."""
     with api_server.serve(list(cluster)) as url:
         command = [*TEMPLATE, "--dry-run=server", "--disable-openapi-validation", f"--kube-apiserver={url}", *options]
         environment = os.environ | {"KUBECONFIG": os.devnull}
@@ -269,7 +269,7 @@ def test_an_upgrade_first_checks_what_the_servers_will_get(to_volume):
     assert (check["args"], check["image"]) == (["check-config"], node["image"])
     assert check["volumeMounts"] == node["volumeMounts"][1:]
     assert [one["name"] for one in check["env"] if one not in node["env"]] == ["POD_NAME"]
-    assert len(check["env"]) == len(node["env"])
+    assert [one["name"] for one in node["env"] if one not in check["env"]] == ["POD_NAME", "ALTHING_DRAIN_DELAY"]
 
 
 @pytest.mark.parametrize(
@@ -306,6 +306,15 @@ def test_the_connections_fit_the_memory(values):
     (container,) = objects["StatefulSet", NAME]["spec"]["template"]["spec"]["containers"]
     limit_kib = int(container["resources"]["limits"]["memory"].removesuffix("Gi")) << 20
     assert configuration(objects)["limits"]["connections"] * CONNECTION_KIB <= limit_kib / 2
+
+
+@pytest.mark.parametrize("delay", [0, 90])
+def test_the_grace_period_includes_the_wait_for_the_load_balancer(delay):
+    pod = render({"drainDelaySeconds": delay, "drainTimeoutSeconds": 100})["StatefulSet", NAME]["spec"]["template"][
+        "spec"
+    ]
+    assert {"name": "ALTHING_DRAIN_DELAY", "value": str(delay)} in pod["containers"][0]["env"]
+    assert pod["terminationGracePeriodSeconds"] == delay + 160
 
 
 def test_cert_manager_fills_the_secret_of_the_pods():

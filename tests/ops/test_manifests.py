@@ -90,7 +90,9 @@ def test_probes_ask_for_what_the_server_answers(container):
 def test_the_node_ends_before_it_is_killed(pod, container):
     *command, timeout = container["lifecycle"]["preStop"]["exec"]["command"]
     assert command == ["/usr/bin/althing", "drain", "--timeout"]
-    assert pod["terminationGracePeriodSeconds"] >= int(timeout) + 2 * STOP_S
+    (delay,) = [int(one["value"]) for one in container["env"] if one["name"] == "ALTHING_DRAIN_DELAY"]
+    assert delay >= 20, "a load balancer needs two failed checks, 10 s apart"
+    assert pod["terminationGracePeriodSeconds"] >= delay + int(timeout) + 2 * STOP_S
     assert container["livenessProbe"]["terminationGracePeriodSeconds"] <= 60, (
         "a stuck process must not wait for a drain"
     )

@@ -1,6 +1,8 @@
 {{- $name := include "althing.fullname" . -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
 {{- $omitsReplicas := include "althing.omitsReplicas" . -}}
+{{- $delay := .Values.drainDelaySeconds -}}
+{{- if kindIs "invalid" $delay }}{{ $delay = ternary 2 30 .Values.singleNode }}{{ end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -48,7 +50,7 @@ spec:
     spec:
       {{- include "althing.pod" . | nindent 6 }}
       # The drain, and a minute for the stop after SIGTERM.
-      terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 60 }}
+      terminationGracePeriodSeconds: {{ add $delay .Values.drainTimeoutSeconds 60 }}
       affinity:
         {{- with .Values.affinity }}
         {{- toYaml . | nindent 8 }}
@@ -93,6 +95,9 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             {{- include "althing.serverEnv" . | nindent 12 }}
+            # For preStop. As an option, it would make the drain of an older image fail.
+            - name: ALTHING_DRAIN_DELAY
+              value: "{{ int $delay }}"
           ports:
             - { name: c2s, containerPort: 5222 }
             - { name: c2s-tls, containerPort: 5223 }
@@ -130,7 +135,7 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 3
           lifecycle:
-            # Waits until the majority can spare this node, then hands its sessions over.
+            # Waits for the load balancer, and until the majority can spare this node. Then it hands its sessions over.
             preStop:
               exec:
                 command: [/usr/bin/althing, drain, --timeout, "{{ int .Values.drainTimeoutSeconds }}"]

@@ -42,6 +42,9 @@ pub(in crate::cli) struct RemoveArgs {
 /// Arguments of `althing drain`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct DrainArgs {
+    /// Let the node serve for this time first, until a load balancer has stopped sending it clients
+    #[arg(long, value_name = "SECONDS", env = "ALTHING_DRAIN_DELAY", default_value_t = 0)]
+    delay: u32,
     #[command(flatten)]
     waiting: Waiting,
 }
@@ -126,6 +129,10 @@ fn find<'a>(status: &'a ClusterStatus, name: &str) -> anyhow::Result<&'a MemberS
 
 pub(in crate::cli) fn drain(args: &DrainArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
+        if args.delay > 0 {
+            print_line(format_args!("waiting {} s for the load balancer", args.delay))?;
+            sleep(Duration::from_secs(args.delay.into())).await;
+        }
         let mut node = args.waiting.node_options.connect_to_one().await?;
         args.waiting.until_done(&mut node, &Request::Drain).await?;
         Ok(print_line("the node is drained and can be stopped; it serves again after a restart")?)

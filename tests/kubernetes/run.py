@@ -267,7 +267,9 @@ class Trial:
 
     def uninstall(self) -> None:
         self.stop_chat()
-        self.release.helm("uninstall", RELEASE, "--wait", "--cascade=foreground", f"--timeout={UNINSTALL_S}s")
+        # With --wait, Helm 4 sometimes fails at once because the StatefulSet "still exists".
+        self.release.helm("uninstall", RELEASE, "--cascade=foreground")
+        wait_until("the StatefulSet is gone", lambda: not self.release.get("statefulset")["items"], UNINSTALL_S)
         require(not self.release.pods(), "pods are left")
 
 

@@ -9,6 +9,7 @@
 mod address;
 pub mod escaping;
 mod parts;
+mod portable;
 pub(crate) mod prepare;
 mod stored;
 

@@ -319,6 +319,45 @@ async fn rooms_are_pinged_after_a_short_outage_and_left_under_the_nickname_that_
 }
 
 #[tokio::test]
+async fn a_reader_learns_of_a_vanished_room_and_of_a_lost_server() {
+    let (north, peer) =
+        server_and_peer(1, "[federation]\nidle_timeout_s = 1\nlost_after_s = 1").await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    let (kept, vanished, me) = ("kept@peer.test/alice", "vanished@peer.test/alice", alice.jid().to_owned());
+    let mut back = peer.call(&north).await.unwrap();
+    for room in [kept, vanished] {
+        alice.send(&format!("<presence to='{room}'><x xmlns='{}'/></presence>", ns::MUC)).await.unwrap();
+    }
+    let mut stream = peer.accept().await.unwrap();
+    stream.recv_until(|stanza| stanza.attr("to") == Some(vanished)).await.unwrap();
+    for room in [kept, vanished] {
+        let x = format!("<x xmlns='{}'><status code='110'/></x>", ns::MUC_USER);
+        back.send(&format!("<presence from='{room}' to='{me}'>{x}</presence>")).await.unwrap();
+        presence_of(&mut alice, room, None).await;
+    }
+
+    // On a loaded machine, the stream can be idle between two pings.
+    let ping = loop {
+        let is_ping =
+            |stanza: &Element| stanza.has_child("ping", ns::PING) && stanza.attr("to") == Some(vanished);
+        match stream.recv_confirming(&mut back, is_ping).await {
+            Ok(ping) => break ping,
+            Err(_) => stream = peer.accept().await.unwrap(),
+        }
+    };
+    let (id, mut back) = (ping.attr("id").unwrap(), peer.call(&north).await.unwrap());
+    let error = format!("<error type='cancel'><item-not-found xmlns='{}'/></error>", ns::STANZA_ERRORS);
+    for from in ["kept@peer.test/former-nickname", vanished] {
+        back.send(&format!("<iq type='error' id='{id}' from='{from}' to='{me}'>{error}</iq>")).await.unwrap();
+    }
+    let left = alice.recv().await.unwrap();
+    assert!(is_presence(&left, vanished, GONE) && has_status(&left, "333"), "{left:?}");
+
+    drop((stream, back, peer));
+    assert!(has_status(&presence_of(&mut alice, kept, GONE).await, "333"));
+}
+
+#[tokio::test]
 async fn slow_a_dead_node_withdraws_its_sessions_but_not_those_that_have_moved() {
     let (mut north, mut south) = two_servers(3, 1, "[federation]\nlost_after_s = 5").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();

@@ -115,7 +115,7 @@ async fn send_counted(stream: &mut PeerStream, stanza: &str, count: usize) {
 }
 
 #[tokio::test]
-async fn a_stanza_with_too_much_structure_fails_alone() {
+async fn a_stanza_that_exceeds_a_limit_fails_alone() {
     let (north, peer) = server_and_peer(1, "").await.unwrap();
     let mut alice = north.online(0, "alice").await.unwrap();
     let mut stream = peer.call(&north).await.unwrap();
@@ -128,6 +128,8 @@ async fn a_stanza_with_too_much_structure_fails_alone() {
         format!("<presence from='room@peer.test/bob' to='{ALICE}/test'>{deep}</presence>"),
         message("room@peer.test/bob", ALICE, "refused", &deep).replace("'chat'", "'groupchat'"),
         message(from, ALICE, "refused", &deep),
+        message(from, ALICE, &"x".repeat(600_000), ""),
+        message(from, ALICE, "refused", &format!("<x xmlns='urn:test' a='{}'/>", "x".repeat(70_000))),
         message(from, ALICE, "refused", &format!("<x xmlns='urn:test'{attributes}/><thread>1</thread>")),
         message(from, ALICE, "refused", &format!("<x xmlns='urn:{}'/>", "n".repeat(300))),
         message(from, ALICE, "refused", &format!("<x xmlns='urn:test'>{}</x>", "<y/>".repeat(50_000))),
@@ -144,6 +146,11 @@ async fn a_stanza_with_too_much_structure_fails_alone() {
         assert_eq!((answer.attr("to"), answer.attr("id")), (Some(from), Some("m")));
         assert_eq!(stanza_error(&answer).unwrap(), "policy-violation");
     }
+    stream
+        .send(&format!("<iq type='result' id='big' from='{from}' to='{ALICE}/test'>{deep}</iq>"))
+        .await
+        .unwrap();
+    assert_eq!(stanza_error(&alice.recv().await.unwrap()).unwrap(), "policy-violation");
 }
 
 #[tokio::test]

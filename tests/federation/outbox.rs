@@ -154,6 +154,32 @@ async fn acknowledged_messages_wait_for_the_other_server_across_a_crash() {
     assert_eq!(north.metric("althing_s2s_outgoing_stanzas_total{outcome=\"sent\"").await, 4.0);
 }
 
+/// Without its entry in `federation.hosts`, the domain has no permitted address, as if DNS had none.
+#[tokio::test]
+async fn a_domain_that_loses_its_address_in_an_outage_keeps_its_outbox() {
+    let network = Network::new(&[(NORTH, 1), (REFUSED, 1)]).unwrap();
+    let domain = network.addresses(REFUSED).unwrap()[0].to_string();
+    let mut north =
+        network.start(NORTH, &format!("[federation]\nhosts = ['{domain}={domain}:5269']")).await.unwrap();
+    let mut alice = north.online(0, "alice").await.unwrap();
+    alice.send(&chat(&format!("bob@{domain}"), "waits")).await.unwrap();
+    until_link(&north, 0, &domain, |link| link["failure"].is_string()).await;
+    north.reconfigure("[federation]\nhosts = []").unwrap();
+    assert_eq!(north.node(0).reload().await.unwrap().0, 0);
+    let has_no_address =
+        |link: &Value| link["failure"].as_str().is_some_and(|text| text.contains("no public address"));
+    until_link(&north, 0, &domain, has_no_address).await;
+    // Only a sender that has kept the message tries again.
+    while north.metric("althing_s2s_connection_attempts_total{outcome=\"forbidden\"").await < 2.0 {
+        assert_eq!(until_link(&north, 0, &domain, |_| true).await["stored"], 1);
+        tokio::time::sleep(Duration::from_millis(250)).await;
+    }
+
+    north.reconfigure(&format!("[federation]\nblock = ['{domain}']")).unwrap();
+    assert_eq!(north.node(0).reload().await.unwrap().0, 0);
+    assert!(error_for(&mut alice, "waits").await.contains("does not federate"));
+}
+
 #[tokio::test]
 async fn senders_learn_why_their_stanzas_have_not_arrived() {
     let overlay = "[federation]\nrequest_timeout_s = 1\nmessage_timeout_s = 3\noutbox_messages_per_sender = 2\n\

@@ -345,3 +345,20 @@ async fn slow_remote_occupants_miss_nothing_when_the_node_of_the_room_is_killed(
     let answer = String::from(&eve.iq("set", Some(ROOM), &page).await.unwrap());
     assert!(answer.contains(&format!("<count>{expected}</count>")), "{answer}");
 }
+
+#[tokio::test]
+async fn nicknames_and_resources_are_those_that_all_servers_accept() {
+    let (north, _peer) = server_and_peer(1, "").await.unwrap();
+    let mut ann = open_room(&north).await;
+    north.register("kim").await.unwrap();
+    let mut kim = north.connect(0, "kim", "📱").await.unwrap();
+    assert_eq!(kim.jid(), "kim@north.test/U+1F4F1");
+    for nick in ["🐎", "علي1"] {
+        kim.send(&entry(nick)).await.unwrap();
+        assert_eq!(stanza_error(&kim.recv().await.unwrap()).unwrap(), "jid-malformed");
+    }
+    let own = enter(&mut kim, "Kim 🐎").await.pop().unwrap();
+    assert!(nick_of(&own) == Some("Kim") && has_status(&own, "210"), "{own:?}");
+    say(&mut kim, "hello", "").await;
+    assert_eq!(nick_of(&ann.recv_until(|stanza| body_of(stanza).is_some()).await.unwrap()), Some("Kim"));
+}

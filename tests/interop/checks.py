@@ -208,6 +208,16 @@ async def rooms(clients: Clients, here: Server, there: Server) -> None:
     await bob.expect_presence(f"{room}/alice", "unavailable")
 
 
+async def emoji(clients: Clients, here: Server, there: Server) -> None:
+    """Bob gets the texts of a user who has chosen a nickname with an emoji, which RFC 6122 refuses."""
+    alice, kim, bob = await clients.user(here), await clients.user(here), await clients.user(there)
+    room = await create_room(alice)
+    await enter(bob, room, "guest")
+    kim.send(f"<presence to='{room}/Kim \N{HORSE}'><x xmlns='{MUC}'/></presence>")
+    kim.send_message(room, "neigh", kind="groupchat")
+    await bob.expect_message(f"{room}/Kim", "neigh")
+
+
 async def push(clients: Clients, here: Server, there: Server) -> None:
     """A push service behind the other server is notified of a message for the absent Alice (XEP-0357)."""
     address = f"push.{there.domain}"
@@ -265,4 +275,4 @@ async def omemo(clients: Clients, here: Server, there: Server) -> None:
 # Checks that run with Althing as the first server, and as the second.
 BOTH_WAYS = [exchange, messages, presence, directed_presence, blocking, vcards, personal_eventing, pubsub, rooms, omemo]
 # Checks that run with Althing as the first server.
-ONE_WAY = [push]
+ONE_WAY = [emoji, push]

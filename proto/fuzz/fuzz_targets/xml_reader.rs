@@ -1,5 +1,5 @@
 //! Fuzzes the XML reader with arbitrary bytes. It must not panic, the events must not depend on how the bytes are
-//! split, it must accept nothing that the tokenizer's own namespace resolver refuses, and elements that are written
+//! split, also if elements are skipped, it must accept nothing that the tokenizer's own namespace resolver refuses, and elements that are written
 //! must be read again unchanged.
 #![no_main]
 
@@ -16,8 +16,16 @@ const HEADER: &str = "<stream:stream xmlns='jabber:client' xmlns:stream='http://
 /// The elements, the other events as text, and the error.
 type Story = (Vec<Element>, Vec<String>, Option<XmlError>);
 
-fn read<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> Story {
+/// A reader with small limits, so that it skips many elements.
+fn skipping_reader() -> StreamReader {
     let mut reader = StreamReader::new(Limits::BEFORE_LOGIN);
+    reader.next(&mut HEADER.as_bytes()).expect("the header is right");
+    reader.set_limits(Limits { stanza_bytes: 64, depth: 3, attributes: 3, children: 4 });
+    reader.set_skipping(true);
+    reader
+}
+
+fn read<'a>(mut reader: StreamReader, chunks: impl Iterator<Item = &'a [u8]>) -> Story {
     let (mut elements, mut others) = (Vec::new(), Vec::new());
     for mut chunk in chunks {
         loop {
@@ -56,8 +64,9 @@ fn read_back(xml: &str) -> Element {
 }
 
 fuzz_target!(|data: &[u8]| {
-    let whole = read(std::iter::once(data));
-    assert_eq!(read(pieces(data)), whole);
+    assert_eq!(read(skipping_reader(), pieces(data)), read(skipping_reader(), std::iter::once(data)));
+    let whole = read(StreamReader::new(Limits::BEFORE_LOGIN), std::iter::once(data));
+    assert_eq!(read(StreamReader::new(Limits::BEFORE_LOGIN), pieces(data)), whole);
     if whole.2.is_none() {
         let mut parser = rxml::Parser::new();
         let mut rest = data.trim_ascii_start();

@@ -44,6 +44,9 @@ impl Limits {
     };
 }
 
+/// An element that is skipped may have this many times [`Limits::stanza_bytes`]. It takes no memory, but nothing else is read meanwhile.
+pub(super) const SKIPPED_FACTOR: usize = 16;
+
 /// Maximum number of namespace declarations in scope, on all levels. Each prefixed name is searched among them, so this
 /// number limits the time that a hostile stanza costs.
 pub(super) const BINDINGS: usize = 256;

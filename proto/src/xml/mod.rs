@@ -8,6 +8,7 @@ pub use minidom::Element;
 /// An attribute name that is checked at compile time: `name!("to")`.
 pub use rxml::xml_ncname as name;
 
+mod boundary;
 pub mod build;
 pub mod error;
 pub mod limits;

@@ -7,7 +7,7 @@ use rxml::{Namespace, NcName};
 
 use super::limits::Limits;
 use super::own;
-use super::reader::{StreamReader, XmlError, XmlEvent};
+use super::reader::{LimitExceeded, StreamReader, XmlError, XmlEvent};
 use super::writer::{to_string, write_element};
 use crate::ns;
 use crate::stanza::Stanza;
@@ -20,12 +20,27 @@ type Story = (Vec<String>, Option<XmlError>);
 
 /// Reads `chunks` in order, until the end or the first error.
 fn read<'a>(chunks: impl IntoIterator<Item = &'a [u8]>, limits: Limits) -> Story {
-    let mut reader = StreamReader::new(limits);
+    read_with(StreamReader::new(limits), chunks)
+}
+
+/// As [`read`], for a reader that skips elements. Of those, only the name and the id are told.
+fn read_skipping<'a>(chunks: impl IntoIterator<Item = &'a [u8]>, limits: Limits) -> Story {
+    let mut reader = StreamReader::new(Limits::BEFORE_LOGIN);
+    assert!(matches!(reader.next(&mut HEADER.as_bytes()), Ok(Some(XmlEvent::StreamStart(_)))));
+    reader.set_limits(limits);
+    reader.set_skipping(true);
+    read_with(reader, chunks)
+}
+
+fn read_with<'a>(mut reader: StreamReader, chunks: impl IntoIterator<Item = &'a [u8]>) -> Story {
     let mut told = Vec::new();
     for mut chunk in chunks {
         loop {
             match reader.next(&mut chunk) {
-                Ok(Some(XmlEvent::Element(element))) => told.push(format!("{element:?}")),
+                Ok(Some(XmlEvent::Element(element))) => told.push(match reader.take_exceeded() {
+                    Some(_) => format!("skipped {} {:?}", element.name(), element.attr("id")),
+                    None => format!("{element:?}"),
+                }),
                 Ok(Some(event)) => told.push(format!("{event:?}")),
                 Ok(None) => break,
                 Err(error) => return (told, Some(error)),
@@ -284,6 +299,51 @@ proptest! {
         prop_assume!(message.is_some());
         assert_is_read_again(&message.unwrap());
     }
+
+    /// The prefix `p` of the header is in scope again afterwards, and the end tag of the stream is recognized.
+    #[test]
+    fn exactly_the_element_that_exceeds_a_limit_is_skipped(
+        content in peer_xml(), share in 16_usize..40, depth in 1_usize..8, piece in 1_usize..40,
+    ) {
+        let unlimited = Limits { depth: 64, ..Limits::OWN };
+        prop_assume!(accepted(&content, unlimited).is_some());
+        let message = format!("<message id='/>' xmlns:q='urn:q' q:a='1'>{content}</message>");
+        let limits = Limits { stanza_bytes: (message.len() * (share - 14) / 20).max(20), depth, ..Limits::AFTER_LOGIN };
+        let rest = " <p:a/></stream:stream>";
+        let document = format!("{message}{rest}");
+        let mut expected = read_skipping([rest.as_bytes()], limits);
+        expected.0.insert(0, match read([HEADER.as_bytes(), message.as_bytes()], Limits { stanza_bytes: usize::MAX, ..limits }) {
+            (told, None) if message.len() <= limits.stanza_bytes => told[1].clone(),
+            _ => "skipped message Some(\"/>\")".to_owned(),
+        });
+        prop_assert_eq!(&read_skipping([document.as_bytes()], limits), &expected);
+        prop_assert_eq!(&read_skipping(document.as_bytes().chunks(piece), limits), &expected);
+    }
+
+    #[test]
+    fn skipping_does_not_depend_on_the_cuts(soups in proptest::collection::vec(soup(), 1..5), bytes in 3_usize..60, depth in 1_usize..4) {
+        let document = [b"<a>".to_vec(), soups.concat()].concat();
+        let limits = Limits { stanza_bytes: bytes, depth, ..Limits::BEFORE_LOGIN };
+        prop_assert_eq!(read_skipping(document.chunks(1), limits), read_skipping([&document[..]], limits));
+    }
+}
+
+#[test]
+fn long_tokens_are_skipped_and_skipping_has_a_limit() {
+    let (limits, long) = (Limits::AFTER_LOGIN, "x".repeat(70_000));
+    let with_size = |bytes: usize| format!("<m id='1'>{}</m>", "x".repeat(bytes - 14));
+    let largest = 16 * limits.stanza_bytes;
+    for element in [
+        format!("<m id='1' a='{long}'/>"),
+        format!("<m id='1'><a b=\"{long}'/>\"/></m>"),
+        format!("<m id='1'><{long}/><![CDATA[]></m>]]]></m>"),
+        with_size(largest),
+    ] {
+        let (told, error) = read_skipping(format!("{element}<a/>").as_bytes().chunks(4_096), limits);
+        assert_eq!((told[0].as_str(), told.len(), error), ("skipped m Some(\"1\")", 2, None));
+    }
+    let error = XmlError::Limit(LimitExceeded::StanzaBytes(limits.stanza_bytes));
+    assert_eq!(read_skipping([with_size(largest + 1).as_bytes()], limits), (Vec::new(), Some(error)));
 }
 
 /// Each of these exceeds a limit of the stream when it is written again.

@@ -4,9 +4,10 @@ use minidom::Element;
 use rxml::error::EndOrError;
 use rxml::{AttrMap, Namespace, NcName, Options, Parse, RawEvent, RawParser, WithOptions};
 
+use super::boundary::Boundary;
 use super::error::not_well_formed;
 pub use super::error::{LimitExceeded, XmlError};
-use super::limits::{BINDINGS, Limits, TOKEN_BYTES};
+use super::limits::{BINDINGS, Limits, SKIPPED_FACTOR, TOKEN_BYTES};
 use super::scope::Scope;
 use crate::ns;
 
@@ -87,8 +88,9 @@ struct Open {
 #[derive(Debug)]
 struct Skipping {
     limit: LimitExceeded,
-    /// Number of open elements below the first level.
-    depth: usize,
+    /// The element without its content.
+    element: Element,
+    boundary: Boundary,
 }
 
 /// Reads one stream. After a stream restart (RFC 6120 §4.3.3), a new reader is needed.
@@ -122,7 +124,11 @@ pub struct StreamReader {
     failed: Option<XmlError>,
     /// See [`set_skipping`](Self::set_skipping).
     may_skip: bool,
-    skipping: Option<Skipping>,
+    /// Follows the current first-level element, if it may be skipped. The tokenizer cannot continue after a token that is too long.
+    boundary: Option<Boundary>,
+    skipping: Option<Box<Skipping>>,
+    /// The qualified name of the root element, for the tokenizer that continues after a skipped element.
+    root: Box<str>,
     /// The limit that the last first-level element has exceeded.
     exceeded: Option<LimitExceeded>,
 }
@@ -159,7 +165,9 @@ impl StreamReader {
             open: Vec::new(),
             failed: None,
             may_skip: false,
+            boundary: None,
             skipping: None,
+            root: Box::default(),
             exceeded: None,
         }
     }
@@ -202,9 +210,9 @@ impl StreamReader {
         self.limits = limits;
     }
 
-    /// Whether the stream survives a first-level element that exceeds a limit for its structure. Such an element is returned without
-    /// its content, possibly without some attributes, and [`take_exceeded`](Self::take_exceeded) names the limit. The limits for the
-    /// bytes of an element, a name and a value still end the stream.
+    /// Whether the stream survives a first-level element that exceeds a limit, from the next element on. Such an element is returned
+    /// without its content, possibly without some attributes, and [`take_exceeded`](Self::take_exceeded) names the limit. Its rest is
+    /// not checked. An element with more than 16 times [`Limits::stanza_bytes`] still ends the stream.
     pub fn set_skipping(&mut self, may_skip: bool) {
         self.may_skip = may_skip;
     }
@@ -242,6 +250,9 @@ impl StreamReader {
 
     fn advance(&mut self, input: &mut &[u8]) -> Result<Option<XmlEvent>, XmlError> {
         loop {
+            if let Some(skipping) = self.skipping.take() {
+                return self.skip(skipping, input);
+            }
             if self.used == 0 && !self.drain {
                 self.skip_whitespace(input);
                 if let Some(request) = self.acknowledgement_request(input) {
@@ -252,6 +263,7 @@ impl StreamReader {
                     Some(b'<') if self.phase != Phase::Ended => {}
                     Some(&byte) => return Err(self.stray(byte)),
                 }
+                self.boundary = (self.may_skip && self.phase == Phase::Stream).then(Boundary::default);
             }
             // The tokenizer gets no bytes beyond the limit, so a longer stanza cannot complete.
             let limit = self.limits.stanza_bytes;
@@ -260,22 +272,37 @@ impl StreamReader {
             let offered = window.len();
             let result = self.parser.parse(&mut window, false);
             let consumed = offered - window.len();
+            let used_before = self.used;
             self.used += consumed;
-            *input = &input[consumed..];
-            match result {
-                Ok(Some(event)) => {
-                    if let Some(event) = self.handle(event)? {
-                        return Ok(Some(event));
-                    }
+            let needs_bytes = matches!(result, Err(EndOrError::NeedMoreData)) && !self.drain;
+            let outcome = match result {
+                Ok(Some(event)) => self.build(event),
+                Err(EndOrError::NeedMoreData) if needs_bytes && self.used >= limit => {
+                    Err(LimitExceeded::StanzaBytes(limit).into())
                 }
-                Err(EndOrError::NeedMoreData) if self.drain => self.drain = false,
-                Err(EndOrError::NeedMoreData) if self.used >= limit => {
-                    return Err(LimitExceeded::StanzaBytes(limit).into());
+                Err(EndOrError::NeedMoreData) => {
+                    self.drain = false;
+                    Ok(None)
                 }
-                Err(EndOrError::NeedMoreData) => return Ok(None),
-                Err(EndOrError::Error(error)) => return Err(error.into()),
+                Err(EndOrError::Error(error)) => Err(error.into()),
                 // The tokenizer only returns this at the end of a file, which is never signalled here.
-                Ok(None) => return Err(not_well_formed("unexpected end")),
+                Ok(None) => Err(not_well_formed("unexpected end")),
+            };
+            if let (Err(XmlError::Limit(exceeded)), Some(boundary)) = (&outcome, self.boundary) {
+                // The bytes of this step stay in `input`, since the element may end in them.
+                self.used = used_before;
+                self.begin_skipping(*exceeded, boundary)?;
+                continue;
+            }
+            let (read, rest) = input.split_at(consumed);
+            *input = rest;
+            if let Some(boundary) = &mut self.boundary {
+                // The tokenizer reports the end of this element.
+                boundary.find_end(read);
+            }
+            match outcome? {
+                None if !needs_bytes => {}
+                event => return Ok(event),
             }
         }
     }
@@ -314,43 +341,42 @@ impl StreamReader {
         }
     }
 
-    fn handle(&mut self, event: RawEvent) -> Result<Option<XmlEvent>, XmlError> {
-        if self.skipping.is_some() {
-            return self.skip(&event);
+    /// Keeps what has arrived of the start tag of the first-level element, and prepares a new tokenizer for the next element.
+    fn begin_skipping(&mut self, limit: LimitExceeded, boundary: Boundary) -> Result<(), XmlError> {
+        if self.open.is_empty()
+            && let Some(head) = &mut self.head
+        {
+            head.prefixed.clear();
+            self.head_complete()?;
         }
-        match self.build(event) {
-            Err(XmlError::Limit(limit)) if self.may_skip && self.phase == Phase::Stream => {
-                // The limit was exceeded in a start tag, whose element is not in `open` yet.
-                let depth = self.open.len();
-                self.open.truncate(1);
-                match (self.open.first_mut(), &mut self.head) {
-                    (Some(first), head) => {
-                        first.element.take_nodes();
-                        *head = None;
-                    }
-                    (None, Some(head)) => head.prefixed.clear(),
-                    (None, None) => return Err(limit.into()),
-                }
-                self.skipping = Some(Skipping { limit, depth });
-                Ok(None)
-            }
-            result => result,
-        }
+        self.head = None;
+        let Some(Open { mut element, mark }) = self.open.drain(..).next() else { return Err(limit.into()) };
+        element.take_nodes();
+        self.scope.rewind(mark);
+        self.skipping = Some(Box::new(Skipping { limit, element, boundary }));
+        self.parser =
+            RawParser::with_options(Options { max_token_length: TOKEN_BYTES, ..Options::default() });
+        let root = format!("<{}>", self.root);
+        let mut root = root.as_bytes();
+        while let Ok(Some(_)) = self.parser.parse(&mut root, false) {}
+        Ok(())
     }
 
-    fn skip(&mut self, event: &RawEvent) -> Result<Option<XmlEvent>, XmlError> {
-        let Some(skipping) = &mut self.skipping else { return Ok(None) };
-        match event {
-            RawEvent::ElementHeadOpen(..) => skipping.depth += 1,
-            RawEvent::ElementHeadClose(_) if self.head.is_some() => return self.head_complete(),
-            RawEvent::ElementFoot(_) if skipping.depth > 0 => skipping.depth -= 1,
-            RawEvent::ElementFoot(_) => {
-                self.exceeded = Some(skipping.limit);
-                self.skipping = None;
-                return Ok(self.end());
-            }
-            _ => {}
+    /// Discards bytes up to the end of the element.
+    fn skip(&mut self, mut skipping: Box<Skipping>, input: &mut &[u8]) -> Result<Option<XmlEvent>, XmlError> {
+        let bytes_left = self.limits.stanza_bytes.saturating_mul(SKIPPED_FACTOR).saturating_sub(self.used);
+        let window = &input[..bytes_left.min(input.len())];
+        let end = skipping.boundary.find_end(window);
+        *input = &input[end.unwrap_or(window.len())..];
+        if end.is_some() {
+            (self.used, self.exceeded) = (0, Some(skipping.limit));
+            return Ok(Some(XmlEvent::Element(skipping.element)));
         }
+        if window.len() == bytes_left {
+            return Err(LimitExceeded::StanzaBytes(self.limits.stanza_bytes).into());
+        }
+        self.used += window.len();
+        self.skipping = Some(skipping);
         Ok(None)
     }
 
@@ -441,6 +467,8 @@ impl StreamReader {
             None => self.scope.default_namespace(),
         };
         if self.phase == Phase::Prolog {
+            let prefix = head.prefix.as_ref().map(|prefix| format!("{prefix}:")).unwrap_or_default();
+            self.root = format!("{prefix}{}", head.name).into();
             let event = if self.wrapper {
                 let mut root = Element::bare(head.name, namespace.as_str());
                 *root.attrs_mut() = head.attributes;

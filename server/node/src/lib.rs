@@ -250,6 +250,7 @@ impl Node {
         }
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), althing_base::runtime::clock::now)));
         tasks.push(actix_rt::spawn(senders::supervise(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(althing_engine::routing::servers::checks::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_modules::push::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_modules::pubsub::expiry::run(Arc::clone(&context))));

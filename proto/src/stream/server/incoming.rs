@@ -17,7 +17,9 @@ use crate::sasl::{SaslCondition, SaslFailure};
 use crate::stanza::{ParseError, Stanza, StanzaCondition, StanzaError, error_for};
 use crate::stream::error::{StreamCondition, StreamError};
 use crate::stream::management::{self, Count, Request};
+use crate::xml::build::ElementExt;
 use crate::xml::limits::Limits;
+use crate::xml::name;
 use crate::xml::reader::{LimitExceeded, StreamHeader, StreamReader, XmlEvent};
 use crate::xml::writer::{write_attribute, write_element};
 
@@ -300,7 +302,7 @@ impl IncomingMachine {
                 }
                 Ok(Some(XmlEvent::Element(element))) => match self.reader.take_exceeded() {
                     None => self.element(element, policy, out),
-                    Some(limit) => self.refuse_excess(&element, limit, out),
+                    Some(limit) => self.refuse_excess(element, limit, policy, out),
                 },
                 Err(error) => Err(StreamError::new(error.condition(), error.to_string())),
             };
@@ -434,12 +436,13 @@ impl IncomingMachine {
         Ok(())
     }
 
-    /// Refuses a stanza whose structure exceeds a limit. The peer cannot know these limits and passes on what its users write, so a
-    /// stream error would let one of them cut off all others.
+    /// Refuses a stanza that exceeds a limit. The peer passes on what its users write, so a stream error would let one of them cut
+    /// off all others.
     fn refuse_excess(
         &mut self,
-        element: &Element,
+        mut element: Element,
         limit: LimitExceeded,
+        policy: &dyn Policy,
         out: &mut Actions,
     ) -> Result<(), StreamError> {
         if !element.has_ns(ns::CLIENT) || !matches!(element.name(), "message" | "presence" | "iq") {
@@ -448,9 +451,16 @@ impl IncomingMachine {
         // A room can take an error for its stanzas as a reason to remove the receiver (XEP-0045 §18.1.2).
         let is_answered = element.name() != "presence" && element.attr("type") != Some("groupchat");
         let error = StanzaError::new(StanzaCondition::PolicyViolation, limit.to_string());
-        let received = match error_for(element, &error).filter(|_| is_answered) {
+        let is_answer = element.name() == "iq" && matches!(element.attr("type"), Some("result" | "error"));
+        let received = match error_for(&element, &error).filter(|_| is_answered) {
             Some(answer) => self.address_refusal(answer),
-            None => Received::Dropped("its structure exceeds a limit"),
+            // An answer gets no error (RFC 6120 §8.2.3), but is replaced by one, since a client waits for it.
+            None if is_answer => {
+                element.set(name!("type"), "error");
+                element.append_child(error.to_element());
+                self.check_stanza(element, policy).unwrap_or(Received::Dropped("it exceeds a limit"))
+            }
+            None => Received::Dropped("it exceeds a limit"),
         };
         self.counters.received = self.counters.received.next();
         out.push(IncomingAction::Received(received));

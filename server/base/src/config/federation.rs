@@ -50,7 +50,7 @@ section! {
         /// Seconds for which the server tries to deliver a message to another server. Then its sender gets an error.
         message_timeout_s: u64 = 900, in 1..=604800;
         /// Seconds without stanzas after which a stream to another server is closed. One from another server gets six times
-        /// as long.
+        /// as long. Pings keep it open while users are in rooms of that server, or see contacts there.
         idle_timeout_s: u64 = 600, in 1..=86400;
         /// Maximum number of stored messages that wait for one other server, from one domain of this server.
         outbox_messages: u32 = 100_000, in 1..=10000000;

@@ -129,6 +129,12 @@ impl WatchedServers {
         }
     }
 
+    /// Whether the session watches no domain.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
     /// Whether the session watches the domain.
     #[must_use]
     pub fn contains(&self, hash: u64) -> bool {

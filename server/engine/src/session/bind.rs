@@ -67,7 +67,9 @@ pub async fn bind_with(
     connection: Option<ClientConnection>,
     features: SessionFeatures,
 ) -> Result<(Arc<SessionHandle>, Option<Element>), BindError> {
-    let jid = user.with_resource(resource);
+    // RFC 6120 §7.7.1: the server may change the resource.
+    let portable = resource.to_portable().filter(|_| node.config().federation.enabled);
+    let jid = user.with_resource(portable.as_deref().unwrap_or(resource));
     if !node.lease.holds() && !matches!(timeout(LEASE_TIMEOUT, node.lease.serving()).await, Ok(true)) {
         node.metrics.turns.bind_refused(BindRefused::Unavailable);
         info!(%jid, "resource not bound: this node has lost contact with the cluster");

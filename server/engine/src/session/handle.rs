@@ -581,6 +581,13 @@ pub enum ServerEvent {
     Lost(Arc<Pair>),
     /// It has returned.
     Returned(Arc<Pair>),
+    /// The servers and rooms on which the session depends are to be checked.
+    Check {
+        /// Whether the session also pings its silent rooms.
+        with_rooms: bool,
+        /// The pairs that the sessions of this node have pinged in this round.
+        pinged: Arc<parking_lot::Mutex<std::collections::HashSet<Pair>>>,
+    },
     /// The store lists receivers for the address of the session under another bind: of a predecessor, or from before a move.
     Row {
         /// Identifies the row.

@@ -1,5 +1,6 @@
 //! Connects to the addresses of another server (RFC 6120 §3.2, RFC 8305).
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::link::{ConnectFailure, FailureKind};
-use althing_proto::jid::DomainRef;
+use althing_proto::jid::{DomainPart, DomainRef};
 
 use super::resolve::{self, Host};
 
@@ -38,6 +39,34 @@ pub struct Targets {
     hosts: Vec<Host>,
     /// `federation.connect_timeout_s`.
     timeout: Duration,
+    late: Option<LateAnswers>,
+}
+
+/// The means to look up a domain again, if some answers were not awaited.
+struct LateAnswers {
+    node: Arc<NodeContext>,
+    domain: DomainPart,
+    /// The targets that have been connected to, or have refused: each address, and whether TLS begins at once.
+    tried: Vec<(SocketAddr, bool)>,
+}
+
+impl fmt::Debug for LateAnswers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LateAnswers").field("domain", &self.domain).finish_non_exhaustive()
+    }
+}
+
+impl LateAnswers {
+    /// Waits for all answers, and returns the targets that are left.
+    async fn targets(self) -> Targets {
+        // If the domain has no service now, the failures of the earlier targets say more.
+        let found = Box::pin(resolve::find(&self.node, &self.domain)).await;
+        let mut hosts = found.map(|found| found.hosts).unwrap_or_default();
+        for Host { addresses, is_direct_tls, .. } in &mut hosts {
+            addresses.retain(|address| !self.tried.contains(&(*address, *is_direct_tls)));
+        }
+        Targets::of(&self.node, hosts)
+    }
 }
 
 impl Targets {
@@ -50,11 +79,20 @@ impl Targets {
             let text = format!("this server does not federate with {}", domain.as_str());
             return Err(ConnectFailure { kind: FailureKind::Forbidden, text });
         }
-        let hosts = Box::pin(resolve::find(node, domain)).await?.hosts;
+        let mut found = Box::pin(resolve::find_first(node, domain)).await?;
+        if !found.is_complete && found.hosts.iter().all(|host| host.addresses.is_empty()) {
+            found = Box::pin(resolve::find(node, domain)).await?;
+        }
+        let late = (!found.is_complete).then(|| LateAnswers {
+            node: Arc::clone(node),
+            domain: domain.to_owned(),
+            tried: Vec::new(),
+        });
+        let hosts = found.hosts;
         // A failure that can pass goes first, so that the domain is tried again.
         let failures = hosts.iter().filter_map(|host| host.failure.clone());
         let failure = failures.min_by_key(|failure| failure.kind != FailureKind::Unreachable);
-        let targets = Targets::of(node, hosts);
+        let targets = Targets { late, ..Targets::of(node, hosts) };
         match failure {
             Some(failure) if targets.hosts.is_empty() => Err(failure),
             _ => Ok(targets),
@@ -65,16 +103,28 @@ impl Targets {
     #[must_use]
     pub fn of(node: &NodeContext, hosts: Vec<Host>) -> Targets {
         let hosts = hosts.into_iter().rev().filter(|host| !host.addresses.is_empty()).collect();
-        Targets { hosts, timeout: Duration::from_secs(node.config().federation.connect_timeout_s) }
+        Targets {
+            hosts,
+            timeout: Duration::from_secs(node.config().federation.connect_timeout_s),
+            late: None,
+        }
     }
 
     /// Connects to the next target, in bounded time. `None` if all were tried. The caller also continues after TLS has failed.
     pub async fn connect_next(&mut self) -> Option<Result<Dialed, ConnectFailure>> {
+        if let Some(late) = self.late.take_if(|_| self.hosts.is_empty()) {
+            *self = late.targets().await;
+        }
         let mut host = self.hosts.pop()?;
-        let limit = if self.hosts.is_empty() { self.timeout } else { HOST_TIMEOUT.min(self.timeout / 3) };
+        let (addresses, is_last) = (host.addresses.clone(), self.hosts.is_empty() && self.late.is_none());
+        let limit = if is_last { self.timeout } else { HOST_TIMEOUT.min(self.timeout / 3) };
         let raced = timeout(limit, race(&mut host)).await.unwrap_or_else(|_| {
             Err(ConnectFailure { kind: FailureKind::Timeout, text: format!("{} does not answer", host.name) })
         });
+        if let Some(late) = &mut self.late {
+            let tried = addresses.into_iter().filter(|address| !host.addresses.contains(address));
+            late.tried.extend(tried.map(|address| (address, host.is_direct_tls)));
+        }
         if raced.is_ok() && !host.addresses.is_empty() {
             self.hosts.push(host);
         }
@@ -128,7 +178,7 @@ mod tests {
         let _filler = TcpStream::connect(silent).await.unwrap();
         let addresses = vec![silent, closed, open];
         let host = Host { name: "host".to_owned(), is_direct_tls: false, addresses, failure: None };
-        let mut targets = Targets { hosts: vec![host], timeout: Duration::from_secs(20) };
+        let mut targets = Targets { hosts: vec![host], timeout: Duration::from_secs(20), late: None };
         assert_eq!(targets.connect_next().await.unwrap().unwrap().address, open);
         assert_eq!(targets.hosts[0].addresses, [silent], "it is tried again if TLS fails");
     }

@@ -42,7 +42,7 @@ use super::outgoing;
 use super::trust::{self, PeerChain};
 use crate::socket::{Socket, linger, prepare, read_with, skip_whitespace};
 
-/// Other servers send stanzas of up to this many bytes, and close streams above it.
+/// Other servers send stanzas of up to this many bytes. Larger ones are skipped.
 const STANZA_BYTES: usize = 512 << 10;
 
 /// The number of elements that such a stanza may have, such as a long list of rooms.

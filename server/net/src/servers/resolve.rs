@@ -1,15 +1,17 @@
 //! Looks up the hosts and addresses of another server (RFC 6120 §3.2, XEP-0368 §3).
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::ResolveHosts;
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use althing_base::tls::a_label;
 use althing_engine::core::context::NodeContext;
@@ -24,6 +26,9 @@ const DEFAULT_PORT: u16 = 5269;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for one attempt to ask a name server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// RFC 8305 §3: how long a usable answer waits for those to other questions. It is longer than the 50 ms there, because late answers
+/// count only after the early targets have failed.
+const RESOLUTION_DELAY: Duration = Duration::from_millis(250);
 /// How long the absence of a record is remembered at most, so that a new record has its effect soon.
 const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of answers in the cache.
@@ -106,16 +111,64 @@ impl Dns {
 
     /// Fails only if there is no address, and one of the two questions has failed.
     pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+        self.addresses_within(host, &Patience::default()).await
+    }
+
+    async fn addresses_of_kind(&self, host: &str, kind: RecordType) -> Result<Vec<IpAddr>, String> {
+        let lookup = self.ask(host, kind).await?;
+        Ok(lookup.iter().flat_map(Lookup::answers).filter_map(|record| record.data.ip_addr()).collect())
+    }
+
+    async fn addresses_within(&self, host: &str, patience: &Patience) -> Result<Vec<IpAddr>, String> {
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
             return Ok(vec![address]);
         }
-        let (v6, v4) = tokio::join!(self.ask(host, RecordType::AAAA), self.ask(host, RecordType::A));
-        let records = v6.iter().chain(&v4).flatten().flat_map(Lookup::answers);
-        let addresses: Vec<IpAddr> = records.filter_map(|record| record.data.ip_addr()).collect();
-        match v4.and(v6) {
-            Err(error) if addresses.is_empty() => Err(error),
+        let questions =
+            [self.addresses_of_kind(host, RecordType::AAAA), self.addresses_of_kind(host, RecordType::A)];
+        let answers =
+            patience.gather(questions, |_, found| found.as_ref().is_ok_and(|all| !all.is_empty())).await;
+        let addresses: Vec<IpAddr> = answers.iter().flatten().flatten().copied().collect();
+        match answers.into_iter().find_map(Result::err) {
+            Some(error) if addresses.is_empty() => Err(error),
             _ => Ok(addresses),
         }
+    }
+}
+
+/// How long a lookup waits for questions that it asks side by side. Some name servers never answer those for AAAA or SRV records.
+#[derive(Default)]
+struct Patience {
+    /// The time after the first usable answer; `None` to wait for all answers.
+    delay: Option<Duration>,
+    has_given_up: AtomicBool,
+}
+
+impl Patience {
+    /// Returns the answers that arrive in time, in the order of the questions. `is_usable` gets the index of a question and its answer.
+    async fn gather<T>(
+        &self,
+        questions: impl IntoIterator<Item = impl Future<Output = T>>,
+        is_usable: impl Fn(usize, &T) -> bool,
+    ) -> Vec<T> {
+        let mut pending = FuturesUnordered::new();
+        for (index, question) in questions.into_iter().enumerate() {
+            pending.push(async move { (index, question.await) });
+        }
+        let (mut answers, mut deadline) = (Vec::new(), None);
+        loop {
+            let next = match deadline {
+                Some(deadline) => timeout_at(deadline, pending.next()).await.ok().flatten(),
+                None => pending.next().await,
+            };
+            let Some((index, answer)) = next else { break };
+            if deadline.is_none() && is_usable(index, &answer) {
+                deadline = self.delay.map(|delay| Instant::now() + delay);
+            }
+            answers.push((index, answer));
+        }
+        self.has_given_up.fetch_or(!pending.is_empty(), Ordering::Relaxed);
+        answers.sort_by_key(|(index, _)| *index);
+        answers.into_iter().map(|(_, answer)| answer).collect()
     }
 }
 
@@ -150,6 +203,8 @@ pub struct Hosts {
     pub source: Source,
     /// At least one.
     pub hosts: Vec<Host>,
+    /// Whether all answers were awaited.
+    pub is_complete: bool,
 }
 
 /// Looks up the hosts of `domain`, in `federation.hosts` or else in DNS.
@@ -157,6 +212,22 @@ pub struct Hosts {
 /// # Errors
 /// The domain announces that it has no service.
 pub async fn find(node: &NodeContext, domain: &DomainRef) -> Result<Hosts, ConnectFailure> {
+    find_within(node, domain, &Patience::default()).await
+}
+
+/// As [`find`], but does not wait long for further answers once there is something to try.
+pub(super) async fn find_first(node: &NodeContext, domain: &DomainRef) -> Result<Hosts, ConnectFailure> {
+    find_within(node, domain, &Patience { delay: Some(RESOLUTION_DELAY), ..Patience::default() }).await
+}
+
+async fn find_within(
+    node: &NodeContext,
+    domain: &DomainRef,
+    patience: &Patience,
+) -> Result<Hosts, ConnectFailure> {
+    let found = |source, hosts| {
+        Ok(Hosts { source, hosts, is_complete: !patience.has_given_up.load(Ordering::Relaxed) })
+    };
     let configured = node.config().federation.hosts_of(domain.as_str());
     if !configured.is_empty() {
         let hosts = configured.into_iter().map(|entry| Host {
@@ -165,24 +236,28 @@ pub async fn find(node: &NodeContext, domain: &DomainRef) -> Result<Hosts, Conne
             addresses: vec![entry.address],
             failure: None,
         });
-        return Ok(Hosts { source: Source::Configuration, hosts: hosts.collect() });
+        return found(Source::Configuration, hosts.collect());
     }
     let (dns, name) = (node.state::<Dns>(), a_label(domain.as_str()));
-    let (starttls, direct) = match name.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(_) => (Ok(Vec::new()), Ok(Vec::new())),
-        Err(_) => tokio::join!(dns.services(&name, false), dns.services(&name, true)),
+    // Without records for STARTTLS, the domain itself can be tried. The reverse does not hold: few domains have those for direct TLS.
+    let is_usable = |index: usize, answer: &Result<Vec<Service>, String>| {
+        answer.as_ref().is_ok_and(|all| all.iter().any(Service::is_offered) || (all.is_empty() && index == 0))
     };
-    let records: Vec<Service> = starttls.iter().chain(&direct).flatten().cloned().collect();
-    let failed = starttls.and(direct).err().map(|error| dns_failure(&name, &error));
+    let answers = match name.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(_) => Vec::new(),
+        Err(_) => patience.gather([dns.services(&name, false), dns.services(&name, true)], is_usable).await,
+    };
+    let records: Vec<Service> = answers.iter().flatten().flatten().cloned().collect();
+    let failed = answers.into_iter().find_map(Result::err).map(|error| dns_failure(&name, &error));
     if records.is_empty() {
         // RFC 6120 §3.2.1, step 9: also if the question for the records got no answer.
         let host = name.into_owned();
         let service = Service { priority: 0, weight: 0, host, port: DEFAULT_PORT, is_direct_tls: false };
-        let mut host = resolve(node, &service).await;
+        let mut host = resolve(node, &service, patience).await;
         if host.failure.is_some() && failed.is_some() {
             host.failure = failed;
         }
-        return Ok(Hosts { source: Source::Fallback, hosts: vec![host] });
+        return found(Source::Fallback, vec![host]);
     }
     let services = order(records, || node.random().map_or(0, u64::from_le_bytes));
     if services.is_empty() {
@@ -190,14 +265,14 @@ pub async fn find(node: &NodeContext, domain: &DomainRef) -> Result<Hosts, Conne
         let text = format!("{name} announces in DNS that it has no XMPP service");
         return Err(failed.unwrap_or(ConnectFailure { kind: FailureKind::NoService, text }));
     }
-    let hosts = join_all(services.iter().map(|service| resolve(node, service))).await;
-    Ok(Hosts { source: Source::Srv, hosts })
+    let questions: Vec<_> = services.iter().map(|service| resolve(node, service, patience)).collect();
+    found(Source::Srv, patience.gather(questions, |_, host: &Host| !host.addresses.is_empty()).await)
 }
 
 /// Looks up the addresses of a host, and applies `federation.private_targets`.
-async fn resolve(node: &NodeContext, service: &Service) -> Host {
+async fn resolve(node: &NodeContext, service: &Service, patience: &Patience) -> Host {
     let Service { host, port, is_direct_tls, .. } = service;
-    let found = node.state::<Dns>().addresses(host).await;
+    let found = node.state::<Dns>().addresses_within(host, patience).await;
     let permitted = permitted(found.as_deref().unwrap_or_default(), &node.config().federation);
     let addresses: Vec<SocketAddr> = permitted.into_iter().map(|ip| SocketAddr::new(ip, *port)).collect();
     let failure = addresses.is_empty().then(|| match &found {
@@ -214,4 +289,68 @@ async fn resolve(node: &NodeContext, service: &Service) -> Host {
 
 fn dns_failure(name: &str, error: &str) -> ConnectFailure {
     ConnectFailure { kind: FailureKind::Unreachable, text: format!("{name} cannot be looked up: {error}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_resolver::config::{NameServerConfig, ResolverConfig};
+    use hickory_resolver::net::runtime::TokioRuntimeProvider;
+    use tokio::net::UdpSocket;
+
+    use althing_proto::jid::DomainPart;
+
+    use super::*;
+
+    /// Answers questions for A records and for `_xmpp-server`, and no others. Nothing is known of the host `spare`.
+    async fn serve_names(socket: UdpSocket) {
+        let mut buffer = [0; 512];
+        while let Ok((_, client)) = socket.recv_from(&mut buffer).await {
+            let end = 12 + buffer[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
+            let name = String::from_utf8_lossy(&buffer[12..end - 5]).to_lowercase();
+            let records: &[&[u8]] = match buffer[end - 3] {
+                1 if !name.contains("spare") => &[&[11, 0, 0, 1]],
+                33 if name.contains("_xmpp-server") => {
+                    &[b"\0\0\0\0\0\x07\x04main\0", b"\0\x01\0\0\0\x07\x05spare\0"]
+                }
+                _ => continue,
+            };
+            let count = u8::try_from(records.len()).unwrap();
+            let mut answer =
+                [&buffer[..2], &[0x81, 0x80, 0, 1, 0, count, 0, 0, 0, 0], &buffer[12..end]].concat();
+            for data in records {
+                answer.extend([
+                    0xc0,
+                    12,
+                    0,
+                    buffer[end - 3],
+                    0,
+                    1,
+                    0,
+                    0,
+                    0,
+                    60,
+                    0,
+                    u8::try_from(data.len()).unwrap(),
+                ]);
+                answer.extend(*data);
+            }
+            socket.send_to(&answer, client).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn questions_without_an_answer_are_not_awaited() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let mut server = NameServerConfig::udp([127, 0, 0, 1].into());
+        server.connections[0].port = socket.local_addr().unwrap().port();
+        tokio::spawn(serve_names(socket));
+        let config = ResolverConfig::from_name_servers(vec![server]);
+        let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
+        let node = crate::testing::context();
+        *node.state::<Dns>().resolver.lock() = Some(resolver.build().unwrap());
+        let found = find_first(&node, &DomainPart::new("far.test").unwrap()).await.unwrap();
+        assert!(!found.is_complete);
+        let addresses: Vec<_> = found.hosts.iter().map(|host| host.addresses.clone()).collect();
+        assert_eq!(addresses, [[SocketAddr::from(([11, 0, 0, 1], 7))]]);
+    }
 }

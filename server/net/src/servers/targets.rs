@@ -42,12 +42,19 @@ pub struct Service {
     pub is_direct_tls: bool,
 }
 
+impl Service {
+    /// Whether the record names a target.
+    pub(super) fn is_offered(&self) -> bool {
+        !self.host.is_empty() && self.port != 0
+    }
+}
+
 /// Orders records by priority, and those of one priority by lot according to their weights (RFC 2782). Records that name no
 /// service are left out.
 pub fn order(mut records: Vec<Service>, mut random: impl FnMut() -> u64) -> Vec<Service> {
     // A record of weight 0 has a small chance too.
     let share = |record: &Service| (u64::from(record.weight) * 100).max(1);
-    records.retain(|record| !record.host.is_empty() && record.port != 0);
+    records.retain(Service::is_offered);
     records.sort_by_key(|record| record.priority);
     let mut ordered = Vec::new();
     while let Some(first) = records.first().filter(|_| ordered.len() < MAX_RECORDS) {

@@ -6,10 +6,12 @@
 //! | `senders.rs`, `sender.rs`, `send_queue.rs` | the senders of a node, one of them, and the order in which it writes |
 //! | `link.rs` | the contract between a sender and its connection |
 //! | `failures.rs`, `reachability.rs` | errors for senders; tells sessions and rooms of a lost server |
+//! | `checks.rs` | pings the servers and rooms on which sessions depend |
 //! | `incoming.rs`, `intake.rs` | the streams from other servers, and the order of their stanzas |
 //! | `refusals.rs` | stores the errors with which a server refuses messages, on both sides |
 //! | `strangers.rs` | limits for senders that are not contacts |
 
+pub mod checks;
 pub mod failures;
 pub mod incoming;
 pub mod intake;

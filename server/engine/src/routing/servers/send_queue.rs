@@ -220,6 +220,11 @@ impl SendQueue {
         expired
     }
 
+    /// Whether a row in memory that is not written expires before `time`.
+    pub(super) fn has_row_that_expires_before(&self, time: Timestamp) -> bool {
+        self.ready.iter().any(|entry| entry.is_stored && entry.expires < time)
+    }
+
     /// The stanzas that are not stored, in order.
     pub(super) fn unstored(&self) -> impl Iterator<Item = &Entry> {
         self.unconfirmed.iter().chain(&self.ready).chain(&self.behind).filter(|entry| !entry.is_stored)

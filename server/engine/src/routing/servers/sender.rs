@@ -47,6 +47,8 @@ const IDLE_SENDER_LIFETIME: Duration = Duration::from_secs(5);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a sender waits for a running node to release the outbox.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(12);
+/// A row that was this old when the sender began is left from an outage.
+const LEFTOVER_AGE_MS: u64 = 5_000;
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum size of the stanzas that are not stored, for one pair and for all pairs of a node, in bytes. From half of the first
 /// on, a sender with an open stream lets batches wait.
@@ -78,6 +80,9 @@ struct Sender {
     failed: Vec<FailedRow>,
     /// The last failure, unless a stream was opened since.
     failure: Option<ConnectFailure>,
+    /// Whether that failure ends all stanzas at once.
+    is_failure_permanent: bool,
+    started: Timestamp,
     /// Since when no stream is open although one is wanted.
     failing_since: Option<Instant>,
     failed_at: Instant,
@@ -175,6 +180,7 @@ impl Sender {
     fn new(node: Arc<NodeContext>, pair: Pair, handle: Arc<SenderHandle>) -> Self {
         let now = Instant::now();
         Sender {
+            started: node.now(),
             node,
             pair,
             handle,
@@ -188,6 +194,7 @@ impl Sender {
             settling: None,
             failed: Vec::new(),
             failure: None,
+            is_failure_permanent: false,
             failing_since: None,
             failed_at: now,
             backoff: FIRST_BACKOFF,
@@ -411,10 +418,18 @@ impl Sender {
     }
 
     fn has_permanent_failure(&self) -> bool {
-        matches!(
-            self.failure,
-            Some(ConnectFailure { kind: FailureKind::NoService | FailureKind::Forbidden, .. })
-        )
+        self.failure.is_some() && self.is_failure_permanent
+    }
+
+    /// A misspelled domain fails at once. But DNS is often wrong while a server is down or moves, so its answer ends no outage.
+    fn is_permanent(&self, kind: FailureKind) -> bool {
+        let federation = &self.node.config().federation;
+        let is_excluded = !federation.enabled || !federation.permits(self.pair.remote().as_str());
+        let leftover_expiry =
+            (self.started.as_millis() + federation.message_timeout_s * 1000).saturating_sub(LEFTOVER_AGE_MS);
+        let is_outage = self.failing_since.is_some()
+            || self.queue.has_row_that_expires_before(Timestamp::from_millis(leftover_expiry));
+        matches!(kind, FailureKind::NoService | FailureKind::Forbidden) && (is_excluded || !is_outage)
     }
 
     fn finish_attempt(&mut self, result: Result<OutgoingStream, ConnectFailure>) {
@@ -440,6 +455,7 @@ impl Sender {
     }
 
     fn back_off(&mut self, failure: ConnectFailure) {
+        self.is_failure_permanent = self.is_permanent(failure.kind);
         self.failure = Some(failure);
         self.failed_at = Instant::now();
         self.retry_at = self.failed_at + self.backoff;

@@ -122,6 +122,7 @@ impl Session {
     pub(super) fn remember_room_message(&mut self, stanza: &Stanza) -> bool {
         let Some(from) = stanza.from().filter(|_| self.is_from_remote_room(stanza)) else { return true };
         let (room, element) = (from.to_bare(), stanza.element());
+        self.state.note_room_activity(&room);
         let of_room = element.children().find(|child| message_entry::is_id_of(child, &room));
         let Some(id) = of_room.and_then(|child| child.attr("id")) else { return true };
         // With the occupant, so that nobody hides the messages of others in a room that passes forged ids on.
@@ -228,6 +229,18 @@ impl Handler<ServerEvent> for Session {
             let effects = match event {
                 ServerEvent::Lost(pair) => session.state.on_server_lost(pair.remote()),
                 ServerEvent::Returned(pair) => session.state.on_server_returned(pair.remote()),
+                ServerEvent::Check { with_rooms, pinged } => {
+                    for pair in session.state.needed_servers() {
+                        if pinged.lock().insert(pair.clone()) {
+                            servers::checks::ping(&session.node, &pair);
+                        }
+                    }
+                    // XEP-0410 §4: a room may pass the ping on to the client, which cannot answer now.
+                    if !with_rooms || session.shown.is_detached() {
+                        return;
+                    }
+                    session.state.ping_silent_rooms()
+                }
                 ServerEvent::Row { first_bind } => return session.check_row(first_bind),
             };
             session.alone = false;

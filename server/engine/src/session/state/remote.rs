@@ -8,6 +8,7 @@ use althing_cluster::routes::BindIndex;
 use althing_proto::jid::{BareJid, DomainRef, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition};
+use althing_proto::stream::server::Pair;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{Announcement, MAX_RECEIVER_BYTES};
@@ -79,6 +80,9 @@ enum JoinState {
 struct RemoteRoom {
     occupant: Jid,
     join_state: JoinState,
+    /// Whether the room has sent a message since the last check.
+    #[serde(skip)]
+    is_active: bool,
 }
 
 /// The state of a session with regard to other servers. It moves with the session, so its fields never change.
@@ -216,9 +220,10 @@ impl SessionState {
         }
         let directed = &self.directed;
         self.remote.rooms.retain(|_, room| directed.contains(&room.occupant));
-        self.remote
-            .rooms
-            .insert(room, RemoteRoom { occupant: occupant.clone(), join_state: JoinState::Joined });
+        self.remote.rooms.insert(
+            room,
+            RemoteRoom { occupant: occupant.clone(), join_state: JoinState::Joined, is_active: true },
+        );
         is_changed
     }
 
@@ -289,7 +294,7 @@ impl SessionState {
                 effects.push(Effect::Route(presence(PresenceType::Probe, &self.account, contact)));
             }
         }
-        for RemoteRoom { occupant, join_state } in self.remote.rooms.values() {
+        for RemoteRoom { occupant, join_state, .. } in self.remote.rooms.values() {
             match join_state {
                 _ if occupant.domain() != domain || !self.directed.contains(occupant) => {}
                 JoinState::Joined => effects.push(Effect::Route(room_ping(&self.jid, occupant))),
@@ -304,29 +309,54 @@ impl SessionState {
         effects
     }
 
-    /// Processes the answer to a ping of [`on_server_returned`](Self::on_server_returned) (XEP-0410 §3.2).
+    /// The servers of the client's rooms, and of the contacts that it sees as available. Strangers cannot add to them.
+    #[must_use]
+    pub fn needed_servers(&self) -> BTreeSet<Pair> {
+        let rooms = self.remote.rooms.values().filter(|room| room.join_state == JoinState::Joined);
+        let contacts = self.remote.seen.jids.iter().filter(|jid| self.subscription(&jid.to_bare()).is_to());
+        rooms.map(|room| &room.occupant).chain(contacts).map(|jid| Pair::of(&self.account, jid)).collect()
+    }
+
+    /// Records that a room of another server has sent a message, and so still has the occupant.
+    pub fn note_room_activity(&mut self, room: &BareJid) {
+        if let Some(room) = self.remote.rooms.get_mut(room) {
+            room.is_active = true;
+        }
+    }
+
+    /// Pings the rooms that have been silent since the last call (XEP-0410 §3.2). A server can lose a room, or its occupants,
+    /// without an outage that this one notices.
+    pub fn ping_silent_rooms(&mut self) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for room in self.remote.rooms.values_mut() {
+            let is_in = room.join_state == JoinState::Joined && self.directed.contains(&room.occupant);
+            if !std::mem::take(&mut room.is_active) && is_in {
+                effects.push(Effect::Route(room_ping(&self.jid, &room.occupant)));
+            }
+        }
+        effects
+    }
+
+    /// Processes the answer to a ping that the server has sent to a room for the session (XEP-0410 §3.2).
     #[must_use]
     pub fn on_room_ping_answer(&self, answer: &Stanza) -> Vec<Effect> {
         use StanzaCondition::{
-            FeatureNotImplemented, ItemNotFound, RemoteServerNotFound, RemoteServerTimeout,
-            ServiceUnavailable,
+            FeatureNotImplemented, RemoteServerNotFound, RemoteServerTimeout, ServiceUnavailable,
         };
         let error = answer.element().get_child("error", ns::CLIENT);
         let may_be_joined = error.is_none_or(|error| error.attr("type") == Some("wait"))
             || matches!(
                 answer.error_condition(),
-                Some(
-                    ServiceUnavailable
-                        | FeatureNotImplemented
-                        | ItemNotFound
-                        | RemoteServerNotFound
-                        | RemoteServerTimeout
-                )
+                Some(ServiceUnavailable | FeatureNotImplemented | RemoteServerNotFound | RemoteServerTimeout)
             );
         let room = answer.from().and_then(|from| self.remote.rooms.get(&from.to_bare()));
-        match room {
+        // Servers answer `item-not-found` for a room that has vanished. In the XEP it stands for a change of the nickname, but the
+        // session would have got that before the answer.
+        let is_outdated =
+            |room: &&RemoteRoom| answer.from().is_some_and(|from| !from.is_bare() && *from != room.occupant);
+        match room.filter(|room| !is_outdated(room)) {
             // The room is told too, so that a misunderstood error leaves no ghost.
-            Some(RemoteRoom { occupant, join_state: JoinState::Joined }) if !may_be_joined => vec![
+            Some(RemoteRoom { occupant, join_state: JoinState::Joined, .. }) if !may_be_joined => vec![
                 Effect::Route(self.unavailable().with_to(occupant.clone())),
                 Effect::Deliver(removal(occupant, &self.jid)),
             ],

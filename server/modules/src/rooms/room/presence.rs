@@ -88,11 +88,22 @@ impl Room {
         Ok(())
     }
 
-    /// The address of the occupant with this nickname, without spaces around it (§17.1).
+    /// The address of the occupant with this nickname, without spaces around it (§17.1). If users of other servers can enter, it is
+    /// also one that their servers accept (§7.2.2).
     pub(super) fn address_for(&self, nick: &str) -> Handled<FullJid> {
         limit_size("a nickname", nick.len(), MAX_NICK_BYTES)?;
         let invalid = |_| StanzaError::new(StanzaCondition::JidMalformed, "a visible nickname is needed");
-        self.jid.with_resource_str(nick.trim_matches(is_blank)).map_err(invalid)
+        let address = self.jid.with_resource_str(nick.trim_matches(is_blank)).map_err(invalid)?;
+        if !self.facts.config.federation.enabled || self.facts.config.rooms.remote_domains == 0 {
+            return Ok(address);
+        }
+        let text = "other servers do not accept this nickname: choose one without emoji and rare letters, and with one direction \
+                    of writing";
+        let portable = address
+            .resource()
+            .to_portable_nick()
+            .ok_or_else(|| StanzaError::new(StanzaCondition::JidMalformed, text))?;
+        self.jid.with_resource_str(portable.as_str().trim_matches(is_blank)).map_err(invalid)
     }
 
     /// Refuses a nickname that another user has or has reserved (§7.2.8).

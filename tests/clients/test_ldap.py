@@ -227,6 +227,25 @@ def test_the_check_names_each_mistake(cluster):
         assert words in done.stdout + done.stderr and (done.returncode == 0) == ("first login" in words), done
 
 
+def test_a_directory_may_have_a_self_signed_certificate_with_only_a_common_name(cluster, tmp_path):
+    make = "req -x509 -newkey rsa:2048 -nodes -keyout server.key -out server.pem -subj /CN=localhost"
+    subprocess.run(["openssl", *make.split()], cwd=tmp_path, check=True, capture_output=True)
+    node, slapd = cluster.nodes[2], Slapd(tmp_path / "own", tmp_path)
+    try:
+        slapd.start()
+        for url, words in [
+            (slapd.ldap, "the directory accepts it"),
+            (slapd.ldaps, "the directory accepts it"),
+            (slapd.ldaps.replace("localhost", "127.0.0.1"), "not valid for name"),
+        ]:
+            set_sources(cluster, node, table(cluster, OTHER, url, ca=str(tmp_path / "server.pem")))
+            node.run("reload")
+            done = node.execute("check", "login", f"alice@{OTHER}", "--password-stdin", code=None, stdin=PASSWORD)
+            assert words in done.stdout + done.stderr, done
+    finally:
+        slapd.end()
+
+
 def test_the_next_server_answers_and_an_outage_is_temporary(cluster):
     (first, second, _), (one, two) = cluster.nodes, cluster.slapds
     for node in (first, second):

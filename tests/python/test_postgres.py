@@ -20,7 +20,7 @@ from harness.postgres import PORT, SUPERUSER, Postgres, is_installed
 from harness.slix import SlixClient
 from harness.sources import available, begin_plain
 from harness.wait import TIMEOUT_S, until
-from harness.xmpp import b64, scram_keys
+from harness.xmpp import b64, outcome, scram_keys
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="PostgreSQL is not installed: apt install postgresql")
 PASSWORD = "nobody may read this"
@@ -355,26 +355,56 @@ def test_the_check_tries_to_commit(postgres, nodes):
         postgres.sql("ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf()")
 
 
-def test_roster_versions_do_not_repeat_after_a_restore_of_the_database(postgres, nodes):
-    def add(contact):
-        client = available(node, account.jid, account.password)
-        client.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{contact}@localhost'/></query>")
-        return client
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_clients_are_not_misled_after_a_restore_of_the_database(postgres, nodes, tmp_path, is_cluster):
+    def change(word):
+        """Adds a contact, and a message to both archives. Returns the client, and the ids of the messages."""
+        client, ids = available(members[-1], account.jid, account.password), {}
+        client.ask("set", f"<query xmlns='jabber:iq:roster'><item jid='{word}@localhost'/></query>")
+        client.send(f"<presence to='{room}/nick'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        client.wait_for("{*}subject")
+        for kind, to in [("groupchat", room), ("chat", account.jid)]:
+            client.send(f"<message type='{kind}' to='{to}'><body>{word}</body></message>")
+            ids[to] = client.wait_for("{*}stanza-id").find("{*}stanza-id").get("id")
+        return client, ids
 
-    name = postgres.create()
-    node = nodes(postgres.chat_url(name))
-    account = node.add_user()
+    name, room = postgres.create(), "room@conference.localhost"
+    server = Cluster(tmp_path) if is_cluster else Node(tmp_path)
+    members = [nodes(postgres.chat_url(name), node) for node in getattr(server, "nodes", [server])]
+    server.start()
+    account = members[0].add_user()
+    server.end()
+    until(lambda: postgres.sql(f"SELECT count(*) FROM pg_stat_activity WHERE datname = '{name}'") == "0")
     copy = postgres.create(f"OWNER chat TEMPLATE {name}")
-    node.start()
-    known = add("lost").ask("get", "<query xmlns='jabber:iq:roster' ver=''/>")[0].get("ver")
-    node.end()
-    use(node, postgres.chat_url(copy)).start()
-    assert node.metric("althing_database_lost_commits_total") == 1
-    answer = add("new").ask("get", f"<query xmlns='jabber:iq:roster' ver='{known}'/>")
+    server.start()
+    client, lost = change("lost")
+    known = client.ask("get", "<query xmlns='jabber:iq:roster' ver=''/>")[0].get("ver")
+    server.end()
+    for node in members:
+        use(node, postgres.chat_url(copy))
+    server.start()
+    assert members[-1].metric("althing_database_lost_commits_total") == 1
+    client, _ = change("new")
+    answer = client.ask("get", f"<query xmlns='jabber:iq:roster' ver='{known}'/>")
     assert [item.get("jid") for item in answer[0]] == ["new@localhost"]
+    for archive, position in lost.items():
+        after = f"<set xmlns='http://jabber.org/protocol/rsm'><after>{position}</after></set>"
+        assert outcome(client.ask("set", f"<query xmlns='urn:xmpp:mam:2'>{after}</query>", archive)) == "item-not-found"
 
 
-@pytest.mark.skipif(not pgbouncer.PROGRAM.exists(), reason="PgBouncer is not installed: apt install pgbouncer")
+needs_pooler = pytest.mark.skipif(
+    not pgbouncer.PROGRAM.exists(), reason="PgBouncer is not installed: apt install pgbouncer"
+)
+
+
+@needs_pooler
+def test_the_check_names_a_pooler_that_cannot_work(postgres, nodes):
+    with pgbouncer.pooler(postgres, "chat", PASSWORD, "pool_mode = statement") as address:
+        node = nodes(f"postgresql://chat@{address}:{PORT}/{postgres.create()}")
+        assert "statement pooling" in findings(node, "failed")["commit"]
+
+
+@needs_pooler
 def test_a_cluster_works_through_a_pooler_in_transaction_mode(postgres, nodes, tmp_path):
     name = postgres.create()
     settings = ("pool_mode = transaction", "default_pool_size = 3", "server_round_robin = 1")

@@ -13,6 +13,7 @@ from harness.wait import TIMEOUT_S
 
 HOST = "db.test"
 AUTHORITY = "basicConstraints=CA:TRUE"
+NAMED = f"subjectAltName=DNS:{HOST}"
 
 
 class Files:
@@ -52,6 +53,21 @@ def files(tmp_path_factory):
     made.make("elsewhere", issuer="root", extensions=f"{AUTHORITY}\nsubjectAltName=DNS:other.test")
     made.make("limited", "limited", "root", f"{AUTHORITY}\nnameConstraints=permitted;DNS:other.test")
     made.make("beyond", issuer="limited")
+    made.make("misused", issuer="root", extensions=f"{AUTHORITY}\nkeyUsage=keyCertSign")
+    made.make("any", issuer="root", extensions="extendedKeyUsage=anyExtendedKeyUsage")
+    made.make("critical", issuer="root", extensions="1.2.3.4=critical,ASN1:NULL")
+    made.make("addressed", issuer="root", extensions="subjectAltName=IP:192.0.2.1")
+    made.make("wildcard", "*.db.test", "root")
+    made.make("last", "last", extensions=f"{AUTHORITY},pathlen:0")
+    made.make("deeper", "deeper", "last", AUTHORITY)
+    made.make("deepest", issuer="deeper")
+    made.make("first", "first")
+    made.make("heir", issuer="first")
+    made.make("pinned", extensions=f"basicConstraints=CA:FALSE\n{NAMED}")
+    made.make("other", "other.test", extensions="basicConstraints=CA:FALSE")
+    made.make("usurper", issuer="other", extensions=NAMED)
+    made.make("past", "past", extensions=AUTHORITY, days=-1)
+    made.make("orphan", issuer="past", extensions=NAMED)
     made.make("p521", curve="P-521")
     made.openssl("pkey -in user.key -outform DER -out user.der")
     made.openssl("pkey -in user.key -aes128 -passout pass:word -out user.locked")
@@ -60,28 +76,33 @@ def files(tmp_path_factory):
 
 @pytest.fixture
 def check(files, tmp_path):
-    """Starts a server with a chain of certificates. Returns the failures of `althing check database` for each URL."""
+    """Starts a server with a chain of certificates. Returns the failures of `althing check database` for each URL.
+
+    psql has to come to the same verdict, unless the certificate or key is `unsupported`.
+    """
     if not is_installed():
         pytest.skip("PostgreSQL is not installed: apt install postgresql")
     node, server = Node(tmp_path), Postgres(free_address(), "ssl = on", "fsync = off")
 
-    def failures(options):
+    def failures(options, unsupported):
         options = options.replace("$", f"{files.folder}/")
         url = f"host={HOST} hostaddr={server.address} port={PORT} user={SUPERUSER} dbname=postgres {options}"
         node.configure(f'storage = {{ backend = "postgres", url = "{url} connect_timeout=20" }}')
         done = node.execute("check", "database", "--json", code=None)
-        if not done.stdout:
-            return done.stderr
-        checks = json.loads(done.stdout.splitlines()[0])["checks"]
-        return " ".join(check["text"] for check in checks if check["verdict"] != "ok")
+        checks = json.loads(done.stdout.splitlines()[0])["checks"] if done.stdout else None
+        text = " ".join(check["text"] for check in checks if check["verdict"] != "ok") if checks else done.stderr
+        mode = "sslmode=verify-full" if "sslrootcert" in options else ""
+        psql = subprocess.run(["psql", "-Xw", "-cSELECT", f"{mode} sslpassword=word {url}"], capture_output=True)
+        assert (psql.returncode == 0) == (unsupported or not text), (options, text, psql.stderr)
+        return text
 
-    def run(chain, *urls, settings=""):
+    def run(chain, *urls, settings="", unsupported=False):
         server.stop()
         server.write("server.crt", files.text(*(f"{name}.crt" for name in chain)))
         server.write("server.key", files.text(f"{chain[0]}.key"))
         server.write("postgresql.auto.conf", f"fsync = on\n{settings}\n")
         server.start()
-        return [failures(options) for options in urls]
+        return [failures(options, unsupported) for options in urls]
 
     server.write("server.crt", files.text("self.crt"))
     server.write("server.key", files.text("self.key"))
@@ -96,11 +117,18 @@ def test_a_database_may_have_the_certificates_that_psql_accepts(check):
     for version in ("TLSv1.2", "TLSv1.3"):
         settings = f"ssl_max_protocol_version = '{version}'"
         assert check(["old", "middle"], "", "sslrootcert=$root.crt", settings=settings) == [""] * 2
+    for name, authority in [("pinned", "pinned"), ("heir", "first"), ("addressed", "root")]:
+        assert check([name], f"sslrootcert=${authority}.crt") == [""], name
+    hosts = (f"sslrootcert=$root.crt host={host}" for host in (f"a.{HOST}", f"a.b.{HOST}", HOST))
+    assert [not text for text in check(["wildcard"], *hosts)] == [True, False, False]
 
     check.server.write("pg_hba.conf", "hostssl all all samenet cert\n")
-    keys = (f"sslcert=$user.crt sslkey=${name}" for name in ("user.key", "user.der", "user.locked", "old.key"))
-    pem, der, locked, other = check(["self"], *keys, settings="ssl_ca_file = 'root.crt'")
-    assert (pem, der) == ("", "") and "passphrase" in locked and "not that of" in other
+    keys = (f"sslcert=$user.crt sslkey=${name}" for name in ("user.key", "user.der", "old.key"))
+    settings = "ssl_ca_file = 'root.crt'"
+    pem, der, other = check(["self"], *keys, settings=settings)
+    assert (pem, der) == ("", "") and "not that of" in other
+    locked = "sslcert=$user.crt sslkey=$user.locked"
+    assert "passphrase" in check(["self"], locked, settings=settings, unsupported=True)[0]
 
 
 def test_other_certificates_of_a_database_are_refused_with_their_cause(check):
@@ -109,29 +137,51 @@ def test_other_certificates_of_a_database_are_refused_with_their_cause(check):
         (["self"], root, "not from a trusted authority"),
         (["self"], "sslrootcert=$self.crt host=other.test", "not valid for name"),
         (["old", "middle"], "sslrootcert=$namesake.crt", "another key"),
-        (["forged", "user"], root, "not from a trusted authority"),
+        (["forged", "user"], root, "may not issue"),
+        (["usurper"], "sslrootcert=$other.crt", "may not issue"),
+        (["deepest", "deeper"], "sslrootcert=$last.crt", "may not issue"),
+        (["orphan"], "sslrootcert=$past.crt", "expired"),
+        (["misused"], root, "keyUsage"),
+        (["any"], root, "serverAuth"),
+        (["critical"], root, "Critical"),
         (["expired"], root, "expired"),
         (["client"], root, "serverAuth"),
         (["elsewhere"], root, "not valid for name"),
         (["beyond", "limited"], root, "constraints"),
-        # Not plain text.
-        (["p521"], "", "P-521"),
     ]:
         assert cause in check(chain, options)[0], chain
+    # Not plain text.
+    assert "P-521" in check(["p521"], "", unsupported=True)[0]
 
 
-@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_another_server_with_a_certificate_of_version_1_is_offered_dialback(files, tmp_path, version):
-    config = 'federation = { enabled = true, listen = [], listen_tls = ["{address}:5270"] }'
+def features(node, files, name, version=ssl.TLSVersion.TLSv1_3, domain=HOST):
+    """What the node offers to another server that has this certificate."""
+    context = node.tls_context()
+    context.maximum_version = version
+    context.load_cert_chain(files.folder / f"{name}.crt", files.folder / f"{name}.key")
+    tcp = socket.create_connection((node.address, 5270), TIMEOUT_S)
+    with context.wrap_socket(tcp, server_hostname=node.domain) as stream:
+        namespaces = "xmlns='jabber:server' xmlns:stream='http://etherx.jabber.org/streams'"
+        stream.sendall(f"<stream:stream {namespaces} from='{domain}' to='{node.domain}' version='1.0'>".encode())
+        answer = b""
+        while b"</stream:features>" not in answer and (more := stream.recv(4096)):
+            answer += more
+        return answer.decode()
+
+
+def test_another_server_proves_its_domain_by_a_private_certificate_only_if_that_is_trusted(files, tmp_path):
+    (tmp_path / "partners.pem").write_text(files.text("first.crt", "self.crt", "other.crt", "past.crt"))
+    config = 'federation = { enabled = true, listen = [], listen_tls = ["{address}:5270"], ca = "partners.pem" }'
     with Node(tmp_path, config) as node:
-        context = node.tls_context()
-        context.maximum_version = version
-        context.load_cert_chain(files.folder / "old.crt", files.folder / "old.key")
-        tcp = socket.create_connection((node.address, 5270), TIMEOUT_S)
-        with context.wrap_socket(tcp, server_hostname=node.domain) as stream:
-            namespaces = "xmlns='jabber:server' xmlns:stream='http://etherx.jabber.org/streams'"
-            stream.sendall(f"<stream:stream {namespaces} from='{HOST}' to='{node.domain}' version='1.0'>".encode())
-            answer = b""
-            while b"urn:xmpp:features:dialback" not in answer:
-                assert (more := stream.recv(4096)), answer
-                answer += more
+        for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
+            offer = features(node, files, "old", version)
+            assert "urn:xmpp:features:dialback" in offer and "EXTERNAL" not in offer
+        for name, domain, is_proven in [
+            ("self", HOST, True),
+            ("heir", HOST, True),
+            ("other", "other.test", True),
+            ("self", "other.test", False),
+            ("usurper", HOST, False),
+            ("orphan", HOST, False),
+        ]:
+            assert ("EXTERNAL" in features(node, files, name, domain=domain)) == is_proven, (name, domain)

@@ -12,6 +12,7 @@ use x509_parser::asn1_rs::Any;
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Version};
 
 use althing_proto::time::Timestamp;
+use althing_storage::x509::SUPPORTED_KEYS;
 
 use super::a_label;
 use crate::config::without_mark;
@@ -45,7 +46,7 @@ pub enum TlsError {
         /// What is missing or broken.
         what: String,
     },
-    /// The key does not belong to the certificate, or its type is not supported.
+    /// The key does not belong to the certificate.
     #[error("{} does not fit {}: {reason}", .key.display(), .certificate.display())]
     Mismatch {
         /// The certificate's file.
@@ -107,7 +108,7 @@ fn certified(
         reason,
     };
     let signing = rustls::crypto::ring::sign::any_supported_type(private)
-        .map_err(|error| mismatch(error.to_string()))?;
+        .map_err(|_| TlsError::Content { path: key.to_owned(), what: SUPPORTED_KEYS.to_owned() })?;
     let certified = CertifiedKey::new(chain, signing);
     match certified.keys_match() {
         Ok(()) => Ok(Arc::new(certified)),
@@ -134,13 +135,25 @@ pub fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError>
     parse_chain(&read(path)?, path)
 }
 
+/// As [`read_chain`], for certificates that are trusted. These may be of version 1.
+pub fn read_trusted(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    parse_certificates(&read(path)?, path)
+}
+
+fn parse_certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let what = match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if !found.is_empty() => return Ok(found),
+        Ok(_) => "holds no certificate",
+        // The text of the error would quote a line, and the file may have the key too.
+        Err(_) => DAMAGED_PEM,
+    };
+    Err(TlsError::Content { path: path.to_owned(), what: what.to_owned() })
+}
+
 fn parse_chain(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let content = |what: String| TlsError::Content { path: path.to_owned(), what };
-    let chain = CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<Vec<_>, _>>()
-        // The text of the error would quote a line, and the file may have the key too.
-        .map_err(|_| content(DAMAGED_PEM.to_owned()))?;
-    let leaf = chain.first().ok_or_else(|| content("holds no certificate".to_owned()))?;
+    let chain = parse_certificates(pem, path)?;
+    let leaf = chain.first().map(AsRef::as_ref).unwrap_or_default();
     let parsed = parse(leaf).map_err(content)?;
     if parsed.version() != X509Version::V3 {
         return Err(content(format!(

@@ -9,7 +9,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-pub use althing_storage::x509::{algorithms, explain, verify_tls12_signature, verify_tls13_signature};
+pub use althing_storage::x509::{algorithms, verify_tls12_signature, verify_tls13_signature};
 
 /// The methods by which a verifier checks that the peer has the key of its certificate. The traits for servers and for clients
 /// both require them, and have no defaults.

@@ -12,7 +12,7 @@ use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, CommonState, DistinguishedName, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, CommonState, DistinguishedName, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
@@ -20,12 +20,13 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use althing_base::config::Federation;
 use althing_base::tls::a_label;
-use althing_base::tls::certificate::{has_xmpp_server_name, parse, read_chain};
-use althing_base::tls::trust::{self as shared, algorithms, signature_checks};
+use althing_base::tls::certificate::{has_xmpp_server_name, parse, read_trusted};
+use althing_base::tls::trust::{algorithms, signature_checks};
 use althing_base::tls::{TlsContext, versions};
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::DomainRef;
 use althing_proto::stream::server::Pair;
+use althing_storage::x509::{self, Purpose};
 
 /// XEP-0368 §5: the application protocol of direct TLS between servers.
 const ALPN_SERVER: &[u8] = b"xmpp-server";
@@ -35,7 +36,7 @@ const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs";
 
 /// The authorities whose certificates prove the domains of other servers.
 #[derive(Debug)]
-pub struct Authorities(ArcSwap<RootCertStore>);
+pub struct Authorities(ArcSwap<x509::Authorities>);
 
 impl Authorities {
     /// Reads those of the system, of `SSL_CERT_FILE` and of `federation.ca`; none if federation is off. Blocks.
@@ -43,22 +44,22 @@ impl Authorities {
     /// # Errors
     /// The file `federation.ca` cannot be used.
     pub fn load(federation: &Federation) -> anyhow::Result<Self> {
-        let mut roots = RootCertStore::empty();
+        let mut public = Vec::new();
         if federation.enabled {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            public = rustls_native_certs::load_native_certs().certs;
             // As in OpenSSL, the file does not replace the directory.
             if std::env::var_os("SSL_CERT_FILE").is_some() && std::env::var_os("SSL_CERT_DIR").is_none() {
-                let system =
-                    rustls_native_certs::load_certs_from_paths(None, Some(Path::new(SYSTEM_AUTHORITIES)));
-                roots.add_parsable_certificates(system.certs);
-            }
-            if let Some(path) = &federation.ca {
-                for certificate in read_chain(path).context("federation.ca")? {
-                    roots.add(certificate).context("federation.ca")?;
-                }
+                let system = Some(Path::new(SYSTEM_AUTHORITIES));
+                public.extend(rustls_native_certs::load_certs_from_paths(None, system).certs);
             }
         }
-        Ok(Authorities(ArcSwap::from_pointee(roots)))
+        let mut trusted = x509::Authorities::new(public);
+        if let Some(path) = federation.ca.as_ref().filter(|_| federation.enabled) {
+            for certificate in read_trusted(path).context("federation.ca")? {
+                trusted.add(certificate).context("federation.ca")?;
+            }
+        }
+        Ok(Authorities(ArcSwap::from_pointee(trusted)))
     }
 
     /// Takes over the authorities of `new`, for new streams.
@@ -90,33 +91,51 @@ impl PeerChain {
     /// The reason, for an operator.
     pub fn verify_by(&self, authorities: &Authorities, domain: &str, now: UnixTime) -> Result<(), String> {
         let (der, intermediates) = self.0.split_first().ok_or("no certificate was presented")?;
-        let leaf = EndEntityCert::try_from(der).map_err(|error| explain(&error))?;
-        let (roots, algorithms) = (authorities.0.load_full(), algorithms().all);
-        let path_for = |usage: KeyUsage| {
-            leaf.verify_for_usage(algorithms, &roots.roots, intermediates, now, usage, None, None)
+        let authorities = authorities.0.load_full();
+        let Err(refusal) = verify_public(&authorities, der, intermediates, domain, now) else {
+            return Ok(());
         };
-        // Public authorities issue certificates for server authentication only, so that usage also counts for a caller.
-        let path = path_for(KeyUsage::server_auth())
-            .or_else(|error| path_for(KeyUsage::client_auth()).map_err(|_| error))
-            .map_err(|error| explain(&error))?;
-        if server_name(domain).is_ok_and(|name| leaf.verify_is_valid_for_subject_name(&name).is_ok()) {
-            return Ok(());
+        match authorities.verify_private(der, intermediates, Purpose::ServerOrClient, now) {
+            Ok(()) => {}
+            Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => return Err(refusal),
+            Err(flaw) => return Err(x509::explain_refusal(&flaw)),
         }
-        // The library does not apply the name constraints of an authority to XmppAddr and SRV-ID.
-        let is_free =
-            |der: &[u8]| parse(der).is_ok_and(|issuer| matches!(issuer.name_constraints(), Ok(None)));
-        let is_unconstrained = path.anchor().name_constraints.is_none()
-            && path.intermediate_certificates().all(|issuer| is_free(&issuer.der()));
-        if is_unconstrained && parse(der).is_ok_and(|parsed| has_xmpp_server_name(&parsed, domain)) {
-            return Ok(());
-        }
-        match parse(der).is_ok_and(|parsed| matches!(parsed.subject_alternative_name(), Ok(None))) {
-            true => {
-                Err("the certificate has no subjectAltName, and its common name (CN) does not count"
-                    .to_owned())
-            }
-            false => Err(format!("the certificate is not for {domain}")),
-        }
+        let has_name = server_name(domain).is_ok_and(|name| x509::verify_private_host(der, &name).is_ok())
+            || parse(der).is_ok_and(|parsed| has_xmpp_server_name(&parsed, domain));
+        if has_name { Ok(()) } else { Err(format!("the certificate is not for {domain}")) }
+    }
+}
+
+/// Verifies a certificate of the form that public authorities issue.
+fn verify_public(
+    authorities: &x509::Authorities,
+    der: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    domain: &str,
+    now: UnixTime,
+) -> Result<(), String> {
+    let leaf = EndEntityCert::try_from(der).map_err(|error| explain(&error))?;
+    let (roots, algorithms) = (authorities.issuers(now), algorithms().all);
+    let path_for = |usage: KeyUsage| {
+        leaf.verify_for_usage(algorithms, &roots.roots, intermediates, now, usage, None, None)
+    };
+    // Public authorities issue certificates for server authentication only, so that usage also counts for a caller.
+    let path = path_for(KeyUsage::server_auth())
+        .or_else(|error| path_for(KeyUsage::client_auth()).map_err(|_| error))
+        .map_err(|error| explain(&error))?;
+    if server_name(domain).is_ok_and(|name| leaf.verify_is_valid_for_subject_name(&name).is_ok()) {
+        return Ok(());
+    }
+    // The library does not apply the name constraints of an authority to XmppAddr and SRV-ID.
+    let is_free = |der: &[u8]| parse(der).is_ok_and(|issuer| matches!(issuer.name_constraints(), Ok(None)));
+    let is_unconstrained = path.anchor().name_constraints.is_none()
+        && path.intermediate_certificates().all(|issuer| is_free(&issuer.der()));
+    if is_unconstrained && parse(der).is_ok_and(|parsed| has_xmpp_server_name(&parsed, domain)) {
+        return Ok(());
+    }
+    match parse(der).is_ok_and(|parsed| matches!(parsed.subject_alternative_name(), Ok(None))) {
+        true => Err(x509::NO_ALTERNATIVE_NAME.to_owned()),
+        false => Err(format!("the certificate is not for {domain}")),
     }
 }
 
@@ -128,7 +147,7 @@ fn explain(error: &webpki::Error) -> String {
             "the certificate is not from a trusted authority, or its chain is incomplete".to_owned()
         }
         webpki::Error::UnsupportedCertVersion => {
-            "the certificate is of X.509 version 1, which has no subjectAltName".to_owned()
+            "the certificate is of X.509 version 1, and not from an authority in federation.ca".to_owned()
         }
         webpki::Error::UnsupportedSignatureAlgorithmContext(_)
         | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
@@ -172,7 +191,7 @@ pub async fn connect(
     config.alpn_protocols.extend(is_direct_tls.then(|| ALPN_SERVER.to_vec()));
     let name = server_name(pair.remote().as_str())?;
     let stream = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, tcp)).await;
-    let stream = stream.map_err(|error| io::Error::new(error.kind(), shared::explain(&error)))?;
+    let stream = stream.map_err(|error| io::Error::new(error.kind(), x509::explain(&error)))?;
     let chain = PeerChain::of(stream.get_ref().1);
     Ok((stream, chain))
 }
@@ -267,7 +286,7 @@ mod tests {
                 permitted_subtrees: vec![GeneralSubtree::DnsName(domain.to_owned())],
                 excluded_subtrees: Vec::new(),
             });
-            let mut roots = RootCertStore::empty();
+            let mut roots = x509::Authorities::new(Vec::new());
             roots.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
             Authority { issuer: Issuer::new(params, key), trusted: Authorities(ArcSwap::from_pointee(roots)) }
         }

@@ -64,7 +64,8 @@ fn findings(report: &DatabaseReport) -> Vec<Finding> {
         }
     }
     if primaries == 0 && answers > 0 {
-        let cure = "Promote a standby, or add the primary to storage.url.";
+        let cure = "Promote a standby, or add the primary to storage.url. A primary is read-only with default_transaction_read_only = on, \
+                    which managed databases set when their disk is full.";
         findings.push(Verdict::Failed.of("primary", "no host accepts changes").with_cure(cure));
     } else if primaries > 1 {
         let cure = "Unless these are names of one distributed database, stop the former primary: nodes can write to either.";

@@ -39,6 +39,8 @@ const IS_DIRECT: &str = "SELECT EXISTS (SELECT 1 FROM pg_settings \
 /// Poolers keep this setting for each of their clients.
 const SET_NAME: &str = "SELECT set_config('application_name', $1, false)";
 
+const NO_FREE_SESSION: &str = "the login works, but no statement is answered; if this is a pooler, its pool is used up or its database is away";
+
 /// The types of all values of statements.
 const TYPES: [Type; 5] = [Type::INT8, Type::BYTEA, Type::INT8_ARRAY, Type::BYTEA_ARRAY, Type::TEXT];
 
@@ -132,7 +134,12 @@ impl Connector {
             TlsMode::Require | TlsMode::VerifyCa | TlsMode::VerifyFull => SslMode::Require,
         };
         let mut connection = self.log_in(config.ssl_mode(mode), tls, host)?;
-        connection.set_up(self.target.config.get_application_name().unwrap_or("althing"))?;
+        let name = self.target.config.get_application_name().unwrap_or("althing");
+        connection.set_up(name).map_err(|failure| match failure.is_timeout {
+            true => Failure::away(NO_FREE_SESSION),
+            false => failure,
+        })?;
+        connection.timeout = self.timeout;
         Ok(connection)
     }
 
@@ -171,7 +178,8 @@ impl Connector {
         match wait(&runtime, limit, Box::pin(config.connect(tls.connector))) {
             Ok((client, socket)) => {
                 runtime.spawn(socket);
-                let (host, timeout) = (host.to_string(), self.timeout);
+                // A pooler accepts the login, and then lets the first statement wait. So that has the limit of the login.
+                let (host, timeout) = (host.to_string(), limit);
                 let (is_encrypted, session) =
                     (tls.verifier.was_asked(), Session::Shared { settings: String::new() });
                 Ok(Connection { host, is_encrypted, client, session, timeout, runtime })

@@ -74,7 +74,7 @@ impl Tls {
             return known
                 .ok_or_else(|| "the system knows no certificate authority: set storage.ca".to_owned());
         };
-        let mut authorities = Authorities::none();
+        let mut authorities = Authorities::new(Vec::new());
         // The bundle of a system can have certificates that rustls cannot read.
         match certificates(path)?.into_iter().filter_map(|der| authorities.add(der).ok()).count() {
             0 => Err(format!("{} has no certificate of an authority", path.display())),

@@ -8,6 +8,10 @@ use rustls::{AlertDescription, CertificateError, Error};
 pub const SUPPORTED_KEYS: &str =
     "keys have to be RSA with 2,048 bits or more, P-256, P-384 or Ed25519; P-521 and Ed448 are not supported";
 
+/// The flaw of a certificate whose common name does not count.
+pub const NO_ALTERNATIVE_NAME: &str =
+    "the certificate names its host only in the common name (CN), and needs a subjectAltName";
+
 fn cause_of(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
@@ -21,19 +25,23 @@ pub fn is_untrusted(error: &io::Error) -> bool {
 /// Why the handshake with a server has failed.
 #[must_use]
 pub fn explain(error: &io::Error) -> String {
-    match cause_of(error) {
-        Some(Error::InvalidCertificate(flaw)) => explain_certificate(flaw),
+    cause_of(error).map_or_else(|| error.to_string(), explain_refusal)
+}
+
+/// The same for an error of rustls itself.
+#[must_use]
+pub fn explain_refusal(error: &Error) -> String {
+    match error {
+        Error::InvalidCertificate(flaw) => explain_certificate(flaw),
         // RFC 8446 §4.4.2.2: a server that cannot sign with one of the offered algorithms sends only this alert.
-        Some(Error::AlertReceived(
-            AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity,
-        )) => {
+        Error::AlertReceived(AlertDescription::HandshakeFailure | AlertDescription::InsufficientSecurity) => {
             format!("the server has no key or cipher that this node supports ({SUPPORTED_KEYS})")
         }
-        Some(Error::AlertReceived(AlertDescription::ProtocolVersion)) => {
+        Error::AlertReceived(AlertDescription::ProtocolVersion) => {
             "the server speaks no version of TLS that this node permits".to_owned()
         }
-        Some(Error::General(cause)) => cause.clone(),
-        _ => error.to_string(),
+        Error::General(cause) => cause.clone(),
+        other => other.to_string(),
     }
 }
 
@@ -53,10 +61,11 @@ fn explain_certificate(flaw: &CertificateError) -> String {
         }
         CertificateError::BadSignature
         | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
-        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
-            "a signature is by another key than that of the trusted authority, or its algorithm is not supported, such as SHA-1 \
-             ({SUPPORTED_KEYS})"
-        ),
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "a signature is by another key than that of the trusted authority, or is not supported: SHA-1, ECDSA with SHA-512, \
+             P-521, Ed448, or RSA below 2,048 bits"
+                .to_owned()
+        }
         CertificateError::NotValidForNameContext { .. } => format!("the {flaw}"),
         other => format!("the certificate cannot be used: {other}"),
     }

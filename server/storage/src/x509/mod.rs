@@ -16,6 +16,7 @@ mod private;
 mod signature;
 mod verifier;
 
-pub use explain::{SUPPORTED_KEYS, explain, is_untrusted};
+pub use explain::{NO_ALTERNATIVE_NAME, SUPPORTED_KEYS, explain, explain_refusal, is_untrusted};
+pub use private::{Purpose, verify_private_host};
 pub use signature::{algorithms, public_key, verify_tls12_signature, verify_tls13_signature};
 pub use verifier::{Authorities, Verifier};

@@ -1,5 +1,6 @@
 //! Whether the certificate of a server is from a trusted authority, and for its host.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,30 +13,32 @@ use rustls::{
     SignatureScheme, SupportedProtocolVersion,
 };
 
-use super::private::PrivateCertificate;
+use super::explain::NO_ALTERNATIVE_NAME;
+use super::private::{self, Purpose, verify_private_host};
 use super::signature::{self, algorithms};
 
 /// The certificates that are trusted.
 #[derive(Debug)]
 pub struct Authorities {
+    /// The public ones, and then one for each of `named`.
     roots: RootCertStore,
-    /// Those that the operator has named. Only they vouch for a [`PrivateCertificate`]: public authorities issue none.
+    /// Those that the operator has named. Only they vouch for certificates that rustls refuses: public authorities issue none.
     named: Vec<CertificateDer<'static>>,
 }
 
 impl Authorities {
-    /// Trusts nobody.
+    /// Trusts these public authorities, as far as they can be read.
     #[must_use]
-    pub fn none() -> Self {
-        Authorities { roots: RootCertStore::empty(), named: Vec::new() }
+    pub fn new(public: Vec<CertificateDer<'_>>) -> Self {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(public);
+        Authorities { roots, named: Vec::new() }
     }
 
     /// Reads the authorities of the system. Blocks.
     #[must_use]
     pub fn of_system() -> Self {
-        let mut authorities = Self::none();
-        authorities.roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        authorities
+        Self::new(rustls_native_certs::load_native_certs().certs)
     }
 
     /// Also trusts an authority that the operator has named, or the certificate of the server itself.
@@ -48,10 +51,35 @@ impl Authorities {
         Ok(())
     }
 
-    /// All of them, for the checks that browsers make.
+    /// All of them.
     #[must_use]
     pub fn roots(&self) -> &RootCertStore {
         &self.roots
+    }
+
+    /// Those that can issue certificates at `now`. rustls takes each root for an authority that never expires.
+    #[must_use]
+    pub fn issuers(&self, now: UnixTime) -> Cow<'_, RootCertStore> {
+        let (mut issuers, first) = (Cow::Borrowed(&self.roots), self.roots.len() - self.named.len());
+        for (index, _) in self.named.iter().enumerate().rev().filter(|(_, der)| !private::can_issue(der, now))
+        {
+            issuers.to_mut().roots.remove(first + index);
+        }
+        issuers
+    }
+
+    /// Checks that a named authority has issued a certificate that rustls has refused, or that it is named itself.
+    ///
+    /// # Errors
+    /// The flaw of the chain; `UnknownIssuer` if it leads to none of them.
+    pub fn verify_private(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        private::verify_issuer(leaf, intermediates, &self.named, purpose, now)
     }
 
     fn verify(
@@ -61,29 +89,28 @@ impl Authorities {
         host: Option<&ServerName<'_>>,
         now: UnixTime,
     ) -> Result<(), Error> {
+        use CertificateError::{NotValidForNameContext, Other, UnknownIssuer};
         let strict = ParsedCertificate::try_from(leaf).and_then(|leaf| {
-            verify_server_cert_signed_by_trust_anchor(
-                &leaf,
-                &self.roots,
-                intermediates,
-                now,
-                algorithms().all,
-            )?;
+            let issuers = self.issuers(now);
+            verify_server_cert_signed_by_trust_anchor(&leaf, &issuers, intermediates, now, algorithms().all)?;
             host.map_or(Ok(()), |host| verify_server_name(&leaf, host))
         });
         let Err(refusal) = strict else { return Ok(()) };
-        let Some(private) = PrivateCertificate::of(leaf, &self.named) else { return Err(refusal) };
-        match (private.verify_issuer(intermediates, now), refusal) {
-            (Ok(()), _) => host.map_or(Ok(()), |host| private.verify_host(host)),
-            // rustls has accepted the chain, and found no name.
-            (Err(_), Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
-                Err(Error::General(
-                    "the certificate names its host only in the common name (CN), and needs a subjectAltName"
-                        .to_owned(),
-                ))
-            }
-            (Err(error), _) => Err(error),
-        }
+        let Err(flaw) = self.verify_private(leaf, intermediates, Purpose::Server, now) else {
+            return host.map_or(Ok(()), |host| verify_private_host(leaf, host));
+        };
+        Err(match &refusal {
+            // rustls has accepted the chain.
+            Error::InvalidCertificate(NotValidForNameContext { presented, .. }) => match presented.is_empty()
+            {
+                true => Error::General(NO_ALTERNATIVE_NAME.to_owned()),
+                false => refusal,
+            },
+            // rustls has refused the form, which would not matter if the authority were named.
+            Error::InvalidCertificate(Other(_)) => flaw,
+            _ if flaw == Error::from(UnknownIssuer) => refusal,
+            _ => flaw,
+        })
     }
 }
 

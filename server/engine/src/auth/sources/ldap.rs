@@ -225,6 +225,8 @@ fn not_connected(error: LdapError) -> Step {
             };
             return Step::unavailable("connect", quote(&x509::explain(source)), cure);
         }
+        // The library passes an IPv6 address to TLS with its brackets.
+        LdapError::DNSName { .. } => "With TLS, servers in sources.ldap needs a DNS name or an IPv4 address.",
         LdapError::LdapResult { .. } => {
             "The directory refuses StartTLS. Give it a certificate, or use ldaps://."
         }

@@ -23,7 +23,7 @@ class Files:
         self.folder = folder
 
     def openssl(self, words):
-        subprocess.run(["openssl", *words.split()], cwd=self.folder, check=True, capture_output=True)
+        return subprocess.run(["openssl", *words.split()], cwd=self.folder, check=True, capture_output=True).stdout
 
     def make(self, name, subject=HOST, issuer=None, extensions="", curve="P-256", days=9):
         """Without extensions, OpenSSL before 3.2 signs in version 1."""
@@ -62,6 +62,8 @@ def files(tmp_path_factory):
     made.make("deeper", "deeper", "last", AUTHORITY)
     made.make("deepest", issuer="deeper")
     made.make("first", "first")
+    if b"Version: 1" not in made.openssl("x509 -in first.crt -text"):
+        made.make("first", "first", extensions=AUTHORITY)
     made.make("heir", issuer="first")
     made.make("pinned", extensions=f"basicConstraints=CA:FALSE\n{NAMED}")
     made.make("other", "other.test", extensions="basicConstraints=CA:FALSE")

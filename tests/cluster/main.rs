@@ -19,6 +19,7 @@ mod pause;
 mod power_cut;
 mod recover;
 mod rooms;
+mod sleepers;
 mod start;
 mod streams;
 mod talk;

@@ -5,17 +5,15 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use althing_tests::client::{Client, Security};
 use althing_tests::cluster::TestCluster;
 use althing_tests::deadline::number;
 use althing_tests::endpoint::Endpoint;
 use althing_tests::friends::subscribe;
-use althing_tests::login::{Account, authenticated, bind_request, connect, register_at};
-use anyhow::{Context, Result, ensure};
+use althing_tests::login::{Account, bind_request, connect, register_at};
+use althing_tests::resumable::{Resumable, SM};
+use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
-use minidom::Element;
 
-const SM: &str = "urn:xmpp:sm:3";
 /// All messages of the crowd are pending for one account.
 const OVERLAY: &str = "[limits]\nconnections_per_ip = 5000\nack_timeout_s = 600\nclient_ping_s = 0\n\
     [offline]\nmessages = 100000\n";
@@ -23,61 +21,11 @@ const OVERLAY: &str = "[limits]\nconnections_per_ip = 5000\nack_timeout_s = 600\
 /// Number of clients that log in at the same time.
 const TOGETHER: usize = 16;
 
-/// A client with a stream that can be resumed.
-struct Resumable {
-    account: Account,
-    client: Client,
-    id: String,
-    /// Number of the server's stanzas that the client has handled.
-    handled: u32,
-}
-
-impl Resumable {
-    async fn connect(endpoint: &Endpoint) -> Result<Resumable> {
-        let account = Account::fresh("alice");
-        register_at(endpoint, &account).await?;
-        let mut client = connect(endpoint, &account, "phone").await?;
-        client.send(&format!("<enable xmlns='{SM}' resume='true'/>")).await?;
-        let enabled = client.recv().await?;
-        let id = enabled.attr("id").context("not to be resumed")?.to_owned();
-        client.send("<presence/>").await?;
-        let mut resumable = Resumable { account, client, id, handled: 0 };
-        resumable.until(|stanza| stanza.name() == "presence").await?;
-        Ok(resumable)
-    }
-
-    /// Receives stanzas until one matches `wanted`.
-    async fn until(&mut self, wanted: impl Fn(&Element) -> bool) -> Result<Element> {
-        loop {
-            let element = self.client.recv().await?;
-            self.handled += u32::from(element.ns() != SM);
-            if wanted(&element) {
-                return Ok(element);
-            }
-        }
-    }
-
-    /// Waits for the next message, which must have this id.
-    async fn message(&mut self, id: &str) -> Result<()> {
-        let message = self.until(|stanza| stanza.name() == "message").await?;
-        ensure!(message.attr("id") == Some(id), "{:?} came and not {id}", message.attr("id"));
-        Ok(())
-    }
-
-    /// Connects again and requests to resume the stream. Returns the new stream and the answer.
-    async fn reconnect(&self, endpoint: &Endpoint) -> Result<(Client, Element)> {
-        let mut stream = authenticated(endpoint, &self.account, Security::StartTls).await?;
-        stream.send(&format!("<resume xmlns='{SM}' previd='{}' h='{}'/>", self.id, self.handled)).await?;
-        let answer = stream.element().await?;
-        Ok((stream, answer))
-    }
-}
-
 async fn crowd(endpoint: &Endpoint, count: usize) -> Result<Vec<Resumable>> {
     let mut crowd = Vec::new();
     while crowd.len() < count {
         let next = (count - crowd.len()).min(TOGETHER);
-        crowd.extend(try_join_all((0..next).map(|_| Resumable::connect(endpoint))).await?);
+        crowd.extend(try_join_all((0..next).map(|_| Resumable::newcomer(endpoint))).await?);
     }
     Ok(crowd)
 }

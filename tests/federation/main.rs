@@ -15,3 +15,4 @@ mod outgoing;
 mod push;
 mod rooms;
 mod shares;
+mod sleep;

@@ -6,7 +6,8 @@ use althing_tests::component;
 use althing_tests::federation::{NORTH, Network, Server, body_of, chat, two_servers};
 use althing_tests::push::{Notification, fall_asleep, register};
 
-const SERVICE: &str = "gateway.north.test";
+pub(crate) const SERVICE: &str = "gateway.north.test";
+const DETACHED: &str = "althing_sessions_detached";
 /// With the real texts, each notification shows which message has caused it.
 const WITH_TEXTS: &str = "[push]\nbody = true";
 const PRIVATE: &str = "private@conference.north.test";
@@ -34,14 +35,14 @@ const CONTENTS: [(&str, bool); 17] = [
     ("<body/>", false),
 ];
 
-async fn phone(server: &Server, user: &str) -> Client {
+pub(crate) async fn phone(server: &Server, user: &str) -> Client {
     server.register(user).await.unwrap();
     let mut phone = server.connect(0, user, "phone").await.unwrap();
     register(&mut phone, SERVICE, user).await.unwrap();
     phone
 }
 
-async fn accept(service: &mut Client) -> Notification {
+pub(crate) async fn accept(service: &mut Client) -> Notification {
     let notification = Notification::receive(service).await.unwrap();
     service.send(&notification.result()).await.unwrap();
     notification
@@ -99,16 +100,20 @@ async fn set_notifications(client: &mut Client, room: &str, setting: &str) {
 
 /// Lets a phone sleep, and waits until its session has noticed.
 async fn sleep(server: &Server, phone: Client) {
-    let detached = || server.metric("althing_sessions_detached");
-    let before = detached().await;
+    let before = server.metric(DETACHED).await;
     fall_asleep(phone).await.unwrap();
+    wait_for_detached(server, before + 1.0).await;
+}
+
+/// Waits until exactly this many sessions have no connection.
+pub(crate) async fn wait_for_detached(server: &Server, count: f64) {
     let noticed = async {
-        while detached().await <= before {
+        while (server.metric(DETACHED).await - count).abs() > 0.5 {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
         Ok(())
     };
-    althing_tests::deadline::within("the end of the connection", noticed).await.unwrap();
+    althing_tests::deadline::within("the number of sessions without a connection", noticed).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -60,6 +60,7 @@ pub mod offline;
 pub mod postgres;
 pub mod push;
 pub mod random;
+pub mod resumable;
 pub mod resumption;
 pub mod rooms;
 pub mod route_checker;

@@ -47,6 +47,7 @@ use crate::session::inbox_checks::InboxChecks;
 use crate::session::last_logins::LastLogins;
 use crate::session::logouts::Logouts;
 use crate::session::node_loss::NodeLossWatch;
+use crate::session::sleepers::Sleepers;
 use crate::session::stream_management::stream_records::Records;
 
 /// The parts of the context of a node. [`NodeContext`] describes the fields.
@@ -110,6 +111,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(ComponentRegistry::new(component_config(config)?));
     state.add(Logouts::default());
     state.add(NodeLossWatch::default());
+    state.add(Sleepers::default());
     state.add(InboxChecks::default());
     let limits = &config.limits;
     state.add(Admission::new(limits.binds_at_once, limits.binds_waiting, metrics.turns.binds_waiting()));

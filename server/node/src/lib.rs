@@ -255,6 +255,8 @@ impl Node {
         tasks.push(actix_rt::spawn(althing_modules::push::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_modules::pubsub::expiry::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_engine::session::announcements::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(althing_engine::session::sleepers::keep_budget(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(althing_engine::session::sleepers::wake_ended(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(upload::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(proxy65::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(anonymous::run(Arc::clone(&context), althing_base::runtime::clock::now)));
@@ -367,7 +369,7 @@ impl Node {
     async fn end_service(&self) {
         self.tasks.iter().for_each(JoinHandle::abort);
         let ended = async {
-            stop::end_sessions(&self.context, self.context.sessions.all()).await;
+            stop::end_sessions(&self.context).await;
             self.context.records.close(&self.context).await;
         };
         tokio::select! {

@@ -11,7 +11,6 @@ use tokio::time::sleep;
 
 use althing_base::metrics::Dropped;
 use althing_engine::core::context::NodeContext;
-use althing_engine::session::stream_management::stream_records;
 use althing_modules::invitations;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
@@ -40,9 +39,6 @@ pub(super) async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
                 tracing::info!(expired = swept.inbox, deleted = swept.archive, "old messages were deleted");
             }
             Err(error) => tracing::warn!(%error, "deleting old messages was cut off: it will be tried again"),
-        }
-        if let Err(error) = stream_records::sweep(&node, now(), || is_responsible(&node)).await {
-            tracing::warn!(%error, "deleting records of streams was cut off: it will be tried again");
         }
     }
 }

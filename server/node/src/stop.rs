@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use althing_cluster::cluster::Cluster;
@@ -17,10 +17,13 @@ use althing_engine::session::handle::{EndReason, SessionHandle};
 use althing_engine::session::handoff::Handoff;
 use althing_proto::stream::error::StreamCondition;
 
-/// Timeout for ending all sessions.
+/// A stopping node transfers its sessions in groups of this size, so the time for them grows with their number.
+const SESSIONS_PER_GROUP: usize = 500;
+
+/// Timeout for ending a group of sessions.
 const END_SESSIONS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Transfers of sessions to other nodes start within this time. The rest of [`END_SESSIONS_TIMEOUT`] is for ending the other sessions.
+/// The transfers of a group start within this time. The rest of [`END_SESSIONS_TIMEOUT`] is for ending the other sessions.
 const HANDOFF_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A drained node passes this number of sessions to each other node per [`DRAIN_STEP_INTERVAL`]. Each of their clients needs a TLS handshake and a
@@ -52,27 +55,53 @@ pub(super) async fn store_failure(context: &NodeContext) -> String {
 
 /// Transfers sessions with resumable streams to other nodes. Ends the other sessions and the components of this node with
 /// `system-shutdown`.
-pub(super) async fn end_sessions(context: &Arc<NodeContext>, sessions: Vec<Arc<SessionHandle>>) {
-    let sessions = async {
-        let given = hand_over(context, &sessions).await;
-        if given > 0 {
-            info!(sessions = given, "sessions wait on other nodes for their clients");
-        }
-    };
-    let ended = async { tokio::join!(sessions, end_components(context)) };
-    if timeout(END_SESSIONS_TIMEOUT, ended).await.is_err() {
+pub(super) async fn end_sessions(context: &Arc<NodeContext>) {
+    let sessions = connected_first(context);
+    let (in_time, components) = tokio::join!(
+        hand_over_in_groups(context, &sessions),
+        timeout(END_SESSIONS_TIMEOUT, end_components(context))
+    );
+    if !in_time || components.is_err() {
         warn!("some sessions did not end in time");
     }
 }
 
+/// All sessions. Those with a connection come first, because their users wait.
+fn connected_first(context: &NodeContext) -> Vec<Arc<SessionHandle>> {
+    let (detached, mut sessions): (Vec<_>, Vec<_>) =
+        context.sessions.all().into_iter().partition(|session| session.shown().is_detached());
+    sessions.extend(detached);
+    sessions
+}
+
+/// Returns whether all sessions have moved or ended in time. If a group takes long and none of its sessions moves, all others
+/// are one last group.
+async fn hand_over_in_groups(context: &Arc<NodeContext>, mut sessions: &[Arc<SessionHandle>]) -> bool {
+    let (mut all_given, mut in_time, mut is_stuck) = (0, true, count_receivers(context) == 0);
+    while !sessions.is_empty() {
+        let size = if is_stuck { sessions.len() } else { sessions.len().min(SESSIONS_PER_GROUP) };
+        let (group, began) = (sessions.split_off(..size).unwrap_or_default(), Instant::now());
+        let given = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
+        in_time &= given.is_ok();
+        let given = given.unwrap_or(0);
+        is_stuck = given == 0 && began.elapsed() >= HANDOFF_START_TIMEOUT;
+        all_given += given;
+    }
+    if all_given > 0 {
+        info!(sessions = all_given, "sessions wait on other nodes for their clients");
+    }
+    in_time
+}
+
+/// The number of nodes that can take sessions.
+fn count_receivers(context: &NodeContext) -> usize {
+    let stopping = context.routes.stopping_nodes();
+    context.nodes_up().iter().filter(|node| **node != context.node_id && !stopping.contains(node)).count()
+}
+
 /// As [`end_sessions`] without the components, at a pace that the other nodes can take. The remaining sessions are served meanwhile.
 pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
-    let (sessions, stopping) = (context.sessions.all(), context.routes.stopping_nodes());
-    let others = context
-        .nodes_up()
-        .iter()
-        .filter(|node| **node != context.node_id && !stopping.contains(node))
-        .count();
+    let (sessions, others) = (connected_first(context), count_receivers(context));
     let groups = stream::iter(sessions.chunks(SESSIONS_PER_DRAIN_STEP * others.max(1))).then(async |group| {
         tokio::time::sleep(DRAIN_STEP_INTERVAL).await;
         group
@@ -147,10 +176,10 @@ async fn end_components(context: &NodeContext) {
 
 /// Waits until all connections are closed, 2 s at most, so that clients receive the last stanzas and the stream error.
 pub(super) async fn wait_for_sockets(context: &NodeContext) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + Duration::from_secs(2);
     let servers = &context.state::<IncomingStreams>().connections;
     let open = || context.connections.open() + context.components().connections.open() + servers.open();
-    while open() > 0 && tokio::time::Instant::now() < deadline {
+    while open() > 0 && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -158,12 +187,12 @@ pub(super) async fn wait_for_sockets(context: &NodeContext) {
 /// Waits until the last messages are delivered and the background jobs of the modules are done, 2 s at most. They run on the
 /// threads of the sessions, and may have stanzas for other users.
 pub(super) async fn wait_for_background_jobs(context: &NodeContext) {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
+    let deadline = Instant::now() + Duration::from_secs(2);
     let busy = || {
         !context.routing().in_flight.is_empty()
             || context.modules.members().iter().any(|member| !member.queue.is_empty())
     };
-    while busy() && tokio::time::Instant::now() < deadline {
+    while busy() && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

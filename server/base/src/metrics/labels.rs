@@ -302,6 +302,8 @@ Refused = "refused",
         Undeliverable = "undeliverable",
         /// The mailbox of the receiving session was full, and an error is not permitted. If the stanza was presence, the stream is closed.
         MailboxFull = "mailbox_full",
+        /// The presence of an occupant was discarded, because too much of it was waiting for the client.
+        OccupantsFull = "occupants_full",
         /// The session already had the message, because it arrived in two ways.
         Twice = "twice",
         /// A pubsub notification was overtaken by a later one about the same item or node.

@@ -4,6 +4,7 @@ pub mod copies;
 pub mod delivery_rules;
 pub mod event_order;
 pub mod known_presences;
+pub mod occupant_presence;
 pub mod own_xml;
 pub mod privacy_rules;
 pub mod published_presence;

@@ -9,10 +9,11 @@ use minidom::Element;
 use althing_base::config::Config;
 use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::form::Form;
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::ns;
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::ElementExt;
+use althing_storage::StorageError;
 
 use super::background::Capacity;
 use super::command::Command;
@@ -169,6 +170,19 @@ pub trait Module: Send + Sync {
     /// Called in place of [`on_waiting`](Self::on_waiting) for a message of a room that arrives after the loss of the connection.
     /// Must be cheap.
     fn on_room_text(&self, _node: &Arc<NodeContext>, _text: &RoomText<'_>) {}
+
+    /// Whether the module can [`wake`](Self::wake) the device of this session. `None` if it never can. Such a session sleeps when
+    /// it loses its connection.
+    fn can_wake(
+        &self,
+        _node: &Arc<NodeContext>,
+        _session: &FullJid,
+    ) -> Option<BoxFuture<'static, Result<bool, StorageError>>> {
+        None
+    }
+
+    /// Asks the device of this session to connect, without an alert for its user. The session ends soon, or has ended.
+    fn wake(&self, _node: &Arc<NodeContext>, _session: &FullJid) {}
 
     /// Called if a session of `account` has a stored message. Must be cheap.
     fn on_delivered(&self, _node: &Arc<NodeContext>, _account: &BareJid, _message: &Stanza) {}

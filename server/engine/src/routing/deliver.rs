@@ -2,7 +2,8 @@
 //!
 //! A full mailbox is counted. A message or request then returns to its sender with `resource-constraint`. If presence does not
 //! fit, the receiver's stream is closed with `policy-violation`: a session that misses presence would show a wrong state forever.
-//! Presence of strangers on other servers is dropped instead, and gets only a part of the mailbox.
+//! Presence of strangers on other servers is dropped instead, and gets only a part of the mailbox. Presence of
+//! occupants is dropped too, beyond a limit of its own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +14,7 @@ use tracing::debug;
 
 use althing_base::metrics::{Delivery, Dropped, IncomingEvent};
 use althing_base::rules::copies::{Copies, OtherReceivers};
+use althing_base::rules::occupant_presence::OccupantPresence;
 use althing_base::runtime::wait;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_proto::jid::{BareJid, FullJid};
@@ -125,6 +127,14 @@ pub fn deliver_to(
         match if fits { session.deliver(stanza, share) } else { Err(Refused::Full) } {
             Ok(()) => node.metrics.delivery(Delivery::Delivered),
             Err(Refused::Full) => node.metrics.incoming.count(IncomingEvent::StrangerRefused),
+            Err(ended) => return Err(ended),
+        }
+        return Ok(());
+    }
+    if OccupantPresence::is_of_other(&stanza) && stanza.to().is_some_and(|to| to.resource().is_some()) {
+        match session.deliver_occupant(stanza) {
+            Ok(()) => node.metrics.delivery(Delivery::Delivered),
+            Err(Refused::Full) => node.metrics.dropped(Dropped::OccupantsFull),
             Err(ended) => return Err(ended),
         }
         return Ok(());

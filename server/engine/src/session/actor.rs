@@ -6,6 +6,7 @@ pub mod background;
 pub mod client;
 pub mod handlers;
 mod inline;
+mod occupants;
 pub mod offline_messages;
 pub mod order;
 mod privacy;
@@ -13,6 +14,7 @@ pub mod receipts;
 mod remote;
 mod resumption;
 mod rooms;
+mod sleep;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -49,6 +51,7 @@ use crate::routing::router::Origin;
 use crate::routing::{Next, bounce};
 use crate::session::handle::{ClientConnection, EndReason, Progress, SessionHandle, SessionStart, Work};
 use crate::session::state::SessionState;
+use crate::session::state::occupants::KnownOccupants;
 use crate::session::state::remote::is_room_ping_answer;
 use crate::session::stream_management::acknowledgements::{AckGuard, ReceivedStanzas};
 use crate::session::stream_management::handover::UnacknowledgedStanza;
@@ -84,6 +87,8 @@ pub struct Session {
     unsent: Vec<UnacknowledgedStanza>,
     /// Whether and how the stream can be resumed.
     resumption: Resumption,
+    sleep: sleep::Sleep,
+    occupants: KnownOccupants,
     draining: offline_messages::OfflineDelivery,
     /// Messages for the client, in the order of their numbers in the store.
     order: order::Order,
@@ -127,6 +132,8 @@ impl Session {
             alone: false,
             unsent: Vec::new(),
             resumption: Resumption::default(),
+            sleep: sleep::Sleep::default(),
+            occupants: KnownOccupants::default(),
             draining: offline_messages::OfflineDelivery::default(),
             order: order::Order::default(),
             receipts: PendingReceipts::default(),

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use actix::dev::ToEnvelope;
 use actix::prelude::SendError;
@@ -111,6 +111,7 @@ macro_rules! session_actor {
 session_actor! {
     deliver(Deliver),
     show(Show),
+    show_occupants(Occupants),
     notify_message(NewMessage),
     notify(Notify),
     notify_room_events(RoomEvents),
@@ -148,6 +149,8 @@ pub struct SessionHandle {
     shown: Arc<PublishedPresence>,
     /// Locked for writing while the end is added to the mailbox, so the end follows all accepted stanzas.
     gate: RwLock<()>,
+    /// The presence of occupants in the mailbox, if no stanza has followed it.
+    last_occupants: Mutex<Weak<Mutex<Option<Vec<Stanza>>>>>,
 }
 
 /// The facts about a session that are known when it begins. [`SessionHandle`] explains them.
@@ -188,6 +191,7 @@ impl SessionHandle {
             pressure,
             shown,
             gate: RwLock::default(),
+            last_occupants: Mutex::default(),
         }
     }
 
@@ -232,11 +236,42 @@ impl SessionHandle {
         if !self.pressure.enter(bytes) {
             return Err(Refused::Full);
         }
+        *self.last_occupants.lock() = Weak::new();
         let sent = self.actor.deliver(Deliver { stanza, share });
         if sent.is_err() {
             self.pressure.leave(bytes);
         }
         Ok(sent?)
+    }
+
+    /// Adds the presence of an occupant to the session's mailbox. A room sends thousands at once, so consecutive ones share one
+    /// message, and their bytes have a separate limit.
+    ///
+    /// # Errors
+    /// [`Refused`].
+    pub fn deliver_occupant(&self, presence: Stanza) -> Result<(), Refused> {
+        let _open = self.gate.read();
+        if self.pressure.is_ending() {
+            return Err(Refused::Ending);
+        }
+        let bytes = presence.to_bytes().len();
+        if !self.pressure.enter_occupant(bytes) {
+            return Err(Refused::Full);
+        }
+        let mut last = self.last_occupants.lock();
+        if let Some(shared) = last.upgrade()
+            && let Some(presences) = shared.lock().as_mut()
+        {
+            presences.push(presence);
+            return Ok(());
+        }
+        let shared = Arc::new(Mutex::new(Some(vec![presence])));
+        *last = Arc::downgrade(&shared);
+        let sent = self.actor.show_occupants(Occupants(shared)).map_err(Refused::from);
+        if sent.is_err() {
+            self.pressure.leave_occupant(bytes);
+        }
+        sent
     }
 
     /// Notifies the session of a message. Returns `false` if the session has ended or is ending. If the mailbox is full, only the
@@ -539,6 +574,11 @@ pub struct NewMessage(pub Arc<Entry>);
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Show(pub Vec<Stanza>);
+
+/// Presence of occupants of rooms. More is added until the session takes it.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Occupants(pub Arc<Mutex<Option<Vec<Stanza>>>>);
 
 /// An event for all sessions of the account.
 #[derive(Message)]

@@ -7,6 +7,7 @@
 //! | `handle`, `pressure` | what other parts of the node see of a session |
 //! | `actor`, `outbox` | performs the decisions, and queues stanzas for the client |
 //! | `bind`, `resume`, `ending` | how a session begins, moves and ends |
+//! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
 //!
 //! The files of the first three rows are a part of the layer `core`: the pipeline and routing use them. The others use routing.
 
@@ -27,5 +28,6 @@ pub mod overview;
 pub mod pressure;
 pub mod reorder_buffer;
 pub mod resume;
+pub mod sleepers;
 pub mod state;
 pub mod stream_management;

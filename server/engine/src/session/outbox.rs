@@ -1,7 +1,9 @@
 //! The queue of stanzas for one client.
 //!
-//! The queue is bounded. If it is long, messages are sent before broadcast presence, and a newer presence of a sender replaces an
-//! older one.
+//! The queue is bounded. If it is long, messages are sent before presence, and a newer presence of a sender replaces an older one.
+//!
+//! Rooms send their occupants and their history faster than a client can read them, and nothing slows them down. These stanzas are
+//! the *backlog*. It has a limit of its own, and does not make the client count as slow.
 
 mod carbon_copies;
 mod queue;
@@ -31,8 +33,8 @@ use crate::session::pressure::Pressure;
 use crate::session::stream_management::handover::UnacknowledgedStanza;
 pub use carbon_copies::MAX_COPIES;
 use carbon_copies::{CarbonCopies, CopyState};
-pub use queue::Entry;
 use queue::Queue;
+pub use queue::{Entry, OccupantChange};
 pub use stream_management::HandedOver;
 use stream_management::Managed;
 
@@ -41,6 +43,12 @@ const PRESENCE_DEFERRAL_BYTES: usize = 32 * 1024;
 
 /// Bursts raise the limit by at most this many times its size.
 const MAX_BURST_FACTOR: usize = 8;
+
+/// The backlog may have this many times the limit.
+const BACKLOG_FACTOR: usize = 8;
+
+/// One write takes about this many bytes of the backlog. From then on, they count against the limit.
+const BACKLOG_BYTES_PER_WRITE: usize = 16 * 1024;
 
 /// The state of the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +68,8 @@ enum State {
 enum Piece {
     /// A stanza. Other sessions may share its bytes, so it is framed when it is written.
     Stanza(UnacknowledgedStanza),
+    /// A stanza of the backlog.
+    Backlog(UnacknowledgedStanza),
     /// An element that is not a stanza and is not counted.
     Element(Bytes),
     /// The `<enabled/>` element: stanzas after it are counted (XEP-0198 §4).
@@ -78,8 +88,13 @@ pub struct Outbox {
     queue: RefCell<Queue<Piece>>,
     /// Counts deferred presence, for all outboxes of the node.
     deferred: Waiting,
+    /// The bytes that are not written yet, without the backlog.
     bytes: Cell<usize>,
     limit: Bound,
+    /// The bytes of the backlog.
+    backlog: Cell<usize>,
+    /// Whether the backlog must not grow, because the node is short of memory.
+    is_backlog_frozen: Cell<bool>,
     /// Extra bytes that are accepted until most of the queue is written: for the backlog of a resumed stream, or for one large
     /// element.
     allowance: Cell<usize>,
@@ -99,6 +114,8 @@ pub struct Outbox {
     filled: Arc<Notify>,
     /// Wakes the task that reads from the socket, when the stream has to end.
     ended: Notify,
+    /// Wakes the task that reads from the socket, when nothing more is written without an acknowledgement.
+    stalled: Notify,
 }
 
 /// The limit of the queue would be exceeded.
@@ -120,6 +137,8 @@ impl Outbox {
             deferred,
             bytes: Cell::new(0),
             limit: limit.into(),
+            backlog: Cell::new(0),
+            is_backlog_frozen: Cell::new(false),
             allowance: Cell::new(0),
             pressure,
             state: Cell::new(State::Open),
@@ -129,6 +148,7 @@ impl Outbox {
             unfetched: RefCell::default(),
             filled: Arc::default(),
             ended: Notify::new(),
+            stalled: Notify::new(),
         }
     }
 
@@ -183,38 +203,125 @@ impl Outbox {
         if !matches!(self.state.get(), State::Open | State::Detached) {
             return Ok(false);
         }
-        let detached = self.state.get() == State::Detached;
-        let total = self.bytes.get() + length;
-        let mut limit = self.limit.get() + self.allowance.get();
-        if total > limit && self.bytes.get() <= self.limit.get() / 2 {
-            // A client that keeps up gets a single element of any size. There is still space for others after it.
-            self.allowance.set(self.allowance.get().max(length));
-            limit = self.limit.get() + self.allowance.get();
+        if let Entry::Occupant(from, OccupantChange::Departure) = entry
+            && let Some((arrival, length)) = self.change(|queue| queue.cancel_arrival(from))
+        {
+            self.discard(&arrival, length);
+            return Ok(true);
         }
-        if total > limit {
-            // An older presence that is replaced makes space.
-            let freed = self.queue.borrow().replaced_by(entry);
-            if total - freed > limit {
-                return Err(Full);
+        let piece = match (piece, entry) {
+            (Piece::Stanza(stanza), _) if self.fits_backlog(entry, length) => {
+                self.backlog.set(self.backlog.get() + length);
+                Piece::Backlog(stanza)
             }
+            (_, Entry::Occupant(..) | Entry::OccupantEvent { .. }) => return Err(Full),
+            (piece, _) => {
+                self.reserve(entry, length)?;
+                piece
+            }
+        };
+        let detached = self.state.get() == State::Detached;
+        let pressed = detached || self.bytes.get() + self.backlog.get() > PRESENCE_DEFERRAL_BYTES;
+        let older = self.change(|queue| queue.push(entry, piece, length, pressed));
+        match &older {
+            Some((older, length)) => self.discard(older, *length),
+            None => self.count(self.bytes.get()),
         }
-        let superseded = self
-            .change(|queue| queue.push(entry, piece, length, total > PRESENCE_DEFERRAL_BYTES || detached));
-        let total = total - superseded.unwrap_or(0);
-        self.count(total);
-        let is_presence = matches!(entry, Entry::Presence(_));
         // Senders do not wait for a client without a connection.
-        if total > self.limit.get() / 2 && !detached {
+        if self.is_crowded() && !detached {
             self.pressure.set_congested(true);
         }
         if self.queue.borrow().is_due() {
             self.filled.notify_one();
         }
-        Ok(superseded.is_some() && is_presence)
+        Ok(older.is_some() && matches!(entry, Entry::Presence(_) | Entry::Occupant(..)))
     }
 
-    /// Accepts `bytes` more than the limit until most of the queue is written. A client that enters many rooms gets their occupants
-    /// faster than it can read them.
+    /// Whether a stanza belongs to the backlog, and the backlog has space for it.
+    fn fits_backlog(&self, entry: Entry<'_>, length: usize) -> bool {
+        let mut most = self.backlog_limit();
+        match entry {
+            // A missing occupant does less harm than one that never leaves, so arrivals leave space for the others.
+            Entry::Occupant(_, OccupantChange::Arrival) => most -= most / 4,
+            Entry::Occupant(..) | Entry::OccupantEvent { .. } | Entry::History(_) => {}
+            // Up to here, the presence of contacts slows down the session's own probes.
+            Entry::Presence(_) if self.is_crowded() => {}
+            _ => return false,
+        }
+        let total = self.backlog.get() + length;
+        match self.queue.borrow().replaced_by(entry) {
+            Some((Piece::Backlog(_), freed)) => length <= freed || total - freed <= most,
+            _ => total <= most && !self.is_backlog_frozen.get(),
+        }
+    }
+
+    fn backlog_limit(&self) -> usize {
+        self.limit.get().saturating_mul(BACKLOG_FACTOR)
+    }
+
+    /// Counts `length` bytes against the limit.
+    fn reserve(&self, entry: Entry<'_>, length: usize) -> Result<(), Full> {
+        let total = self.bytes.get() + length;
+        let limit = || self.limit.get() + self.allowance.get();
+        if total > limit() && !self.is_crowded() {
+            // A client that keeps up gets a single element of any size. There is still space for others after it.
+            self.allowance.set(self.allowance.get().max(length));
+        }
+        // An older presence that is replaced makes space.
+        let freed = || match self.queue.borrow().replaced_by(entry) {
+            Some((Piece::Stanza(_), freed)) => freed,
+            _ => 0,
+        };
+        if total > limit() && total - freed() > limit() {
+            return Err(Full);
+        }
+        self.bytes.set(total);
+        Ok(())
+    }
+
+    /// Stops counting an item that has left the queue and is not written.
+    fn discard(&self, piece: &Piece, length: usize) {
+        let counter = if matches!(piece, Piece::Backlog(_)) { &self.backlog } else { &self.bytes };
+        counter.set(counter.get().saturating_sub(length));
+        self.count(self.bytes.get());
+    }
+
+    /// Passes the next items to `write` until it returns `false`, with a limited part of the backlog.
+    fn take_pieces(&self, mut write: impl FnMut(Piece) -> bool) {
+        let mut taken = 0;
+        self.change(|queue| {
+            queue.take(|piece| {
+                if let Piece::Backlog(stanza) = &piece {
+                    let length = self.framing.length(&stanza.bytes);
+                    self.backlog.set(self.backlog.get().saturating_sub(length));
+                    self.count(self.bytes.get() + length);
+                    taken += length;
+                }
+                write(piece) && taken < BACKLOG_BYTES_PER_WRITE
+            });
+        });
+    }
+
+    /// Discards the queue.
+    fn clear(&self) {
+        self.change(Queue::clear);
+        self.backlog.set(0);
+        self.count(0);
+    }
+
+    /// The bytes of the backlog.
+    #[must_use]
+    pub fn backlog_bytes(&self) -> usize {
+        self.backlog.get()
+    }
+
+    /// Sets whether the backlog takes only stanzas that replace others.
+    pub fn freeze_backlog(&self, is_frozen: bool) {
+        self.is_backlog_frozen.set(is_frozen);
+    }
+
+    /// Accepts `bytes` more than the limit until most of the queue is written. A client gets the events that it has missed in a
+    /// room faster than it can read them.
     pub fn allow_burst(&self, bytes: usize) {
         let raised = (self.allowance.get() + bytes).min(self.limit.get().saturating_mul(MAX_BURST_FACTOR));
         self.allowance.set(raised.max(self.allowance.get()));
@@ -245,7 +352,7 @@ impl Outbox {
 
     fn count(&self, bytes: usize) {
         self.bytes.set(bytes);
-        self.pressure.set_waiting(bytes);
+        self.pressure.set_waiting(bytes + self.backlog.get());
     }
 
     /// Closes the outbox. The queue and `last` are written, then the socket is closed.
@@ -266,8 +373,7 @@ impl Outbox {
         if self.state.get() != State::Open {
             return;
         }
-        self.change(Queue::clear);
-        self.count(0);
+        self.clear();
         self.close(last);
     }
 
@@ -281,8 +387,7 @@ impl Outbox {
         self.unfetched.borrow_mut().extend(undelivered.into_iter().map(|stanza| (usize::MAX, stanza)));
         self.state.set(State::Closed);
         self.pressure.set_congested(false);
-        self.change(Queue::clear);
-        self.count(0);
+        self.clear();
         self.filled.notify_one();
         self.ended.notify_one();
     }
@@ -315,23 +420,21 @@ impl Outbox {
         } else if self.managed.borrow().is_some() {
             self.take_managed(out);
         } else if !self.queue.borrow().is_empty() {
-            self.change(|queue| {
-                queue.take(|piece| {
-                    match piece {
-                        Piece::Stanza(stanza) => {
-                            self.framing.write(&stanza.bytes, out);
-                            self.stored.add_to_buffer(StoredAs::of(&stanza), out.len());
-                            if self.is_fetched() && stanza.elsewhere.is_some() {
-                                self.unfetched.borrow_mut().push((out.len(), stanza));
-                            }
+            self.take_pieces(|piece| {
+                match piece {
+                    Piece::Stanza(stanza) | Piece::Backlog(stanza) => {
+                        self.framing.write(&stanza.bytes, out);
+                        self.stored.add_to_buffer(StoredAs::of(&stanza), out.len());
+                        if self.is_fetched() && stanza.elsewhere.is_some() {
+                            self.unfetched.borrow_mut().push((out.len(), stanza));
                         }
-                        Piece::Element(bytes) | Piece::Enabled(bytes) => self.framing.write(&bytes, out),
-                        Piece::Ready(bytes) => out.extend_from_slice(&bytes),
-                        // Only a stream with XEP-0198 has these.
-                        Piece::Answer => {}
                     }
-                    true
-                });
+                    Piece::Element(bytes) | Piece::Enabled(bytes) => self.framing.write(&bytes, out),
+                    Piece::Ready(bytes) => out.extend_from_slice(&bytes),
+                    // Only a stream with XEP-0198 has these.
+                    Piece::Answer => {}
+                }
+                true
             });
         }
         out.len() > before
@@ -685,20 +788,41 @@ mod tests {
         assert_eq!(outbox.bytes.get(), 0);
     }
 
-    /// P14: only the latest presence is needed, also if the queue is full.
+    /// P14: only the latest presence is needed, and presence leaves space for messages.
     #[actix_rt::test]
-    async fn p14_a_later_presence_has_the_room_of_the_earlier_one() {
+    async fn p14_a_later_presence_has_the_space_of_the_earlier_one() {
         let outbox = outbox(100_000);
         let text = |length: usize| Bytes::from("x".repeat(length));
-        outbox.push(Entry::Stanza(None), text(PRESENCE_DEFERRAL_BYTES)).unwrap();
-        for (from, length) in [("a", 40_000), ("b", 100_000 - PRESENCE_DEFERRAL_BYTES - 40_000)] {
-            assert_eq!(outbox.push(Entry::Presence(from), text(length)), Ok(false));
+        for from in ["a", "b", "c", "d"] {
+            assert_eq!(outbox.push(Entry::Presence(from), text(35_000)), Ok(false));
         }
-        assert_eq!(outbox.push(Entry::Presence("a"), text(40_000)), Ok(true));
-        assert_eq!(outbox.push(Entry::Presence("a"), text(40_001)), Err(Full));
-        assert_eq!(outbox.push(Entry::Stanza(Some("a")), text(40_000)), Err(Full), "it takes nobody's place");
+        assert_eq!(outbox.push(Entry::Stanza(Some("a")), text(30_001)), Err(Full), "it replaces nothing");
+        assert_eq!(outbox.push(Entry::Stanza(None), text(30_000)), Ok(false));
         assert_eq!(outbox.push(Entry::Presence("a"), text(1)), Ok(true));
-        assert_eq!(outbox.bytes.get(), 100_000 - 40_000 + 1);
+        assert_eq!(outbox.push(Entry::Presence("d"), text(1)), Ok(true));
+        assert_eq!((outbox.bytes.get(), outbox.backlog.get()), (65_000, 35_002));
+    }
+
+    #[actix_rt::test]
+    async fn occupants_have_a_limit_of_their_own_and_leave_in_pieces() {
+        let outbox = outbox(100_000);
+        let push = |number: usize, change| {
+            outbox.push(Entry::Occupant(&format!("r/{number}"), change), Bytes::from(vec![b'x'; 1_000]))
+        };
+        assert!((0..600).all(|number| push(number, OccupantChange::Arrival) == Ok(false)));
+        assert_eq!(push(600, OccupantChange::Arrival), Err(Full));
+        assert_eq!(push(601, OccupantChange::Departure), Ok(false));
+        assert_eq!(push(599, OccupantChange::Departure), Ok(true));
+        assert!(!outbox.pressure().is_congested());
+        outbox.push(Entry::OwnOccupant("r/me"), bytes("!")).unwrap();
+        let mut all = Vec::new();
+        while all.last() != Some(&b'!') {
+            let mut out = Vec::new();
+            assert!(outbox.take_now(&mut out) && !outbox.is_crowded());
+            outbox.written(out.len());
+            all.extend(out);
+        }
+        assert_eq!((all.len(), outbox.pressure().waiting()), (600_001, 0));
     }
 
     #[actix_rt::test]

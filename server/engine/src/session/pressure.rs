@@ -20,6 +20,9 @@ pub const MAX_SENDER_DELAY: Duration = Duration::from_millis(500);
 /// Presence that a session has asked for may use this many times `limits.mailbox_bytes`.
 const PRESENCE_LIMIT_FACTOR: usize = 4;
 
+/// Presence of occupants may use this many times `limits.mailbox_bytes`.
+const OCCUPANT_LIMIT_FACTOR: usize = 8;
+
 /// Adds `bytes` to a counter, unless it would exceed `limit`. A single item of any size is accepted if the counter is 0.
 fn enter(counter: &AtomicUsize, bytes: usize, limit: usize) -> bool {
     let before = counter.fetch_add(bytes, Ordering::Relaxed);
@@ -35,8 +38,11 @@ fn enter(counter: &AtomicUsize, bytes: usize, limit: usize) -> bool {
 pub struct Pressure {
     mailbox_bytes: AtomicUsize,
     shown_bytes: AtomicUsize,
+    occupant_bytes: AtomicUsize,
     mailbox_limit: Bound,
     outbox_bytes: AtomicUsize,
+    held_bytes: AtomicUsize,
+    held_presence_bytes: AtomicUsize,
     congested: AtomicBool,
     relieved: Notify,
     closing: AtomicBool,
@@ -55,8 +61,11 @@ impl Pressure {
         Pressure {
             mailbox_bytes: AtomicUsize::new(0),
             shown_bytes: AtomicUsize::new(0),
+            occupant_bytes: AtomicUsize::new(0),
             mailbox_limit: mailbox_limit.into(),
             outbox_bytes: AtomicUsize::new(0),
+            held_bytes: AtomicUsize::new(0),
+            held_presence_bytes: AtomicUsize::new(0),
             congested: AtomicBool::new(false),
             relieved: Notify::new(),
             closing: AtomicBool::new(false),
@@ -97,6 +106,17 @@ impl Pressure {
         self.shown_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
+    /// As [`Pressure::enter`], for the presence of an occupant, which has a separate limit too.
+    #[must_use]
+    pub fn enter_occupant(&self, bytes: usize) -> bool {
+        enter(&self.occupant_bytes, bytes, self.mailbox_limit.get().saturating_mul(OCCUPANT_LIMIT_FACTOR))
+    }
+
+    /// Removes what [`Pressure::enter_occupant`] has added.
+    pub fn leave_occupant(&self, bytes: usize) {
+        self.occupant_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
     /// Records the number of a stored message that does not fit into the mailbox.
     pub fn add_unread_number(&self, number: u64) {
         self.unread_number.fetch_max(number, Ordering::AcqRel);
@@ -117,6 +137,18 @@ impl Pressure {
     #[must_use]
     pub fn has_missed_message(&self) -> bool {
         self.missed_message.load(Ordering::Acquire)
+    }
+
+    /// Sets what a session without a connection holds for its client: the bytes of presence, and those of all other stanzas.
+    pub fn set_held(&self, bytes: usize, presence_bytes: usize) {
+        self.held_bytes.store(bytes, Ordering::Relaxed);
+        self.held_presence_bytes.store(presence_bytes, Ordering::Relaxed);
+    }
+
+    /// The values of [`Pressure::set_held`].
+    #[must_use]
+    pub fn held(&self) -> (usize, usize) {
+        (self.held_bytes.load(Ordering::Relaxed), self.held_presence_bytes.load(Ordering::Relaxed))
     }
 
     /// Sets the number of bytes that wait to be written to the client.

@@ -155,6 +155,14 @@ impl<M, U> ReorderBuffer<M, U> {
         std::mem::take(&mut self.unnumbered).into_iter().map(|(_, stanza)| stanza)
     }
 
+    /// Removes the stanzas without a number for which `is_meant` returns `true`, in order.
+    pub fn extract_unnumbered(&mut self, is_meant: impl Fn(&U) -> bool) -> Vec<U> {
+        let (meant, others): (VecDeque<_>, _) =
+            std::mem::take(&mut self.unnumbered).into_iter().partition(|(_, stanza)| is_meant(stanza));
+        self.unnumbered = others;
+        meant.into_iter().map(|(_, stanza)| stanza).collect()
+    }
+
     /// Whether a stanza that arrives now has to queue.
     #[must_use]
     pub fn has_pending(&self) -> bool {

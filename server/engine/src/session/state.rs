@@ -5,11 +5,13 @@ pub mod carbons;
 pub mod carried;
 pub mod directed;
 pub mod invisible;
+pub mod occupants;
 pub mod privacy;
 pub mod reception;
 pub mod remote;
 mod rooms;
 pub mod roster_pushes;
+pub mod sleep;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

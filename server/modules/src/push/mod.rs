@@ -26,6 +26,7 @@ mod room_texts;
 
 use std::sync::Arc;
 
+use futures_util::future::{BoxFuture, FutureExt};
 use serde::{Deserialize, Serialize};
 
 use althing_base::config::Config;
@@ -35,20 +36,20 @@ use althing_engine::core::effect::Effect;
 use althing_engine::core::module::{RoomText, WaitingMessage};
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View, refusal};
 use althing_proto::form::{Form, FormKind};
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::ElementExt;
 use althing_proto::xml::{Element, name, writer};
 use althing_proto::{jid, ns};
 use althing_storage::{
-    DeletePrivate, ListPrivate, PUSH_REGISTRATIONS, PushOutcome, PushPosition, PushResult, PushServiceId,
-    PutPrivate, PutPrivateWithQuota, RowQuota, StorageError,
+    DeletePrivate, GetPrivate, ListPrivate, PUSH_REGISTRATIONS, PushOutcome, PushPosition, PushResult,
+    PushServiceId, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError,
 };
 
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec};
 use notify::Pushes;
-use registrations::settle;
+use registrations::{end_earlier_session, has_registered, settle};
 
 pub(crate) use alerts::is_alert;
 pub use owed::supervise;
@@ -90,6 +91,19 @@ impl Module for Push {
 
     fn on_room_text(&self, node: &Arc<NodeContext>, text: &RoomText<'_>) {
         room_texts::notify_sleeper(node, text);
+    }
+
+    fn can_wake(
+        &self,
+        node: &Arc<NodeContext>,
+        session: &FullJid,
+    ) -> Option<BoxFuture<'static, Result<bool, StorageError>>> {
+        let (node, session) = (Arc::clone(node), session.clone());
+        node.config().push.enabled.then(|| async move { has_registered(&node, &session).await }.boxed())
+    }
+
+    fn wake(&self, node: &Arc<NodeContext>, session: &FullJid) {
+        notify::notify_silently(node, session);
     }
 
     fn on_delivered(&self, node: &Arc<NodeContext>, account: &BareJid, message: &Stanza) {
@@ -238,7 +252,7 @@ fn is_reachable(node: &NodeContext, to: &PushService, owner: &BareJid) -> bool {
 fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, view: &View<'_>) -> Outcome {
     let resource =
         packet.stanza.from().and_then(|from| from.resource()).map(|resource| resource.as_str().to_owned());
-    let Ok(row) = wire::encode(&Registration { resource, options }) else {
+    let Ok(row) = wire::encode(&Registration { resource: resource.clone(), options }) else {
         return Outcome::refuse(packet, StanzaCondition::NotAcceptable);
     };
     let rows = u32::try_from(view.node.config().push.registrations).unwrap_or(u32::MAX);
@@ -247,9 +261,19 @@ fn enable(packet: &Packet, owner: BareJid, to: &PushService, options: Vec<u8>, v
     Outcome::background(async move {
         let stored = async {
             let service = PushServiceId::of(&owner, &key);
+            let question = GetPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key: key.clone() };
+            let earlier = node.storage.ask(question).await?;
             let row =
                 PutPrivate { user: owner.clone(), namespace: PUSH.to_owned(), key, value: row.to_vec() };
             node.storage.run(PutPrivateWithQuota { row, bound }).await?;
+            // A damaged row names no session, and is replaced now.
+            if let Some(Ok(Registration { resource: Some(earlier), .. })) =
+                earlier.map(|row| wire::decode(&row))
+                && Some(&earlier) != resource.as_ref()
+                && let Ok(earlier) = owner.with_resource_str(&earlier)
+            {
+                tokio::spawn(end_earlier_session(Arc::clone(&node), earlier));
+            }
             // The device is connected, so nothing is owed to it, and earlier failures do not count any more.
             let result = PushResult { service, through: Some(PushPosition::END), outcome: PushOutcome::Done };
             settle(&node, &owner, vec![result]).await

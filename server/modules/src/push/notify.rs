@@ -25,7 +25,7 @@ use althing_engine::core::own_requests::NoAnswer;
 use althing_engine::core::pipeline::{Effects, Packet, Pass};
 use althing_engine::routing::background;
 use althing_proto::form::{Field, Form};
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, Stanza};
 use althing_proto::xml::build::BuilderExt;
@@ -145,6 +145,14 @@ pub(super) fn notify(node: &Arc<NodeContext>, waiting: &WaitingMessage<'_>) {
     }
     let services = resource.map_or(Services::All, |resource| Services::Of(resource.to_owned()));
     notify_at(node, (account.clone(), services), MessageSummary::of(account, message));
+}
+
+/// Notifies the services of a resource, without an alert.
+pub(super) fn notify_silently(node: &Arc<NodeContext>, session: &FullJid) {
+    if node.config().push.enabled {
+        let services = Services::Of(session.resource().as_str().to_owned());
+        notify_at(node, (session.to_bare(), services), MessageSummary::default());
+    }
 }
 
 /// Notifies the devices without a session of a message that another device has received. They find it in the archive.

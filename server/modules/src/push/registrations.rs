@@ -1,5 +1,6 @@
 //! Reads the registrations of an account together with what is owed to them, and finds the devices that are connected.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,8 +10,9 @@ use althing_cluster::routes::Route;
 use althing_cluster::task::{DescribeSessions, TaskReply};
 use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
+use althing_engine::session::ending::{Ending, end_session};
 use althing_engine::session::overview::describe_here;
-use althing_proto::jid::BareJid;
+use althing_proto::jid::{BareJid, FullJid};
 use althing_storage::{
     GetPushLedger, ListPrivate, PushOutcome, PushPosition, PushRecord, PushResult, PushServiceId,
     SettlePushes, StorageError,
@@ -43,18 +45,36 @@ impl Registered {
     /// Whether the device has a connection. If it loses it, its session asks for a notification of what is not acknowledged.
     async fn is_connected(&self, node: &NodeContext, account: &BareJid) -> bool {
         let Some(route) = self.route(node, account) else { return false };
-        let sessions = vec![route.index];
-        let details = match route.node == node.node_id {
-            true => describe_here(node, &sessions),
-            false => {
-                match node.links.ask(route.node, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await
-                {
-                    Ok(TaskReply::DescribeSessions(details)) => details,
-                    _ => Vec::new(),
-                }
+        is_connected(node, route).await
+    }
+}
+
+async fn is_connected(node: &NodeContext, route: Route) -> bool {
+    let sessions = vec![route.index];
+    let details = match route.node == node.node_id {
+        true => describe_here(node, &sessions),
+        false => {
+            match node.links.ask(route.node, DescribeSessions { sessions }.into(), DESCRIBE_TIMEOUT).await {
+                Ok(TaskReply::DescribeSessions(details)) => details,
+                _ => Vec::new(),
             }
-        };
-        details.iter().any(|session| session.address.is_some())
+        }
+    };
+    details.iter().any(|session| session.address.is_some())
+}
+
+/// Whether this resource has registered a service.
+pub(super) async fn has_registered(node: &NodeContext, session: &FullJid) -> Result<bool, StorageError> {
+    let services = Registrations::read(node, &session.to_bare()).await?.services;
+    Ok(services.iter().any(|it| it.registration.resource.as_deref() == Some(session.resource().as_str())))
+}
+
+/// Ends the session under which a device has registered before, if that sleeps: nobody will resume it.
+pub(super) async fn end_earlier_session(node: Arc<NodeContext>, session: FullJid) {
+    if let Some(route) = node.routes.locate(&session)
+        && !is_connected(&node, route).await
+    {
+        end_session(&node, &session, Ending::Administrator, Some("the device has a new session")).await;
     }
 }
 

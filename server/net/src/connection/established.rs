@@ -4,6 +4,7 @@
 //! not waiting for the client is boxed, and needs memory only while it runs.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,6 +29,9 @@ use super::{Connection, read, writer};
 use crate::login;
 use crate::socket::{Socket, linger};
 
+/// While the session waits, at most this many bytes are read from the client to find its acknowledgements.
+const MAX_READ_AHEAD_BYTES: usize = 256 * 1024;
+
 /// A connection with a session. The fields that [`Connection`] has too are explained there.
 pub(super) struct Established {
     node: Arc<NodeContext>,
@@ -40,6 +44,8 @@ pub(super) struct Established {
     silence: Silence,
     /// Elements that the session has not got yet.
     elements: VecDeque<Element>,
+    /// Actions for what was read while the session waited.
+    read_ahead: Vec<Action>,
     in_order: bool,
     kept: Vec<u8>,
     _by_address: Option<ByAddress>,
@@ -67,6 +73,7 @@ impl Established {
             peer,
             silence,
             elements: early,
+            read_ahead: Vec::new(),
             in_order,
             kept,
             _by_address: by_address,
@@ -97,12 +104,42 @@ impl Established {
 
     /// Lets the session process the elements. Returns `false` if it has ended.
     async fn pass_elements(&mut self) -> bool {
-        let elements = std::mem::take(&mut self.elements);
-        Box::pin(advance(&self.node, &self.session, Work { elements, ..Work::default() })).await
+        Box::pin(async {
+            let mut elements = std::mem::take(&mut self.elements);
+            if self.node.lease.holds() {
+                elements.retain(|element| !self.outbox.take_acknowledgement(element));
+            }
+            let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
+            tokio::select! {
+                biased;
+                is_alive = advance(&node, &session, Work { elements, ..Work::default() }) => is_alive,
+                never = self.read_acknowledgements() => match never {},
+            }
+        })
+        .await
+    }
+
+    /// Reads on whenever the outbox needs an acknowledgement (XEP-0198). A session that waits until its client has read enough
+    /// would otherwise wait forever, because the acknowledgement is behind the stanza that waits. Cancel safe.
+    async fn read_acknowledgements(&mut self) -> Infallible {
+        let Established { node, machine, reader, outbox, silence, kept, read_ahead, .. } = self;
+        let mut bytes = 0;
+        while bytes < MAX_READ_AHEAD_BYTES && !machine.is_ended() {
+            outbox.stalled().await;
+            let Ok(count @ 1..) = read(node, reader, machine, kept, read_ahead).await else { break };
+            bytes += count;
+            silence.note_activity();
+            read_ahead
+                .retain(|it| !matches!(it, Action::Element(element) if outbox.take_acknowledgement(element)));
+        }
+        std::future::pending().await
     }
 
     /// Waits for the client. Returns the actions of the state machine, or `None` if the stream ends for another reason.
     async fn next_actions(&mut self) -> Option<Vec<Action>> {
+        if !self.read_ahead.is_empty() {
+            return Some(std::mem::take(&mut self.read_ahead));
+        }
         let Established { node, session, machine, reader, outbox, silence, kept, .. } = self;
         let mut actions = Vec::new();
         tokio::select! {

@@ -88,8 +88,15 @@ pub fn notify_sessions(node: &Arc<NodeContext>, mut publication: Publication) {
         };
         if session.notify_room_events(&publication) == Err(Refused::Full) {
             node.metrics.mailbox_full();
-            deliver::close_congested(&session);
+            // The next events of the room reveal the gap, and the session reads the presence from the store.
+            if !publication.events.iter().all(is_presence_for_all) {
+                deliver::close_congested(&session);
+            }
         }
     }
     spawn_effects(node, forwarded);
+}
+
+fn is_presence_for_all(event: &Event) -> bool {
+    matches!(event, Event::Broadcast { stanza, .. } if stanza.xml().starts_with(b"<presence"))
 }

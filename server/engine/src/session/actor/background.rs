@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 
 use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::occupant_presence::OccupantPresence;
 use althing_proto::stanza::{Kind, Stanza};
 
 use super::Session;
@@ -89,6 +90,7 @@ impl Session {
         if matches!(stanza.kind(), Kind::Presence(_)) {
             self.node.metrics.dropped(Dropped::MailboxFull);
             if !routing::servers::strangers::is_unsolicited_presence(&self.node, &self.shown, stanza)
+                && !OccupantPresence::is_of_other(stanza)
                 && let Some(session) = self.node.sessions.get(self.state.index())
             {
                 deliver::close_congested(&session);

@@ -48,10 +48,7 @@ impl Session {
         };
         let bytes = promised.as_ref().unwrap_or(stanza).to_bytes();
         debug!(stop = "stream.connection", direction = "out", bytes = bytes.len());
-        let entry = match self.outbox.is_inactive() {
-            true => inactive_entry(stanza).unwrap_or_else(|| entry(stanza)),
-            false => entry(stanza),
-        };
+        let entry = self.choose_entry(stanza);
         let pushed = match self.inbox_id(stanza) {
             Some(id) if self.state.gives_receipts() => self.push_for_receipt(entry, stanza, bytes, id),
             Some(id) => self.outbox.push_stored(entry, bytes, id, || self.acknowledger()),
@@ -74,7 +71,27 @@ impl Session {
                 self.node.metrics.stanza(stanza.kind(), Direction::Out);
                 self.see(stanza);
             }
+            Err(Full) if matches!(entry, Entry::Occupant(..) | Entry::OccupantEvent { .. }) => {
+                self.node.metrics.dropped(Dropped::OccupantsFull);
+            }
             Err(Full) => self.end_slow_client(),
+        }
+        self.check_held_bytes();
+    }
+
+    /// How a stanza is queued for the client.
+    fn choose_entry<'a>(&mut self, stanza: &'a Stanza) -> Entry<'a> {
+        if let Some(entry) = self.track_room_stanza(stanza) {
+            return entry;
+        }
+        let is_detached = self.resumption.is_detached();
+        let deferrable = (is_detached || self.outbox.is_inactive()).then(|| inactive_entry(stanza)).flatten();
+        match (deferrable, stanza.kind()) {
+            (Some(entry), _) if !is_detached => entry,
+            // After a sleep, only the latest presence and the latest chat state in a room are of use.
+            (Some(Entry::Directed(from)), Kind::Presence(_)) => Entry::Presence(from),
+            (Some(state @ Entry::State(_)), Kind::Message(MessageType::Groupchat)) => state,
+            _ => entry(stanza),
         }
     }
 
@@ -221,6 +238,7 @@ fn is_state(message: &Element) -> bool {
         child.has_ns(ns::CHAT_STATES)
             || child.has_ns(ns::HINTS)
             || child.has_ns(ns::STANZA_ID)
+            || child.has_ns(ns::OCCUPANT_ID)
             || child.is("thread", ns::CLIENT)
     });
     all && tells
@@ -297,11 +315,13 @@ impl Session {
     }
 
     /// Makes the stream resumable, if the client wants this and the server permits it. Returns the SM-ID and the time in seconds.
+    /// Clients register for push later, so this is the time of a session that does not sleep.
     pub(super) fn make_ticket(&mut self, resume: bool, max: Option<u64>) -> Option<(String, u64)> {
         let most_seconds = self.node.config().limits.resume_s;
         let random = self.node.random().filter(|_| resume && most_seconds > 0);
         let id = handover::sm_id(random?, self.state.jid());
         let seconds = max.unwrap_or(most_seconds).min(most_seconds);
+        self.sleep.client_max_s = max;
         self.resumption.ticket = Some(Ticket { hash: handover::hash(&id, self.state.jid()), seconds });
         Some((id, seconds))
     }

@@ -16,7 +16,7 @@ use althing_base::rules::delivery_rules;
 use althing_base::rules::delivery_rules::Presence;
 use althing_base::rules::own_xml;
 use althing_proto::jid::Jid;
-use althing_proto::stanza::{Kind, Stanza};
+use althing_proto::stanza::{Kind, MessageType, Stanza};
 use althing_proto::time::Timestamp;
 use althing_storage::{InboxMessage, NumberedMessage, NumberedPage, ReadNumbers};
 
@@ -159,6 +159,12 @@ impl Session {
         if stays_in_store && let Some(stanza) = entry.with_stanza_id() {
             self.push_if_allowed(&stanza);
             self.leave_in_store(IncomingStanza { stanza, share: OtherReceivers::Alone }, ctx);
+        } else if self.leaves_messages_in_store()
+            && self.state.wants_carbons()
+            && let Some(copy) = entry.carbon_for(self.state.jid())
+        {
+            // The copy is not written before the client is back.
+            self.push_if_away(&copy);
         }
         match entry.number {
             Some(number) => {
@@ -223,14 +229,38 @@ impl Session {
             return Some(incoming);
         }
         let bytes = incoming.stanza.to_bytes().len();
+        if self.order.buffer.unnumbered_len() >= MAX_QUEUED_STANZAS / 2 {
+            self.wake_before_overflow();
+        }
         let is_full = self.order.buffer.unnumbered_len() >= MAX_QUEUED_STANZAS;
-        if is_full || !self.outbox.pressure().enter(bytes) {
-            self.congested(&incoming);
+        // A client without a connection reads its stored messages only when it is back, which can take a day.
+        let overtakes = may_overtake(&incoming.stanza);
+        if is_full || overtakes && !self.outbox.is_open() || !self.outbox.pressure().enter(bytes) {
+            match overtakes {
+                true => self.overtake_messages(Some(incoming), ctx),
+                false => self.congested(&incoming),
+            }
             return None;
         }
         self.order.buffer.insert_unnumbered(Unnumbered::IncomingStanza(incoming));
         self.send_ready(ctx);
         None
+    }
+
+    /// Sends the queued stanzas that [may overtake](may_overtake) stored messages, and then `last`.
+    pub(super) fn overtake_messages(&mut self, last: Option<IncomingStanza>, ctx: &mut Context<Self>) {
+        let earlier = self.order.buffer.extract_unnumbered(
+            |item| matches!(item, Unnumbered::IncomingStanza(incoming) if may_overtake(&incoming.stanza)),
+        );
+        let mut effects = Effects::new();
+        for item in earlier {
+            if let Unnumbered::IncomingStanza(incoming) = item {
+                self.outbox.pressure().leave(incoming.stanza.to_bytes().len());
+                effects.extend(self.receive(incoming));
+            }
+        }
+        effects.extend(last.into_iter().flat_map(|last| self.receive(last)));
+        self.perform_then(effects, ctx, |_, _| ());
     }
 
     /// Inserts a message that the session has read from its pending messages into the newly arriving ones, by its number.
@@ -510,6 +540,12 @@ impl Session {
         let own = self.state.presence().and_then(Stanza::priority);
         least.is_some_and(|least| own >= Some(least))
     }
+}
+
+/// Whether a stanza that cannot wait for stored messages is sent before them, and not refused. Refused presence would end the
+/// session, and a room removes an occupant that refuses its messages.
+fn may_overtake(stanza: &Stanza) -> bool {
+    matches!(stanza.kind(), Kind::Presence(_) | Kind::Message(MessageType::Groupchat))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{AsyncContext, Context, Handler, ResponseActFuture, WrapFuture};
+use actix::{Context, Handler, ResponseActFuture, WrapFuture};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use tokio::time::{Instant, timeout};
@@ -46,7 +46,10 @@ use crate::session::handle::{
 use crate::session::logouts;
 use crate::session::outbox::{HandedOver, Outbox};
 use crate::session::state::SessionState;
-use crate::session::stream_management::handover::{Carried, Ticket, TransferError, TransferredSession};
+use crate::session::state::occupants::KnownOccupants;
+use crate::session::stream_management::handover::{
+    Carried, SleepFields, Ticket, TransferError, TransferredSession,
+};
 use crate::session::stream_management::stream_records;
 use crate::session::stream_management::stream_records::Records;
 
@@ -75,8 +78,6 @@ pub(super) struct Resumption {
     pub(super) ticket: Option<Ticket>,
     /// Set while the session has no connection, to count it.
     waiting: Option<Detached>,
-    /// How often the session has lost its connection. An old timer must not end a later wait.
-    detached: u64,
     /// Whether a transfer has begun. Stanzas from the old connection are no longer counted.
     pub(super) handing: bool,
     /// Whether the route and the state were given away. The session continues in another actor, unless the transfer fails.
@@ -139,10 +140,25 @@ impl Session {
         session.resumption.ticket = Some(handed.ticket());
         session.resumption.since = Some(since);
         session.device = handed.device;
+        session.restore_sleep(handed.sleep.take());
         session.record();
         session.shown.set_interests(std::mem::take(&mut handed.more.interests));
         session.resumption.carried = Some(Box::new(handed));
         session.start_actor((jid, index), (since, connection))
+    }
+
+    /// Continues the wait of the previous actor, if the client is still away. `None`: its node runs an older release.
+    fn restore_sleep(&mut self, fields: Option<SleepFields>) {
+        let Some(SleepFields { client_max_s, waited, occupants }) = fields else {
+            let seconds = self.resumption.ticket.map(|ticket| ticket.seconds);
+            self.sleep.client_max_s = seconds.filter(|seconds| *seconds < self.node.config().limits.resume_s);
+            self.occupants = KnownOccupants::incomplete();
+            return;
+        };
+        (self.sleep.client_max_s, self.occupants) = (client_max_s, occupants);
+        if let Some(waited) = waited {
+            self.mark_detached(waited);
+        }
     }
 
     /// Starts a session only to end it, for a route whose session was lost: contacts may still see the address as available.
@@ -166,7 +182,7 @@ impl Session {
     pub(super) fn record(&self) {
         if let (Some(ticket), Some(received)) = (self.resumption.ticket, &self.received) {
             let key = stream_records::key(self.state.jid(), ticket.hash);
-            received.record(&self.node, key, self.state.index(), ticket.seconds);
+            received.record(&self.node, key, self.state.index(), self.schedule().record_seconds());
         }
     }
 
@@ -225,26 +241,20 @@ impl Session {
         seen
     }
 
-    /// Keeps the session without a connection, for `seconds` at most.
-    fn wait_for_resumption(&mut self, seconds: u64, ctx: &mut Context<Self>) {
+    /// Continues without a connection. The caller sets the end of this.
+    fn detach(&mut self) {
         debug!(jid = %self.state.jid(), "session waits to be resumed");
         self.outbox.detach(Bytes::new());
-        self.shown.set_detached();
-        if self.resumption.waiting.is_none() {
+        if !self.resumption.is_detached() {
+            self.mark_detached(Duration::ZERO);
             self.push_unacknowledged();
         }
-        self.resumption.waiting.get_or_insert_with(|| Detached::new(self.node.metrics.streams.detached()));
-        self.resumption.detached += 1;
-        let turn = self.resumption.detached;
-        ctx.run_later(Duration::from_secs(seconds), move |session, _| {
-            if session.resumption.detached == turn && session.shutdown.is_none() {
-                debug!(jid = %session.state.jid(), "session was not resumed in time");
-                if let Some(own) = session.node.sessions.get(session.state.index()) {
-                    // Through the handle, which closes the mailbox behind this message.
-                    actix_rt::spawn(async move { own.end(EndReason::ClientGone).await });
-                }
-            }
-        });
+    }
+
+    fn mark_detached(&mut self, waited_elsewhere: Duration) {
+        self.shown.set_detached();
+        self.resumption.waiting = Some(Detached::new(self.node.metrics.streams.detached()));
+        self.sleep.begin(waited_elsewhere);
     }
 
     fn announce_waiting(&self, message: Option<&Stanza>) {
@@ -296,6 +306,11 @@ impl Session {
         let (queued, to_forward) = self.take_queued_for_transfer();
         handed.queued = queued.iter().map(|stanza| Bytes::from(stanza.to_standalone())).collect();
         handed.more.interests = Interests::clone(&self.shown.interests());
+        handed.sleep = Some(SleepFields {
+            client_max_s: self.sleep.client_max_s,
+            waited: self.sleep.waited().filter(|_| given.is_some()),
+            occupants: std::mem::take(&mut self.occupants),
+        });
         if given.is_some() {
             // The node stops, and the client has not yet said what it has received. A client that resumes has done so already.
             handed.sent = sent;
@@ -434,11 +449,12 @@ impl Handler<Detach> for Session {
         if self.resumption.handing {
             return true;
         }
-        let ticket = self.resumption.ticket;
-        if let Some(ticket) = ticket {
-            self.wait_for_resumption(ticket.seconds, ctx);
+        let is_resumable = self.resumption.ticket.is_some();
+        if is_resumable {
+            self.detach();
+            self.wait_for_client(ctx);
         }
-        ticket.is_some()
+        is_resumable
     }
 }
 
@@ -452,9 +468,10 @@ impl Handler<CloseIfIdle> for Session {
             .resumption
             .ticket
             .filter(|ticket| is_connected && is_idle && ticket.seconds >= MIN_RESUME_SECONDS);
-        if let Some(ticket) = ticket {
+        if ticket.is_some() {
             // Without a stream error or a closing tag: after these, many clients do not try to resume.
-            self.wait_for_resumption(ticket.seconds, ctx);
+            self.detach();
+            self.wait_for_client(ctx);
         }
         ticket.is_some()
     }
@@ -507,8 +524,9 @@ impl Handler<Prepare> for Session {
                 self.node.metrics.stream_error(error.condition);
                 self.outbox.detach(self.outbox.closing_bytes(Some(&error)));
             }
+            self.detach();
             // Ends the session if the client does not complete the resumption.
-            self.wait_for_resumption(ticket.seconds.max(HANDLED_TIMEOUT.as_secs() * 2), ctx);
+            self.expire_after(Duration::from_secs(ticket.seconds).max(HANDLED_TIMEOUT * 2), ctx);
             delivery_timeout = self.node.config().cluster.close() + DELIVERED_TIMEOUT;
         }
         self.resumption.handing = true;

@@ -11,6 +11,7 @@ use tracing::{info, warn};
 
 use althing_base::metrics::Delivery;
 use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::occupant_presence::OccupantPresence;
 use althing_base::rules::room_events;
 use althing_base::rules::room_events::{Event, Notice, Occupancy, Publication, StoredEvents};
 use althing_cluster::wire;
@@ -148,7 +149,8 @@ impl Session {
             }
         }
         if is_burst {
-            self.outbox.allow_burst(stanzas.iter().map(|stanza| stanza.to_bytes().len()).sum());
+            let others = stanzas.iter().filter(|stanza| !OccupantPresence::is_of_other(stanza));
+            self.outbox.allow_burst(others.map(|stanza| stanza.to_bytes().len()).sum());
         }
         self.node.metrics.deliveries(Delivery::Delivered, stanzas.len() as u64);
         let incoming = |stanza| IncomingStanza { stanza, share: OtherReceivers::Broadcast };

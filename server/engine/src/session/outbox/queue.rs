@@ -1,13 +1,14 @@
-//! PURE: the queue of one client: stanzas in order, and broadcast presence, which can be deferred.
+//! PURE: the queue of one client: stanzas in order, and presence, which can be deferred.
 //!
-//! A short queue keeps all stanzas in order. In a long one, broadcast presence is deferred, so that messages and answers are sent
-//! first. A newer presence of a sender then replaces the older one. Another stanza of this sender moves the deferred presence in
-//! front of it, so the order between sender and client never changes.
+//! A short queue keeps all stanzas in order. In a long one, the presence of contacts and of occupants is deferred, so that messages
+//! and answers are sent first. A newer presence of a sender then replaces the older one. Another stanza of this sender moves the
+//! deferred presence in front of it, so the order between sender and client never changes.
 //!
 //! If the client is inactive (XEP-0352), presence and chat states (XEP-0085) are always deferred, until something more important
 //! arrives. They are sent before it, in order.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Included, Unbounded};
 
 use DeferredKind::{Other, Presence, State};
 
@@ -25,15 +26,59 @@ pub enum Entry<'a> {
     Directed(&'a str),
     /// A chat state (XEP-0085) of this sender, without other content.
     State(&'a str),
+    /// Presence of this occupant of a room that only describes its state.
+    Occupant(&'a str, OccupantChange),
+    /// Presence of an occupant that was removed or has changed its nickname. Each one is needed.
+    OccupantEvent {
+        /// The occupant.
+        from: &'a str,
+        /// The new nickname.
+        nickname: Option<&'a str>,
+    },
+    /// The client's own presence in a room, from this address. It follows the presence of all other occupants (XEP-0045 §7.2.2).
+    OwnOccupant(&'a str),
+    /// A message from the history of a room, and its sender.
+    History(&'a str),
+}
+
+/// What the presence of an occupant changes for the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OccupantChange {
+    /// The client does not see the occupant yet.
+    Arrival,
+    /// The presence is needed, whatever the client has seen.
+    Update,
+    /// The occupant leaves. Together with a deferred arrival, that is no change.
+    Departure,
 }
 
 impl<'a> Entry<'a> {
     fn sender(self) -> Option<&'a str> {
         match self {
             Entry::Stanza(from) => from,
-            Entry::Presence(from) | Entry::Directed(from) | Entry::State(from) => Some(from),
+            Entry::Presence(from)
+            | Entry::Directed(from)
+            | Entry::State(from)
+            | Entry::Occupant(from, _)
+            | Entry::OccupantEvent { from, .. }
+            | Entry::OwnOccupant(from)
+            | Entry::History(from) => Some(from),
         }
     }
+
+    /// The kind and the sender, if a newer item replaces this one.
+    fn replaceable(self) -> Option<(DeferredKind, &'a str)> {
+        match self {
+            Entry::Presence(from) | Entry::Occupant(from, _) => Some((Presence, from)),
+            Entry::State(from) => Some((State, from)),
+            _ => None,
+        }
+    }
+}
+
+/// The common beginning of the addresses of all occupants in the room of `occupant`.
+fn room_prefix(occupant: &str) -> &str {
+    occupant.split_inclusive('/').next().unwrap_or(occupant)
 }
 
 /// The kinds of deferred stanzas. Of the first two, only the latest of each sender is needed.
@@ -52,6 +97,8 @@ struct Deferred<T> {
     piece: T,
     /// In bytes.
     length: usize,
+    /// Whether it is the presence of an occupant that the client does not see yet.
+    is_arrival: bool,
 }
 
 /// The queue. Each item has a length in bytes.
@@ -61,9 +108,9 @@ pub(super) struct Queue<T> {
     /// Deferred items, the oldest first.
     late: BTreeMap<u64, Deferred<T>>,
     /// The key in `late` of each sender's presence.
-    senders: HashMap<Box<str>, u64>,
+    senders: BTreeMap<Box<str>, u64>,
     /// The key in `late` of each sender's chat state.
-    states: HashMap<Box<str>, u64>,
+    states: BTreeMap<Box<str>, u64>,
     /// Bytes in `late`.
     bytes: usize,
     next: u64,
@@ -76,8 +123,8 @@ impl<T> Default for Queue<T> {
         Queue {
             ready: VecDeque::new(),
             late: BTreeMap::new(),
-            senders: HashMap::new(),
-            states: HashMap::new(),
+            senders: BTreeMap::new(),
+            states: BTreeMap::new(),
             bytes: 0,
             next: 0,
             inactive: None,
@@ -118,9 +165,12 @@ impl<T> Queue<T> {
         self.inactive.is_some()
     }
 
-    /// The client is no longer inactive. Deferred items stay deferred, as in a long queue.
+    /// The client is no longer inactive. Replaceable items stay deferred, as in a long queue.
     pub(super) fn forget_inactive(&mut self) {
-        self.inactive = None;
+        if self.inactive.take().is_some() {
+            let needed = self.late.iter().filter(|(_, deferred)| deferred.sort == Other);
+            self.release_some(needed.map(|(key, _)| *key).collect());
+        }
     }
 
     /// Moves the deferred items behind the others, in order, so that they are sent before everything that arrives later.
@@ -131,64 +181,98 @@ impl<T> Queue<T> {
         self.ready.extend(std::mem::take(&mut self.late).into_values().map(|deferred| deferred.piece));
     }
 
-    /// Adds an item of `length` bytes. `pressed` says whether the queue is long. Returns the bytes of an older item that was
-    /// replaced.
-    pub(super) fn push(&mut self, entry: Entry<'_>, piece: T, length: usize, pressed: bool) -> Option<usize> {
-        if let Some(most) = self.inactive {
-            return self.push_inactive(entry, piece, length, most);
+    /// As [`release`](Self::release), for the items with these keys.
+    fn release_some(&mut self, keys: Vec<u64>) {
+        for key in keys {
+            let deferred = self.remove_key(key);
+            self.ready.extend(deferred.map(|deferred| deferred.piece));
         }
-        // Usually nothing is deferred, and no search is needed.
-        let older = match entry.sender() {
-            Some(from) if !self.late.is_empty() => self.remove(Presence, from),
-            _ => None,
-        };
-        match (entry, older) {
-            (Entry::Presence(from), Some((_, older))) => {
-                self.push_late(Presence, from, piece, length);
-                return Some(older);
-            }
-            (Entry::Presence(from), None) if pressed => self.push_late(Presence, from, piece, length),
-            (_, older) => {
-                self.ready.extend(older.map(|(piece, _)| piece));
-                self.ready.push_back(piece);
-            }
-        }
-        None
     }
 
-    /// As [`push`](Self::push), while the client is inactive.
-    fn push_inactive(&mut self, entry: Entry<'_>, piece: T, length: usize, most: usize) -> Option<usize> {
-        let (sort, from) = match entry {
-            Entry::Stanza(_) => {
-                self.release();
-                self.ready.push_back(piece);
-                return None;
+    /// Adds an item of `length` bytes. `pressed` says whether the queue is long. Returns an older item that was replaced, with its
+    /// length.
+    pub(super) fn push(
+        &mut self,
+        entry: Entry<'_>,
+        piece: T,
+        length: usize,
+        pressed: bool,
+    ) -> Option<(T, usize)> {
+        let mut older = None;
+        match (entry.replaceable(), entry) {
+            (Some((sort, from)), _)
+                if pressed || self.is_inactive() || !self.predecessors(entry).is_empty() =>
+            {
+                older = self.key_of(sort, from).and_then(|key| self.remove_key(key));
+                let is_arrival = match &older {
+                    Some(older) => older.is_arrival,
+                    None => matches!(entry, Entry::Occupant(_, OccupantChange::Arrival)),
+                };
+                self.push_late(Deferred { sort, from: from.into(), piece, length, is_arrival });
             }
-            Entry::Presence(from) => (Presence, from),
-            Entry::State(from) => (State, from),
-            Entry::Directed(from) => (Other, from),
-        };
-        let older = self.remove(sort, from);
-        self.push_late(sort, from, piece, length);
-        if self.bytes > most {
+            (_, Entry::Directed(from) | Entry::OccupantEvent { from, .. }) if self.is_inactive() => {
+                self.predecessors(entry).into_iter().for_each(|key| self.keep(key));
+                self.push_late(Deferred { sort: Other, from: from.into(), piece, length, is_arrival: false });
+            }
+            _ if self.is_inactive() => self.push_last(piece),
+            _ => {
+                self.release_some(self.predecessors(entry));
+                self.ready.push_back(piece);
+            }
+        }
+        if self.inactive.is_some_and(|most| self.bytes > most) {
             self.release();
         }
-        older.map(|(_, length)| length)
+        older.map(|older| (older.piece, older.length))
     }
 
-    /// How many bytes an item would replace.
+    /// The keys of the replaceable items that an item must not overtake, in order.
+    fn predecessors(&self, entry: Entry<'_>) -> Vec<u64> {
+        // Usually nothing is deferred, and no search is needed.
+        let Some(from) = entry.sender().filter(|_| !self.late.is_empty()) else { return Vec::new() };
+        let mut keys = Vec::new();
+        for index in [&self.senders, &self.states] {
+            if let Entry::OwnOccupant(_) = entry {
+                let room = room_prefix(from);
+                let later = index.range::<str, _>((Included(room), Unbounded));
+                keys.extend(later.take_while(|(sender, _)| sender.starts_with(room)).map(|(_, key)| *key));
+                continue;
+            }
+            keys.extend(index.get(from));
+            if let Entry::OccupantEvent { nickname: Some(nickname), .. } = entry {
+                // The previous holder of the nickname leaves first.
+                keys.extend(index.get([room_prefix(from), nickname].concat().as_str()));
+            }
+        }
+        keys.sort_unstable();
+        keys
+    }
+
+    /// The item that a new one would replace, with its length.
     #[must_use]
-    pub(super) fn replaced_by(&self, entry: Entry<'_>) -> usize {
-        let key = match entry {
-            Entry::Presence(from) => self.senders.get(from),
-            Entry::State(from) if self.inactive.is_some() => self.states.get(from),
-            _ => None,
-        };
-        key.and_then(|key| self.late.get(key)).map_or(0, |deferred| deferred.length)
+    pub(super) fn replaced_by(&self, entry: Entry<'_>) -> Option<(&T, usize)> {
+        let (sort, from) = entry.replaceable()?;
+        let older = self.late.get(&self.key_of(sort, from)?)?;
+        Some((&older.piece, older.length))
+    }
+
+    /// Removes the deferred presence of an occupant that the client does not see yet. Returns it with its length.
+    pub(super) fn cancel_arrival(&mut self, from: &str) -> Option<(T, usize)> {
+        let key =
+            self.key_of(Presence, from).filter(|key| self.late.get(key).is_some_and(|it| it.is_arrival))?;
+        self.remove_key(key).map(|arrival| (arrival.piece, arrival.length))
+    }
+
+    fn key_of(&self, sort: DeferredKind, from: &str) -> Option<u64> {
+        match sort {
+            Presence => self.senders.get(from).copied(),
+            State => self.states.get(from).copied(),
+            Other => None,
+        }
     }
 
     /// The index for kinds of which only the latest item is needed.
-    fn keys(&mut self, sort: DeferredKind) -> Option<&mut HashMap<Box<str>, u64>> {
+    fn keys(&mut self, sort: DeferredKind) -> Option<&mut BTreeMap<Box<str>, u64>> {
         match sort {
             Presence => Some(&mut self.senders),
             State => Some(&mut self.states),
@@ -196,21 +280,31 @@ impl<T> Queue<T> {
         }
     }
 
-    fn push_late(&mut self, sort: DeferredKind, from: &str, piece: T, length: usize) {
+    fn push_late(&mut self, deferred: Deferred<T>) {
         self.next += 1;
         let key = self.next;
-        if let Some(keys) = self.keys(sort) {
-            keys.insert(from.into(), key);
+        if let Some(keys) = self.keys(deferred.sort) {
+            keys.insert(deferred.from.clone(), key);
         }
-        self.bytes += length;
-        self.late.insert(key, Deferred { sort, from: from.into(), piece, length });
+        self.bytes += deferred.length;
+        self.late.insert(key, deferred);
     }
 
-    fn remove(&mut self, sort: DeferredKind, from: &str) -> Option<(T, usize)> {
-        let key = self.keys(sort)?.remove(from)?;
-        let Deferred { piece, length, .. } = self.late.remove(&key)?;
-        self.bytes -= length;
-        Some((piece, length))
+    /// Protects a deferred item from being replaced.
+    fn keep(&mut self, key: u64) {
+        if let Some(deferred) = self.remove_key(key) {
+            self.bytes += deferred.length;
+            self.late.insert(key, Deferred { sort: Other, ..deferred });
+        }
+    }
+
+    fn remove_key(&mut self, key: u64) -> Option<Deferred<T>> {
+        let deferred = self.late.remove(&key)?;
+        if let Some(keys) = self.keys(deferred.sort) {
+            keys.remove(&deferred.from);
+        }
+        self.bytes -= deferred.length;
+        Some(deferred)
     }
 
     /// Adds an item behind everything else.
@@ -231,11 +325,10 @@ impl<T> Queue<T> {
         self.ready.shrink_to_fit();
         let mut taken = 0;
         while taken < LATE_BYTES && self.inactive.is_none() {
-            let Some((_, Deferred { sort, from, piece, length })) = self.late.pop_first() else { break };
-            if let Some(keys) = self.keys(sort) {
-                keys.remove(&from);
-            }
-            self.bytes -= length;
+            let first = self.late.keys().next().copied();
+            let Some(Deferred { piece, length, .. }) = first.and_then(|key| self.remove_key(key)) else {
+                break;
+            };
             taken += length;
             if !out(piece) {
                 return;
@@ -272,7 +365,7 @@ mod tests {
     type Texts = Queue<String>;
 
     fn push(queue: &mut Texts, entry: Entry<'_>, text: &str, pressed: bool) -> Option<usize> {
-        queue.push(entry, text.to_owned(), text.len(), pressed)
+        queue.push(entry, text.to_owned(), text.len(), pressed).map(|(_, length)| length)
     }
 
     fn taken(queue: &mut Texts) -> String {
@@ -341,7 +434,7 @@ mod tests {
         push(&mut queue, Entry::State("a"), "s1", false);
         push(&mut queue, Entry::Directed("b"), "b1", false);
         push(&mut queue, Entry::Directed("b"), "b2", false);
-        assert_eq!(queue.replaced_by(Entry::State("a")), 2);
+        assert_eq!(queue.replaced_by(Entry::State("a")), Some((&"s1".to_owned(), 2)));
         assert_eq!(
             push(&mut queue, Entry::State("a"), "s2!", false),
             Some(2),
@@ -374,6 +467,36 @@ mod tests {
         push(&mut queue, Entry::Stanza(Some("a")), "!", true);
         assert_eq!(taken(&mut queue), "a3!", "its connection is gone: as under pressure");
         assert_eq!(queue.bytes, 0);
+    }
+
+    #[test]
+    fn an_occupant_who_came_and_went_is_nothing_unless_the_client_has_seen_it() {
+        let mut queue = Texts::default();
+        push(&mut queue, Entry::Occupant("r/new", OccupantChange::Arrival), "1", true);
+        push(&mut queue, Entry::Occupant("r/new", OccupantChange::Update), "2", true);
+        assert_eq!(queue.cancel_arrival("r/new"), Some(("2".to_owned(), 1)));
+        push(&mut queue, Entry::Occupant("r/old", OccupantChange::Departure), "3", true);
+        push(&mut queue, Entry::Occupant("r/old", OccupantChange::Arrival), "4", true);
+        assert_eq!(queue.cancel_arrival("r/old"), None);
+        assert_eq!(taken(&mut queue), "4");
+    }
+
+    /// XEP-0045 §7.2.2, §7.6.
+    #[test]
+    fn events_of_occupants_stay_and_the_own_presence_is_last() {
+        for inactive in [None, Some(100)] {
+            let mut queue = Texts::default();
+            queue.set_inactive(inactive);
+            push(&mut queue, Entry::Occupant("r/b", OccupantChange::Departure), "1", true);
+            push(&mut queue, Entry::Occupant("r/a", OccupantChange::Arrival), "2", true);
+            push(&mut queue, Entry::OccupantEvent { from: "r/a", nickname: Some("b") }, "3", true);
+            push(&mut queue, Entry::Occupant("r/b", OccupantChange::Arrival), "4", true);
+            push(&mut queue, Entry::Occupant("r/a", OccupantChange::Arrival), "5", true);
+            push(&mut queue, Entry::Occupant("rr/a", OccupantChange::Arrival), "7", true);
+            queue.forget_inactive();
+            push(&mut queue, Entry::OwnOccupant("r/me"), "6", true);
+            assert_eq!(taken(&mut queue), "1234567");
+        }
     }
 
     #[test]

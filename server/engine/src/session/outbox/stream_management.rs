@@ -8,8 +8,10 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use althing_base::metrics::Waiting;
+use althing_base::runtime::wait;
 use althing_proto::stream::management;
-use althing_proto::stream::management::{Count, TooHigh};
+use althing_proto::stream::management::{Count, Request, TooHigh};
+use althing_proto::xml::Element;
 
 use super::queue::Queue;
 use super::{Entry, Full, Outbox, Piece, State, StoredAs};
@@ -117,10 +119,17 @@ impl Outbox {
         }
         for stanza in waiting {
             let length = self.framing.length(&stanza.bytes);
-            self.count(self.bytes.get() + length);
-            self.change(|queue| queue.push(Entry::Stanza(None), Piece::Stanza(stanza), length, false));
+            let is_backlog =
+                stanza.bytes.starts_with(b"<presence") && self.backlog.get() + length <= self.backlog_limit();
+            let (counter, piece) = match is_backlog {
+                true => (&self.backlog, Piece::Backlog(stanza)),
+                false => (&self.bytes, Piece::Stanza(stanza)),
+            };
+            counter.set(counter.get() + length);
+            self.change(|queue| queue.push(Entry::Stanza(None), piece, length, false));
         }
-        // This backlog is not the fault of the client, so it must not end the stream.
+        self.count(self.bytes.get());
+        // These stanzas are not the fault of the client, so they must not end the stream.
         let waiting = self.bytes.get();
         self.allowance.set(waiting.min(most_bytes.saturating_add(largest)));
         if waiting > self.limit.get() / 2 {
@@ -140,13 +149,11 @@ impl Outbox {
         let acknowledged = managed.sent.last();
         self.change(Queue::forget_inactive);
         while !self.queue.borrow().is_empty() {
-            self.change(|queue| {
-                queue.take(|piece| {
-                    if let Piece::Stanza(stanza) = piece {
-                        stanzas.push(stanza);
-                    }
-                    true
-                });
+            self.take_pieces(|piece| {
+                if let Piece::Stanza(stanza) | Piece::Backlog(stanza) = piece {
+                    stanzas.push(stanza);
+                }
+                true
             });
         }
         self.count(0);
@@ -192,6 +199,24 @@ impl Outbox {
             self.filled.notify_one();
         }
         Ok(Acknowledged { stanzas })
+    }
+
+    /// Processes `element` if it is a valid acknowledgement, and returns whether it was.
+    pub fn take_acknowledgement(&self, element: &Element) -> bool {
+        element.name() == "a"
+            && self.is_managed()
+            && matches!(Request::read(element), Some(Ok(Request::Answer { handled })) if self.acknowledged(handled).is_ok())
+    }
+
+    /// Waits until nothing more is written without an acknowledgement.
+    pub async fn stalled(&self) {
+        wait::until(&self.stalled, || self.managed.borrow().as_ref().is_some_and(Managed::is_full)).await;
+    }
+
+    /// The bytes that wait to be written or acknowledged, without the backlog.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.bytes.get() + self.managed.borrow().as_ref().map_or(0, |managed| managed.sent.bytes())
     }
 
     /// When the writer has to check the stream again, even if nothing is queued. The client has `ack_timeout` to acknowledge.
@@ -281,32 +306,33 @@ impl Outbox {
         // others.
         let is_open = self.state.get() == State::Open;
         if !(is_open && managed.is_full()) {
-            self.change(|queue| {
-                queue.take(|piece| {
-                    match piece {
-                        Piece::Stanza(stanza) => {
-                            self.framing.write(&stanza.bytes, out);
-                            if managed.counting {
-                                let length = stanza.bytes.len();
-                                managed.change(|sent| sent.push(stanza, length, now));
-                            }
-                        }
-                        Piece::Element(bytes) => self.framing.write(&bytes, out),
-                        Piece::Enabled(bytes) => {
-                            self.framing.write(&bytes, out);
-                            managed.counting = true;
-                        }
-                        Piece::Ready(bytes) => out.extend_from_slice(&bytes),
-                        Piece::Answer => {
-                            let answer = management::answer(managed.received.answer_request());
-                            let spare = self.answer_length().saturating_sub(self.framing.length(&answer));
-                            self.count(self.bytes.get().saturating_sub(spare));
-                            self.framing.write(&answer, out);
+            self.take_pieces(|piece| {
+                match piece {
+                    Piece::Stanza(stanza) | Piece::Backlog(stanza) => {
+                        self.framing.write(&stanza.bytes, out);
+                        if managed.counting {
+                            let length = stanza.bytes.len();
+                            managed.change(|sent| sent.push(stanza, length, now));
                         }
                     }
-                    !(is_open && managed.is_full())
-                });
+                    Piece::Element(bytes) => self.framing.write(&bytes, out),
+                    Piece::Enabled(bytes) => {
+                        self.framing.write(&bytes, out);
+                        managed.counting = true;
+                    }
+                    Piece::Ready(bytes) => out.extend_from_slice(&bytes),
+                    Piece::Answer => {
+                        let answer = management::answer(managed.received.answer_request());
+                        let spare = self.answer_length().saturating_sub(self.framing.length(&answer));
+                        self.count(self.bytes.get().saturating_sub(spare));
+                        self.framing.write(&answer, out);
+                    }
+                }
+                !(is_open && managed.is_full())
             });
+        }
+        if managed.is_full() {
+            self.stalled.notify_waiters();
         }
         let mut write = |element: &[u8]| {
             self.count(self.bytes.get() + self.framing.length(element));

@@ -78,6 +78,12 @@ impl SessionState {
         }
     }
 
+    /// Whether the client has sent available presence to this address.
+    #[must_use]
+    pub fn is_directed_to(&self, target: &Jid) -> bool {
+        self.directed.contains(target)
+    }
+
     /// Applies events of a room. Returns the stanzas for the client.
     pub fn apply_room_events(&mut self, publication: &Publication) -> Vec<Stanza> {
         let (room, mut state) = match self.rooms.joined.remove_entry(&publication.room) {

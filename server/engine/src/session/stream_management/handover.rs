@@ -22,6 +22,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::stream::management::{Count, TooHigh};
 use althing_proto::time::Timestamp;
 
+use crate::session::state::occupants::KnownOccupants;
 use crate::session::state::remote::Remote;
 
 /// How long the transfer of a session from another node may take. Longer than the timeout for a change of the route table.
@@ -160,6 +161,20 @@ pub struct LaterFields {
 /// The first protocol version with other servers, whose state is encoded after the rooms.
 const KNOWS_SERVERS: u16 = 4;
 
+/// The first protocol version with [`SleepFields`], which are encoded last.
+const KNOWS_SLEEP: u16 = 5;
+
+/// What a session needs to sleep. This type never changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SleepFields {
+    /// The longest wait that the client has asked for, in seconds.
+    pub client_max_s: Option<u64>,
+    /// How long the session has been without a connection, if it moves without its client.
+    pub waited: Option<Duration>,
+    /// The occupants of rooms that the client sees.
+    pub occupants: KnownOccupants,
+}
+
 /// A complete session on its way to another connection. The route table already names its new owner.
 ///
 /// The encoded fields never change, because nodes of different releases exchange them. An incompatible change needs another type,
@@ -198,6 +213,9 @@ pub struct TransferredSession {
     /// The device with tokens (XEP-0484) that the session belongs to.
     #[serde(skip)]
     pub device: Option<DeviceId>,
+    /// `None` if one of the two nodes runs 0.2.0 or 0.3.0.
+    #[serde(skip)]
+    pub sleep: Option<SleepFields>,
     /// The rest.
     pub carried: Carried,
 }
@@ -231,6 +249,7 @@ impl TransferredSession {
             remote: Remote::default(),
             queued: Vec::new(),
             device: None,
+            sleep: None,
             carried,
         }
     }
@@ -264,8 +283,12 @@ impl TransferredSession {
         bytes.extend(wire::encode(&self.more)?);
         bytes.extend(wire::encode(&self.rooms)?);
         let has_more = self.remote != Remote::default() || !self.queued.is_empty() || self.device.is_some();
-        if version >= KNOWS_SERVERS && has_more {
+        let sleep = self.sleep.as_ref().filter(|_| version >= KNOWS_SLEEP);
+        if version >= KNOWS_SERVERS && (has_more || sleep.is_some()) {
             bytes.extend(wire::encode(&(&self.remote, &self.queued, self.device))?);
+        }
+        if let Some(sleep) = sleep {
+            bytes.extend(wire::encode(sleep)?);
         }
         Ok(bytes.into())
     }
@@ -278,9 +301,10 @@ impl TransferredSession {
         let (handed, more) = wire::decode_first::<Self>(bytes)?;
         let (more, rooms) = if more.is_empty() { Default::default() } else { wire::decode_first(more)? };
         let (rooms, remote) = if rooms.is_empty() { Default::default() } else { wire::decode_first(rooms)? };
-        let (remote, queued, device): (Remote, Vec<Bytes>, Option<DeviceId>) =
-            if remote.is_empty() { Default::default() } else { wire::decode(remote)? };
-        Ok(TransferredSession { more, rooms, remote, queued, device, ..handed })
+        let ((remote, queued, device), sleep): ((Remote, Vec<Bytes>, Option<DeviceId>), _) =
+            if remote.is_empty() { Default::default() } else { wire::decode_first(remote)? };
+        let sleep = if sleep.is_empty() { None } else { Some(wire::decode(sleep)?) };
+        Ok(TransferredSession { more, rooms, remote, queued, device, sleep, ..handed })
     }
 }
 
@@ -293,6 +317,7 @@ pub fn presence(carried: Option<&Bytes>) -> Option<Stanza> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::session::state::occupants::OccupantHash;
 
     fn jid(text: &str) -> FullJid {
         FullJid::new(text).unwrap()
@@ -357,6 +382,14 @@ mod tests {
         let handed = TransferredSession { more: LaterFields { last: Some(300), interests }, ..back };
         let longer = handed.encode(3).unwrap();
         assert_eq!(longer.len(), wire::encode(&handed).unwrap().len() + 10, "the later fields, and no rooms");
-        assert_eq!(TransferredSession::decode(&longer), Ok(handed));
+        assert_eq!(TransferredSession::decode(&longer).as_ref(), Ok(&handed));
+        let mut occupants = KnownOccupants::default();
+        occupants.insert(OccupantHash { room: 1, nickname: 2 });
+        let sleep = SleepFields { client_max_s: Some(3), waited: Some(Duration::from_secs(4)), occupants };
+        let handed = TransferredSession { sleep: Some(sleep), ..handed };
+        assert_eq!(handed.encode(4).unwrap(), longer);
+        let longest = handed.encode(5).unwrap();
+        assert!(longest.ends_with(&[1, 3, 1, 4, 0, 1, 1, 1, 2, 1, 0]), "{longest:?}");
+        assert_eq!(TransferredSession::decode(&longest), Ok(handed));
     }
 }

@@ -286,6 +286,19 @@ pub async fn close(
 /// # Errors
 /// The error of the store.
 pub async fn sweep(node: &NodeContext, now: Timestamp, mine: impl Fn() -> bool) -> Result<(), StorageError> {
+    sweep_and_visit(node, now, mine, async |_| Ok(())).await
+}
+
+/// As [`sweep`], and first calls `visit` for each of these records.
+///
+/// # Errors
+/// The error of the store, or of `visit`.
+pub async fn sweep_and_visit(
+    node: &NodeContext,
+    now: Timestamp,
+    mine: impl Fn() -> bool,
+    mut visit: impl AsyncFnMut(&StreamRecord) -> Result<(), StorageError>,
+) -> Result<(), StorageError> {
     let mut after: Option<FullJid> = None;
     while mine() {
         let page = node.storage.ask(ListStreams { after: after.clone(), limit: u32::MAX }).await?;
@@ -298,9 +311,11 @@ pub async fn sweep(node: &NodeContext, now: Timestamp, mine: impl Fn() -> bool) 
         let is_gone = |record: &StreamRecord| {
             node.routes.locate(&record.key.jid).is_none_or(|route| route.index != record.bind)
         };
-        let gone = page.iter().filter(|record| is_gone(record));
-        let gone: Vec<_> =
-            gone.map(|record| StreamChange::GoneOf(record.key.clone(), record.bind, now)).collect();
+        let mut gone = Vec::new();
+        for record in page.iter().filter(|record| is_gone(record)) {
+            visit(record).await?;
+            gone.push(StreamChange::GoneOf(record.key.clone(), record.bind, now));
+        }
         if !gone.is_empty() {
             node.storage.run(ChangeStreams { changes: gone }).await?;
         }

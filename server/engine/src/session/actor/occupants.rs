@@ -1,0 +1,95 @@
+//! The presence and the history that rooms send to the client, from this server or another. `session/outbox.rs` keeps them apart
+//! from other stanzas.
+
+use std::vec::IntoIter;
+
+use actix::{Context, Handler};
+
+use althing_base::rules::copies::OtherReceivers;
+use althing_base::rules::occupant_presence::OccupantPresence;
+use althing_base::rules::room_events::Attendance;
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+
+use super::Session;
+use super::background::IncomingStanza;
+use crate::core::effect::{Effect, Later};
+use crate::routing::components::balance::stable_hash;
+use crate::session::handle::Occupants;
+use crate::session::outbox::{Entry, OccupantChange};
+use crate::session::state::occupants::OccupantHash;
+
+impl Handler<Occupants> for Session {
+    type Result = ();
+
+    fn handle(&mut self, Occupants(shared): Occupants, ctx: &mut Context<Self>) {
+        let presences = shared.lock().take().unwrap_or_default();
+        self.outbox.pressure().leave_occupant(presences.iter().map(|it| it.to_bytes().len()).sum());
+        self.receive_occupants(presences.into_iter(), ctx);
+    }
+}
+
+impl Session {
+    /// Processes presences one after another. If one has to wait, the others and the mailbox wait too.
+    fn receive_occupants(&mut self, mut presences: IntoIter<Stanza>, ctx: &mut Context<Self>) {
+        let incoming = |stanza| IncomingStanza { stanza, share: OtherReceivers::Alone };
+        if self.over().is_some() {
+            return presences.for_each(|presence| self.forward_or_reroute(incoming(presence)));
+        }
+        self.when_serving(ctx, move |session, ctx| {
+            while let Some(presence) = presences.next() {
+                if session.drop_unsolicited(&presence) {
+                    continue;
+                }
+                let Some(presence) = session.queue_behind_messages(incoming(presence), ctx) else { continue };
+                let effects = session.receive(presence);
+                if let Some(rest) = session.perform_all(effects) {
+                    let rest = vec![Effect::Later(Later(rest))];
+                    return session
+                        .perform_then(rest, ctx, |session, ctx| session.receive_occupants(presences, ctx));
+                }
+            }
+        });
+    }
+
+    /// Follows which occupants the client sees. Returns how the stanza is queued, if it is presence or history of a room.
+    pub(super) fn track_room_stanza<'a>(&mut self, stanza: &'a Stanza) -> Option<Entry<'a>> {
+        let sender = stanza.from()?;
+        let from = sender.as_str();
+        // Everybody can send stanzas that look like those of a room.
+        let is_attended = || self.state.attendance(&sender.to_bare()) != Attendance::Absent;
+        if stanza.kind() == Kind::Message(MessageType::Groupchat) {
+            return (stanza.element().has_child("delay", ns::DELAY) && is_attended())
+                .then_some(Entry::History(from));
+        }
+        let presence = OccupantPresence::of(stanza)?;
+        let (room, nickname) = from.split_once('/')?;
+        let occupant = OccupantHash { room: stable_hash(room), nickname: stable_hash(nickname) };
+        let entry = match presence {
+            OccupantPresence::Own { has_left } => {
+                if has_left {
+                    self.occupants.remove_room(occupant.room);
+                }
+                return Some(Entry::OwnOccupant(from));
+            }
+            _ if !is_attended() => return None,
+            // Some gateways leave the status code out.
+            OccupantPresence::Present if self.state.is_directed_to(sender) => {
+                return Some(Entry::OwnOccupant(from));
+            }
+            OccupantPresence::Present => {
+                let is_new = self.occupants.insert(occupant);
+                let change = if is_new { OccupantChange::Arrival } else { OccupantChange::Update };
+                return Some(Entry::Occupant(from, change));
+            }
+            OccupantPresence::Left { names_member: true } => Entry::Occupant(from, OccupantChange::Update),
+            OccupantPresence::Left { names_member: false } => {
+                Entry::Occupant(from, OccupantChange::Departure)
+            }
+            OccupantPresence::Removed => Entry::OccupantEvent { from, nickname: None },
+            OccupantPresence::Renamed(nickname) => Entry::OccupantEvent { from, nickname: Some(nickname) },
+        };
+        self.occupants.remove(occupant);
+        Some(entry)
+    }
+}

@@ -1,0 +1,160 @@
+//! The sessions of a node that have no connection: the memory that they may hold, and the notifications that wake their devices.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::warn;
+
+use althing_proto::jid::FullJid;
+use althing_storage::{StorageError, StreamRecord};
+
+use super::handle::EndReason;
+use super::state::sleep::Schedule;
+use super::stream_management::stream_records;
+use crate::core::context::NodeContext;
+
+/// A node wakes one device in this time. Each then needs a TLS handshake and a login.
+const WAKE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Interval between two checks of the memory, and of the nodes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between two searches for ended sessions, while no node is lost.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
+
+/// After the loss of a node, the clients that were connected have this long to come back by themselves.
+const SWEEP_DELAY: Duration = Duration::from_secs(3);
+
+/// What the sessions without a connection share.
+#[derive(Debug, Default)]
+pub struct Sleepers {
+    /// The time of the last waking, which can be in the future.
+    last_wake: Mutex<Option<Instant>>,
+    is_short_of_memory: AtomicBool,
+}
+
+impl NodeContext {
+    /// What the sessions without a connection share.
+    #[must_use]
+    pub fn sleepers(&self) -> &Sleepers {
+        self.state()
+    }
+}
+
+impl Sleepers {
+    /// Whether the presence that waits for sleeping clients has used up `push.sleep_bytes`.
+    #[must_use]
+    pub fn is_short_of_memory(&self) -> bool {
+        self.is_short_of_memory.load(Ordering::Relaxed)
+    }
+
+    fn next_turn(&self) -> Instant {
+        let (mut last, now) = (self.last_wake.lock(), Instant::now());
+        let turn = last.map_or(now, |last| now.max(last + WAKE_INTERVAL));
+        *last.insert(turn)
+    }
+}
+
+/// Whether a module can wake the device of this session.
+///
+/// # Errors
+/// The error of the store.
+pub async fn can_wake(node: &Arc<NodeContext>, jid: &FullJid) -> Result<bool, StorageError> {
+    for answer in node.modules.modules().filter_map(|module| module.can_wake(node, jid)) {
+        if answer.await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Wakes the device of this session when it is its turn.
+pub async fn wake(node: Arc<NodeContext>, jid: FullJid) {
+    sleep_until(node.sleepers().next_turn()).await;
+    node.modules.modules().for_each(|module| module.wake(&node, &jid));
+}
+
+/// Keeps the sessions without a connection within `push.sleep_bytes`. From three quarters on, it wakes the devices of the largest.
+/// Beyond the limit, it ends these sessions. Presence ends none: it only stops growing. Never returns.
+pub async fn keep_budget(node: Arc<NodeContext>) {
+    let mut woken = HashSet::new();
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let budget = node.config().push.sleep_bytes;
+        let sessions = node.sessions.all().into_iter().filter(|session| session.shown().is_detached());
+        let mut sessions: Vec<_> = sessions.map(|session| (session.pressure().held(), session)).collect();
+        let presence: usize = sessions.iter().map(|((_, presence), _)| presence).sum();
+        node.sleepers().is_short_of_memory.store(presence > budget, Ordering::Relaxed);
+        let mut total: usize = sessions.iter().map(|((bytes, _), _)| bytes).sum();
+        let (mut ended, wake_from) = (Vec::new(), budget - budget / 4);
+        if total > wake_from {
+            sessions.sort_unstable_by_key(|((bytes, _), _)| std::cmp::Reverse(*bytes));
+        }
+        woken.retain(|index| node.sessions.get(*index).is_some());
+        for ((bytes, _), session) in &sessions {
+            if total <= wake_from {
+                break;
+            }
+            if woken.insert(session.index) {
+                actix_rt::spawn(wake(Arc::clone(&node), session.jid.clone()));
+            }
+            if total > budget {
+                ended.push(session.end(EndReason::ClientGone));
+            }
+            total -= bytes;
+        }
+        if !ended.is_empty() {
+            warn!(
+                sessions = ended.len(),
+                "sessions without a connection end: they hold more than push.sleep_bytes"
+            );
+            // A session that is slow to end must not delay the next check.
+            let _ = tokio::time::timeout(CHECK_INTERVAL, join_all(ended)).await;
+        }
+    }
+}
+
+/// Wakes the devices whose session has ended without them, for example in a crash, and deletes old records of streams. The first
+/// node that is up does this: at once, after each loss of a node, and at intervals. Never returns.
+pub async fn wake_ended(node: Arc<NodeContext>) {
+    let is_responsible = || node.lease.holds() && node.routes.first_up() == Some(node.node_id);
+    let (mut swept_losses, mut due, mut woken) = (None, Instant::now(), HashSet::new());
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let losses = is_responsible().then(|| node.routes.losses());
+        if std::mem::replace(&mut swept_losses, losses) != losses {
+            due = Instant::now() + SWEEP_DELAY;
+        }
+        if losses.is_none() || Instant::now() < due {
+            continue;
+        }
+        // A record is found several times before it is deleted. Another node does not know these, and wakes their devices again.
+        let mut found = HashSet::new();
+        let wake_once = async |record: &StreamRecord| {
+            let (jid, hash) = (&record.key.jid, record.key.hash);
+            if !Schedule::is_record_of_sleeper(&node.config(), record.seconds)
+                || node.routes.locate(jid).is_some()
+            {
+                return Ok(());
+            }
+            if !woken.contains(&hash) && can_wake(&node, jid).await? {
+                wake(Arc::clone(&node), jid.clone()).await;
+            }
+            found.insert(hash);
+            Ok(())
+        };
+        match stream_records::sweep_and_visit(&node, node.now(), is_responsible, wake_once).await {
+            Ok(()) => (woken, due) = (found, Instant::now() + SWEEP_INTERVAL),
+            Err(error) => {
+                warn!(%error, "the search for ended sessions was cut off: it will be tried again");
+                woken.extend(found);
+                due = Instant::now() + SWEEP_DELAY;
+            }
+        }
+    }
+}

@@ -138,7 +138,7 @@ async fn deleted_bookmarks_do_not_come_back() {
     let delete = Request { packet: Packet::new(stanza, Pass::Account(owner())), ..request(&node, "set", "") };
     assert!(bookmarks::answer(&delete).await.is_ok());
     assert!(stored_list(&node).await.is_empty());
-    assert_eq!(ask(&node, "get", BOOKMARKS).await, Err(StanzaCondition::ItemNotFound));
+    assert!(ids(&ask(&node, "get", BOOKMARKS).await.unwrap()).is_empty());
 }
 
 /// XEP-0060 §7.1.5: the options are compared with what the owner has chosen, not with the limits of the server.

@@ -528,13 +528,13 @@ mod tests {
         assert!(wrong(&newer).unwrap().contains("has the layout 3, and this release"));
         assert!(wrong(&bytes[..60]).unwrap().contains("not copied to the end"));
         let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
-        let later = b"\0\0\0\x01Z\0\0\0\0";
+        let later = b"\0\0\0\x01\xf0\0\0\0\0";
         assert!(
             writer
                 .rows(later)
                 .unwrap_err()
                 .to_string()
-                .contains("a kind (0x5a) that this release does not know")
+                .contains("a kind (0xf0) that this release does not know")
         );
     }
 }

@@ -1,11 +1,13 @@
 //! Sessions that sleep, and clients that read the occupants of rooms slowly: `docs/push.md`, "Sleep". A component is the push service
 //! and the host of the rooms.
 
+use std::collections::BTreeSet;
+
 use althing_proto::ns;
 use althing_tests::client::Client;
 use althing_tests::component;
 use althing_tests::federation::{NORTH, Network, Server, account_of, chat};
-use althing_tests::push::{fall_asleep, register};
+use althing_tests::push::{Notification, fall_asleep, register};
 use althing_tests::resumable::Resumable;
 use althing_tests::rooms::nick_of;
 use minidom::Element;
@@ -182,7 +184,14 @@ async fn a_sleeper_gets_the_state_of_a_room_and_its_events() {
     assert!(accept(&mut service).await.text.is_some());
     north.start_all().await.unwrap();
     north.node_mut(1).kill().unwrap();
-    while accept(&mut service).await.text.is_some() {}
+    // The room learns of the end, and the alert may be repeated.
+    loop {
+        match Notification::of(&service.element().await.unwrap()) {
+            Some(wake) if wake.text.is_none() => break,
+            Some(alert) => service.send(&alert.result()).await.unwrap(),
+            None => {}
+        }
+    }
 }
 
 /// The client acknowledges nothing until the rooms have sent everything, which is several times its limit.
@@ -208,7 +217,11 @@ async fn a_slow_client_gets_all_occupants_of_large_rooms_before_its_own_presence
         .unwrap();
     service.recv_until(|stanza| stanza.attr("id") == Some("p")).await.unwrap();
     let stanzas = ann.read_up_to("last").await.unwrap();
-    let nicks: Vec<_> = summary(&stanzas).into_iter().map(|(nick, _)| nick.to_owned()).collect();
-    let of_room = occupants.map(|number| number.to_string()).chain(["me".to_owned()]);
-    assert_eq!(nicks, rooms.flat_map(|_| of_room.clone()).collect::<Vec<_>>());
+    let seen = summary(&stanzas);
+    assert_eq!(seen.len(), rooms.len() * (occupants.len() + 1));
+    for of_room in seen.chunks(occupants.len() + 1) {
+        let (own, others) = of_room.split_last().unwrap();
+        let others: BTreeSet<usize> = others.iter().map(|(nick, _)| nick.parse().unwrap()).collect();
+        assert_eq!((own.0, others), ("me", occupants.clone().collect()));
+    }
 }

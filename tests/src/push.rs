@@ -27,7 +27,9 @@ impl Notification {
         Notification::of(&iq).with_context(|| format!("this is no notification: {iq:?}"))
     }
 
-    fn of(iq: &Element) -> Option<Notification> {
+    /// `None` if the stanza is no notification.
+    #[must_use]
+    pub fn of(iq: &Element) -> Option<Notification> {
         let publish = iq.get_child("pubsub", ns::PUBSUB)?.get_child("publish", ns::PUBSUB)?;
         let form = publish.children().next()?.children().next()?.get_child("x", ns::DATA_FORMS)?;
         let body = form.children().find(|field| field.attr("var") == Some("last-message-body"));

@@ -99,6 +99,40 @@ async fn a_phone_is_woken_before_its_outbox_is_full() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_phone_is_woken_when_a_room_removes_it() {
+    let (_network, north, mut service) = start(1, "").await;
+    let mut ann = resumable_phone(&north, "ann").await;
+    let to = ann.client.jid().to_owned();
+    let of = |nick: &str, kind, content| occupant(&to, (0, nick), kind, content);
+    ask_to_enter(&mut ann, &mut service, 0).await;
+    drop(ann.client.take_socket());
+    wait_for_detached(&north, 1.0).await;
+    let renaming = of("old", GONE, "<item nick='new'/><status code='303'/>");
+    let removal = of("me", GONE, "<status code='110'/><status code='332'/>");
+    let stanzas = [renaming, of("new", "", ""), of("new", GONE, ""), removal, notice(&to, "last", 1)];
+    service.send(&stanzas.concat()).await.unwrap();
+    expect_wake(&mut service, "ann").await;
+    ann.resume(&north.endpoint(0)).await.unwrap();
+    assert_eq!(
+        summary(&ann.read_up_to("last").await.unwrap()),
+        [("old", false), ("new", false), ("me", false)]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unacknowledged_receipt_is_no_alert() {
+    let (_network, north, mut service) = start(1, "").await;
+    let (mut ann, mut bob) = (resumable_phone(&north, "ann").await, north.online(0, "bob").await.unwrap());
+    let receipt = "<received xmlns='urn:xmpp:receipts' id='1'/>";
+    bob.send(&format!("<message to='{}' type='chat' id='r'>{receipt}</message>", ann.client.jid()))
+        .await
+        .unwrap();
+    ann.message("r").await.unwrap();
+    drop(ann.client.take_socket());
+    expect_wake(&mut service, "ann").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_largest_sleeper_ends_if_the_node_is_short_of_memory() {
     let (_network, north, mut service) = start(1, "[push]\nsleep_bytes = 65536").await;
     let (mut ann, mut bob) = (resumable_phone(&north, "ann").await, resumable_phone(&north, "bob").await);

@@ -1,5 +1,6 @@
 //! Decisions without I/O, and the values that they work on: delivery, privacy, presence and the events of rooms.
 
+pub mod alerts;
 pub mod copies;
 pub mod delivery_rules;
 pub mod event_order;

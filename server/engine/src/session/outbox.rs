@@ -251,6 +251,14 @@ impl Outbox {
         let total = self.backlog.get() + length;
         match self.queue.borrow().replaced_by(entry) {
             Some((Piece::Backlog(_), freed)) => length <= freed || total - freed <= most,
+            // The client would show an occupant forever that it sees and that has left.
+            _ if matches!(
+                entry,
+                Entry::Occupant(_, OccupantChange::Departure) | Entry::OccupantEvent { .. }
+            ) =>
+            {
+                total <= most
+            }
             _ => total <= most && !self.is_backlog_frozen.get(),
         }
     }
@@ -315,7 +323,7 @@ impl Outbox {
         self.backlog.get()
     }
 
-    /// Sets whether the backlog takes only stanzas that replace others.
+    /// Sets whether the backlog takes only departures, events, and stanzas that replace others.
     pub fn freeze_backlog(&self, is_frozen: bool) {
         self.is_backlog_frozen.set(is_frozen);
     }
@@ -813,6 +821,9 @@ mod tests {
         assert_eq!(push(600, OccupantChange::Arrival), Err(Full));
         assert_eq!(push(601, OccupantChange::Departure), Ok(false));
         assert_eq!(push(599, OccupantChange::Departure), Ok(true));
+        outbox.freeze_backlog(true);
+        assert_eq!(push(599, OccupantChange::Arrival), Err(Full));
+        assert_eq!(push(602, OccupantChange::Departure), Ok(false));
         assert!(!outbox.pressure().is_congested());
         outbox.push(Entry::OwnOccupant("r/me"), bytes("!")).unwrap();
         let mut all = Vec::new();
@@ -822,7 +833,7 @@ mod tests {
             outbox.written(out.len());
             all.extend(out);
         }
-        assert_eq!((all.len(), outbox.pressure().waiting()), (600_001, 0));
+        assert_eq!((all.len(), outbox.pressure().waiting()), (601_001, 0));
     }
 
     #[actix_rt::test]

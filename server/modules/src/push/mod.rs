@@ -8,15 +8,13 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `alerts.rs` | PURE: which messages alert a user |
-//! | `room_texts.rs` | which texts of rooms do, by mentions and the user's setting (XEP-0492) |
+//! | `room_texts.rs` | which texts of rooms alert a user, by mentions and the user's setting (XEP-0492) |
 //! | `notify.rs` | sends notifications, and records their results |
 //! | `failures.rs` | PURE: when a failed one is repeated, and when its registration ends |
 //! | `owed.rs` | sends those that the store still has as owed |
 //! | `registrations.rs` | reads the registrations of an account |
 //! | `recent.rs` | remembers queries that have found nobody to notify |
 
-mod alerts;
 mod failures;
 mod notify;
 mod owed;
@@ -51,7 +49,7 @@ use super::{Feature, Module, Spec};
 use notify::Pushes;
 use registrations::{end_earlier_session, has_registered, settle};
 
-pub(crate) use alerts::is_alert;
+pub(crate) use althing_base::rules::alerts::is_alert;
 pub use owed::supervise;
 pub(crate) use room_texts::{AbsentDevices, Setting};
 

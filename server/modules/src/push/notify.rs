@@ -16,6 +16,7 @@ use tracing::{debug, warn};
 
 use althing_base::config;
 use althing_base::metrics::Pushed;
+use althing_base::rules::alerts::is_alert_for;
 use althing_base::rules::own_xml;
 use althing_engine::core::background::Job;
 use althing_engine::core::context::NodeContext;
@@ -35,7 +36,6 @@ use althing_storage::{
     PushServiceId, StorageError,
 };
 
-use super::alerts::is_alert_for;
 use super::failures::{add_failure, is_unknown_node};
 use super::recent::RecentKeys;
 use super::registrations::{Registered, Registrations, settle};

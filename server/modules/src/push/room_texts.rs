@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use percent_encoding::percent_decode_str;
 
+use althing_base::rules::alerts::{is_alert, is_encrypted};
 use althing_base::rules::own_xml;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::module::RoomText;
@@ -21,7 +22,6 @@ use althing_proto::stanza::Stanza;
 use althing_proto::xml::Element;
 use althing_storage::{ItemChoice, OweRoomPush, PushPosition, ReadItems, StorageError};
 
-use super::alerts::{is_alert, is_encrypted};
 use super::notify::{MessageSummary, Pushes, Services, notify_at, send, submit};
 use super::registrations::Registrations;
 use crate::pubsub::bookmarks::NODE as BOOKMARKS;
@@ -133,7 +133,8 @@ pub(super) fn notify_sleeper(node: &Arc<NodeContext>, text: &RoomText<'_>) {
     }
     let nick = nick.unwrap_or_default().to_owned();
     let sleeper = Sleeper { account: account.clone(), resource: resource.to_owned(), room: from.to_bare() };
-    if !node.state::<Pushes>().quiet.insert(&sleeper, Instant::now()) && !is_mention(message, account, &nick)
+    if !node.state::<Pushes>().quiet.insert(&sleeper, Instant::now())
+        && !Setting::OnMention.admits(message, account, &nick)
     {
         return;
     }

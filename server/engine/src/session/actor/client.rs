@@ -72,7 +72,7 @@ impl Session {
                 self.see(stanza);
             }
             Err(Full) if matches!(entry, Entry::Occupant(..) | Entry::OccupantEvent { .. }) => {
-                self.node.metrics.dropped(Dropped::OccupantsFull);
+                self.drop_occupant(entry);
             }
             Err(Full) => self.end_slow_client(),
         }

@@ -5,6 +5,7 @@ use std::vec::IntoIter;
 
 use actix::{Context, Handler};
 
+use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::occupant_presence::OccupantPresence;
 use althing_base::rules::room_events::Attendance;
@@ -63,12 +64,13 @@ impl Session {
                 .then_some(Entry::History(from));
         }
         let presence = OccupantPresence::of(stanza)?;
-        let (room, nickname) = from.split_once('/')?;
-        let occupant = OccupantHash { room: stable_hash(room), nickname: stable_hash(nickname) };
+        let occupant = hash_of(from)?;
         let entry = match presence {
             OccupantPresence::Own { has_left } => {
                 if has_left {
                     self.occupants.remove_room(occupant.room);
+                    // The room alerts of nothing more, until the client has entered again.
+                    self.wake_early();
                 }
                 return Some(Entry::OwnOccupant(from));
             }
@@ -82,14 +84,33 @@ impl Session {
                 let change = if is_new { OccupantChange::Arrival } else { OccupantChange::Update };
                 return Some(Entry::Occupant(from, change));
             }
-            OccupantPresence::Left { names_member: true } => Entry::Occupant(from, OccupantChange::Update),
-            OccupantPresence::Left { names_member: false } => {
+            OccupantPresence::Left { names_member: false } if self.occupants.may_contain(occupant) => {
                 Entry::Occupant(from, OccupantChange::Departure)
             }
+            OccupantPresence::Left { .. } => Entry::Occupant(from, OccupantChange::Update),
             OccupantPresence::Removed => Entry::OccupantEvent { from, nickname: None },
-            OccupantPresence::Renamed(nickname) => Entry::OccupantEvent { from, nickname: Some(nickname) },
+            OccupantPresence::Renamed(nickname) => {
+                // Some clients list the new nickname at once.
+                self.occupants.insert(OccupantHash { nickname: stable_hash(nickname), ..occupant });
+                Entry::OccupantEvent { from, nickname: Some(nickname) }
+            }
         };
         self.occupants.remove(occupant);
         Some(entry)
     }
+
+    /// Counts the presence of an occupant for which the outbox has no space.
+    pub(super) fn drop_occupant(&mut self, entry: Entry<'_>) {
+        self.node.metrics.dropped(Dropped::OccupantsFull);
+        if let Entry::Occupant(from, OccupantChange::Arrival) = entry
+            && let Some(occupant) = hash_of(from)
+        {
+            self.occupants.remove(occupant);
+        }
+    }
+}
+
+fn hash_of(occupant: &str) -> Option<OccupantHash> {
+    let (room, nickname) = occupant.split_once('/')?;
+    Some(OccupantHash { room: stable_hash(room), nickname: stable_hash(nickname) })
 }

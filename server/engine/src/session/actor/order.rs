@@ -230,7 +230,7 @@ impl Session {
         }
         let bytes = incoming.stanza.to_bytes().len();
         if self.order.buffer.unnumbered_len() >= MAX_QUEUED_STANZAS / 2 {
-            self.wake_before_overflow();
+            self.wake_early();
         }
         let is_full = self.order.buffer.unnumbered_len() >= MAX_QUEUED_STANZAS;
         // A client without a connection reads its stored messages only when it is back, which can take a day.

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use althing_base::metrics::Waiting;
+use althing_base::rules::alerts::is_alert_for;
 use althing_base::rules::copies::OtherReceivers;
 use althing_base::rules::delivery_rules::policy_of;
 use althing_base::rules::own_xml;
@@ -274,15 +275,20 @@ impl Session {
     /// Sends one push notification for the messages that the client may not have received. A phone that falls asleep leaves its
     /// connection open, so they were written before the loss was noticed.
     fn push_unacknowledged(&self) {
-        if self.outbox.has_unreceived() {
-            return self.announce_waiting(None);
-        }
+        let is_own_text = |message: &Stanza| {
+            let author = message.from().filter(|_| message.kind() == Kind::Message(MessageType::Groupchat));
+            author.is_some_and(|author| {
+                author.resource().map(|nick| nick.as_str()) == self.state.nick_in(&author.to_bare())
+            })
+        };
         let unacknowledged = self.outbox.unacknowledged_messages();
         let messages =
             unacknowledged.iter().filter_map(|bytes| notified_message(&own_xml::read_stanza(bytes)?));
-        if let Some(message) = messages.max_by_key(|message| message.element().has_child("body", ns::CLIENT))
-        {
-            self.announce_waiting(Some(&message));
+        let news = messages.filter(|message| !is_own_text(message));
+        match news.max_by_key(|message| is_alert_for(self.state.account(), message)) {
+            Some(message) => self.announce_waiting(Some(&message)),
+            None if self.outbox.has_unreceived() => self.announce_waiting(None),
+            None => {}
         }
     }
 
@@ -524,7 +530,11 @@ impl Handler<Prepare> for Session {
                 self.node.metrics.stream_error(error.condition);
                 self.outbox.detach(self.outbox.closing_bytes(Some(&error)));
             }
-            self.detach();
+            if !self.resumption.is_detached() {
+                // The client is back, so it needs no push notification.
+                self.outbox.detach(Bytes::new());
+                self.mark_detached(Duration::ZERO);
+            }
             // Ends the session if the client does not complete the resumption.
             self.expire_after(Duration::from_secs(ticket.seconds).max(HANDLED_TIMEOUT * 2), ctx);
             delivery_timeout = self.node.config().cluster.close() + DELIVERED_TIMEOUT;

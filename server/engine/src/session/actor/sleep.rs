@@ -24,7 +24,7 @@ pub(super) struct Sleep {
     since: Option<(Instant, Duration)>,
     /// The number of the current timer. An older one has no effect.
     timer: u64,
-    /// Whether the device was woken because much waits for it.
+    /// Whether the device was woken before its time.
     is_woken: bool,
 }
 
@@ -116,8 +116,8 @@ impl Session {
         actix_rt::spawn(sleepers::wake(Arc::clone(&self.node), self.state.jid().clone()));
     }
 
-    /// Wakes the device of a session without a connection, once, because not much more can wait for it.
-    pub(super) fn wake_before_overflow(&mut self) {
+    /// Wakes the device of a session without a connection, unless that was done already.
+    pub(super) fn wake_early(&mut self) {
         let is_due = self.resumption.is_detached() && !self.resumption.handing && !self.sleep.is_woken;
         if is_due && self.schedule().may_sleep() {
             self.sleep.is_woken = true;
@@ -133,7 +133,7 @@ impl Session {
         self.outbox.pressure().set_held(self.outbox.held_bytes(), self.outbox.backlog_bytes());
         self.outbox.freeze_backlog(self.node.sleepers().is_short_of_memory());
         if self.outbox.is_crowded() {
-            self.wake_before_overflow();
+            self.wake_early();
         }
     }
 }

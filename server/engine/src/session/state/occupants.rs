@@ -44,6 +44,13 @@ impl KnownOccupants {
         is_new
     }
 
+    /// Whether the client may see this occupant.
+    #[must_use]
+    pub fn may_contain(&self, occupant: OccupantHash) -> bool {
+        self.is_incomplete
+            || self.by_room.get(&occupant.room).is_some_and(|all| all.contains(&occupant.nickname))
+    }
+
     /// Removes an occupant.
     pub fn remove(&mut self, occupant: OccupantHash) {
         let Some(nicknames) = self.by_room.get_mut(&occupant.room) else { return };

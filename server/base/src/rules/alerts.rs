@@ -31,12 +31,14 @@ const ALERTS: [(&str, &str); 4] = [
 const OMEMO: [&str; 2] = ["eu.siacs.conversations.axolotl", "urn:xmpp:omemo:2"];
 
 /// Whether a message to `account` alerts it. Its own messages, from another device, do not.
-pub(super) fn is_alert_for(account: &BareJid, message: &Stanza) -> bool {
+#[must_use]
+pub fn is_alert_for(account: &BareJid, message: &Stanza) -> bool {
     is_alert(message.element()) && message.from().is_none_or(|from| from.to_bare() != *account)
 }
 
 /// Whether a message has something new to read or to answer.
-pub(crate) fn is_alert(message: &Element) -> bool {
+#[must_use]
+pub fn is_alert(message: &Element) -> bool {
     let has_any = |children: &[(&str, &str)]| children.iter().any(|(name, ns)| message.has_child(name, *ns));
     // Without a payload, the message only carries keys, whatever its text says.
     let has_only_keys = omemo(message).is_some_and(|omemo| omemo.children().all(|it| it.name() != "payload"));
@@ -50,7 +52,8 @@ pub(crate) fn is_alert(message: &Element) -> bool {
 }
 
 /// Whether the server cannot read the message (XEP-0380, XEP-0384).
-pub(super) fn is_encrypted(message: &Element) -> bool {
+#[must_use]
+pub fn is_encrypted(message: &Element) -> bool {
     message.has_child("encryption", "urn:xmpp:eme:0") || omemo(message).is_some()
 }
 

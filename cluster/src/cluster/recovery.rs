@@ -26,7 +26,7 @@ use crate::{blocking, wire};
 
 const FILE: &str = "recovery";
 
-/// What a recovery on this node would continue with.
+/// The data and the members that a recovery on this node would start from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoverySurvey {
     /// The index of the last entry in this node's log of `store`.
@@ -42,11 +42,11 @@ pub struct RecoverySurvey {
 pub struct SurveyedMember {
     /// Its name.
     pub name: String,
-    /// What is left of it.
+    /// The state of its data.
     pub remains: Remains,
 }
 
-/// What is left of a member.
+/// The state of a member's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Remains {

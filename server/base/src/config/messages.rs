@@ -139,7 +139,7 @@ section! {
         /// Whether a notification contains the text of the last message. Third parties can read it. If not, it says "New message".
         body: bool = false;
         /// Seconds for which a session with a push service waits for its client, in place of `limits.resume_s`. The device is
-        /// woken before the end. 0: such a session waits like all others, and its device is not woken.
+        /// woken before the end. 0: such a session waits like all others.
         sleep_s: u64 = 86_400, in 0..=2592000;
         /// Bytes of stanzas that can wait for all clients of a node that have no connection. Near this limit, the devices with the
         /// most are woken, and above it their sessions end. Presence has the same amount in addition.

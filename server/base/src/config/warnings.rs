@@ -30,7 +30,7 @@ impl Config {
         found
     }
 
-    /// What clients can no longer use for their logins if this configuration replaces `before`.
+    /// Warns of the login methods that clients lose if this configuration replaces `before`.
     #[must_use]
     pub fn weaker_logins_than(&self, before: &Config) -> Vec<Finding> {
         let mut found = Vec::new();

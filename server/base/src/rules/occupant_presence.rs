@@ -13,7 +13,7 @@ const REMOVALS: [&str; 5] = ["301", "307", "321", "322", "332"];
 /// §15.6.2: the occupant has left because of an error. Some servers add the code of a kick.
 const ERROR: &str = "333";
 
-/// What a presence of an occupant says.
+/// The meaning of an occupant's presence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OccupantPresence<'a> {
     /// Another occupant is in the room. Only its latest presence is needed.

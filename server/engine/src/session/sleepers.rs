@@ -30,7 +30,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 /// After the loss of a node, the clients that were connected have this long to come back by themselves.
 const SWEEP_DELAY: Duration = Duration::from_secs(3);
 
-/// What the sessions without a connection share.
+/// The pace of wake-up notifications and the memory state, for the node's sessions without a connection.
 #[derive(Debug, Default)]
 pub struct Sleepers {
     /// The time of the last waking, which can be in the future.
@@ -39,7 +39,7 @@ pub struct Sleepers {
 }
 
 impl NodeContext {
-    /// What the sessions without a connection share.
+    /// The pace of wake-up notifications and the memory state, for the node's sessions without a connection.
     #[must_use]
     pub fn sleepers(&self) -> &Sleepers {
         self.state()

@@ -15,7 +15,7 @@ use crate::session::state::sleep::{Schedule, Step};
 /// Delay before the store is asked again whether the device can be woken.
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// What a session knows of the absence of its client.
+/// The times and the timer of a session that waits to be resumed.
 #[derive(Default)]
 pub(super) struct Sleep {
     /// The longest wait that the client has asked for, in seconds.

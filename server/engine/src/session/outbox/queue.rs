@@ -41,7 +41,7 @@ pub enum Entry<'a> {
     History(&'a str),
 }
 
-/// What the presence of an occupant changes for the client.
+/// The effect of a presence on the client's list of occupants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OccupantChange {
     /// The client does not see the occupant yet.

@@ -22,7 +22,7 @@ pub struct Schedule {
     sleep: Option<Duration>,
 }
 
-/// What a session without a connection does.
+/// The next action of a session without a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// It waits on.
@@ -65,7 +65,7 @@ impl Schedule {
         self.sleep.map(|sleep| sleep - WAKE_TIME.min(sleep / 2))
     }
 
-    /// What the session does after it has `waited`.
+    /// The action that is due after `waited`.
     #[must_use]
     pub fn step(self, waited: Duration, can_wake: bool) -> Step {
         if waited >= self.sleep.filter(|_| can_wake).unwrap_or(self.resume) {

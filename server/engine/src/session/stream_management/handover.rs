@@ -164,7 +164,7 @@ const KNOWS_SERVERS: u16 = 4;
 /// The first protocol version with [`SleepFields`], which are encoded last.
 const KNOWS_SLEEP: u16 = 5;
 
-/// What a session needs to sleep. This type never changes.
+/// The state of a sleeping session in a transfer. This type never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SleepFields {
     /// The longest wait that the client has asked for, in seconds.

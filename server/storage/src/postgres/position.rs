@@ -34,7 +34,10 @@ impl PositionFile {
     /// The last batch that this node has noted for this owner. A power cut can leave none.
     pub(super) fn read(&self, identity: Identity) -> Option<i64> {
         let mut line = [0; MAX_BYTES];
-        let length = self.file.read_at(&mut line, 0).ok()?;
+        let length = self.file.read_at(&mut line, 0).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the last commit: a database that has gone back is not noticed");
+            0
+        });
         std::str::from_utf8(&line[..length]).ok()?.strip_prefix(&prefix(identity))?.trim_end().parse().ok()
     }
 

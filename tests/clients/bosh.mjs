@@ -6,7 +6,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import https from "node:https";
-import { pipeline } from "node:stream";
+import { buffer } from "node:stream/consumers";
 import { Browser } from "./browser.mjs";
 import { DOMAIN, XmppJs, befriend, domainIsAt } from "./person.mjs";
 
@@ -18,7 +18,7 @@ if (words.length !== 4) {
 const nodes = JSON.parse(json);
 const { webTls, certificate, key } = nodes[0];
 const MESSAGES = 10;
-/** The node and the status of each answer to a POST. */
+/** The node, the status, the `rid` and the text of each answer to a POST. */
 const answers = [];
 let failed = false;
 
@@ -34,10 +34,13 @@ const proxy = https.createServer({ cert: readFileSync(certificate), key: readFil
   turns[method] = (turns[method] ?? 0) + 1;
   const node = nodes[turns[method] % nodes.length];
   const target = { host: node.address, port: node.webTls, servername: DOMAIN, method, path, headers };
-  const forwarded = https.request(target, (answer) => {
-    if (method === "POST") answers.push({ node: node.name, status: answer.statusCode });
-    response.writeHead(answer.statusCode, answer.headers);
-    pipeline(answer, response, () => {});
+  let sent = "";
+  request.on("data", (chunk) => (sent += chunk));
+  const forwarded = https.request(target, async (answer) => {
+    const body = await buffer(answer);
+    const rid = Number(sent.match(/ rid=.(\d+)/)?.[1]);
+    if (method === "POST") answers.push({ node: node.name, status: answer.statusCode, rid, text: String(body) });
+    response.writeHead(answer.statusCode, answer.headers).end(body);
   });
   forwarded.on("error", fail);
   request.pipe(forwarded);
@@ -62,7 +65,11 @@ try {
   for (const body of texts) await friend.send("message", { to: jid, type: "chat" }, { body });
   const shown = page.locator(".chat-msg__text", { hasText: "number" });
   await shown.nth(MESSAGES - 1).waitFor();
-  assert.deepEqual(await shown.allInnerTexts(), texts);
+  // An answer can overtake one that goes through another node. XEP-0124 §14.2 has the client restore the order of the requests,
+  // but Strophe.js takes answers as they arrive. So the order is checked on the wire. A repeated request counts once.
+  const byRid = new Map([...answers].sort((one, other) => one.rid - other.rid).map(({ rid, text }) => [rid, text]));
+  assert.deepEqual([...byRid.values()].join("").match(/number \d/g), texts);
+  assert.deepEqual((await shown.allInnerTexts()).sort(), texts);
   await page.screenshot({ path: screenshot });
 
   assert.deepEqual(browser.sockets, []);
@@ -72,8 +79,8 @@ try {
   await friend.presence(jid, "unavailable");
   await friend.leave();
 } catch (error) {
-  fail(error);
   console.error(await browser.report(screenshot));
+  fail(error);
 }
 await browser.end();
 if (!failed) console.log(`Converse by BOSH: login, contact and messages are fine, in ${answers.length} requests to the nodes in turn`);

@@ -604,6 +604,25 @@ tests:
               summary: "1% of the logins to althing take more than 2.5 s"
               runbook: deploy/alerts/README.md#althingsessionsetupslow
 
+  - name: "AlthingMessagesSlow: half of the messages are late on one node, and few on the other"
+    interval: 1m
+    input_series:
+      - { series: 'althing_message_wait_seconds_bucket{job="althing",namespace="chat",instance="a",le="0.5"}', values: '0+30x60' }
+      - { series: 'althing_message_wait_seconds_bucket{job="althing",namespace="chat",instance="a",le="2.5"}', values: '0+60x60' }
+      - { series: 'althing_message_wait_seconds_bucket{job="althing",namespace="chat",instance="a",le="+Inf"}', values: '0+60x60' }
+      - { series: 'althing_message_wait_seconds_bucket{job="althing",namespace="chat",instance="b",le="0.5"}', values: '0+58x60' }
+      - { series: 'althing_message_wait_seconds_bucket{job="althing",namespace="chat",instance="b",le="2.5"}', values: '0+60x60' }
+      - { series: 'althing_message_wait_seconds_bucket{job="althing",namespace="chat",instance="b",le="+Inf"}', values: '0+60x60' }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: AlthingMessagesSlow, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: AlthingMessagesSlow
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "10% of the messages of ordinary users on a wait more than 0.5 s"
+              runbook: deploy/alerts/README.md#althingmessagesslow
+
   - name: "AlthingConnectionChurn: a thousand connections, two hundred new ones a second"
     interval: 1m
     input_series:

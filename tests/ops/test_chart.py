@@ -338,7 +338,7 @@ def test_single_node_needs_one_small_node_and_no_load_balancer():
 
 def test_extra_configuration_arrives_with_its_types_and_restarts_the_pods(default):
     extra = {
-        "limits": {"connections": 2000000},
+        "limits": {"account_bytes_per_second": 0, "account_stanzas_per_second": 0, "connections": 2000000},
         "cluster": {"balance": False},
         "components": {"external": [{"domain": "bot.example.org", "name": 'A "bot" <ü>', "upload": True}]},
     }

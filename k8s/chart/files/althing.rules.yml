@@ -326,6 +326,17 @@ groups:
         annotations:
           summary: "1% of the logins to {{ $labels.job }} take more than 2.5 s"
           runbook: deploy/alerts/README.md#althingsessionsetupslow
+      - alert: AlthingMessagesSlow
+        # The start of a node does not count, as in AlthingRaftProposalSlow.
+        expr: >-
+          histogram_quantile(0.9, sum by (instance, job, namespace, le)
+          (rate(althing_message_wait_seconds_bucket{job!=""}[5m]))) > 0.5
+          unless on (job, namespace) instance:althing:uptime_seconds{job!=""} < 360
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "10% of the messages of ordinary users on {{ $labels.instance }} wait more than 0.5 s"
+          runbook: deploy/alerts/README.md#althingmessagesslow
       - alert: AlthingConnectionChurn
         expr: >-
           sum by (job, namespace) (rate(althing_connections_accepted_total{job!=""}[5m])) / sum by (job, namespace)

@@ -36,9 +36,11 @@ federation:
 {{- end }}
 log:
   format: json
-{{- if not .Values.resources }}
-# Half of the default memory.
 limits:
+  account_stanzas_per_second: 100
+  account_bytes_per_second: 131072
+{{- if not .Values.resources }}
+  # Half of the default memory.
   connections: {{ ternary 10000 20000 .Values.singleNode }}
 {{- if not .Values.singleNode }}
 # A quarter of it.

@@ -40,6 +40,7 @@ use crate::routing::servers::incoming::IncomingStreams;
 use crate::routing::servers::senders::Senders;
 use crate::routing::servers::sending::PairQueues;
 use crate::routing::servers::strangers::Strangers;
+use crate::session::account_rates::AccountRates;
 use crate::session::admission::Admission;
 use crate::session::bans::Bans;
 use crate::session::handle::SessionRegistry;
@@ -115,6 +116,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(InboxChecks::default());
     let limits = &config.limits;
     state.add(Admission::new(limits.binds_at_once, limits.binds_waiting, metrics.turns.binds_waiting()));
+    state.add(AccountRates::default());
     state.add(Bans::default());
     state.add(LastLogins::default());
     state.add(AnonymousLogins::default());

@@ -1,4 +1,4 @@
-//! `althing stats`: shows statistics of all nodes.
+//! `althing stats`: shows statistics of all nodes, or the accounts that send most to one node.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use anyhow::bail;
 use clap::Args;
 
 use althing_modules::FIGURES_NOT_ADDED;
-use althing_node::admin::protocol::{Answer, NodeStatistics, Request, StatisticsReport};
+use althing_node::admin::protocol::{Answer, NodeStatistics, Request, StatisticsReport, TopAccountsReport};
 
 use super::console::Format;
 use super::table::table;
@@ -18,6 +18,9 @@ pub(super) struct StatsArgs {
     /// Show the figures of all modules and components too
     #[arg(long)]
     all: bool,
+    /// Show the accounts that send most to this node now
+    #[arg(long, conflicts_with = "all")]
+    top: bool,
     #[command(flatten)]
     node_options: NodeOptions,
     #[command(flatten)]
@@ -26,12 +29,22 @@ pub(super) struct StatsArgs {
 
 pub(super) fn stats(args: &StatsArgs) -> anyhow::Result<()> {
     actix_rt::System::new().block_on(async {
-        let Answer::Statistics(report) = args.node_options.connect().await?.ask(&Request::Statistics).await?
-        else {
-            bail!(OTHER_ANSWER);
-        };
-        args.format.print(&report, || text(&report, args.all))
+        let request = if args.top { Request::TopAccounts } else { Request::Statistics };
+        match args.node_options.connect().await?.ask(&request).await? {
+            Answer::Statistics(report) => args.format.print(&report, || text(&report, args.all)),
+            Answer::TopAccounts(report) => args.format.print(&report, || top_text(&report)),
+            _ => bail!(OTHER_ANSWER),
+        }
     })
+}
+
+fn top_text(report: &TopAccountsReport) -> String {
+    let rows = report.accounts.iter().map(|it| {
+        let slowed = if it.slowed { "yes" } else { "no" }.to_owned();
+        vec![it.account.clone(), it.stanzas_per_second.to_string(), it.bytes_per_second.to_string(), slowed]
+    });
+    let rows = table(&["ACCOUNT", "STANZAS/S", "BYTES/S", "SLOWED"], rows);
+    format!("Accounts that send most to {}. Other nodes are not included.\n{rows}", report.node)
 }
 
 /// The rows without `--all`: the label, and the name in the statistics of a node.

@@ -56,6 +56,15 @@ section! {
         mailbox_bytes: usize = 1_048_576, in 65536..=1073741824;
         /// Maximum number of sessions of an account. Further ones are refused with `resource-constraint`.
         sessions_per_account: usize = 100, in 1..=100000;
+        /// Stanzas per second that a node reads from all sessions of an account together. A faster account is slowed down;
+        /// nothing is refused. 0: no limit.
+        account_stanzas_per_second: u64 = 0, in 0..=1000000;
+        /// Bytes per second that a node reads from all sessions of an account together. A faster account is slowed down;
+        /// nothing is refused. 0: no limit.
+        account_bytes_per_second: u64 = 0, in 0..=1073741824;
+        /// After a quiet time, an account can send at once what `account_stanzas_per_second` and `account_bytes_per_second`
+        /// permit in this many seconds.
+        account_burst_s: u64 = 60, in 1..=3600;
         /// Resources that are bound at the same time. Further clients wait, so that many simultaneous logins do not delay
         /// connected users.
         binds_at_once: usize = 64, in 1..=100000;

@@ -11,6 +11,7 @@ use super::labels::{Counters, StoreResult};
 #[derive(Debug, Clone)]
 pub struct StoredMessageMetrics {
     duration: Histogram,
+    wait: Histogram,
     results: Counters<StoreResult>,
     received: IntCounter,
 }
@@ -19,6 +20,7 @@ impl StoredMessageMetrics {
     pub(super) fn new(make: &MetricFactory<'_>) -> Result<Self> {
         Ok(StoredMessageMetrics {
             duration: make.histogram("althing_keep_duration_seconds")?,
+            wait: make.histogram("althing_message_wait_seconds")?,
             results: make.by_label("althing_keeps_total")?,
             received: make.counter("althing_messages_settled_total")?,
         })
@@ -30,6 +32,12 @@ impl StoredMessageMetrics {
         if result == StoreResult::Stored {
             self.duration.observe(after.as_secs_f64());
         }
+    }
+
+    /// Records the time from the routing of a message to its commit. Only for a message whose account had no other one waiting or
+    /// being stored, so that accounts that flood do not distort the figure.
+    pub fn record_wait(&self, wait: Duration) {
+        self.wait.observe(wait.as_secs_f64());
     }
 
     /// Counts messages that have been received and are no longer pending in the store.

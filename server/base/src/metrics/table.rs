@@ -296,6 +296,11 @@ pub const METRICS: &[Metric] = &[
         "Clients that have logged in and wait to bind a resource, because `limits.binds_at_once` is reached.",
     ),
     counter("althing_binds_refused_total", &["reason"], "Resource bindings that were refused."),
+    counter(
+        "althing_account_pauses_total",
+        &[],
+        "Pauses of client connections because of `limits.account_stanzas_per_second` or `limits.account_bytes_per_second`.",
+    ),
     gauge(
         "althing_turns_waiting",
         &[],
@@ -351,6 +356,12 @@ pub const METRICS: &[Metric] = &[
         HANDLING,
         &[],
         "Time from the arrival of a message until it is committed; with `durability = commit`, its acknowledgement waits for this.",
+    ),
+    histogram(
+        "althing_message_wait_seconds",
+        HANDLING,
+        &[],
+        "Time from the routing of a message until it is committed, if its account had no other message waiting or being stored: the wait of ordinary users.",
     ),
     counter("althing_keeps_total", &["result"], "Messages that had to be stored, by the result."),
     counter(

@@ -1,19 +1,20 @@
-//! Metrics of the throttle for many logins at once.
+//! Metrics of the throttle for many logins at once, and of the rate limit of accounts.
 
 use std::time::Duration;
 
-use prometheus::{Histogram, IntGauge, Result};
+use prometheus::{Histogram, IntCounter, IntGauge, Result};
 
 use super::labels::{BindRefused, Counters};
 use super::{MetricFactory, Waiting};
 
-/// Metrics of the throttle that is used when many clients connect or disconnect at once.
+/// Metrics of the throttle that is used when many clients connect or disconnect at once, and of the rate limit of accounts.
 #[derive(Debug, Clone)]
 pub struct ThrottleMetrics {
     waiting: IntGauge,
     wait: Histogram,
     binds_waiting: IntGauge,
     binds_refused: Counters<BindRefused>,
+    account_pauses: IntCounter,
 }
 
 impl ThrottleMetrics {
@@ -23,6 +24,7 @@ impl ThrottleMetrics {
             wait: make.histogram("althing_turn_wait_seconds")?,
             binds_waiting: make.gauge("althing_binds_waiting")?,
             binds_refused: make.by_label("althing_binds_refused_total")?,
+            account_pauses: make.counter("althing_account_pauses_total")?,
         })
     }
 
@@ -50,6 +52,11 @@ impl ThrottleMetrics {
     /// Counts a resource that was not bound.
     pub fn bind_refused(&self, reason: BindRefused) {
         self.binds_refused.inc(reason);
+    }
+
+    /// Counts a pause of a connection whose account is above its rate limit.
+    pub fn count_account_pause(&self) {
+        self.account_pauses.inc();
     }
 
     /// Metrics that are not exported.

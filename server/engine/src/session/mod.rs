@@ -11,6 +11,7 @@
 //!
 //! The files of the first three rows are a part of the layer `core`: the pipeline and routing use them. The others use routing.
 
+pub mod account_rates;
 pub mod actor;
 pub mod admission;
 pub mod announcements;

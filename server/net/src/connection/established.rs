@@ -8,11 +8,13 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_rt::task::JoinHandle;
 use bytes::BytesMut;
 use minidom::Element;
 use tokio::io::ReadHalf;
+use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
 use althing_base::runtime::connections::ByAddress;
@@ -20,6 +22,7 @@ use althing_base::runtime::throttle::BurstThrottle;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::effects_after_close;
 use althing_engine::routing;
+use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates, Volume};
 use althing_engine::session::handle::{EndReason, Progress, SessionHandle, Work};
 use althing_engine::session::outbox::Outbox;
 use althing_proto::stream::{Action, Input, StreamMachine};
@@ -31,6 +34,8 @@ use crate::socket::{Socket, linger};
 
 /// While the session waits, at most this many bytes are read from the client to find its acknowledgements.
 const MAX_READ_AHEAD_BYTES: usize = 256 * 1024;
+/// Interval of the checks during a pause. It is shorter than any `limits.ack_timeout_s`.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A connection with a session. The fields that [`Connection`] has too are explained there.
 pub(super) struct Established {
@@ -46,6 +51,9 @@ pub(super) struct Established {
     elements: VecDeque<Element>,
     /// Actions for what was read while the session waited.
     read_ahead: Vec<Action>,
+    rate: Arc<AccountRate>,
+    /// Bytes that were read, and are not counted in `rate` yet.
+    uncharged_bytes: usize,
     in_order: bool,
     kept: Vec<u8>,
     _by_address: Option<ByAddress>,
@@ -63,6 +71,7 @@ impl Established {
         };
         let silence = Silence::new(&node.config().limits);
         early.iter().for_each(|element| log_arrival(element, &session));
+        let rate = node.state::<AccountRates>().register(session.jid.to_bare(), Instant::now());
         Box::new(Established {
             node,
             session,
@@ -74,6 +83,8 @@ impl Established {
             silence,
             elements: early,
             read_ahead: Vec::new(),
+            rate,
+            uncharged_bytes: 0,
             in_order,
             kept,
             _by_address: by_address,
@@ -82,7 +93,7 @@ impl Established {
 
     /// Serves the stream to its end.
     pub(super) async fn run(mut self: Box<Self>) {
-        while self.elements.is_empty() || self.pass_elements().await {
+        while (self.elements.is_empty() && self.uncharged_bytes == 0) || self.pass_elements().await {
             let Some(actions) = self.next_actions().await else { break };
             let mut closing_bytes = self.perform(actions);
             if self.machine.is_ended() {
@@ -102,32 +113,77 @@ impl Established {
         Box::pin(self.finish()).await;
     }
 
-    /// Lets the session process the elements. Returns `false` if it has ended.
+    /// Lets the session process the elements, as fast as the rate limit of the account permits. Returns `false` if the session or
+    /// the stream has ended.
     async fn pass_elements(&mut self) -> bool {
         Box::pin(async {
             let mut elements = std::mem::take(&mut self.elements);
+            let has_only_bytes = elements.is_empty() && !self.machine.is_ended();
             if self.node.lease.holds() {
                 elements.retain(|element| !self.outbox.take_acknowledgement(element));
             }
             let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
-            tokio::select! {
-                biased;
-                is_alive = advance(&node, &session, Work { elements, ..Work::default() }) => is_alive,
-                never = self.read_acknowledgements() => match never {},
+            let mut received = Volume {
+                stanzas: elements.iter().filter(|element| is_stanza(element)).count() as u64,
+                bytes: std::mem::take(&mut self.uncharged_bytes) as u64,
+            };
+            loop {
+                let limit = AccountLimit::of(&node.config().limits);
+                let grant = self.rate.charge(received, limit, Instant::now());
+                received = Volume { stanzas: received.stanzas - grant.stanzas, bytes: 0 };
+                if let Some(until) = grant.pause_until
+                    && !Box::pin(self.pause(until, limit)).await
+                {
+                    return false;
+                }
+                if has_only_bytes {
+                    return true;
+                }
+                let work = Work { elements: take_stanzas(&mut elements, grant.stanzas), ..Work::default() };
+                let is_alive = tokio::select! {
+                    biased;
+                    is_alive = advance(&node, &session, work) => is_alive,
+                    never = self.read_acknowledgements() => match never {},
+                };
+                if !is_alive || elements.is_empty() {
+                    return is_alive;
+                }
             }
         })
         .await
     }
 
+    /// Waits until the given time, or until a reload changes `limit`. Returns `false` if the stream has ended. The remaining
+    /// stanzas then count as unread: they are not acknowledged, so a client that resumes sends them again (XEP-0198 §5).
+    async fn pause(&mut self, until: Instant, limit: AccountLimit) -> bool {
+        self.node.metrics.turns.count_account_pause();
+        let outbox = Rc::clone(&self.outbox);
+        loop {
+            // The answers of the client may be behind the stanzas that wait.
+            outbox.restart_timeout();
+            self.silence.note_activity();
+            let now = Instant::now();
+            if now >= until || limit != AccountLimit::of(&self.node.config().limits) {
+                return true;
+            }
+            tokio::select! {
+                biased;
+                () = outbox.ended() => return false,
+                () = sleep_until(until.min(now + PAUSE_CHECK_INTERVAL)) => {}
+                never = self.read_acknowledgements() => match never {},
+            }
+        }
+    }
+
     /// Reads on whenever the outbox needs an acknowledgement (XEP-0198). A session that waits until its client has read enough
     /// would otherwise wait forever, because the acknowledgement is behind the stanza that waits. Cancel safe.
     async fn read_acknowledgements(&mut self) -> Infallible {
-        let Established { node, machine, reader, outbox, silence, kept, read_ahead, .. } = self;
-        let mut bytes = 0;
-        while bytes < MAX_READ_AHEAD_BYTES && !machine.is_ended() {
+        let Established { node, machine, reader, outbox, silence, kept, read_ahead, uncharged_bytes, .. } =
+            self;
+        while *uncharged_bytes < MAX_READ_AHEAD_BYTES && !machine.is_ended() {
             outbox.stalled().await;
             let Ok(count @ 1..) = read(node, reader, machine, kept, read_ahead).await else { break };
-            bytes += count;
+            *uncharged_bytes += count;
             silence.note_activity();
             read_ahead
                 .retain(|it| !matches!(it, Action::Element(element) if outbox.take_acknowledgement(element)));
@@ -140,7 +196,7 @@ impl Established {
         if !self.read_ahead.is_empty() {
             return Some(std::mem::take(&mut self.read_ahead));
         }
-        let Established { node, session, machine, reader, outbox, silence, kept, .. } = self;
+        let Established { node, session, machine, reader, outbox, silence, kept, uncharged_bytes, .. } = self;
         let mut actions = Vec::new();
         tokio::select! {
             // Received data is checked before the silence, because the process may have stood still.
@@ -148,7 +204,9 @@ impl Established {
             () = outbox.ended() => return None,
             read = read(node, reader, machine, kept, &mut actions) => {
                 silence.note_activity();
-                if read.unwrap_or(0) == 0 {
+                if let Ok(count @ 1..) = read {
+                    *uncharged_bytes += count;
+                } else {
                     // All clients may lose their connections at the same moment.
                     BurstThrottle::here(&node.metrics.turns).next().await;
                     machine.handle(Input::PeerClosed, node.now(), &mut actions);
@@ -198,6 +256,19 @@ impl Established {
         // The writer ends by itself: all its waits are limited.
         let _ = (&mut self.writer).await;
         linger(&mut self.reader).await;
+    }
+}
+
+fn is_stanza(element: &Element) -> bool {
+    matches!(element.name(), "message" | "presence" | "iq")
+}
+
+/// Takes the first `count` stanzas, and all other elements before the next stanza.
+fn take_stanzas(elements: &mut VecDeque<Element>, count: u64) -> VecDeque<Element> {
+    let mut stanzas = elements.iter().enumerate().filter(|(_, element)| is_stanza(element));
+    match stanzas.nth(usize::try_from(count).unwrap_or(usize::MAX)) {
+        Some((next, _)) => elements.drain(..next).collect(),
+        None => std::mem::take(elements),
     }
 }
 

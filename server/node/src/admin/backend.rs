@@ -263,6 +263,7 @@ impl NodeAdmin {
                 Answer::Ban { result: Box::pin(super::bans::answer(&self.context, action)).await? }
             }
             Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
+            Request::TopAccounts => sessions::top_accounts(&self.context, &(self.status)()).await?,
             Request::Certificates => Answer::Certificates(super::certificates::report(&self.context).await),
             Request::RenewCertificates { name } => {
                 Answer::Certificates(super::certificates::renew(&self.context, name.as_deref()).await?)

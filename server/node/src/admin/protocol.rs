@@ -297,6 +297,9 @@ pub enum Request {
     /// Returns the statistics of all nodes: [`Answer::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics,
+    /// Returns the accounts that send most to this node: [`Answer::TopAccounts`].
+    #[serde(rename = "top_accounts.1")]
+    TopAccounts,
     /// Returns the streams and queues for other servers: [`Answer::Servers`].
     #[serde(rename = "servers.1")]
     Servers {
@@ -492,6 +495,9 @@ pub enum Answer {
     /// To [`Request::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics(StatisticsReport),
+    /// To [`Request::TopAccounts`].
+    #[serde(rename = "top_accounts.1")]
+    TopAccounts(TopAccountsReport),
     /// To [`Request::Servers`].
     #[serde(rename = "servers.1")]
     Servers(ServersReport),
@@ -707,6 +713,28 @@ pub struct NodeStatistics {
     pub users: usize,
     /// Values by name, as in XEP-0039. `None` if the node does not answer.
     pub figures: Option<BTreeMap<String, u64>>,
+}
+
+/// The accounts that send most to one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopAccountsReport {
+    /// Name of the node.
+    pub node: String,
+    /// The accounts, in descending order.
+    pub accounts: Vec<TopAccount>,
+}
+
+/// The traffic from an account in the last seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopAccount {
+    /// Its bare JID.
+    pub account: String,
+    /// Stanzas per second, rounded up.
+    pub stanzas_per_second: u64,
+    /// Bytes per second, rounded up.
+    pub bytes_per_second: u64,
+    /// Whether the rate limit has slowed it down.
+    pub slowed: bool,
 }
 
 /// Encodes bytes as Base64 in JSON.

@@ -10,6 +10,7 @@ use althing_cluster::routes::{RouteTable, is_session};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::nodes::account_events;
 use althing_engine::routing::nodes::account_events::Announced;
+use althing_engine::session::account_rates::AccountRates;
 use althing_engine::session::ending::Ending;
 use althing_engine::session::overview::{Selection, SessionEntry};
 use althing_engine::session::{ending, overview};
@@ -18,8 +19,12 @@ use althing_modules::figures_by_node;
 use super::backend::{account_address, served_domain};
 use super::protocol::{
     Answer, ListedDetails, ListedSession, NodeStatistics, Reached, SESSIONS_IN_PAGE, StatisticsReport,
+    TopAccount, TopAccountsReport,
 };
 use super::status::ClusterStatus;
+
+/// Maximum number of accounts in [`Answer::TopAccounts`].
+const MAX_TOP_ACCOUNTS: usize = 20;
 
 /// Which sessions an operator wants to see, as the operator has written it.
 pub(crate) struct SessionFilter {
@@ -136,6 +141,20 @@ pub(crate) async fn statistics(node: &NodeContext, status: &ClusterStatus) -> an
     // The order does not depend on the node that answers.
     nodes.sort_by(|one, other| one.node.cmp(&other.node));
     Ok(Answer::Statistics(StatisticsReport { users, nodes }))
+}
+
+/// Returns the accounts that send most to this node.
+pub(crate) async fn top_accounts(node: &Arc<NodeContext>, status: &ClusterStatus) -> anyhow::Result<Answer> {
+    let (context, now) = (Arc::clone(node), tokio::time::Instant::now());
+    let top = tokio::task::spawn_blocking(move || context.state::<AccountRates>().top(MAX_TOP_ACCOUNTS, now));
+    let accounts = top.await?.into_iter().map(|active| TopAccount {
+        account: active.account.to_string(),
+        stanzas_per_second: active.per_second.stanzas,
+        bytes_per_second: active.per_second.bytes,
+        slowed: active.is_slowed,
+    });
+    let report = TopAccountsReport { node: name(status, node.node_id), accounts: accounts.collect() };
+    Ok(Answer::TopAccounts(report))
 }
 
 /// PURE: the number of users with sessions, in total and for each node.

@@ -86,6 +86,11 @@ web_tls = ["[::]:443"]     # pictures and files, invitations, WebSocket
 http = "127.0.0.1:5280"    # metrics and health checks, which have no login
 
 {certificates}
+# An account that keeps sending more is slowed down. `althing stats --top` shows it.
+[limits]
+account_stanzas_per_second = 100
+account_bytes_per_second = 131072
+
 # Pictures and files.
 [upload]
 enabled = true

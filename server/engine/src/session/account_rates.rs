@@ -1,0 +1,298 @@
+//! Measures how much each account sends to this node, and decides when its connections have to pause.
+//!
+//! A connection looks up its account once. After that, it shares a lock only with the other connections of this account.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use althing_base::config::Limits;
+use althing_proto::jid::BareJid;
+
+/// A rate is the average over the current window and the previous one.
+const WINDOW_DURATION: Duration = Duration::from_secs(5);
+/// In the ranking of accounts, this many bytes weigh as much as one stanza.
+const BYTES_PER_STANZA: u64 = 1_024;
+/// Unused entries are removed when there are this many entries, or twice as many as after the last removal.
+const MIN_CLEANUP_ACCOUNTS: usize = 1_024;
+/// Maximum number of accounts without a connection that a removal keeps.
+const MAX_DISCONNECTED_ACCOUNTS: usize = 100_000;
+
+/// An amount of data from a client.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Volume {
+    /// Messages, presence and IQs.
+    pub stanzas: u64,
+    /// Bytes of the stream, after TLS.
+    pub bytes: u64,
+}
+
+/// The rate limit of each account.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct AccountLimit {
+    /// 0 means no limit.
+    per_second: Volume,
+    burst: Duration,
+}
+
+impl AccountLimit {
+    /// The limit of a configuration.
+    #[must_use]
+    pub fn of(limits: &Limits) -> Self {
+        let (stanzas, bytes) = (limits.account_stanzas_per_second, limits.account_bytes_per_second);
+        AccountLimit {
+            per_second: Volume { stanzas, bytes },
+            burst: Duration::from_secs(limits.account_burst_s),
+        }
+    }
+}
+
+/// The permission to process stanzas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Grant {
+    /// The number of stanzas.
+    pub stanzas: u64,
+    /// The end of the pause that comes first, if there is one.
+    pub pause_until: Option<Instant>,
+}
+
+/// The rate of one account, shared by its connections.
+#[derive(Debug)]
+pub struct AccountRate(Mutex<Meter>);
+
+impl AccountRate {
+    /// Counts all bytes of `received`, and as many of its stanzas as the limit permits now, but at least one. So pauses are
+    /// short, and the connections of an account take turns.
+    pub fn charge(&self, received: Volume, limit: AccountLimit, now: Instant) -> Grant {
+        let mut meter = self.0.lock();
+        if meter.limit != limit {
+            meter.limit = limit;
+            (meter.stanzas, meter.bytes) = (Bucket { full_at: now }, Bucket { full_at: now });
+            meter.paused_until = meter.paused_until.min(Some(now));
+        }
+        let AccountLimit { per_second, burst } = limit;
+        let stanzas = received.stanzas.min(meter.stanzas.credit(per_second.stanzas, burst, now).max(1));
+        let for_stanzas = meter.stanzas.charge(stanzas, per_second.stanzas, burst, now);
+        let pause_until = for_stanzas.max(meter.bytes.charge(received.bytes, per_second.bytes, burst, now));
+        meter.paused_until = meter.paused_until.max(pause_until);
+        meter.advance_window(now);
+        meter.current.stanzas += stanzas;
+        meter.current.bytes += received.bytes;
+        Grant { stanzas, pause_until }
+    }
+}
+
+/// A token bucket that can be overdrawn.
+#[derive(Debug)]
+struct Bucket {
+    full_at: Instant,
+}
+
+impl Bucket {
+    /// The number of tokens that can be taken without a pause.
+    fn credit(&self, per_second: u64, burst: Duration, now: Instant) -> u64 {
+        if per_second == 0 {
+            return u64::MAX;
+        }
+        millis(burst.saturating_sub(self.full_at.duration_since(now))).saturating_mul(per_second) / 1_000
+    }
+
+    /// Takes tokens. If there are too few, returns the time at which there would have been enough.
+    fn charge(&mut self, tokens: u64, per_second: u64, burst: Duration, now: Instant) -> Option<Instant> {
+        let cost = Duration::from_nanos(tokens.saturating_mul(1_000_000_000).checked_div(per_second)?);
+        self.full_at = self.full_at.max(now) + cost;
+        let excess = self.full_at.duration_since(now).saturating_sub(burst);
+        (tokens > 0 && !excess.is_zero()).then(|| now + excess)
+    }
+}
+
+#[derive(Debug)]
+struct Meter {
+    /// The limit that the buckets were charged by. With another one, they start full.
+    limit: AccountLimit,
+    stanzas: Bucket,
+    bytes: Bucket,
+    paused_until: Option<Instant>,
+    window_start: Instant,
+    current: Volume,
+    previous: Volume,
+}
+
+impl Meter {
+    fn new(now: Instant) -> Self {
+        Meter {
+            limit: AccountLimit::default(),
+            stanzas: Bucket { full_at: now },
+            bytes: Bucket { full_at: now },
+            paused_until: None,
+            window_start: now,
+            current: Volume::default(),
+            previous: Volume::default(),
+        }
+    }
+
+    fn advance_window(&mut self, now: Instant) {
+        let age = now.duration_since(self.window_start);
+        if age >= 2 * WINDOW_DURATION {
+            (self.previous, self.current) = (Volume::default(), Volume::default());
+            self.window_start = now;
+        } else if age >= WINDOW_DURATION {
+            self.previous = std::mem::take(&mut self.current);
+            self.window_start += WINDOW_DURATION;
+        }
+    }
+
+    /// Returns the volume per second, rounded up.
+    fn measure(&mut self, now: Instant) -> Volume {
+        self.advance_window(now);
+        let period = millis(WINDOW_DURATION + now.duration_since(self.window_start));
+        let rate = |count: u64| count.saturating_mul(1_000).div_ceil(period);
+        Volume {
+            stanzas: rate(self.previous.stanzas + self.current.stanzas),
+            bytes: rate(self.previous.bytes + self.current.bytes),
+        }
+    }
+
+    /// Whether a new meter would behave the same.
+    fn is_idle(&self, now: Instant) -> bool {
+        now >= self.stanzas.full_at.max(self.bytes.full_at).max(self.window_start + 2 * WINDOW_DURATION)
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// An account that has sent something in the last seconds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ActiveAccount {
+    /// Its address.
+    pub account: BareJid,
+    /// Its rate.
+    pub per_second: Volume,
+    /// Whether one of its connections has paused in the last seconds.
+    pub is_slowed: bool,
+}
+
+/// The rates of the accounts that have a connection to this node, or had one recently.
+#[derive(Debug, Default)]
+pub struct AccountRates(Mutex<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    accounts: HashMap<Arc<BareJid>, Arc<AccountRate>>,
+    cleanup_at: usize,
+}
+
+impl Table {
+    fn remove_unused(&mut self, now: Instant) {
+        let mut disconnected = 0;
+        self.accounts.retain(|_, rate| {
+            if Arc::strong_count(rate) > 1 {
+                return true;
+            }
+            let is_kept = disconnected < MAX_DISCONNECTED_ACCOUNTS && !rate.0.lock().is_idle(now);
+            disconnected += usize::from(is_kept);
+            is_kept
+        });
+        self.cleanup_at = MIN_CLEANUP_ACCOUNTS.max(2 * self.accounts.len());
+    }
+}
+
+impl AccountRates {
+    /// Returns the rate of `account` for a new connection.
+    pub fn register(&self, account: BareJid, now: Instant) -> Arc<AccountRate> {
+        let mut table = self.0.lock();
+        if table.accounts.len() >= table.cleanup_at {
+            table.remove_unused(now);
+        }
+        let entry = table.accounts.entry(Arc::new(account));
+        Arc::clone(entry.or_insert_with(|| Arc::new(AccountRate(Mutex::new(Meter::new(now))))))
+    }
+
+    /// The `count` accounts that send most, in descending order. Visits all accounts.
+    #[must_use]
+    pub fn top(&self, count: usize, now: Instant) -> Vec<ActiveAccount> {
+        // A copy, because logins wait for the table.
+        let accounts = self.0.lock().accounts.clone();
+        let mut active = Vec::new();
+        for (account, rate) in accounts {
+            let mut meter = rate.0.lock();
+            let per_second = meter.measure(now);
+            let is_slowed = meter.paused_until.is_some_and(|until| now < until + WINDOW_DURATION);
+            if is_slowed || per_second != Volume::default() {
+                active.push(ActiveAccount { account: BareJid::clone(&account), per_second, is_slowed });
+            }
+        }
+        active.sort_by_key(|it| Reverse(it.per_second.stanzas * BYTES_PER_STANZA + it.per_second.bytes));
+        active.truncate(count);
+        active
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const LIMIT: AccountLimit = AccountLimit { per_second: volume(10, 1_000), burst: Duration::from_secs(2) };
+
+    const fn volume(stanzas: u64, bytes: u64) -> Volume {
+        Volume { stanzas, bytes }
+    }
+
+    fn account(name: &str) -> BareJid {
+        althing_proto::jid::parse(&format!("{name}@example.org")).unwrap().to_bare()
+    }
+
+    #[test]
+    fn after_the_burst_stanzas_pass_one_at_a_time_also_on_new_connections() {
+        let (rates, now) = (AccountRates::default(), Instant::now());
+        let send = |name, at| rates.register(account(name), at).charge(volume(50, 0), LIMIT, at);
+        let burst = Grant { stanzas: 20, pause_until: None };
+        assert_eq!(send("alice", now), burst);
+        assert_eq!(send("alice", now), Grant { stanzas: 1, pause_until: Some(now + SECOND / 10) });
+        assert_eq!(send("alice", now), Grant { stanzas: 1, pause_until: Some(now + SECOND / 5) });
+        assert_eq!(send("bob", now), burst);
+        assert_eq!(send("alice", now + 100 * SECOND), burst);
+    }
+
+    #[test]
+    fn bytes_are_limited_until_the_limit_changes() {
+        let now = Instant::now();
+        let rate = AccountRates::default().register(account("alice"), now);
+        assert_eq!(rate.charge(volume(0, 5_000), LIMIT, now).pause_until, Some(now + 3 * SECOND));
+        let unlimited = rate.charge(volume(900, 90_000), AccountLimit::default(), now);
+        assert_eq!(unlimited, Grant { stanzas: 900, pause_until: None });
+        assert_eq!(rate.charge(volume(0, 2_000), LIMIT, now).pause_until, None);
+    }
+
+    #[test]
+    fn the_top_has_recent_senders_in_order() {
+        let (rates, now) = (AccountRates::default(), Instant::now());
+        rates.register(account("quiet"), now).charge(volume(1, 50), LIMIT, now);
+        rates.register(account("large"), now).charge(volume(6, 6_000), LIMIT, now);
+        rates.register(account("many"), now).charge(volume(60, 600), AccountLimit::default(), now);
+        let many = ActiveAccount { account: account("many"), per_second: volume(10, 100), is_slowed: false };
+        let large =
+            ActiveAccount { account: account("large"), per_second: volume(1, 1_000), is_slowed: true };
+        assert_eq!(rates.top(2, now + 6 * SECOND), [many, large]);
+        assert!(rates.top(2, now + 10 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn only_idle_accounts_without_a_connection_are_forgotten() {
+        let (rates, now) = (AccountRates::default(), Instant::now());
+        let _connected = rates.register(account("connected"), now);
+        rates.register(account("overdrawn"), now).charge(volume(0, 100_000), LIMIT, now);
+        for number in 2..MIN_CLEANUP_ACCOUNTS {
+            rates.register(account(&number.to_string()), now);
+        }
+        rates.register(account("new"), now + 60 * SECOND);
+        assert_eq!(rates.0.lock().accounts.len(), 3);
+    }
+}

@@ -84,7 +84,10 @@ impl Lsm {
     /// Writes a batch of rows, completely or not at all. The guard that `lock` returns is held while they change.
     pub(super) fn apply<T>(&self, batch: &Batch, lock: impl FnOnce() -> T) -> Result<(), Fault> {
         let keyspace = self.rows.keyspace();
-        let mut writes = OwnedWriteBatch::with_capacity(self.database.clone(), batch.len() + 1);
+        // The batch reaches the file now, while the disk has space for it. Left in fjall's buffer, it could meet a full disk
+        // after the replica has stopped, and end the node.
+        let mut writes = OwnedWriteBatch::with_capacity(self.database.clone(), batch.len() + 1)
+            .durability(Some(PersistMode::Buffer));
         let mut deleted = 0;
         // A snapshot from a replica of an older release may contain the count of another store.
         for (key, value) in batch.iter().filter(|(key, _)| ***key != *keys::BATCHES) {

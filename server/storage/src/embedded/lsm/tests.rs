@@ -92,6 +92,14 @@ fn deleted_rows_are_stepped_over_once() {
     assert_eq!(first(), "r00000003");
 }
 
+#[test]
+fn a_written_batch_needs_no_disk_space_later() {
+    let (dir, journal) = filled();
+    let (lsm, value) = (Lsm::open(dir.path(), CACHE_BYTES).unwrap(), &b"not flushed"[..]);
+    lsm.apply(&[("row".to_owned().into(), Some(value.into()))].into_iter().collect(), || ()).unwrap();
+    assert!(std::fs::read(journal).unwrap().windows(value.len()).any(|bytes| bytes == value));
+}
+
 /// A closed database with 50 batches, and the path of its journal.
 fn filled() -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();

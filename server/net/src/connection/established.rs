@@ -153,7 +153,7 @@ impl Established {
         .await
     }
 
-    /// Waits until the given time, or until a reload changes `limit`. Returns `false` if the stream has ended. The remaining
+    /// Waits until the given time, or until a reload changes `limit`. Returns `false` if a managed stream has ended. The remaining
     /// stanzas then count as unread: they are not acknowledged, so a client that resumes sends them again (XEP-0198 §5).
     async fn pause(&mut self, until: Instant, limit: AccountLimit) -> bool {
         self.node.metrics.turns.count_account_pause();
@@ -168,7 +168,8 @@ impl Established {
             }
             tokio::select! {
                 biased;
-                () = outbox.ended() => return false,
+                // Without stream management nothing is sent again, so what was read is still processed.
+                () = outbox.ended() => return !outbox.is_managed(),
                 () = sleep_until(until.min(now + PAUSE_CHECK_INTERVAL)) => {}
                 never = self.read_acknowledgements() => match never {},
             }

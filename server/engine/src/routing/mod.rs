@@ -42,7 +42,7 @@ use crate::core::effect::{Effect, Later};
 use crate::core::own_requests::{Answer, NoAnswer};
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, View};
-use messages::{in_flight, inbox, inbox_acks};
+use messages::{in_flight, inbox, inbox_acks, turns};
 use nodes::{account_events, overflow, transit};
 use presence::{broadcast, probes};
 use router::Origin;
@@ -55,6 +55,8 @@ const MAX_CHAIN: usize = 10_000;
 /// The stanzas that a node is storing or delivering.
 #[derive(Default)]
 pub struct RoutingState {
+    /// Decides whose message is stored next.
+    turns: Arc<turns::Turns>,
     /// Limits the number of messages that are being stored.
     pub permits: in_flight::StorePermits,
     /// Messages that are being stored.

@@ -23,6 +23,7 @@ use super::components::to_component;
 use super::deliver::{Receiver, Slow};
 use super::messages::in_flight::StorePermit;
 use super::messages::stored_messages::PreparedMessage;
+use super::messages::turns::{Sender, Turn};
 use super::messages::{stored_messages, waiting_messages};
 use super::nodes::address_queues::Congested;
 use super::nodes::transit;
@@ -49,8 +50,21 @@ pub enum Origin<'a> {
     Session(&'a SessionState),
     /// The stanza has arrived on a stream from another server or from a component. Its lane waits as a client does.
     Server(ServerOrigin<'a>),
+    /// A message of a client, another server or a component has waited for its sender's turn, on the thread of its stream.
+    AfterTurn(Brake),
     /// No session has caused the stanza.
     Elsewhere,
+}
+
+/// Which receivers slow down a sender if they do not keep up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Brake {
+    /// None of them.
+    Off,
+    /// All of them.
+    On,
+    /// All except the sender's own session.
+    Except(BindIndex),
 }
 
 /// What the router needs of a stanza from another server or from a component.
@@ -66,7 +80,16 @@ impl<'a> Origin<'a> {
     fn session(self) -> Option<&'a SessionState> {
         match self {
             Origin::Client(session) | Origin::Session(session) => Some(session),
-            Origin::Server(_) | Origin::Elsewhere => None,
+            Origin::Server(_) | Origin::AfterTurn(_) | Origin::Elsewhere => None,
+        }
+    }
+
+    fn brake(self) -> Brake {
+        match self {
+            Origin::Client(session) => Brake::Except(session.index()),
+            Origin::Server(server) if server.is_braked => Brake::On,
+            Origin::AfterTurn(brake) => brake,
+            Origin::Server(_) | Origin::Session(_) | Origin::Elsewhere => Brake::Off,
         }
     }
 }
@@ -94,7 +117,7 @@ struct RoutingAttempt<'a> {
 }
 
 impl RoutingAttempt<'_> {
-    fn route(&self, routable: RoutableStanza) -> Next {
+    fn route(&self, mut routable: RoutableStanza) -> Next {
         let stanza = &routable.stanza;
         let target = classify(stanza.to(), stanza.from(), &self.node.config().xmpp.domains);
         debug!(stop = "router", to = stanza.to().map(tracing::field::display));
@@ -107,6 +130,10 @@ impl RoutingAttempt<'_> {
         if let Some(wait) = self.wait_for_earlier(&routable, &target) {
             return wait;
         }
+        if let Some(wait) = self.take_turn(&mut routable) {
+            return wait;
+        }
+        let stanza = &routable.stanza;
         if self.is_first
             && matches!(
                 (stanza.kind(), &target),
@@ -205,8 +232,8 @@ impl RoutingAttempt<'_> {
             Ok(plan) => plan.without_archive(),
             Err(instead) => return instead,
         };
-        sending::send_stored(node, &pair, plan, self.take_ack_guard(routable), self.origin);
-        Next::NOTHING
+        let slow = sending::send_stored(node, &pair, plan, self.take_ack_guard(routable), self.origin);
+        self.brake(slow.into_iter().collect())
     }
 
     /// Runs the modules for a receiver that is not a session: the server or an account.
@@ -419,10 +446,11 @@ fn route_after_waiting(
     node: &Arc<NodeContext>,
     stanza: Stanza,
     permit: Option<StorePermit>,
+    turn: Option<Turn>,
     ack_guard: Option<AckGuard>,
 ) -> Next {
     let attempt = RoutingAttempt { node, origin: Origin::Elsewhere, is_first: true, excluded: None };
-    attempt.route(RoutableStanza { permit, ack_guard, ..attempt.prepare(stanza) })
+    attempt.route(RoutableStanza { permit, turn, ack_guard, ..attempt.prepare(stanza) })
 }
 
 /// A stanza that is being routed.
@@ -430,6 +458,8 @@ struct RoutableStanza {
     stanza: Stanza,
     /// Whether the stanza is stored before it is delivered.
     is_stored: bool,
+    /// The sender's turn to store the stanza.
+    turn: Option<Turn>,
     /// The permit to store the stanza, if it had to wait for one.
     permit: Option<StorePermit>,
     /// Delays the acknowledgement of the stanza (XEP-0198) while it waits.
@@ -441,7 +471,7 @@ impl RoutingAttempt<'_> {
     fn prepare(&self, stanza: Stanza) -> RoutableStanza {
         let is_for_outbox = || sending::is_outbound(self.node, &stanza) && sending::is_durable(&stanza);
         let is_stored = self.is_first && (stored_messages::is_stored(self.node, &stanza) || is_for_outbox());
-        RoutableStanza { stanza, is_stored, permit: None, ack_guard: None }
+        RoutableStanza { stanza, is_stored, turn: None, permit: None, ack_guard: None }
     }
 
     /// Holds a stanza back until earlier messages of the same client are stored (RFC 6120 §10.1). The store orders messages
@@ -451,7 +481,7 @@ impl RoutingAttempt<'_> {
         let session = match self.origin {
             Origin::Client(session) => Some(session),
             Origin::Server(_) => None,
-            Origin::Session(_) | Origin::Elsewhere => return None,
+            Origin::Session(_) | Origin::AfterTurn(_) | Origin::Elsewhere => return None,
         };
         let (sender, in_flight) = (routable.stanza.from()?, &self.node.routing().in_flight);
         if routable.is_stored
@@ -459,8 +489,16 @@ impl RoutingAttempt<'_> {
             && let Some(ack_guard) = session.ack_guard()
         {
             let must_wait = !ack_guard.is_ready_to_commit() || in_flight.is_retrying(Some(sender));
-            return must_wait
-                .then(|| self.route_when_ready(routable.stanza.clone(), session.index(), ack_guard.clone()));
+            return must_wait.then(|| {
+                let (node, losses) = (Arc::clone(self.node), self.node.lease.losses());
+                Self::route_when_ready(
+                    node,
+                    losses,
+                    routable.stanza.clone(),
+                    session.index(),
+                    ack_guard.clone(),
+                )
+            });
         }
         if !in_flight.contains(Some(sender), None) {
             return None;
@@ -485,9 +523,76 @@ impl RoutingAttempt<'_> {
         })
     }
 
-    /// Routes a message of the session `sender` as soon as its commit can count it as handled (XEP-0198).
-    fn route_when_ready(&self, stanza: Stanza, sender: BindIndex, ack_guard: AckGuard) -> Next {
-        let (node, losses) = (Arc::clone(self.node), self.node.lease.losses());
+    /// Gives a message that is to be stored the turn of its sender. Returns a future that routes it if it has to wait.
+    fn take_turn(&self, routable: &mut RoutableStanza) -> Option<Next> {
+        let stanza = &routable.stanza;
+        if !routable.is_stored {
+            return None;
+        }
+        let (sender, session) = match self.origin {
+            Origin::Client(session) => (Sender::Account(stanza.from()?), Some(session.index())),
+            Origin::Server(_) => (Sender::Domain(stanza.from()?), None),
+            Origin::Session(_) | Origin::AfterTurn(_) | Origin::Elsewhere => return None,
+        };
+        let granted = match self.node.routing().turns.take(sender, stanza.to_bytes().len()) {
+            Ok(turn) => {
+                routable.turn = Some(turn);
+                return None;
+            }
+            Err(granted) => granted,
+        };
+        let (node, stanza, ack_guard) =
+            (Arc::clone(self.node), stanza.clone(), self.ack_guard(routable).cloned());
+        let (brake, losses) = (self.origin.brake(), node.lease.losses());
+        if stanza.to().is_some_and(|to| rooms::is_room(&node, to)) {
+            // A private message in a room can only be routed by its session, to which no turn can be handed.
+            return Some(Next::Wait(Box::pin(async move {
+                drop(granted.await);
+                node.routing().in_flight.wait_until_clear(stanza.from(), None).await;
+                vec![Effect::Route(stanza)]
+            })));
+        }
+        Some(Next::Wait(Box::pin(async move {
+            // The node keeps the queue, so the turn always comes.
+            let turn = granted.await.ok();
+            // The store may have failed meanwhile. The message must then not overtake earlier ones of its sender.
+            let is_undisturbed = node.lease.holds()
+                && node.lease.losses() == losses
+                && !node.routing().in_flight.is_retrying(stanza.from());
+            let next = match (session, ack_guard) {
+                (Some(session), Some(ack_guard))
+                    if !is_undisturbed
+                        || !ack_guard.is_ready_to_commit()
+                        || node.sessions.get(session).is_none() =>
+                {
+                    drop(turn);
+                    RoutingAttempt::route_when_ready(node, losses, stanza, session, ack_guard)
+                }
+                // The session has ended with the lease, and its address may have another owner.
+                (Some(_), None) if node.lease.losses() != losses => return Effects::new(),
+                (None, Some(ack_guard)) if ack_guard.is_stream_abandoned() => {
+                    return vec![Effect::Route(stanza)];
+                }
+                _ if !is_undisturbed => return vec![Effect::Route(stanza)],
+                (_, ack_guard) => {
+                    let origin = Origin::AfterTurn(brake);
+                    let attempt = RoutingAttempt { node: &node, origin, is_first: true, excluded: None };
+                    attempt.route(RoutableStanza { turn, ack_guard, ..attempt.prepare(stanza) })
+                }
+            };
+            next.resolve().await
+        })))
+    }
+
+    /// Routes a message of the session `sender` as soon as its commit can count it as handled (XEP-0198). `losses` is how often
+    /// the node had lost its lease when the message arrived.
+    fn route_when_ready(
+        node: Arc<NodeContext>,
+        losses: u64,
+        stanza: Stanza,
+        sender: BindIndex,
+        ack_guard: AckGuard,
+    ) -> Next {
         Next::Wait(Box::pin(async move {
             let has_record = ack_guard.wait_for_record().await;
             node.routing().in_flight.wait_until_clear(stanza.from(), None).await;
@@ -502,7 +607,7 @@ impl RoutingAttempt<'_> {
                 let error = StorageError::Unavailable { why: "it has no record of the stream".to_owned() };
                 return bounce::not_stored(&node, &stanza, &error);
             }
-            route_after_waiting(&node, stanza, None, Some(ack_guard)).resolve().await
+            route_after_waiting(&node, stanza, None, None, Some(ack_guard)).resolve().await
         }))
     }
 
@@ -577,12 +682,14 @@ impl RoutingAttempt<'_> {
                 policy,
                 account.cloned(),
                 (self.ack_guard(routable), permit),
-            ));
+            )
+            .with_turn(routable.turn.take()));
         }
+        let turn = routable.turn.take();
         let (node, stanza, ack_guard) = (Arc::clone(node), stanza.clone(), self.ack_guard(routable).cloned());
         Err(Next::Wait(Box::pin(async move {
             let permit = node.routing().permits.next(stanza.from()).await;
-            route_after_waiting(&node, stanza, permit, ack_guard).resolve().await
+            route_after_waiting(&node, stanza, permit, turn, ack_guard).resolve().await
         })))
     }
 
@@ -592,7 +699,7 @@ impl RoutingAttempt<'_> {
         match self.origin {
             Origin::Client(session) | Origin::Session(session) => session.ack_guard().cloned(),
             Origin::Server(server) => Some(server.ack_guard.clone()),
-            Origin::Elsewhere => routable.ack_guard,
+            Origin::AfterTurn(_) | Origin::Elsewhere => routable.ack_guard,
         }
     }
 
@@ -601,19 +708,18 @@ impl RoutingAttempt<'_> {
         match self.origin {
             Origin::Client(session) | Origin::Session(session) => session.ack_guard(),
             Origin::Server(server) => Some(server.ack_guard),
-            Origin::Elsewhere => routable.ack_guard.as_ref(),
+            Origin::AfterTurn(_) | Origin::Elsewhere => routable.ack_guard.as_ref(),
         }
     }
 
     /// Slows down the client that has sent the stanza: the server reads its next stanza when all these receivers keep up again,
     /// or after a timeout. The lane of another server waits likewise. Stanzas of any other origin do not wait.
     fn brake(&self, slow: Vec<Slow>) -> Next {
-        let sender = match self.origin {
-            Origin::Client(sender) => Some(sender.jid()),
-            Origin::Server(server) if server.is_braked => None,
-            _ => return Next::NOTHING,
-        };
-        let own = |slow: &Slow| matches!(slow, Slow::Here(session) if Some(&session.jid) == sender);
+        let brake = self.origin.brake();
+        if brake == Brake::Off {
+            return Next::NOTHING;
+        }
+        let own = |slow: &Slow| matches!(slow, Slow::Here(session) if brake == Brake::Except(session.index));
         let pauses: Vec<_> = slow.into_iter().filter(|slow| !own(slow)).map(Slow::pause).collect();
         if pauses.is_empty() {
             return Next::NOTHING;

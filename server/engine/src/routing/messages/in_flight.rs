@@ -129,12 +129,17 @@ impl InFlightGuard {
         wait::until(&self.all.changed, || self.all.with_sender(self.sender.as_ref(), is_first)).await;
     }
 
-    /// Waits until the message may be retried; new messages of the sender wait for it. Returns `false` if later ones are already
-    /// committed, so that a retry would change the order.
-    pub async fn wait_for_retry(&self) -> bool {
+    /// Makes new messages of the sender wait.
+    pub(crate) fn mark_retrying(&self) {
         if let Some(of) = self.all.senders.lock().get_mut(&self.sender) {
             of.is_retrying = true;
         }
+    }
+
+    /// Waits until the message may be retried; new messages of the sender wait for it. Returns `false` if later ones are already
+    /// committed, so that a retry would change the order.
+    pub async fn wait_for_retry(&self) -> bool {
+        self.mark_retrying();
         self.wait_until_first().await;
         !self.all.with_sender(self.sender.as_ref(), |of| of.last_committed > Some(self.number))
     }

@@ -2,6 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `turns.rs` | decides whose message is stored next |
 //! | `stored_messages.rs`, `in_flight.rs` | stores a message, in the order of its sender |
 //! | `notifications.rs` | notifies the sessions of an account of it |
 //! | `waiting_messages.rs`, `inbox.rs` | messages that no session has received |
@@ -12,4 +13,5 @@ pub mod inbox;
 pub mod inbox_acks;
 pub mod notifications;
 pub mod stored_messages;
+pub(crate) mod turns;
 pub mod waiting_messages;

@@ -35,6 +35,7 @@ use althing_storage::{
 
 use super::in_flight::{InFlightGuard, StorePermit};
 use super::notifications::{Notified, Recipient, notify_sessions};
+use super::turns::Turn;
 use super::waiting_messages;
 use super::waiting_messages::find_next_recipient;
 use crate::core::context::NodeContext;
@@ -164,6 +165,8 @@ pub struct PreparedMessage {
     /// The receiver, if it is an account of this server.
     account: Option<BareJid>,
     permit: StorePermit,
+    /// The turn of its sender. Messages of the server itself need none.
+    turn: Option<Turn>,
     /// Set if the same commit appends the stanza to the outbox for another server.
     outbox: Option<Box<OutboxTicket>>,
 }
@@ -202,6 +205,7 @@ impl PreparedMessage {
             policy,
             account,
             permit,
+            turn: None,
             outbox: None,
         }
     }
@@ -210,6 +214,11 @@ impl PreparedMessage {
     #[must_use]
     pub fn stanza(&self) -> &Stanza {
         &self.stanza
+    }
+
+    /// Keeps the sender's turn until the commit.
+    pub(crate) fn with_turn(self, turn: Option<Turn>) -> Self {
+        PreparedMessage { turn, ..self }
     }
 
     /// Keeps the stanza out of all accounts.
@@ -254,7 +263,7 @@ impl PreparedMessage {
     /// Stores the message for the sessions in `receivers`, or for the next session that connects if there are none. Then notifies
     /// the sessions of sender and receiver. The message has its place in the order of the store when this function returns.
     pub fn store(
-        self,
+        mut self,
         node: &Arc<NodeContext>,
         receivers: &[Receiver],
         ack_guard: Option<AckGuard>,
@@ -270,7 +279,7 @@ impl PreparedMessage {
         let handled = ack_guard.as_mut().and_then(AckGuard::assign_position);
         // A client's message stays on the thread of its session: waking another thread costs more than the work. The timers of the
         // first attempt must belong to the runtime that waits for it.
-        let is_local = matches!(origin, Origin::Client(_) | Origin::Server(_));
+        let is_local = matches!(origin, Origin::Client(_) | Origin::Server(_) | Origin::AfterTurn(_));
         let _entered = (!is_local).then(|| node.runtime.enter());
         node.routing().in_flight.begin_announcement();
         let first = self.submit(node, message, StoreOptions { handled, ..options });
@@ -302,7 +311,7 @@ impl PreparedMessage {
     /// Waits for the commit. While the store is unavailable, the message is retried in order. It is also retried if the result of
     /// an attempt is unknown, since the store accepts each id once.
     async fn commit(
-        &self,
+        &mut self,
         node: &Arc<NodeContext>,
         recipients: &[DeliverySession],
         mut storing: storage::StoreMessageFuture,
@@ -329,6 +338,9 @@ impl PreparedMessage {
             if let Some(ack_guard) = &mut ack_guard {
                 ack_guard.void_position();
             }
+            // Other senders need not wait for the retries, but later messages of this one do.
+            guard.mark_retrying();
+            self.turn = None;
             sleep(pause).await;
             pause = (pause * 2).min(MAX_PAUSE);
             let keeps_order = guard.wait_for_retry().await;
@@ -392,7 +404,7 @@ impl PreparedMessage {
     /// Notifies the sessions if the message is stored. Otherwise the sender gets an error. The futures of the rare cases are
     /// boxed, so that the task of every message is small.
     async fn finish(
-        self,
+        mut self,
         node: &Arc<NodeContext>,
         outcome: Result<Vec<OwnerOutcome>, StorageError>,
         recipients: Vec<DeliverySession>,
@@ -404,6 +416,11 @@ impl PreparedMessage {
             Err(_) => StoreResult::Refused,
         };
         node.metrics.stored_messages.record_result(result, self.since.elapsed());
+        if let Some(wait) =
+            self.turn.take().filter(|_| outcome.is_ok()).and_then(|turn| turn.finish(node.now()))
+        {
+            node.metrics.stored_messages.record_wait(wait);
+        }
         match outcome {
             // The client continued on another stream, was told there that this message was not handled, and sends it again.
             Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => {

@@ -46,6 +46,8 @@ pub(super) const ITEM_OVERHEAD_BYTES: usize = 256;
 const BATCH_BYTES: usize = 256 << 10;
 /// With more queued stanzas of one account, its clients are slowed down, for [`BRAKE_TIMEOUT`] at most.
 const MAX_QUEUED_PER_SENDER: usize = 256;
+/// The same if a commit is deferred. It has given up its sender's turn, so few of them may reach the store at once.
+const MAX_QUEUED_WHEN_DEFERRED: usize = 16;
 const BRAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -222,35 +224,43 @@ pub fn send_unstored(
         return Err(failures::queue_full(pair));
     }
     queues.push(node, pair, Queued { sender, state: State::Ready(item) });
-    Ok((queues.count(sender) > MAX_QUEUED_PER_SENDER).then(|| {
+    Ok(pause_above(node, &queues, sender, MAX_QUEUED_PER_SENDER))
+}
+
+/// A pause for the clients of `sender`, if it has more than `limit` queued stanzas.
+fn pause_above(node: &Arc<NodeContext>, queues: &Queues, sender: SenderKey, limit: usize) -> Option<Slow> {
+    (queues.count(sender) > limit).then(|| {
         let node = Arc::clone(node);
         Slow::Elsewhere(Box::pin(async move {
             // After the timeout, the limits of the queues apply.
-            let _ = timeout(BRAKE_TIMEOUT, wait_for_sender(&node, sender, MAX_QUEUED_PER_SENDER / 2)).await;
+            let _ = timeout(BRAKE_TIMEOUT, wait_for_sender(&node, sender, limit / 2)).await;
         }))
-    }))
+    })
 }
 
 /// Commits a stanza to the outbox of `pair`, and has it sent. The permits of the store limit the number of such stanzas.
+/// Returns a pause for its client if too many commits are deferred.
 pub fn send_stored(
     node: &Arc<NodeContext>,
     pair: &Pair,
     message: PreparedMessage,
     ack_guard: Option<AckGuard>,
     origin: Origin<'_>,
-) {
+) -> Option<Slow> {
     let sender = sender_key(node, message.stanza().from());
     let mut queues = node.state::<PairQueues>().queues.lock();
     if queues.pairs.get(pair).is_some_and(|queue| queue.ahead.contains_key(&sender)) {
-        let state = State::Deferred(Box::new(Deferred { message, ack_guard }));
+        // This wait is not for the store, so other senders have their turns meanwhile.
+        let state = State::Deferred(Box::new(Deferred { message: message.with_turn(None), ack_guard }));
         queues.push(node, pair, Queued { sender, state });
-        return;
+        return pause_above(node, &queues, sender, MAX_QUEUED_WHEN_DEFERRED);
     }
     let result = Arc::default();
     let changed = queues.push(node, pair, Queued { sender, state: State::Committing(Arc::clone(&result)) });
     drop(queues);
     let ticket = OutboxTicket { pair: pair.clone(), result, changed };
     message.with_outbox(ticket).store(node, &[], ack_guard, origin);
+    None
 }
 
 /// Announces the committed rows of an outbox up to `number`. Stanzas that this node routes afterwards are sent after them.

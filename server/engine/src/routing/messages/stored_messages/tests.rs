@@ -3,9 +3,11 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use async_trait::async_trait;
+use futures_util::future::join;
 use tokio::time::timeout;
 
 use althing_base::config::HostMessages;
+use althing_base::rules::own_xml::read_stanza;
 use althing_cluster::lease::{Lease, LeaseTimes, boot_time};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
@@ -16,6 +18,9 @@ use althing_storage::{
 };
 
 use super::*;
+use crate::core::effect::Effect;
+use crate::routing::{Next, route};
+use crate::session::state::SessionState;
 use crate::session::stream_management::acknowledgements::ReceivedStanzas;
 
 /// A store that is unavailable for the first messages.
@@ -233,4 +238,64 @@ async fn r1_an_acknowledgement_waits_where_one_of_the_owners_is_of_a_host_that_c
         timeout(Duration::from_secs(120), received.all_handled()).await.unwrap();
         assert_eq!(stored().await, 1, "{from} to {to}");
     }
+}
+
+fn session(jid: &str, index: u64) -> SessionState {
+    SessionState::new(FullJid::new(jid).unwrap(), BindIndex(index), 0, Vec::new())
+}
+
+/// Routes a chat message of this session to b@localhost.
+fn chat(node: &Arc<NodeContext>, from: &SessionState, id: &str) -> Next {
+    let attributes = format!("from='{}' to='b@localhost' type='chat' id='{id}'", from.jid());
+    let xml = format!("<message xmlns='jabber:client' {attributes}><body>x</body></message>");
+    route(node, Stanza::parse(xml.parse().unwrap()).unwrap(), Origin::Client(from))
+}
+
+/// Waits as the session does before its next stanza.
+async fn complete(node: &Arc<NodeContext>, from: &SessionState, mut next: Next) {
+    while let Some(effect) = next.resolve().await.pop() {
+        let Effect::Route(stanza) = effect else { panic!("{effect:?}") };
+        assert_eq!(stanza.kind(), Kind::Message(MessageType::Chat));
+        next = route(node, stanza, Origin::Client(from));
+    }
+}
+
+/// The ids of the messages that b@localhost has, once those of `sender` are stored.
+async fn archived_ids(node: &NodeContext, sender: &SessionState) -> Vec<String> {
+    node.routing().in_flight.wait_until_clear(Some(&sender.jid().clone().into()), None).await;
+    let (user, query) =
+        (BareJid::new("b@localhost").unwrap(), ArchiveQuery { limit: 250, ..ArchiveQuery::default() });
+    let page = node.storage.ask(ReadArchive { user, query }).await.unwrap().unwrap();
+    page.messages.iter().map(|message| read_stanza(&message.xml).unwrap().id().unwrap().to_owned()).collect()
+}
+
+#[actix_rt::test]
+async fn a_quiet_user_overtakes_a_flood() {
+    let (node, busy, quiet) = (Failing::node(0), session("a@localhost/x", 1), session("c@localhost/x", 2));
+    node.has_account(&BareJid::new("b@localhost").unwrap()).await;
+    let flood = async {
+        for number in 0..200 {
+            complete(&node, &busy, chat(&node, &busy, &number.to_string())).await;
+        }
+    };
+    let one = async { assert!(matches!(chat(&node, &quiet, "quiet"), Next::Effects(_))) };
+    join(flood, one).await;
+    let ids = archived_ids(&node, &busy).await;
+    assert_eq!(ids.len(), 201);
+    assert!(ids[..100].contains(&"quiet".to_owned()), "{ids:?}");
+}
+
+#[actix_rt::test]
+async fn a_message_that_waits_for_its_turn_does_not_overtake_retries() {
+    let ((node, store), busy) = (Failing::forgetful_node(u32::MAX), session("a@localhost/x", 1));
+    node.has_account(&BareJid::new("b@localhost").unwrap()).await;
+    let sent: Vec<_> = (0..200).map(|number| number.to_string()).collect();
+    for id in &sent {
+        let next = chat(&node, &busy, id);
+        if matches!(next, Next::Wait(_)) {
+            store.failures.store(0, Ordering::Relaxed);
+        }
+        complete(&node, &busy, next).await;
+    }
+    assert_eq!(archived_ids(&node, &busy).await, sent);
 }

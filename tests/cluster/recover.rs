@@ -6,7 +6,7 @@ use althing_tests::cluster::{SHORT_TIMES, TestCluster, View};
 use althing_tests::deadline::step;
 use althing_tests::login::{Account, connect, register_at};
 use althing_tests::offline::{Writer, take};
-use althing_tests::rooms;
+use althing_tests::{postgres, rooms};
 
 const MESSAGES: usize = 10;
 const RECOVER: &[&str] = &["cluster", "recover", "--yes"];
@@ -67,7 +67,8 @@ async fn the_last_replica_continues_and_the_empty_nodes_join() {
         cluster.node_mut(node).spawn().unwrap();
     }
     let output = survey(&cluster, 2, "node-0: is empty, and joins by itself\nnode-1: is empty").await;
-    assert!(output.contains("node-3: has no copy") && output.contains("also acknowledged ones"), "{output}");
+    assert!(output.contains("node-3: has no copy"), "{output}");
+    assert_eq!(output.contains("also acknowledged ones"), !postgres::is_chosen().unwrap(), "{output}");
     cluster.wait_until(step(), "the admin socket", |view: &View| view[0].is_some()).await.unwrap();
     assert_refused(&cluster, 0, "no copy of the store").await;
 

@@ -1,8 +1,8 @@
 """Checks that memory, descriptors and latency do not grow under a steady load, and that no message is lost. Needs root.
 
 The load consists of chat messages at a fixed rate and of the visits in `visits.py`. Messages expire after a day at the
-earliest, so libfaketime advances the nodes' time of day by a day in five minutes. Their monotonic clock is
-unchanged, so they delete expired messages every ten minutes.
+earliest, so libfaketime advances the nodes' time of day by a day in two minutes. Their monotonic clock is
+unchanged, so they delete expired messages each minute.
 """
 
 import argparse
@@ -26,15 +26,15 @@ from sessions import Session, in_parallel, register
 FAKETIME = "usr/lib/*/faketime/libfaketimeMT.so.1"
 CLIENTS = 200
 # The real time in which a day passes for the nodes.
-DAY_S = 300
-# `ROUND_INTERVAL` in server/node/src/retention.rs, and a minute for the round itself.
-FIRST_DELETION_S = 11 * 60
+DAY_S = 120
+# How long a message stays: a day, `MIN_ROUND_INTERVAL` of server/node/src/retention.rs, and a minute for the round.
+MAX_AGE_S = DAY_S + 2 * 60
 EXPIRED = 'althing_stanzas_dropped_total{reason="expired"}'
 SETTINGS = {
     "ALTHING__OFFLINE__EXPIRY_DAYS": "1",
     "ALTHING__ARCHIVE__RETENTION_DAYS": "1",
     "ALTHING__OFFLINE__MESSAGES": "100000",
-    # This limit follows the time of day, so it is 12 real seconds.
+    # This limit follows the time of day, so it is 5 real seconds.
     "ALTHING__LIMITS__LOGIN_TIMEOUT_S": "3600",
 }
 
@@ -163,10 +163,10 @@ def soak(lab: BenchLab, options: argparse.Namespace) -> list[str]:
     failures = [f"{name} has grown" for name in check_growth(samples)]
     if archived < options.rate * min(seconds, DAY_S / 2) - 1:
         failures.append("the archives lack recent messages")
-    if seconds < FIRST_DELETION_S:
-        print(f"Expiry was not checked: that needs {FIRST_DELETION_S // 60} minutes.")
-    elif not samples[-1].expired or archived >= crowd.messages:
-        failures.append("old messages were not deleted")
+    if seconds <= MAX_AGE_S:
+        print(f"Expiry was not checked: that needs more than {MAX_AGE_S // 60} minutes.")
+    elif not samples[-1].expired or archived > options.rate * MAX_AGE_S:
+        failures.append("old messages were deleted more slowly than they arrived")
     return failures
 
 

@@ -1,44 +1,73 @@
 //! Deletes expired messages and invitations, and the rest of partly deleted accounts. In a cluster, the first node that is up does this for all nodes.
 //!
 //! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
-//! expired messages. It pauses after each step, so it uses only a small part of the store's capacity. If a round is interrupted
+//! expired messages. It pauses after each step, unless it has already taken the longest interval. If a round is interrupted
 //! by an error, or because another node is the first now, the next round starts from the beginning.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use althing_base::metrics::Dropped;
 use althing_engine::core::context::NodeContext;
 use althing_modules::invitations;
-use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
-use althing_storage::{FindDue, StorageError, SweepRules, Swept};
+use althing_storage::{FindDue, StorageError, Swept};
 
-/// Delay between two rounds.
-const ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// Delay after each step.
-const STEP_DELAY: Duration = Duration::from_millis(50);
-/// Number of accounts that one step checks.
-const ACCOUNTS_PER_STEP: u32 = 200;
+/// Time from the beginning of one round to the next, at least and at most. Short rounds spread the work evenly.
+const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// What each page of accounts adds to this time. A round reads all accounts, so a large site has fewer rounds.
+const INTERVAL_PER_PAGE: Duration = Duration::from_secs(1);
+/// Delay after each page, unless the round is late.
+const PAGE_DELAY: Duration = Duration::from_millis(50);
+/// Number of accounts that one query checks.
+const ACCOUNTS_PER_PAGE: u32 = 200;
+
+/// What a round has done.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Round {
+    /// Deleted messages of inboxes and of archives.
+    inbox: u64,
+    archive: u64,
+    /// Pages of accounts that were checked.
+    pages: u32,
+}
 
 /// Runs until it is dropped. `now` reads the clock.
 pub(super) async fn run(node: Arc<NodeContext>, now: impl Fn() -> Timestamp) {
+    tokio::join!(delete_messages(&node, &now), delete_other_rows(&node, &now));
+}
+
+async fn delete_messages(node: &NodeContext, now: impl Fn() -> Timestamp) {
+    let mut next = Instant::now() + MIN_ROUND_INTERVAL;
     loop {
-        sleep(ROUND_INTERVAL).await;
-        if is_responsible(&node) {
-            finish_deletions(&node).await;
-            if let Err(error) = invitations::delete_old(&node, now()).await {
+        sleep_until(next).await;
+        let began = Instant::now();
+        next = match round(node, now()).await {
+            Ok(Round { inbox, archive, pages }) => {
+                if inbox + archive > 0 {
+                    tracing::info!(expired = inbox, deleted = archive, "old messages were deleted");
+                }
+                began + (INTERVAL_PER_PAGE * pages).clamp(MIN_ROUND_INTERVAL, MAX_ROUND_INTERVAL)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "deleting old messages was cut off: it will be tried again");
+                Instant::now() + MIN_ROUND_INTERVAL
+            }
+        };
+    }
+}
+
+async fn delete_other_rows(node: &NodeContext, now: impl Fn() -> Timestamp) {
+    loop {
+        sleep(MAX_ROUND_INTERVAL).await;
+        if is_responsible(node) {
+            finish_deletions(node).await;
+            if let Err(error) = invitations::delete_old(node, now()).await {
                 tracing::warn!(%error, "deleting old invitations was cut off: it will be tried again");
             }
-        }
-        match round(&node, now()).await {
-            Ok(Swept { inbox: 0, archive: 0, .. }) => {}
-            Ok(swept) => {
-                tracing::info!(expired = swept.inbox, deleted = swept.archive, "old messages were deleted");
-            }
-            Err(error) => tracing::warn!(%error, "deleting old messages was cut off: it will be tried again"),
         }
     }
 }
@@ -49,12 +78,12 @@ fn is_responsible(node: &NodeContext) -> bool {
 }
 
 /// One round through all accounts, with the current configuration.
-async fn round(node: &NodeContext, now: Timestamp) -> Result<Swept, StorageError> {
+async fn round(node: &NodeContext, now: Timestamp) -> Result<Round, StorageError> {
     let (rules, domains) = {
         let config = node.config();
         (config.archive.sweep_rules(now), config.xmpp.domains.clone())
     };
-    let mut all = Swept::default();
+    let (mut all, deadline) = (Round::default(), Instant::now() + MAX_ROUND_INTERVAL);
     for domain in domains {
         let mut after = None;
         loop {
@@ -63,35 +92,24 @@ async fn round(node: &NodeContext, now: Timestamp) -> Result<Swept, StorageError
             }
             let due = node
                 .storage
-                .ask(FindDue { domain: domain.clone(), after: after.clone(), rules, look: ACCOUNTS_PER_STEP })
+                .ask(FindDue { domain: domain.clone(), after: after.clone(), rules, look: ACCOUNTS_PER_PAGE })
                 .await?;
-            for user in due.users {
-                sweep(node, &user, rules, &mut all).await?;
-            }
+            let count = |swept: Swept| {
+                all.inbox += u64::from(swept.inbox);
+                all.archive += u64::from(swept.archive);
+                (0..swept.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
+                is_responsible(node)
+            };
+            node.storage.sweep_accounts(due.users, rules, Some(deadline), count).await?;
+            all.pages += 1;
             after = due.next;
             if after.is_none() {
                 break;
             }
-            sleep(STEP_DELAY).await;
+            sleep_until(deadline.min(Instant::now() + PAGE_DELAY)).await;
         }
     }
     Ok(all)
-}
-
-/// Deletes all expired messages of one account.
-async fn sweep(
-    node: &NodeContext,
-    user: &BareJid,
-    rules: SweepRules,
-    all: &mut Swept,
-) -> Result<(), StorageError> {
-    let count = |swept: Swept| {
-        all.inbox = all.inbox.saturating_add(swept.inbox);
-        all.archive = all.archive.saturating_add(swept.archive);
-        (0..swept.inbox).for_each(|_| node.metrics.dropped(Dropped::Expired));
-        is_responsible(node)
-    };
-    node.storage.sweep_messages(user, rules, count).await
 }
 
 /// Completes the deletions of accounts whose node has failed meanwhile.
@@ -107,7 +125,7 @@ async fn finish_deletions(node: &NodeContext) {
 #[cfg(test)]
 mod tests {
     use althing_cluster::lease::Lease;
-    use althing_proto::jid::Jid;
+    use althing_proto::jid::{BareJid, Jid};
     use althing_proto::stanza_id::StanzaId;
     use althing_storage::{
         ArchiveDefault, ArchiveQuery, GetInboxSummary, InboxDelivery, MessageOwner, ReadArchive, Storage,
@@ -189,6 +207,17 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_small_site_deletes_expired_messages_each_minute() {
+        let node = Arc::new(node().await);
+        let mut running = std::pin::pin!(run(Arc::clone(&node), || day(10_000)));
+        for number in 1..=3 {
+            keep(&node, number).await;
+            assert!(tokio::time::timeout(Duration::from_secs(61), &mut running).await.is_err());
+            assert_eq!(there(&node.storage).await, (0, 0));
+        }
+    }
+
     /// The age and the size of an archive are limited separately, and 0 disables each limit.
     #[tokio::test]
     async fn an_archive_goes_by_age_and_size_as_configured() {
@@ -215,11 +244,11 @@ mod tests {
         }
         let late = day(10_000);
         node.lease = Lease::none();
-        assert_eq!(round(&node, late).await, Ok(Swept::default()));
+        assert_eq!(round(&node, late).await, Ok(Round::default()));
         assert_eq!(there(&node.storage).await, (u32::try_from(many).unwrap(), many));
         node.lease = Lease::always();
         let swept = round(&node, late).await.unwrap();
-        assert_eq!((u64::from(swept.inbox), u64::from(swept.archive)), (many, many));
+        assert_eq!((swept.inbox, swept.archive), (many, many));
         assert_eq!(there(&node.storage).await, (0, 0));
     }
 }

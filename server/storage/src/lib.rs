@@ -20,7 +20,7 @@
 //! 2. The files of `concerns/`, then their table, `concerns.rs`, with `request`. Deletion, usage and restores read the kinds of rows from
 //!    the table.
 //! 3. The backends, which implement the trait of `backend`.
-//! 4. `engine`, `storage` and `steps`.
+//! 4. `engine`, `storage`, `steps` and `sweep`.
 //!
 //! Every row of a user belongs to an account. A change for a user without an account is refused with
 //! [`StorageError::UnknownUser`], so a change that races with the deletion of the account leaves no rows for the next
@@ -39,6 +39,7 @@ mod request;
 pub mod space;
 mod steps;
 mod storage;
+mod sweep;
 mod tagged;
 
 pub mod embedded;

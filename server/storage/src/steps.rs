@@ -1,18 +1,14 @@
 //! Work that takes several changes or queries, so that other changes run between its steps.
 
-use std::time::Duration;
-
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::BareJid;
 use althing_proto::time::Timestamp;
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
 
 use crate::concern::within;
 use crate::concerns::documents::{PART_BYTES, new_upload};
-use crate::concerns::retention::MESSAGES_PER_BATCH;
 use crate::concerns::*;
-use crate::outcomes::{DrainedRows, ItemsChanged, Swept};
+use crate::outcomes::{DrainedRows, ItemsChanged};
 use crate::{Change as _, Storage, StorageError};
 
 /// How often an upload is started again after another upload of the same document has cancelled it.
@@ -26,9 +22,6 @@ const ACCOUNTS_PER_PURGE_STEP: u32 = 100;
 
 /// Number of messages that the purge of a sender reads, and at most removes, at once.
 const PURGED_PAGE_MESSAGES: u32 = 200;
-
-/// Maximum pause between two steps of a sweep.
-const MAX_SWEEP_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of one step of [`Storage::purge_sender`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -202,29 +195,6 @@ impl Storage {
                 Some(last) => after = Some(last.seq),
                 None => return Ok(removed),
             }
-        }
-    }
-
-    /// Deletes the expired messages of an account in steps. `on_step` gets the result of each, and returns whether to
-    /// continue. A pause as long as the step follows it, so the sweep takes at most half of the writer's time.
-    ///
-    /// # Errors
-    /// The same as for every write.
-    pub async fn sweep_messages(
-        &self,
-        user: &BareJid,
-        rules: SweepRules,
-        mut on_step: impl FnMut(Swept) -> bool,
-    ) -> Result<(), StorageError> {
-        loop {
-            let began = Instant::now();
-            let swept = self
-                .run(SweepMessages { user: user.clone(), rules, limit: MESSAGES_PER_BATCH as u32 })
-                .await?;
-            if !on_step(swept) || !swept.more {
-                return Ok(());
-            }
-            sleep(began.elapsed().min(MAX_SWEEP_PAUSE)).await;
         }
     }
 

@@ -301,7 +301,7 @@ impl Lookup for ReadArchive {
         let mut steps = 0;
         for plan in &mut plans {
             while !filling.full && plan.low <= plan.high && (steps < STEPS || filling.looked.is_none()) {
-                rows.between_batches(|tree| step(tree, user, query, plan, &mut filling))?;
+                step(rows, user, query, plan, &mut filling)?;
                 steps += 1;
             }
         }
@@ -479,21 +479,21 @@ fn first(
     Ok(low)
 }
 
-/// Adds the next rows to the page, and removes them from the plan.
+/// Adds the next rows to the page, and removes them from the plan. Each text may need a read from the disk, so the writer can go on between them.
 fn step(
-    tree: &Tree,
+    rows: &Rows,
     user: &BareJid,
     query: &ArchiveQuery,
     plan: &mut Plan,
     filling: &mut Filling,
 ) -> Result<(), Fault> {
-    tree.stop_if_incomplete()?;
+    rows.tree().stop_if_incomplete()?;
     // One row more than requested shows whether the page is complete. In a search for one resource, many rows may
     // belong to other resources.
     let with_resource = query.with.as_ref().is_some_and(|with| with.resource().is_some());
     let limit = usize::try_from(query.limit).unwrap_or(usize::MAX).saturating_add(1);
     let most = if with_resource { STEP } else { limit.min(STEP) };
-    let numbers = numbers(tree, user, query, plan, most)?;
+    let numbers = rows.between_batches(|tree| numbers(tree, user, query, plan, most))?;
     let all = numbers.len() < most;
     for seq in numbers {
         if query.backwards {
@@ -501,12 +501,12 @@ fn step(
         } else {
             plan.low = seq + 1
         }
-        let Some(row) = tree.read::<ArchiveRow>(&ARCHIVES.numbered(user, seq))? else { continue };
+        let Some(row) = rows.read::<ArchiveRow>(&ARCHIVES.numbered(user, seq))? else { continue };
         if query.with.as_ref().is_some_and(|with| !row.is_with(with)) {
             filling.looked = Some(row.id);
             continue;
         }
-        let Some((xml, retracted)) = text_of(tree, row.id)? else { continue };
+        let Some((xml, retracted)) = rows.between_batches(|tree| text_of(tree, row.id))? else { continue };
         if !filling.fill.takes(query.limit, xml.len()) {
             filling.full = true;
             return Ok(());

@@ -128,7 +128,7 @@ impl Embedded {
         F: FnOnce(&Rows) -> Result<T, Fault> + Send + 'static,
     {
         let (job, answer) = reading(|rows| rows.reading(read));
-        let queue = self.queues.read().as_ref().ok_or(StorageError::Closed)?.reads.next()?.clone();
+        let (queue, job) = self.queues.read().as_ref().ok_or(StorageError::Closed)?.reads.assign(job)?;
         queue.send(job).await.map_err(|_| self.gone())?;
         answer.await.unwrap_or_else(|_| Err(self.gone()))
     }

@@ -5,10 +5,12 @@
 //! |-----------|-------------------------------------------------------------------|
 //! | `scan`    | reads ranges of rows without stepping over deleted rows again     |
 //! | `gaps`    | the ranges that are known to have only deleted rows               |
+//! | `held`    | frees replaced tables outside of fjall's lock                     |
 //! | `journal` | detects that a journal has lost flushed writes                    |
 //! | `space`   | the disk space that compactions need, and the space that they free |
 
 mod gaps;
+mod held;
 mod journal;
 mod scan;
 mod space;
@@ -23,8 +25,8 @@ use super::fault::Fault;
 use super::keys;
 use journal::{Copies, FlushedBatches, Progress};
 
+pub(crate) use held::HeldTables;
 pub(crate) use scan::{LsmTree, Scan};
-pub(crate) use space::HeldMemoryTables;
 
 /// An open fjall database.
 pub(crate) struct Lsm {

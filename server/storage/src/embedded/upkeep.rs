@@ -8,7 +8,7 @@ use althing_cluster::disk::Disk as _;
 use althing_cluster::disk::SpaceLevel;
 
 use super::fault::Fault;
-use super::lsm::{HeldMemoryTables, Lsm};
+use super::lsm::{HeldTables, Lsm};
 use super::rows::Rows;
 use crate::space::DiskSpace;
 
@@ -28,7 +28,7 @@ const NEGLIGIBLE_BYTES: u64 = 1 << 20;
 /// Runs until the sender of `stop` is dropped, or the database fails.
 pub(super) fn run(rows: &Rows, space: &DiskSpace, stop: &Receiver<()>) {
     let Some(lsm) = rows.lsm() else { return };
-    let mut held = HeldMemoryTables::default();
+    let mut held = HeldTables::default();
     let mut reclaim = ReclaimTimer { not_before: Instant::now(), free: u64::MAX };
     held.update(lsm);
     while stop.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {

@@ -1,9 +1,8 @@
-//! The disk space that compactions need, and the disk space and memory that they free.
+//! The disk space that compactions need, and the disk space that they free.
 //!
 //! A compaction writes its output before its input is deleted. If the disk fills up meanwhile, fjall stops all writes,
 //! and repeats the compaction at the next start.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fjall::AbstractTree as _;
@@ -48,11 +47,6 @@ impl Lsm {
         Ok(())
     }
 
-    /// The current table in memory, for [`HeldMemoryTables`].
-    fn memory_table(&self) -> Arc<dyn Send + Sync> {
-        self.rows.keyspace().tree.active_memtable()
-    }
-
     /// Frees the space of deleted rows by rewriting all tables, if rows were deleted and the copy fits into `free`
     /// bytes. Returns whether it did. Without this, the rows would stay until new writes cause a compaction.
     pub(crate) fn reclaim(&self, free: u64) -> Result<bool, Fault> {
@@ -73,20 +67,6 @@ impl Lsm {
         }
         keyspace.major_compact()?;
         Ok(true)
-    }
-}
-
-/// References to the tables in memory, so that their last owner is not fjall. Freeing a full table takes about 200 ms, and
-/// fjall would do it under a lock that each read and write needs.
-#[derive(Default)]
-pub(crate) struct HeldMemoryTables(Vec<Arc<dyn Send + Sync>>);
-
-impl HeldMemoryTables {
-    /// Holds the current table, and frees those that fjall has given up.
-    pub(crate) fn update(&mut self, lsm: &Lsm) {
-        let current = lsm.memory_table();
-        self.0.retain(|held| Arc::strong_count(held) > 1 && !Arc::ptr_eq(held, &current));
-        self.0.push(current);
     }
 }
 

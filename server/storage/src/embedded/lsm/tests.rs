@@ -164,15 +164,20 @@ fn compactions_get_space_and_deleted_rows_give_it_back() {
     let full = space::folder_bytes(&tables);
     assert!(full > 4_000_000 && lsm.compaction_bytes() > 3_900_000, "{full} {}", lsm.compaction_bytes());
 
+    let mut held = HeldTables::default();
+    held.update(&lsm);
     write(&lsm, 0..390, None);
     assert!(!lsm.reclaim(full / 2).unwrap(), "a copy of the tables does not fit");
     assert!(lsm.reclaim(2 * full).unwrap());
     let began = std::time::Instant::now();
-    while space::folder_bytes(&tables) > full / 10 {
+    while lsm.has_replaced_tables() {
         assert!(began.elapsed() < Duration::from_secs(60), "the replaced tables stay");
         lsm.delete_replaced_tables().unwrap();
         std::thread::sleep(Duration::from_millis(20));
     }
+    assert!(space::folder_bytes(&tables) > full, "fjall has deleted files while it blocked all writes");
+    held.update(&lsm);
+    assert!(space::folder_bytes(&tables) < full / 10);
     assert_eq!(rows(&lsm), 10);
 }
 

@@ -68,6 +68,8 @@ class Crowd:
         self.clients = in_parallel(lambda account: Session(server, account, has_management), range(accounts))
         # All messages so far. The number is also the `id` of the next one.
         self.messages = 0
+        # The bodies of messages, in turn.
+        self.texts = [BODY]
         self._random = random.Random(1)
         self._idle = collections.deque(self.clients)
         self._on_the_way: dict[int, Message] = {}
@@ -139,7 +141,8 @@ class Crowd:
         text = b""
         for number in range(self.messages, self.messages + count):
             self._on_the_way[number] = Message(sender, receiver, due)
-            text += b"<message to='%s' type='chat' id='%d'><body>%s</body></message>" % (receiver.jid, number, BODY)
+            body = self.texts[number % len(self.texts)]
+            text += b"<message to='%s' type='chat' id='%d'><body>%s</body></message>" % (receiver.jid, number, body)
         sender.socket.sendall(text + b"<r %s/>" % MANAGEMENT if sender.has_management else text)
         self.messages += count
         sender.messages += count

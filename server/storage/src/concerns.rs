@@ -33,6 +33,7 @@ pub(crate) mod rosters;
 pub(crate) mod shares;
 pub(crate) mod streams;
 pub(crate) mod subscriptions;
+pub(crate) mod together;
 pub(crate) mod tokens;
 pub(crate) mod uploads;
 pub(crate) mod usage;
@@ -186,6 +187,7 @@ concerns! {
     documents since 1 { 21 PutPart, 22 SealDocument } { 20 LoadDocument, 21 SearchDirectory }
     logouts since 1 { 23 NoteLogouts } { 22 GetLogout }
     logins since 1 {} { 23 Login }
+    together since 5 {} { 24 Together }
     messages since 1 { 50 StoreMessage, 51 RetractMessage } {}
     inbox since 1 {
         52 ClaimInbox, 53 ReleaseMessages, 54 AcknowledgeMessages, 55 PurgeInbox, 56 RecordDevice, 90 AcknowledgeEarlyMessages,

@@ -56,7 +56,7 @@ fn item_element(item: &PubsubItem, config: &NodeConfig) -> Result<Element, Stora
 /// §6.5: reads items, all of them, the last ones, those with certain ids, or a page (§6.5.4).
 pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) -> Result<Answer, Refused> {
     let name = name_of(wanted)?;
-    let Some(state) = request.stored(name).find().await? else {
+    let Some((requester, state)) = request.find_with_requester(name).await? else {
         // §6.5.9.11 permits the error for all nodes, but Dino never stores a bookmark after it.
         if name != bookmarks::NODE || !request.is_from_owner() {
             return Err(StanzaCondition::ItemNotFound.into());
@@ -64,7 +64,7 @@ pub(super) async fn read(request: &Request, pubsub: &Element, wanted: &Element) 
         let empty = Element::builder("items", ns::PUBSUB).set(name!("node"), name);
         return Ok(Element::builder("pubsub", ns::PUBSUB).append(empty).build().into());
     };
-    request.requester(name, &state).await?.check_read(&state)?;
+    requester.check_read(&state)?;
     let state = expiry::before_reading(request.stored(name), state).await?;
     let page = PageRequest::find(pubsub)
         .map_err(|error| StanzaError::new(StanzaCondition::BadRequest, error.to_string()))?;

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
@@ -26,12 +26,12 @@ use althing_storage::{LastItem, ListPubsubNodes, NodeName, PubsubItem, ReadLastI
 
 use super::items::{event_of, load_payload};
 use super::order::{self, Order};
-use super::request::peer;
+use super::request::{peer, peer_check, peer_with, with_subscription};
 use super::store::{self, StoredNode};
-use super::{bookmarks, remote_presence, requester};
+use super::{bookmarks, remote_presence};
 
 /// Maximum number of accounts whose nodes one query reads.
-const OWNERS_PER_QUERY: usize = 100;
+const OWNERS_PER_QUERY: usize = 250;
 
 /// A batch for a session ends when it has this size. It fits into the free half of the smallest outbox.
 const SESSION_BATCH_BYTES: usize = 16 << 10;
@@ -127,19 +127,26 @@ impl Reader {
         let mut found = self.node.storage.ask(query.clone()).await?;
         self.queries.extend(query.rest(&found).into_iter().rev());
         found.retain(|last| is_sent(&last.node.config));
+        if found.is_empty() {
+            return Ok(());
+        }
         let names = found.iter().map(|last| NodeName { owner: last.owner.clone(), node: last.name.clone() });
-        let options = store::options(&self.node, names.collect()).await?;
-        let requesters: Vec<_> = found
-            .iter()
-            .map(|last| requester(&self.node, &last.owner, &self.to, (&last.name, &last.node)))
-            .collect();
-        let requesters = try_join_all(requesters).await?;
-        let readable =
-            found.into_iter().zip(options).zip(requesters).filter_map(|((mut last, options), requester)| {
-                last.node.config.options = options;
-                requester.check_read(&last.node).is_ok().then_some(last)
-            });
-        self.page = readable.collect::<Vec<_>>().into_iter();
+        let names: Vec<NodeName> = names.collect();
+        let mut checks: Vec<_> = found.iter().filter_map(|last| peer_check(&last.owner, &self.to)).collect();
+        checks.dedup();
+        let owners: Vec<BareJid> = checks.iter().map(|check| check.owner.clone()).collect();
+        let (options, policies) = store::options_and_policies(&self.node, names, checks).await?;
+        let policies: HashMap<_, _> = owners.into_iter().zip(policies).collect();
+        let mut readable = Vec::with_capacity(found.len());
+        for (mut last, options) in found.into_iter().zip(options) {
+            last.node.config.options = options;
+            let peer = peer_with(&self.node, &last.owner, &self.to, policies.get(&last.owner));
+            let stored = StoredNode { context: &self.node, owner: &last.owner, name: &last.name };
+            if with_subscription(stored, &last.node, peer).await?.check_read(&last.node).is_ok() {
+                readable.push(last);
+            }
+        }
+        self.page = readable.into_iter();
         Ok(())
     }
 }

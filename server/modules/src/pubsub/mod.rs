@@ -67,7 +67,7 @@ pub(super) use last_items::last_items_for;
 pub(super) use removal::remove_user;
 pub(super) use request::Request;
 use request::{
-    ATTEMPTS, Answer, Refused, changes_too_often, is_anonymous, is_of_client, name_of, peer, requester,
+    ATTEMPTS, Answer, Refused, changes_too_often, is_anonymous, is_of_client, name_of, peer,
 };
 
 /// The module.

@@ -16,7 +16,7 @@ use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 use althing_proto::xml::build::ElementExt;
 use althing_storage::{
-    CheckPeer, FindSubscriptions, ListPubsubNodes, PubsubNode, PutPubsubNode, StorageError,
+    CheckPeer, FindSubscriptions, ListPubsubNodes, PeerPolicy, PubsubNode, PutPubsubNode, StorageError,
 };
 
 use super::access::{Requester, error};
@@ -187,13 +187,21 @@ impl Request {
 
     /// The sender as the owner of the node sees this user.
     pub(super) async fn requester(&self, name: &str, state: &PubsubNode) -> Result<Requester, Refused> {
-        Ok(requester(&self.node, &self.owner, &self.from, (name, state)).await?)
+        let peer = peer(&self.node, &self.owner, &self.from).await?;
+Ok(with_subscription(self.stored(name), state, peer).await?)
     }
 
     /// A node that exists, and the sender as its owner sees this user.
     pub(super) async fn existing_node(&self, name: &str) -> Result<(Requester, PubsubNode), Refused> {
-        let state = self.find(name).await?;
-        Ok((self.requester(name, &state).await?, state))
+        Ok(self.find_with_requester(name).await?.ok_or(StanzaCondition::ItemNotFound)?)
+    }
+
+    /// The same, if the node exists.
+    pub(super) async fn find_with_requester(&self, name: &str) -> Result<Option<(Requester, PubsubNode)>, StorageError> {
+        let found = self.stored(name).find_with(peer_check(&self.owner, &self.from)).await?;
+        let Some((state, policy)) = found else { return Ok(None) };
+        let peer = peer_with(&self.node, &self.owner, &self.from, policy.as_ref());
+        Ok(Some((with_subscription(self.stored(name), &state, peer).await?, state)))
     }
 
     /// A node that the sender may configure.
@@ -332,17 +340,11 @@ pub(super) fn name_of(element: &Element) -> Result<&str, Refused> {
     Ok(name.ok_or_else(|| error(StanzaCondition::BadRequest, "nodeid-required"))?)
 }
 
-/// A user as the owner of a node sees this user.
-pub(super) async fn requester(
-    node: &NodeContext,
-    owner: &BareJid,
-    from: &Jid,
-    (name, state): (&str, &PubsubNode),
-) -> Result<Requester, StorageError> {
-    let mut requester = peer(node, owner, from).await?;
+/// Adds whether the user is subscribed, if that matters for this node.
+pub(super) async fn with_subscription(stored: StoredNode<'_>, state: &PubsubNode, mut requester: Requester) -> Result<Requester, StorageError> {
     if !requester.is_owner && state.subscriptions > 0 && access::depends_on_subscription(state) {
-        let (owner, nodes, user) = (owner.clone(), vec![name.to_owned()], requester.account.clone());
-        let own = node.storage.ask(FindSubscriptions { owner, nodes, user }).await?;
+        let (owner, nodes, user) = (stored.owner.clone(), vec![stored.name.to_owned()], requester.account.clone());
+        let own = stored.context.storage.ask(FindSubscriptions { owner, nodes, user }).await?;
         requester.is_subscribed = own.iter().any(|own| own.state == SubscriptionState::Subscribed);
     }
     Ok(requester)
@@ -350,20 +352,35 @@ pub(super) async fn requester(
 
 /// A user as the owner of nodes sees this user, without subscriptions.
 pub(super) async fn peer(node: &NodeContext, owner: &BareJid, from: &Jid) -> Result<Requester, StorageError> {
+    let policy = match peer_check(owner, from) {
+        Some(check) => Some(node.storage.ask(check).await?),
+        None => None,
+    };
+    Ok(peer_with(node, owner, from, policy.as_ref()))
+}
+
+/// The query that [`peer`] needs, if the nodes belong to another account.
+pub(super) fn peer_check(owner: &BareJid, from: &Jid) -> Option<CheckPeer> {
+    let is_needed = owner.node().is_some() && !is_of_account(from, owner);
+    is_needed.then(|| CheckPeer { owner: owner.clone(), peer: from.clone() })
+}
+
+/// As [`peer`], with the answer to [`peer_check`].
+pub(super) fn peer_with(node: &NodeContext, owner: &BareJid, from: &Jid, policy: Option<&PeerPolicy>) -> Requester {
     let requester = Requester::new(from.to_bare());
     if owner.node().is_none() {
         // A service has no presence, and hides no node. The administrators can remove what users have created there.
-        return Ok(Requester { is_owner: node.is_admin(from), sees_presence: true, ..requester });
+        return Requester { is_owner: node.is_admin(from), sees_presence: true, ..requester };
     }
     if is_of_account(from, owner) {
-        return Ok(Requester { is_owner: true, sees_presence: true, ..requester });
+        return Requester { is_owner: true, sees_presence: true, ..requester };
     }
-    let judged = node.storage.ask(CheckPeer { owner: owner.clone(), peer: from.clone() }).await?;
-    let item = judged.item.filter(|item| item.subscription.is_from());
-    let sees_presence = item.is_some() && !judged.denied.meets(Kinds::PRESENCE_OUT);
-    let is_blocked = judged.denied.meets(Kinds::OTHER);
-    let groups = item.map(|item| item.groups).unwrap_or_default();
-    Ok(Requester { sees_presence, is_blocked, groups, ..requester })
+    let Some(policy) = policy else { return Requester { is_blocked: true, ..requester } };
+    let item = policy.item.as_ref().filter(|item| item.subscription.is_from());
+    let sees_presence = item.is_some() && !policy.denied.meets(Kinds::PRESENCE_OUT);
+    let is_blocked = policy.denied.meets(Kinds::OTHER);
+    let groups = item.map(|item| item.groups.clone()).unwrap_or_default();
+    Requester { sees_presence, is_blocked, groups, ..requester }
 }
 
 /// Whether the client has caused the error, and not the store.

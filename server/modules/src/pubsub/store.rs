@@ -8,7 +8,7 @@ use althing_proto::jid::BareJid;
 use althing_proto::pubsub::NodeOptions;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    ChangeSubscriptions, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions, GetPubsubNode,
+    ChangeSubscriptions, CheckPeer, PeerPolicy, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions, GetPubsubNode,
     GetPubsubPosition, ITEMS_PER_STEP, ItemsChanged, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName,
     PubsubChange, PubsubNode, PutPubsubNode, RetractItems, StorageError, TrimItems,
 };
@@ -32,14 +32,15 @@ pub(super) async fn position(node: &NodeContext) -> Result<Option<u64>, StorageE
     }
 }
 
-/// The options of these nodes, in the same order.
-pub(super) async fn options(
+/// The options of these nodes and the results of these checks, each in the same order.
+pub(super) async fn options_and_policies(
     node: &NodeContext,
     nodes: Vec<NodeName>,
-) -> Result<Vec<NodeOptions>, StorageError> {
-    match is_upgraded(node) && !nodes.is_empty() {
-        true => node.storage.ask(GetNodeOptions { nodes }).await,
-        false => Ok(vec![NodeOptions::default(); nodes.len()]),
+    checks: Vec<CheckPeer>,
+) -> Result<(Vec<NodeOptions>, Vec<PeerPolicy>), StorageError> {
+    match is_upgraded(node) {
+        true => node.storage.ask((GetNodeOptions { nodes }, checks)).await,
+        false => Ok((vec![NodeOptions::default(); nodes.len()], node.storage.ask(checks).await?)),
     }
 }
 
@@ -67,14 +68,20 @@ pub(super) struct StoredNode<'a> {
 impl StoredNode<'_> {
     /// The node with its options, if it exists.
     pub(super) async fn find(self) -> Result<Option<PubsubNode>, StorageError> {
-        let (owner, node) = (self.owner.clone(), self.name.to_owned());
+        Ok(self.find_with(None).await?.map(|(state, _)| state))
+    }
+
+    /// As [`find`](Self::find), and the result of `check` from the same request to the store.
+    pub(super) async fn find_with(self, check: Option<CheckPeer>) -> Result<Option<(PubsubNode, Option<PeerPolicy>)>, StorageError> {
+        let (owner, node, checks) = (self.owner.clone(), self.name.to_owned(), Vec::from_iter(check));
         if !is_upgraded(self.context) {
-            return self.context.storage.ask(GetPubsubNode { owner, node }).await;
+            let (found, mut policies) = self.context.storage.ask((GetPubsubNode { owner, node }, checks)).await?;
+            return Ok(found.map(|state| (state, policies.pop())));
         }
-        let found = self.context.storage.ask(GetConfiguredNode { owner, node }).await?;
+        let (found, mut policies) = self.context.storage.ask((GetConfiguredNode { owner, node }, checks)).await?;
         Ok(found.map(|(mut state, options)| {
             state.config.options = options;
-            state
+            (state, policies.pop())
         }))
     }
 

@@ -150,8 +150,8 @@ impl Lookup for GetAccountStatus {
 
     fn read(&self, rows: &Rows) -> Result<Option<AccountStatus>, Fault> {
         rows.between_batches(|rows| {
-            let Some(account) = rows.read(&ACCOUNTS.of(&self.user))? else { return Ok(None) };
-            Ok(Some(AccountStatus { account, disabled: rows.read(&DISABLED.of(&self.user))? }))
+            let disabled = rows.read(&DISABLED.of(&self.user))?;
+            Ok(rows.read(&ACCOUNTS.of(&self.user))?.map(|account| AccountStatus { account, disabled }))
         })
     }
 }

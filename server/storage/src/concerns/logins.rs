@@ -43,8 +43,10 @@ impl Lookup for Login {
 
     fn read(&self, rows: &Rows) -> Result<LoginData, Fault> {
         let (user, tree) = (&self.user, rows.tree());
+        let exists = tree.contains_key(ACCOUNTS.of(user))?;
+        let is_disabled = tree.contains_key(DISABLED.of(user))?;
         Ok(LoginData {
-            account: tree.contains_key(ACCOUNTS.of(user))? && !tree.contains_key(DISABLED.of(user))?,
+            account: exists && !is_disabled,
             roster: LoadRoster { owner: user.clone() }.read(rows)?,
             documents: (self.documents.iter())
                 .map(|name| rows.between_batches(|rows| document_head(rows, user, name)))

@@ -11,6 +11,8 @@ mod positions;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use althing_cluster::disk::SpaceLevel;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::pubsub::{Affiliation, NodeConfig};
@@ -19,7 +21,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx, decode};
+use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::concerns::documents::delete_document;
 use crate::concerns::subscriptions;
 use crate::keyspace::{Keyspace, push_user};
@@ -63,6 +65,8 @@ const MAX_ANSWER_BYTES: usize = 1 << 20;
 const COMPLETE_ANSWER_BYTES: usize = MAX_ANSWER_BYTES - MAX_ITEM_BYTES - MAX_NODE_NAME_BYTES;
 /// Maximum number of nodes in one answer.
 const NODES_PER_PAGE: usize = 100;
+/// Up to this many nodes of an owner are read by their names. For more, reading all nodes of the owner is cheaper.
+const MAX_NODES_BY_NAME: usize = 24;
 
 /// A node without its items.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -628,9 +632,12 @@ impl Lookup for ReadItems {
                 decode(&key, &value)
             };
             // The search begins at the oldest item and ends with the last one, not among the deleted rows around them.
-            let state = tree.read::<PubsubNode>(&node_key(owner, node))?.unwrap_or_default();
+            let of_node = node_key(owner, node);
+            let state = tree.read::<PubsubNode>(&of_node)?.unwrap_or_default();
+            // PostgreSQL sends the first items together with the node.
+            let count = if tree.has_missed(&of_node) { u32::MAX } else { state.items };
             let oldest = oldest::lower_bound(tree, (owner, node))?;
-            let most = |limit: u32| usize::try_from(limit.min(state.items)).unwrap_or(usize::MAX);
+            let most = |limit: u32| usize::try_from(limit.min(count)).unwrap_or(usize::MAX);
             match choice {
                 ItemChoice::Ids(ids) => {
                     let items = ids.iter().filter_map(|id| match number(id) {
@@ -702,30 +709,60 @@ impl ReadLastItems {
     }
 }
 
+/// The nodes of an owner that have these names, sorted by name.
+fn named_nodes<'a>(
+    tree: &Tree,
+    owner: &BareJid,
+    names: &BTreeSet<&'a str>,
+) -> Result<Vec<(&'a str, PubsubNode)>, Fault> {
+    let (prefix, mut nodes) = (NODES.of(owner), Vec::new());
+    if names.len() <= MAX_NODES_BY_NAME {
+        for name in names {
+            let node: Option<PubsubNode> = tree.read(&[&prefix[..], name.as_bytes()].concat())?;
+            nodes.extend(node.map(|node| (*name, node)));
+        }
+        return Ok(nodes);
+    }
+    for row in tree.scan_prefix(&prefix) {
+        let (key, value) = row?;
+        if let Some(name) = names.get(&*String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()))
+        {
+            nodes.push((*name, decode(&key, &value)?));
+        }
+    }
+    Ok(nodes)
+}
+
+/// The newest item of a node. A search is needed only if the one that was published last is retracted.
+fn last_item(
+    tree: &Tree,
+    (owner, name): (&BareJid, &str),
+    node: &PubsubNode,
+) -> Result<Option<PubsubItem>, Fault> {
+    if node.items == 0 {
+        return Ok(None);
+    }
+    let key = item_key(owner, name, node.last);
+    let item: Option<PubsubItem> = tree.read(&key)?;
+    if item.is_some() || tree.has_missed(&key) {
+        return Ok(item);
+    }
+    let row = tree.range(item_key(owner, name, 0)..key).expecting(1).next_back().transpose()?;
+    row.map(|(key, value)| decode(&key, &value)).transpose()
+}
+
 impl Lookup for ReadLastItems {
     type Answer = Vec<LastItem>;
 
     fn read(&self, rows: &Rows) -> Result<Vec<LastItem>, Fault> {
         let (mut found, mut bytes) = (Vec::new(), 0);
+        let names: BTreeSet<&str> = self.nodes.iter().map(String::as_str).collect();
         for owner in &self.owners {
             // Most owners have few nodes, and other requests are not delayed until all are read.
             rows.between_batches(|tree| {
-                let prefix = NODES.of(owner);
-                for row in tree.scan_prefix(&prefix) {
-                    let (key, value) = row?;
-                    let name = String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default());
-                    if !self.nodes.iter().any(|node| *node == name) {
-                        continue;
-                    }
-                    let node: PubsubNode = decode(&key, &value)?;
-                    if node.items == 0 {
-                        continue;
-                    }
-                    let items = item_key(owner, &name, 0)..=item_key(owner, &name, node.last);
-                    let Some(row) = tree.range(items).next_back() else { continue };
-                    let (item_key, item) = row?;
-                    let item = decode(&item_key, &item)?;
-                    let last = LastItem { owner: owner.clone(), name: name.into_owned(), node, item };
+                for (name, node) in named_nodes(tree, owner, &names)? {
+                    let Some(item) = last_item(tree, (owner, name), &node)? else { continue };
+                    let last = LastItem { owner: owner.clone(), name: name.to_owned(), node, item };
                     bytes += last.answer_bytes();
                     found.push(last);
                     if bytes > COMPLETE_ANSWER_BYTES {

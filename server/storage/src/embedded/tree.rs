@@ -41,6 +41,9 @@ pub(crate) trait RemoteTree: Send + Sync {
     /// Records that the run has written a row.
     fn record_write(&self, key: &[u8], bytes: usize);
 
+    /// Whether the run has missed this row.
+    fn has_missed(&self, key: &[u8]) -> bool;
+
     /// Whether the run has missed a row.
     fn is_incomplete(&self) -> bool;
 }
@@ -104,6 +107,11 @@ impl Tree {
     /// because a step after a missed row would fetch rows that are not needed.
     pub(crate) fn stop_if_incomplete(&self) -> Result<(), Fault> {
         if self.remote().is_some_and(RemoteTree::is_incomplete) { Err(Fault::Incomplete) } else { Ok(()) }
+    }
+
+    /// Whether a row has read as absent only because it is not fetched from PostgreSQL yet.
+    pub(crate) fn has_missed(&self, key: &[u8]) -> bool {
+        self.remote().is_some_and(|remote| remote.has_missed(key))
     }
 
     /// Whether the tree has no rows.

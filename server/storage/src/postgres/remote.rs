@@ -149,6 +149,10 @@ impl RemoteTree for Remote {
         trace.written_bytes += key.len() + bytes;
     }
 
+    fn has_missed(&self, key: &[u8]) -> bool {
+        self.state.lock().trace.missed.keys.contains(key)
+    }
+
     fn is_incomplete(&self) -> bool {
         !self.state.lock().trace.missed.is_empty()
     }

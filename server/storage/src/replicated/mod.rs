@@ -293,7 +293,7 @@ impl StorageBackend for Replicated {
                     None if self.lag.is_behind() => continue,
                     None => "this node's replica did not catch up in time".to_owned(),
                 },
-                None if query.since() > self.log.version() => {
+                None if query.since() > self.log.version() || matches!(query, Query::Together(_)) => {
                     return Box::pin(self.ask_older_replicas(query)).await;
                 }
                 None => match self.read_there(&query, attempts.deadline).await {

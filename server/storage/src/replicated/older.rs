@@ -1,13 +1,14 @@
 //! Answers queries that replicas of release 0.2.0 do not know, by means of older ones.
 //!
-//! A node needs this during a rolling upgrade if it has no replica, or while its replica is behind.
+//! A node needs this during a rolling upgrade if it has no replica, or while its replica is behind. [`Together`](crate::Together)
+//! is taken apart for replicas of any release.
 
 use althing_proto::jid::BareJid;
 use futures_util::future::try_join_all;
 
 use super::{Replicated, unknown_elsewhere};
 use crate::{
-    Answer, Asked, GetInboxSummary, GetLastNumber, Mailbox, Query, StorageBackend as _, StorageError,
+    Answer, Answers, Asked, GetInboxSummary, GetLastNumber, Mailbox, Query, StorageBackend as _, StorageError,
 };
 
 /// Number of accounts whose mailboxes are read from older replicas at the same time.
@@ -18,6 +19,10 @@ impl Replicated {
     pub(super) async fn ask_older_replicas(&self, query: Query) -> Result<Answer, StorageError> {
         match query {
             Query::GetMailboxes(query) => self.mailboxes(&query.users).await.map(Answer::GetMailboxes),
+            Query::Together(together) => {
+                let reads: Vec<_> = together.queries.into_iter().map(|query| self.ask(query)).collect();
+                Ok(Answer::Together(Answers { answers: try_join_all(reads).await? }))
+            }
             other => Err(unknown_elsewhere(other.name())),
         }
     }
@@ -68,5 +73,20 @@ mod tests {
         let mailboxes = read(&node).await;
         assert_eq!(mailboxes[1].last, 3);
         assert_eq!(mailboxes, read(&replica).await);
+    }
+
+    #[tokio::test]
+    async fn a_node_without_a_replica_asks_several_queries() {
+        let cluster = Cluster::start(1);
+        let replica = Storage::replicated(cluster.nodes[0].clone());
+        with_users(&replica).await;
+        replica.store_message(message(1, 0)).await.unwrap();
+        let last = |user| GetLastNumber { user: jid(user) };
+        for version in [4, 5] {
+            let log = Arc::new(Outside { version, ..cluster.outside() });
+            let node = Storage::replicated(Arc::new(Replicated::new(log, None, cluster.links.clone())));
+            let answers = node.ask((last(JULIET), vec![last("nobody@example.com"), last(JULIET)])).await;
+            assert_eq!(answers, Ok((1, vec![0, 1])));
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, ResponseActFuture, WrapFuture,
 };
-use futures_util::future::{BoxFuture, try_join3};
+use futures_util::future::BoxFuture;
 use tracing::{debug, warn};
 
 use althing_base::rules::copies::OtherReceivers;
@@ -16,7 +16,7 @@ use althing_proto::jid::FullJid;
 use althing_proto::stanza::Stanza;
 use althing_proto::stream::error::StreamCondition;
 use althing_storage::{
-    GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, Login, LoginData,
+    GetArchivePreferences, GetLastNumber, GetRosterUpdates, GetTokenDevice, Login, LoginData, StorageError,
 };
 
 use super::background::IncomingStanza;
@@ -287,14 +287,14 @@ impl Session {
         let (storage, account) = (self.node.storage.clone(), self.state.account().clone());
         let device = self.device;
         let load = async move {
-            let is_revoked = async {
-                let Some(device) = device else { return Ok(false) };
-                let standing = Box::pin(storage.ask(GetTokenDevice { user: account.clone(), device })).await;
-                standing.map(|standing| standing.is_none_or(|standing| standing.device.is_none()))
-            };
-            let login = storage
-                .ask(Login { user: account.clone(), documents: published_presence::login_documents() });
-            try_join3(login, storage.ask(GetLastNumber { user: account.clone() }), is_revoked).await
+            let login = Login { user: account.clone(), documents: published_presence::login_documents() };
+            let device =
+                Vec::from_iter(device.map(|device| GetTokenDevice { user: account.clone(), device }));
+            let ((login, last), device) =
+                storage.ask(((login, GetLastNumber { user: account }), device)).await?;
+            let is_revoked =
+                device.into_iter().any(|status| status.is_none_or(|status| status.device.is_none()));
+            Ok::<_, StorageError>((login, last, is_revoked))
         };
         ctx.wait(load.into_actor(self).map(|loaded, session, ctx| match loaded {
             // The account was removed or disabled between login and bind.

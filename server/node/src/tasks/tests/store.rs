@@ -89,12 +89,16 @@ impl StorageBackend for ObservedStore {
             drop(self.mailboxes.lock().await);
             return answer;
         }
-        match query {
-            Query::Login(_) => drop(self.of_logins.fetch_add(1, Ordering::SeqCst)),
-            Query::LoadRoster(_) | Query::GetRosterItem(_) | Query::GetRosterNews(_) => {
-                self.of_rosters.fetch_add(1, Ordering::SeqCst);
+        let mut parts = vec![&query];
+        while let Some(part) = parts.pop() {
+            match part {
+                Query::Together(together) => parts.extend(&together.queries),
+                Query::Login(_) => drop(self.of_logins.fetch_add(1, Ordering::SeqCst)),
+                Query::LoadRoster(_) | Query::GetRosterItem(_) | Query::GetRosterNews(_) => {
+                    self.of_rosters.fetch_add(1, Ordering::SeqCst);
+                }
+                _ => {}
             }
-            _ => {}
         }
         self.backend.ask(query).await
     }

@@ -91,8 +91,8 @@ impl Lookup for GetConfiguredNode {
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         rows.between_batches(|tree| {
-            let Some(node) = tree.read(&node_key(&self.owner, &self.node))? else { return Ok(None) };
-            Ok(Some((node, read(tree, (&self.owner, &self.node))?)))
+            let options = read(tree, (&self.owner, &self.node))?;
+            Ok(tree.read(&node_key(&self.owner, &self.node))?.map(|node| (node, options)))
         })
     }
 }

@@ -61,6 +61,7 @@ on_every_backend!(
     last_items_are_found_for_several_owners,
     names_that_are_too_long_for_a_row_stop_nothing,
     large_last_items_are_continued,
+    the_last_item_is_the_newest_that_is_left,
     changes_of_items_have_increasing_positions,
     many_items_are_deleted_in_steps,
     options_stay_with_their_node_and_expire_its_items,
@@ -80,6 +81,27 @@ async fn names_that_are_too_long_for_a_row_stop_nothing(storage: Storage) {
     let read = ReadItems { owner: juliet(), node: long, choice: ItemChoice::First { after: None, limit: 9 } };
     assert_eq!(storage.ask(read).await, Ok(vec![]));
     assert!(publish(&storage, 1, "b").await, "the store still works");
+}
+
+async fn the_last_item_is_the_newest_that_is_left(storage: Storage) {
+    with_users(&storage).await;
+    assert!(storage.run(put(juliet(), NODE, None, 3)).await.unwrap());
+    for id in ["a", "b", "c"] {
+        assert!(publish(&storage, 1, id).await);
+    }
+    for id in ["c", "b", "a"] {
+        for others in [0, super::MAX_NODES_BY_NAME] {
+            let nodes =
+                (0..others).map(|number| number.to_string()).chain([NODE; 2].map(str::to_owned)).collect();
+            let found = storage.ask(ReadLastItems { owners: vec![juliet()], nodes }).await.unwrap();
+            assert_eq!(found.iter().map(|last| last.item.id.as_str()).collect::<Vec<_>>(), [id]);
+        }
+        let ids = Some(vec![id.to_owned()]);
+        storage
+            .run(RetractItems { owner: juliet(), node: NODE.to_owned(), ids, publisher: None })
+            .await
+            .unwrap();
+    }
 }
 
 async fn items_are_read_in_the_order_of_publication(storage: Storage) {

@@ -241,8 +241,13 @@ impl Lookup for GetTokenDevice {
 
     fn read(&self, rows: &Rows) -> Result<Self::Answer, Fault> {
         rows.between_batches(|rows| {
-            let Some(account) = rows.read::<Account>(&ACCOUNTS.of(&self.user))? else { return Ok(None) };
+            if let Some(remote) = rows.remote() {
+                // Fetched in the same round trip as the account.
+                remote.get(&record_key(&self.user, self.device))?;
+                remote.get(&device_key(&self.user, &self.device.to_string()))?;
+            }
             let is_disabled = rows.contains_key(DISABLED.of(&self.user))?;
+            let Some(account) = rows.read::<Account>(&ACCOUNTS.of(&self.user))? else { return Ok(None) };
             let device = read_device(rows, &self.user, &account, self.device)?;
             Ok(Some(Box::new(DeviceStatus { is_disabled, device })))
         })

@@ -7,7 +7,7 @@ use althing_cluster::node_id::NodeId;
 use althing_cluster::store_log::RowReader;
 
 use crate::embedded::{Embedded, Memory};
-use crate::postgres::Postgres;
+use crate::postgres::{Postgres, UNDO_VERSION};
 use crate::replicated::Replicated;
 use crate::{FreeSpace, StorageError};
 
@@ -164,7 +164,8 @@ impl Engine {
     /// [`StorageError::Backup`] if no backup can be made, for example because another one is being read.
     pub async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
         if let Some(database) = self.postgres() {
-            return database.read_rows().await;
+            let engine = self.clone();
+            return database.read_rows(move || engine.has_version(UNDO_VERSION)).await;
         }
         let rows = Arc::clone(self.backup_source()?);
         if let Engine::Replicated(store) = self {

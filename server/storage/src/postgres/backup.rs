@@ -1,4 +1,5 @@
-//! Reads all rows for a backup from one snapshot, in the order of their keys.
+//! Reads all rows for a backup as of one moment, in the order of their keys: with [old values](super::undo) if possible, or else from
+//! one snapshot.
 
 use std::io;
 use std::sync::Arc;
@@ -11,8 +12,10 @@ use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
 use super::connection::{BEGIN_SNAPSHOT, COMMIT, Call, Connection, spawn};
 use super::error::Failure;
 use super::layout::KeyRange;
+use super::schema::roll_back;
 use super::store::Shared;
-use super::tables::{self, Scan, Wanted};
+use super::tables::{self, Page, Scan, Wanted};
+use super::undo::Undo;
 use super::writers::Writing;
 use crate::StorageError;
 use crate::embedded::chunk::{Chunk, MAX_CHUNK};
@@ -51,18 +54,26 @@ impl RowReader for Backup {
     }
 }
 
-/// Begins the snapshot, on a connection of its own.
-pub(super) async fn begin(shared: Arc<Shared>) -> Result<Box<dyn RowReader>, StorageError> {
+/// Begins the backup, on a connection of its own.
+pub(super) async fn begin(
+    shared: Arc<Shared>,
+    is_upgraded: impl Fn() -> bool + Send + 'static,
+) -> Result<Box<dyn RowReader>, StorageError> {
     let only = Arc::clone(&shared.backup).try_lock_owned().map_err(|_| StorageError::Backup {
         why: "another backup is being made here: try again when it is done, or ask another node".to_owned(),
     })?;
     let writing = shared.writing()?;
     let (reply, begun) = oneshot::channel();
     let (chunks, parts) = mpsc::channel(1);
-    let read = move || match open_snapshot(&shared, writing) {
-        Ok(connection) => {
+    let read = move || match open(&shared, writing, is_upgraded()) {
+        Ok((connection, undo)) => {
             let _gone = reply.send(Ok(()));
-            let end = send_rows(&connection, &chunks).map(|()| None);
+            let end = match undo {
+                Some(undo) => send_with_undo(&connection, undo, &chunks, is_upgraded),
+                None => send_rows(&chunks, |scan| tables::scan(&connection, scan))
+                    .and_then(|()| connection.execute(COMMIT)),
+            };
+            let end = end.map(|()| None);
             let _gone = chunks.blocking_send(end.map_err(|failure| failure.error.to_string()));
         }
         Err(error) => drop(reply.send(Err(error))),
@@ -72,9 +83,26 @@ pub(super) async fn begin(shared: Arc<Shared>) -> Result<Box<dyn RowReader>, Sto
     Ok(Box::new(Backup { parts, is_complete: false, _only: only }))
 }
 
-fn open_snapshot(shared: &Shared, writing: Writing) -> Result<Connection, StorageError> {
-    let open = || -> Result<Option<Connection>, Failure> {
-        let connection = shared.connector.connect()?;
+/// Without an [`Undo`], the connection is in a snapshot.
+fn open(
+    shared: &Shared,
+    writing: Writing,
+    is_upgraded: bool,
+) -> Result<(Connection, Option<Undo>), StorageError> {
+    let open = || -> Result<Option<_>, Failure> {
+        let mut connection = shared.connector.connect()?;
+        match if is_upgraded { Undo::begin(&connection, writing) } else { Ok(None) } {
+            Ok(Some(undo)) => return Ok(Some((connection, Some(undo)))),
+            Ok(None) => {}
+            // A database that cannot commit still needs its backup.
+            Err(failure) => {
+                tracing::warn!(error = %failure.error, "the backup holds a snapshot, so changes get slower until it ends");
+                if failure.code.is_none() {
+                    drop(connection);
+                    connection = shared.connector.connect()?;
+                }
+            }
+        }
         let wanted = Wanted { keys: [keys::RESTORING.to_vec()].into(), ..Wanted::default() };
         let fetched = tables::fetch(
             &connection,
@@ -82,12 +110,34 @@ fn open_snapshot(shared: &Shared, writing: Writing) -> Result<Connection, Storag
             &wanted,
         )?;
         Writing::check(fetched.answers.last())?;
-        Ok(fetched.rows.is_empty().then_some(connection))
+        Ok(fetched.rows.is_empty().then_some((connection, None)))
     };
     open().map_err(|failure| StorageError::from(&failure.error))?.ok_or(StorageError::Restoring)
 }
 
-fn send_rows(connection: &Connection, chunks: &mpsc::Sender<Part>) -> Result<(), Failure> {
+fn send_with_undo(
+    connection: &Connection,
+    mut undo: Undo,
+    chunks: &mpsc::Sender<Part>,
+    is_upgraded: impl Fn() -> bool,
+) -> Result<(), Failure> {
+    let sent = send_rows(chunks, |scan| {
+        let page = undo.scan(connection, scan).or_else(|failure| roll_back(connection, failure))?;
+        match is_upgraded() {
+            true => Ok(page),
+            false => Err(Failure::away("a node of an older release has started: begin another backup")),
+        }
+    });
+    if let Err(failure) = undo.end(connection) {
+        tracing::warn!(error = %failure.error, "the backup has ended, but nodes save old values for a few more minutes");
+    }
+    sent
+}
+
+fn send_rows(
+    chunks: &mpsc::Sender<Part>,
+    mut read: impl FnMut(&Scan) -> Result<Page, Failure>,
+) -> Result<(), Failure> {
     let send = |chunk: Chunk| match chunk.into_bytes() {
         Some(bytes) => {
             chunks.blocking_send(Ok(Some(bytes))).map_err(|_| Failure::away("the backup was given up"))
@@ -99,7 +149,7 @@ fn send_rows(connection: &Connection, chunks: &mpsc::Sender<Part>) -> Result<(),
     for kind in 0..u8::MAX {
         let mut scan = Scan { range: KeyRange::of_kind(kind), is_backwards: false, limit: MIN_PAGE_ROWS };
         while scan.range.start < scan.range.end {
-            let (page, mut bytes) = (tables::scan(connection, &scan)?, 0);
+            let (page, mut bytes) = (read(&scan)?, 0);
             for (key, value) in &page.rows {
                 bytes += key.len() + value.len();
                 while !chunk.push(key, value).map_err(|_| Failure::away("a row is too large"))? {
@@ -111,6 +161,5 @@ fn send_rows(connection: &Connection, chunks: &mpsc::Sender<Part>) -> Result<(),
             scan.limit = limit.clamp(MIN_PAGE_ROWS, MAX_PAGE_ROWS);
         }
     }
-    send(chunk)?;
-    connection.execute(COMMIT)
+    send(chunk)
 }

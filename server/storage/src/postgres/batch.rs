@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::layout::Lock;
 use super::remote::{Remote, Trace};
 use super::tables::Wanted;
+use super::undo;
 use crate::embedded::batch::Batch as Writes;
 use crate::embedded::keys;
 use crate::embedded::rows::Rows;
@@ -167,8 +168,8 @@ impl<'a> Batch<'a> {
 
     fn run(&mut self) -> Run {
         let (mut run, mut view, mut bytes) = (Run::default(), View::new(&self.rows), 0);
-        // Each change reads this row. Since it is missed in the first run, no batch ends without a transaction.
-        let _missed = self.remote.get(keys::RESTORING);
+        // Each change depends on these rows. Since they are missed in the first run, no batch ends without a transaction.
+        let _missed = [keys::RESTORING, undo::MARKER].map(|key| self.remote.get(key));
         run.wanted = self.remote.take_trace().missed;
         let mut blocked = self.busy.clone();
         for (index, change) in self.changes[..self.end].iter_mut().enumerate() {

@@ -89,9 +89,12 @@ pub(super) enum Table {
     Hot,
     /// Texts and archives, which are written once.
     Cold,
+    /// Old values of the rows of both, during a backup.
+    Undo,
 }
 
 impl Table {
+    /// Those with the current rows.
     pub(super) const ALL: [Table; 2] = [Table::Hot, Table::Cold];
 
     pub(super) fn of(key: &[u8]) -> Table {

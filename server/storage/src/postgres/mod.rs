@@ -23,7 +23,8 @@
 //! | `pool`        | the connections that these threads share                             |
 //! | `position`    | the file with the last transaction of the node                       |
 //! | `rewind`      | repairs a database that has lost commits                             |
-//! | `backup`      | reads all rows from one snapshot                                     |
+//! | `backup`      | reads all rows as of one moment                                      |
+//! | `undo`        | the old values of the rows that change during a backup               |
 //! | `take_over`   | gives the database to another cluster                                |
 //! | `status`      | the state of the connection, durability and counters                 |
 //! | `inspect`     | the facts for `althing check`                                        |
@@ -49,6 +50,7 @@ mod tables;
 mod take_over;
 mod tls;
 mod transaction;
+mod undo;
 mod url;
 mod writer;
 mod writers;
@@ -60,4 +62,5 @@ pub use schema::FORMAT;
 pub use status::{Counters, Durability, Status};
 pub(crate) use store::InCluster;
 pub use store::Postgres;
+pub(crate) use undo::UNDO_VERSION;
 pub use writers::Identity;

@@ -1,4 +1,4 @@
-//! The reader threads. Each takes the waiting queries, and answers them from one snapshot with common round trips.
+//! The reader threads. Each takes the waiting queries, and answers them with common round trips, each from one snapshot.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -20,6 +20,9 @@ use crate::{Answer, Query, StorageError};
 /// Maximum number of queries that share a snapshot.
 const GROUP: usize = 32;
 
+/// Number of round trips of [shallow](is_shallow) queries that end their own snapshot.
+const SHORT_SNAPSHOTS: usize = 2;
+
 /// An idle thread wakes up this often, for nothing.
 const IDLE_TIME: Duration = Duration::from_secs(3_600);
 
@@ -37,6 +40,35 @@ impl Read {
     fn answer(self, answer: Result<Answer, StorageError>) {
         // The caller may have stopped waiting.
         let _gone = self.reply.send(answer);
+    }
+}
+
+/// Whether the first run of a query usually finds all its keys. Then the commit is sent with the fetch. If rows are missed after all,
+/// the next snapshot fetches the earlier ones again, so a wrong guess only takes longer.
+fn is_shallow(query: &Query) -> bool {
+    match query {
+        Query::Together(together) => together.queries.iter().all(is_shallow),
+        Query::CheckPeer(_)
+        | Query::GetAccount(_)
+        | Query::GetArchivePreferences(_)
+        | Query::GetConfiguredNode(_)
+        | Query::GetInboxSummary(_)
+        | Query::GetLastNumber(_)
+        | Query::GetLogout(_)
+        | Query::GetMailboxes(_)
+        | Query::GetNodeOptions(_)
+        | Query::GetPrivate(_)
+        | Query::GetPubsubPosition(_)
+        | Query::GetRosterItem(_)
+        | Query::GetStanding(_)
+        | Query::GetStream(_)
+        | Query::GetTokenDevice(_)
+        | Query::ListPrivate(_)
+        | Query::LoadPrivacy(_)
+        | Query::LoadRoster(_)
+        | Query::Login(_)
+        | Query::ReadItems(_) => true,
+        _ => false,
     }
 }
 
@@ -112,30 +144,42 @@ impl<'a> Reader<'a> {
     fn answer_all(&mut self, connection: &Arc<Connection>, writing: Writing) -> Result<(), Failure> {
         let remote = Remote::new(false);
         let rows = Rows::remote(remote.clone());
-        let mut begin = vec![Call::new(BEGIN_SNAPSHOT), writing.find_batch()];
-        let mut width = GROUP;
+        let (mut width, mut trips, mut is_open) = (GROUP, 0, false);
+        // What the last snapshot has fetched, if it has ended.
+        let mut earlier = Wanted::default();
         loop {
-            let wanted = self.run_queries(&rows, &remote, width)?;
+            let mut wanted = self.run_queries(&rows, &remote, width)?;
             if self.reads.is_empty() {
-                return connection.execute(COMMIT);
+                return if is_open { connection.execute(COMMIT) } else { Ok(()) };
             }
             if wanted.is_empty() {
                 remote.reset(None);
-            } else if remote.bytes() > MAX_FETCHED_BYTES {
+            } else if is_open && remote.bytes() > MAX_FETCHED_BYTES {
                 // The queries go on one at a time. One that is too large by itself waits for each of its pages.
                 remote.reset((width == 1).then(|| Arc::clone(connection)));
                 width = 1;
             } else {
-                let is_first = !begin.is_empty();
+                let mut begin = Vec::new();
+                if !is_open {
+                    begin.extend([Call::new(BEGIN_SNAPSHOT), writing.find_batch()]);
+                    wanted.add(std::mem::take(&mut earlier));
+                    remote.reset(None);
+                }
+                let is_shallow = self.reads.iter().all(|read| is_shallow(&read.query));
+                let commits = !is_open && is_shallow && trips < SHORT_SNAPSHOTS;
                 self.shared.count(|counters| {
                     counters.query_round_trips += 1;
-                    counters.misses += u64::from(!is_first);
+                    counters.misses += u64::from(trips > 0);
                 });
-                let fetched = tables::fetch(connection, std::mem::take(&mut begin), &wanted)?;
-                if is_first {
+                let fetched = tables::fetch_and_end(connection, begin, &wanted, commits)?;
+                if !is_open {
                     Writing::check(fetched.answers.last())?;
                 }
+                if commits {
+                    earlier.clone_from(&wanted);
+                }
                 remote.add(wanted, fetched);
+                (trips, is_open) = (trips + 1, !commits);
             }
         }
     }

@@ -16,7 +16,7 @@ use super::error::{DatabaseError, Failure};
 use super::layout::{KeyRange, successor};
 use super::schema::{Meta, transact};
 use super::tables::{self, Scan, Wanted};
-use super::writers;
+use super::{undo, writers};
 use crate::concern::{Fault, decode};
 use crate::concerns::accounts::{ACCOUNTS, Account};
 use crate::concerns::rosters::{CHANGES, ROSTERS, RosterHead};
@@ -46,7 +46,9 @@ fn damaged(fault: impl std::fmt::Debug) -> Failure {
 
 fn note(connection: &Connection, progress: Option<&Progress>) -> Result<(), Failure> {
     let value = progress.map(wire::encode).transpose().map_err(damaged)?;
-    connection.round_trip(&tables::writes([(keys::REPAIRING, value.as_deref())].into_iter())).map(drop)
+    // Repairs and take-overs save no old values, so they make a running backup fail.
+    let rows = [(keys::REPAIRING, value.as_deref()), (undo::MARKER, None)];
+    connection.round_trip(&tables::writes(rows.into_iter())).map(drop)
 }
 
 /// Begins the repair, in a transaction that has locked `althing_meta`.

@@ -265,9 +265,12 @@ impl Postgres {
         self.shared.changes.len()
     }
 
-    /// Begins the snapshot for a backup.
-    pub(crate) async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
-        backup::begin(Arc::clone(&self.shared)).await
+    /// Begins a backup. `is_upgraded` says whether all nodes save old values.
+    pub(crate) async fn read_rows(
+        &self,
+        is_upgraded: impl Fn() -> bool + Send + 'static,
+    ) -> Result<Box<dyn RowReader>, StorageError> {
+        backup::begin(Arc::clone(&self.shared), is_upgraded).await
     }
 
     /// Refuses further requests, and waits a short time for the queued changes.

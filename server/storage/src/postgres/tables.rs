@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use tokio_postgres::Row;
 
-use super::connection::{Call, Connection};
+use super::connection::{COMMIT, Call, Connection};
 use super::error::Failure;
 use super::layout::{KeyRange, MAX_INDEXED_BYTES, Table, indexed, is_long, successor};
 
@@ -23,6 +23,8 @@ const MAX_VALUE_BYTES: i64 = 8 << 20;
 struct Statements {
     put: &'static str,
     delete: &'static str,
+    /// Copies rows to `althing_undo`.
+    save: &'static str,
     /// Forwards and backwards, in the order of the index.
     scan: [&'static str; 2],
     /// The same in the order of the whole keys, which needs a sort.
@@ -51,6 +53,12 @@ macro_rules! statements {
                  ON CONFLICT (k) DO UPDATE SET v = excluded.v"
             ),
             delete: concat!("DELETE FROM ", $table, " WHERE k = ANY($1)"),
+            save: concat!(
+                "INSERT INTO althing_undo SELECT k, long_key, COALESCE((SELECT '+'::bytea || v FROM ",
+                $table,
+                " WHERE k = written.k), '') FROM unnest($1::bytea[], $2::bytea[]) AS written (k, long_key) \
+                 ON CONFLICT DO NOTHING"
+            ),
             scan: [scan!($table, "k"), scan!($table, "k DESC")],
             sorted_scan: [scan!($table, "1"), scan!($table, "1 DESC")],
         }
@@ -61,6 +69,7 @@ fn statements(table: Table) -> Statements {
     match table {
         Table::Hot => statements!("althing_hot"),
         Table::Cold => statements!("althing_cold"),
+        Table::Undo => statements!("althing_undo"),
     }
 }
 
@@ -89,6 +98,11 @@ impl Scan {
         }
     }
 
+    /// The key at which the limit has ended `rows`, if it is a long one.
+    fn long_end<'a>(&self, rows: &'a [(Bytes, Bytes)]) -> Option<&'a [u8]> {
+        rows.get(self.limit - 1).map(|(last, _)| &last[..]).filter(|last| is_long(last))
+    }
+
     /// The scan that ends with the long keys that begin like `key`.
     fn through_group(&self, key: &[u8]) -> Scan {
         let mut bound = key.get(..MAX_INDEXED_BYTES).unwrap_or(key).to_vec();
@@ -100,7 +114,7 @@ impl Scan {
 }
 
 /// The keys and ranges that are to be fetched.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Wanted {
     pub(super) keys: BTreeSet<Vec<u8>>,
     pub(super) scans: BTreeSet<Scan>,
@@ -145,8 +159,18 @@ pub(super) struct Fetched {
 /// Sends `calls` and then reads what is wanted, in one round trip. Pages that end among long keys need another.
 pub(super) fn fetch<'a>(
     connection: &Connection,
+    calls: Vec<Call<'a>>,
+    wanted: &'a Wanted,
+) -> Result<Fetched, Failure> {
+    fetch_and_end(connection, calls, wanted, false)
+}
+
+/// As [`fetch`]. With `commits`, the same round trip ends the transaction, and a page that would need another is left out.
+pub(super) fn fetch_and_end<'a>(
+    connection: &Connection,
     mut calls: Vec<Call<'a>>,
     wanted: &'a Wanted,
+    commits: bool,
 ) -> Result<Fetched, Failure> {
     let before = calls.len();
     if !wanted.keys.is_empty() {
@@ -158,6 +182,7 @@ pub(super) fn fetch<'a>(
     for scan in &wanted.scans {
         calls.extend(scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)));
     }
+    calls.extend(commits.then(|| Call::new(COMMIT)));
     let mut answers = connection.round_trip(&calls)?;
     let mut reads = answers.split_off(before).into_iter();
     let (mut rows, mut postponed) = (Vec::new(), Vec::new());
@@ -168,26 +193,40 @@ pub(super) fn fetch<'a>(
             None => postponed.push(key),
         }
     }
-    let pages = wanted.scans.iter().map(|scan| read_page(connection, scan, &mut reads));
-    Ok(Fetched { answers, rows, postponed, pages: pages.collect::<Result<_, _>>()? })
+    let mut pages = Vec::with_capacity(wanted.scans.len());
+    for scan in &wanted.scans {
+        let tables = scan.range.tables();
+        let found =
+            reads.by_ref().take(tables.len()).map(|rows| decode(&rows)).collect::<Result<Vec<_>, _>>()?;
+        if !commits || found.iter().all(|rows| scan.long_end(rows).is_none()) {
+            pages.push(read_page(connection, scan, tables, found)?);
+        }
+    }
+    Ok(Fetched { answers, rows, postponed, pages })
 }
 
 /// Reads one page.
 pub(super) fn scan(connection: &Connection, scan: &Scan) -> Result<Page, Failure> {
-    let calls: Vec<_> = scan.range.tables().iter().map(|table| scan.call(statements(*table).scan)).collect();
-    read_page(connection, scan, &mut connection.round_trip(&calls)?.into_iter())
+    scan_in(connection, scan, scan.range.tables())
 }
 
-/// Makes a page of the answers of the tables.
+/// Reads one page of these tables.
+pub(super) fn scan_in(connection: &Connection, scan: &Scan, tables: &[Table]) -> Result<Page, Failure> {
+    let calls: Vec<_> = tables.iter().map(|table| scan.call(statements(*table).scan)).collect();
+    let found = connection.round_trip(&calls)?.iter().map(|rows| decode(rows)).collect::<Result<_, _>>()?;
+    read_page(connection, scan, tables, found)
+}
+
+/// Makes a page of the rows that each table has returned.
 fn read_page(
     connection: &Connection,
     scan: &Scan,
-    answers: &mut impl Iterator<Item = Vec<Row>>,
+    tables: &[Table],
+    found: Vec<Vec<(Bytes, Bytes)>>,
 ) -> Result<Page, Failure> {
     let (mut known, mut all) = (scan.clone(), BTreeMap::new());
-    for (table, answer) in scan.range.tables().iter().zip(answers) {
-        let mut rows = decode(&answer)?;
-        if let Some((last, _)) = rows.get(scan.limit - 1).filter(|(last, _)| is_long(last)) {
+    for (table, mut rows) in tables.iter().zip(found) {
+        if let Some(last) = scan.long_end(&rows) {
             // The limit has cut a group that is sorted by hashes. The first rows by key are in this group or before it.
             let narrow = scan.through_group(last);
             rows = decode(&connection.query(narrow.call(statements(*table).sorted_scan))?)?;
@@ -204,6 +243,17 @@ fn read_page(
 fn decode(rows: &[Row]) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let column = |row: &Row, index: usize| row.try_get::<_, &[u8]>(index).map(Bytes::copy_from_slice);
     rows.iter().map(|row| Ok((column(row, 0)?, column(row, 1)?))).collect()
+}
+
+/// The calls that save the old values of rows for a backup. They come before the [`writes`].
+pub(super) fn saves<'a>(keys: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<Call<'a>> {
+    let save = |table: Table| {
+        let keys = keys.clone().filter(|key| Table::of(key) == table);
+        let (keys, long_keys): (Vec<_>, Vec<_>) =
+            keys.map(|key| (indexed(key), is_long(key).then_some(key))).unzip();
+        (!keys.is_empty()).then(|| Call::new(statements(table).save).with(keys).with(long_keys))
+    };
+    Table::ALL.into_iter().filter_map(save).collect()
 }
 
 /// The calls that write rows. A row without a value is deleted.

@@ -5,8 +5,8 @@ use super::connection::{BEGIN, COMMIT, Call, Connection, ROLLBACK};
 use super::error::Failure;
 use super::schema::LOCK_META;
 use super::store::Shared;
-use super::tables;
 use super::writers::{LOCK_ALL_WRITERS, Writing};
+use super::{tables, undo};
 use crate::embedded::keys;
 
 /// Locking and reading are statements of their own: one statement would read a snapshot from before it got the lock.
@@ -95,7 +95,11 @@ impl Transaction<'_> {
         }
         let rows = writes.iter().map(|(key, value)| (&key[..], value.as_deref()));
         let changed: Vec<_> = rows.filter(|(key, value)| !batch.remote.has(key, *value)).collect();
-        let mut calls = tables::writes(changed.iter().copied());
+        let mut calls = match batch.remote.has(undo::MARKER, None) {
+            true => Vec::new(),
+            false => tables::saves(changed.iter().map(|(key, _)| *key)),
+        };
+        calls.extend(tables::writes(changed.iter().copied()));
         calls.push(Call::new(COMMIT));
         self.connection.round_trip(&calls)?;
         if let Some(row) = writes.get(keys::RESTORING) {

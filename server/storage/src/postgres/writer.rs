@@ -15,7 +15,7 @@ use super::store::Shared;
 use super::tables::{self, Wanted};
 use super::transaction::Transaction;
 use super::writers::{Attaching, History, Identity, Known, Writing};
-use super::{rewind, status};
+use super::{rewind, status, undo};
 use crate::StorageError;
 use crate::embedded::keys;
 
@@ -184,7 +184,7 @@ impl<'a> Writer<'a> {
         // The primary may be another server now.
         self.shared.pool.clear();
         self.read_state(&connection, Vec::new())?;
-        self.read_settings(&connection)?;
+        self.maintain(&connection)?;
         self.shared.set_connected(&connection.host);
         self.connection = Some(connection);
         Ok(())
@@ -269,7 +269,7 @@ impl<'a> Writer<'a> {
         let mut result =
             self.read_state(&connection, calls).or_else(|failure| roll_back(&connection, failure));
         if result.is_ok() && now >= self.next_settings {
-            result = self.read_settings(&connection);
+            result = self.maintain(&connection);
         }
         if result.is_ok() && is_idle {
             self.failures = 0;
@@ -289,13 +289,14 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn read_settings(&mut self, connection: &Connection) -> Result<(), Failure> {
+    /// Reads the settings and the size of the database, and cleans up after backups.
+    fn maintain(&mut self, connection: &Connection) -> Result<(), Failure> {
         self.next_settings = Instant::now() + SETTINGS_INTERVAL;
         let durability = status::read_durability(connection, self.shared.connector.target.hosts.len())?;
         self.shared.set_durability(durability, &connection.host);
         let bytes = status::read_size(connection)?;
         self.shared.update(|status| status.bytes = bytes);
-        Ok(())
+        undo::sweep(connection)
     }
 
     /// Runs one transaction.

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_cluster::store_log::RowReader;
 use althing_storage::postgres::{Identity, Postgres, PostgresOptions, Status};
 use althing_storage::{CreateAccount, GetAccount, Storage, StorageError};
 use tokio_postgres::{Client, NoTls};
@@ -141,14 +142,19 @@ pub fn is_unavailable<T>(result: &Result<T, StorageError>) -> bool {
 
 /// All rows as a backup has them.
 pub async fn rows_of(storage: &Storage) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut reader, mut rows) = (storage.engine.read_rows().await.unwrap(), Vec::new());
-    while let Some(chunk) = reader.next().await.unwrap() {
+    read_to_end(storage.engine.read_rows().await.unwrap()).await.unwrap()
+}
+
+/// The rows of a backup that has begun.
+pub async fn read_to_end(mut reader: Box<dyn RowReader>) -> std::io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let mut rows = Vec::new();
+    while let Some(chunk) = reader.next().await? {
         let mut rest = &chunk[..];
         while !rest.is_empty() {
             rows.push((field(&mut rest), field(&mut rest)));
         }
     }
-    rows
+    Ok(rows)
 }
 
 fn field(bytes: &mut &[u8]) -> Vec<u8> {

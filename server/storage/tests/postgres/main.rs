@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, unreachable_pub, reason = "all of this is test code")]
 
+mod backups;
 mod connections;
 mod database;
 mod failures;

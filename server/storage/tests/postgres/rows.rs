@@ -1,5 +1,6 @@
 //! Long keys, large scans, the number of round trips, and backups.
 
+use althing_proto::pubsub::NodeConfig;
 use althing_proto::time::Timestamp;
 use althing_storage::embedded::backup::split_rows;
 use althing_storage::*;
@@ -9,12 +10,12 @@ use crate::conformance::messages::{JULIET, id, message};
 use crate::conformance::{jid, with_users};
 use crate::database::{Database, rows_of};
 
-fn put(key: String, value: Vec<u8>) -> PutPrivate {
+pub fn put(key: String, value: Vec<u8>) -> PutPrivate {
     PutPrivate { user: jid(JULIET), namespace: "'; DROP TABLE althing_hot; --\0".to_owned(), key, value }
 }
 
 /// Text that PostgreSQL cannot compress.
-fn noise(length: usize) -> String {
+pub fn noise(length: usize) -> String {
     let mut random = crate::random::Random(3);
     (0..length).map(|_| char::from(b'!' + random.below(90) as u8)).collect()
 }
@@ -71,6 +72,8 @@ async fn messages_and_pages_need_few_round_trips() {
     assert_eq!(taken(), 3);
     node.storage.store_message(message(1_000, 0)).await.unwrap();
     assert_eq!(taken(), 2);
+    node.storage.ask(Login { user: jid(JULIET), documents: vec!["vcard".to_owned()] }).await.unwrap();
+    assert_eq!(taken(), 1);
     let page = node.storage.ask(ReadNumbers { user: jid(JULIET), first: 1, last: 250 }).await.unwrap();
     assert_eq!((page.messages.len(), taken()), (250, 2));
     for (start, most) in [(None, 3), (Some(Timestamp::from_millis(300)), 14)] {
@@ -79,8 +82,42 @@ async fn messages_and_pages_need_few_round_trips() {
         let trips = taken();
         assert!(page.messages.len() == 250 && trips <= most, "{trips}");
     }
-    node.storage.ask(Login { user: jid(JULIET), documents: vec!["vcard".to_owned()] }).await.unwrap();
-    assert_eq!(taken(), 2);
+}
+
+/// The number of the item is known only after the first snapshot has ended. By then, another one may have replaced it.
+#[tokio::test]
+async fn a_query_sees_one_state_although_its_first_snapshot_ends() {
+    let Some(database) = Database::create().await else { return };
+    let storage = database.node(1).await.storage;
+    with_users(&storage).await;
+    let (owner, node, id) = (jid(JULIET), "node".to_owned(), "id".to_owned());
+    let create = PutPubsubNode {
+        owner: owner.clone(),
+        node: node.clone(),
+        seen: None,
+        config: NodeConfig::of_account(),
+        affiliations: Vec::new(),
+        creator: None,
+        limit: 1,
+        most_items: 1,
+    };
+    assert_eq!(storage.run(create).await, Ok(true));
+    let read =
+        ReadItems { owner: owner.clone(), node: node.clone(), choice: ItemChoice::Ids(vec![id.clone()]) };
+    let (publisher, stamp) = (owner.clone().into(), Timestamp::from_millis(1));
+    let item = PubsubItem { id, publisher, stamp, payload: "<x/>".into(), document_bytes: 0, number: 0 };
+    let publish = PublishItem { owner, node, seen: 1, item, upload: None, limit: u64::MAX, most_items: 1 };
+    assert_eq!(storage.run(publish.clone()).await, Ok(true));
+    let publishing = async {
+        for _ in 0..200 {
+            assert_eq!(storage.run(publish.clone()).await, Ok(true));
+        }
+    };
+    let reading = async { while storage.ask(read.clone()).await.unwrap().len() == 1 {} };
+    tokio::select! {
+        () = publishing => {}
+        () = reading => panic!("the item is missing"),
+    }
 }
 
 /// Restores a backup of `from` in `to`. `meanwhile` runs before the last step.

@@ -1,0 +1,128 @@
+//! The old values of the rows that change during a backup.
+//!
+//! While a snapshot is open, PostgreSQL keeps each version of a row, and each use of the row steps over all of them. So a backup
+//! holds no snapshot between its pages. Instead, while the row [`MARKER`] exists, each transaction first copies the rows that it
+//! writes to `althing_undo`, unless they are there already. The backup reads these in place of the current ones.
+
+use std::time::{Duration, Instant};
+
+use ring::rand::SystemRandom;
+
+use super::connection::{BEGIN, BEGIN_SNAPSHOT, COMMIT, Call, Connection, ROLLBACK};
+use super::error::{Failure, optional};
+use super::layout::Table;
+use super::schema::{LOCK_META, roll_back};
+use super::tables::{self, Page, Scan};
+use super::writers::{LOCK_ALL_WRITERS, Writing};
+use crate::embedded::keys;
+
+/// The first version of the protocol between nodes whose transactions save old values.
+pub(crate) const UNDO_VERSION: u16 = 5;
+
+/// A row about the store: the second at which it expires by the clock of the database (i64), and the ID of the backup.
+pub(super) const MARKER: &[u8] = b"mbackup";
+
+/// The marker of a node that has crashed expires after this time. A node gives up a slow client earlier.
+const LIFETIME_S: i64 = 180;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// `v` is one byte and the old value, or empty if there was no row. Earlier releases ignore the table, so it needs no new format.
+const CREATE: &str = "CREATE UNLOGGED TABLE IF NOT EXISTS althing_undo (k bytea PRIMARY KEY, long_key bytea, v bytea NOT NULL) \
+                      WITH (autovacuum_enabled = false)";
+const LOCK: &str = "LOCK TABLE althing_undo NOWAIT";
+const EMPTY: &str = "TRUNCATE althing_undo";
+const FIND: &str = "SELECT k FROM althing_hot WHERE k = ANY($1)";
+const MARK: &str =
+    "INSERT INTO althing_hot VALUES ($1, NULL, int8send(extract(epoch FROM now())::bigint + $3) || $2)";
+const RENEW: &str = "UPDATE althing_hot SET v = int8send(extract(epoch FROM now())::bigint + $3) || $2 \
+                     WHERE k = $1 AND substr(v, 9) = $2";
+const UNMARK: &str = "DELETE FROM althing_hot WHERE k = $1 AND substr(v, 9) = $2";
+
+/// Keeps the marker out of the backup. A crash or a failover empties the table, and [`IS_INTACT`] then misses this row.
+const SAVE_MARKER: &str = "INSERT INTO althing_undo VALUES ($1, NULL, '')";
+const IS_INTACT: &str = "SELECT k FROM althing_hot WHERE k = $1 AND substr(v, 9) = $2 \
+                         AND EXISTS (SELECT 1 FROM althing_undo WHERE k = $1)";
+
+/// Deletes an expired marker. Returns a row if there are old values without a marker.
+const EXPIRE: &str = "WITH expired AS (DELETE FROM althing_hot WHERE k = $1 AND v < int8send(extract(epoch FROM now())::bigint)) \
+                      SELECT 1 WHERE pg_relation_size(to_regclass('althing_undo')) > 0 \
+                      AND NOT EXISTS (SELECT 1 FROM althing_hot WHERE k = $1)";
+
+/// The backup for which old values are saved. A database has one at a time.
+pub(super) struct Undo {
+    id: Vec<u8>,
+    writing: Writing,
+    renewed: Instant,
+}
+
+impl Undo {
+    /// Sets the marker while no node is in a transaction. `None` during another backup or a restore.
+    pub(super) fn begin(connection: &Connection, writing: Writing) -> Result<Option<Undo>, Failure> {
+        let id = ring::rand::generate::<[u8; 16]>(&SystemRandom::new());
+        let id = id.map_err(|_| Failure::away("no random numbers"))?.expose().to_vec();
+        let undo = Undo { id, writing, renewed: Instant::now() };
+        connection.execute(CREATE)?;
+        let is_marked = undo.mark(connection).or_else(|failure| roll_back(connection, failure))?;
+        Ok(is_marked.then_some(undo))
+    }
+
+    fn mark(&self, connection: &Connection) -> Result<bool, Failure> {
+        let [begin, meta, writers] = [BEGIN, LOCK_META, LOCK_ALL_WRITERS].map(Call::new);
+        Writing::check(connection.round_trip(&[begin, meta, writers, self.writing.find_batch()])?.last())?;
+        if !connection.query(Call::new(FIND).with(vec![MARKER, keys::RESTORING]))?.is_empty() {
+            return connection.execute(ROLLBACK).map(|()| false);
+        }
+        let (save, mark) = (Call::new(SAVE_MARKER).with(MARKER), self.call(MARK).with(LIFETIME_S));
+        connection.round_trip(&[Call::new(EMPTY), save, mark, Call::new(COMMIT)])?;
+        Ok(true)
+    }
+
+    fn call(&self, sql: &'static str) -> Call<'_> {
+        Call::new(sql).with(MARKER).with(&self.id)
+    }
+
+    /// Reads one page as it was when the backup began.
+    pub(super) fn scan(&mut self, connection: &Connection, scan: &Scan) -> Result<Page, Failure> {
+        if self.renewed.elapsed() >= RENEWAL_INTERVAL {
+            self.renewed = Instant::now();
+            connection.query(self.call(RENEW).with(LIFETIME_S))?;
+        }
+        let begin = [Call::new(BEGIN_SNAPSHOT), self.writing.find_batch(), self.call(IS_INTACT)];
+        if connection.round_trip(&begin)?.iter().skip(1).any(Vec::is_empty) {
+            connection.execute(ROLLBACK)?;
+            return Err(Failure::away("the old values of changed rows are gone: begin another backup"));
+        }
+        let mut page = tables::scan(connection, scan)?;
+        let old = tables::scan_in(connection, &Scan { range: page.range, ..*scan }, &[Table::Undo])?;
+        connection.execute(COMMIT)?;
+        page.rows.retain(|key, _| key[..] < old.range.end[..]);
+        for (key, value) in old.rows {
+            match value.is_empty() {
+                true => page.rows.remove(&key),
+                false => page.rows.insert(key, value.slice(1..)),
+            };
+        }
+        Ok(Page { range: old.range, rows: page.rows, limit: scan.limit })
+    }
+
+    /// Deletes the marker. [`sweep`] deletes the old values.
+    pub(super) fn end(self, connection: &Connection) -> Result<(), Failure> {
+        connection.query(self.call(UNMARK)).map(drop)
+    }
+}
+
+/// Deletes what a backup has left. If the database refuses that, the next call tries again.
+pub(super) fn sweep(connection: &Connection) -> Result<(), Failure> {
+    if optional(connection.query(Call::new(EXPIRE).with(MARKER)))?.is_none_or(|rows| rows.is_empty()) {
+        return Ok(());
+    }
+    let empty = || {
+        // Another backup may have begun since. None can while the table is locked.
+        let calls = [Call::new(BEGIN), Call::new(LOCK), Call::new(FIND).with(vec![MARKER])];
+        if connection.round_trip(&calls)?.last().is_some_and(Vec::is_empty) {
+            connection.execute(EMPTY)?;
+        }
+        connection.execute(COMMIT)
+    };
+    optional(empty().or_else(|failure| roll_back(connection, failure))).map(drop)
+}

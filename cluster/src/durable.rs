@@ -1,4 +1,4 @@
-//! File system functions that every sled database of a node needs.
+//! File system functions that the logs and the sled databases of a node need.
 
 mod blobs;
 mod database;
@@ -22,6 +22,19 @@ const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 /// An error of the file system.
 pub fn create_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Returns when the names in a directory are on disk.
+pub(crate) fn sync_folder(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Deletes a directory with its content, if it exists.
+pub(crate) fn remove_folder(path: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Waits until an earlier database of this process has released `file`. sled's own threads do this shortly after the

@@ -24,12 +24,27 @@ type Log = LogStore<RouteGroup>;
 /// The environment variable with the log directory, for the process that is to be killed.
 const VICTIM: &str = "ALTHING_TEST_LOG_OF_VICTIM";
 
-struct Stores;
+/// The files of a log.
+#[derive(Clone, Copy)]
+enum Stores {
+    Database,
+    Segments,
+}
+
+impl Stores {
+    async fn create(self, dir: &Path) -> Log {
+        let log = open(dir);
+        if matches!(self, Stores::Segments) {
+            log.converter().convert().await.unwrap();
+        }
+        log
+    }
+}
 
 impl StoreBuilder<RouteGroup, Log, RouteStateMachine, TempDir> for Stores {
     async fn build(&self) -> Result<(TempDir, Log, RouteStateMachine), StorageError<RouteGroup>> {
         let dir = tempfile::tempdir().unwrap();
-        let (log, machine) = (open(dir.path()), RouteStateMachine::open(dir.path()).unwrap());
+        let (log, machine) = (self.create(dir.path()).await, RouteStateMachine::open(dir.path()).unwrap());
         Ok((dir, log, machine))
     }
 }
@@ -70,13 +85,23 @@ async fn indices(log: &mut Log) -> Vec<u64> {
 /// The suite sleeps after purges and snapshots, which are complete when they return here.
 #[tokio::test(start_paused = true)]
 async fn the_suite_of_openraft_passes() {
-    Suite::test_all(Stores).await.unwrap();
+    Suite::test_all(Stores::Database).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_suite_of_openraft_passes_on_segments() {
+    Suite::test_all(Stores::Segments).await.unwrap();
 }
 
 #[tokio::test]
 async fn what_was_answered_is_there_when_opened_again() {
+    write_and_open_again(Stores::Database).await;
+    write_and_open_again(Stores::Segments).await;
+}
+
+async fn write_and_open_again(stores: Stores) {
     let dir = tempfile::tempdir().unwrap();
-    let mut log = open(dir.path());
+    let mut log = stores.create(dir.path()).await;
     log.save_vote(&vote(3)).await.unwrap();
     log.blocking_append((0..3_000).map(entry)).await.unwrap();
     log.save_committed(Some(id(2_000))).await.unwrap();
@@ -140,6 +165,11 @@ async fn victim() {
     let mut out = io::stdout();
     let first = log.get_log_state().await.unwrap().last_log_id.map_or(0, |last| last.index + 1);
     for index in first.. {
+        // The third process is killed at about the time of its conversion.
+        if index == first.max(110) {
+            let converter = log.converter();
+            tokio::spawn(async move { converter.convert().await });
+        }
         log.save_vote(&vote(index)).await.unwrap();
         log.blocking_append([entry(index)]).await.unwrap();
         if index % 10 == 9 {
@@ -153,7 +183,7 @@ async fn victim() {
 #[tokio::test]
 async fn a_killed_process_has_lost_nothing_answered() {
     let dir = tempfile::tempdir().unwrap();
-    for round in 1..=3_u64 {
+    for round in 1..=6_u64 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "store_conformance::victim", "--nocapture"])
             .env(VICTIM, dir.path())
@@ -178,6 +208,7 @@ async fn a_killed_process_has_lost_nothing_answered() {
         let saved = log.get_log_reader().await.read_vote().await.unwrap().unwrap();
         assert!(saved >= vote(answered));
     }
+    assert!(dir.path().join("segments").exists());
 }
 
 #[tokio::test]

@@ -156,6 +156,7 @@ pub(super) async fn assemble(
     let Storage { route_log, mut route_machine, store_log, store_machine } =
         open_storage(&config, &identity, replica.clone(), routes_gate.clone()).await?;
     let (table, events) = (route_machine.routes(), route_machine.events());
+    tokio::spawn(store_log.converter().convert_after_upgrade(table.clone()));
     let (route_group, route_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: incarnation,

@@ -192,7 +192,7 @@ impl Hold {
                 return Some(Release::Stalled);
             }
         }
-        // Entries that the member has received count too: the log's database does not give their space back. For the
+        // Entries that the member has received count too: a log in a database does not give their space back. For the
         // same reason the log stays below the space that is left, so it never takes all of it.
         let held = facts.weight().saturating_sub(*self.began_at.get_or_insert(facts.weight()));
         let snapshot_bytes = self.snapshot_bytes.load(Ordering::Relaxed);

@@ -1,12 +1,18 @@
-//! The log and the vote of one Raft group, in a separate database.
+//! The log and the vote of one Raft group, in a database or in segment files.
 //!
 //! One thread writes, in the order of the calls. It takes all waiting jobs, writes them, flushes once, and then
 //! reports that the jobs are done. Entries that are not on disk yet, and a limited number of those that are, can be
 //! read from memory. Other reads run on the blocking threads. So no worker of the runtime ever waits for the disk.
 
 mod acknowledged;
+mod conversion;
+mod database;
 mod disk;
 mod entries;
+mod record;
+mod segments;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -22,13 +28,13 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftTypeConfig};
 use parking_lot::RwLock;
-use sled::Db;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::blocking;
 use crate::disk::Gate;
 pub(crate) use acknowledged::Loss;
-use disk::{COMMITTED_KEY, Disk, PURGED_KEY, VOTE_KEY, decode, encode, gap, read};
+pub use conversion::LogConverter;
+use disk::{Disk, DiskReader, Value, decode, encode, gap};
 use writer::{Committed, Done, Job, Writer};
 
 /// Maximum number of waiting jobs. Beyond it, callers wait too.
@@ -51,7 +57,7 @@ impl Default for LogOptions {
 }
 
 /// The log of one group. When the last handle is dropped, the thread finishes the waiting jobs and closes the
-/// database.
+/// files.
 pub struct LogStore<C: RaftTypeConfig> {
     shared: Arc<Shared<C>>,
     jobs: mpsc::Sender<Job<C>>,
@@ -68,7 +74,7 @@ pub struct LogReader<C: RaftTypeConfig> {
 
 struct Shared<C: RaftTypeConfig> {
     dir: PathBuf,
-    db: Db,
+    disk: RwLock<DiskReader>,
     state: RwLock<State<C>>,
 }
 
@@ -116,17 +122,35 @@ impl<C: RaftTypeConfig<Entry: Clone>> LogStore<C> {
 
     fn try_open(dir: &Path, options: LogOptions, gate: Gate) -> io::Result<Self> {
         let disk = Disk::open(dir, options)?;
-        let state = State::load(&disk.db)?;
+        let state = State::load(&disk)?;
         let purged = state.purged.as_ref().map(|id| id.index);
-        if let Some(missing) = entries::first_gap(&disk.db, purged)? {
+        if let Some(missing) = disk.first_gap(purged)? {
             return Err(gap(dir, missing));
         }
-        let shared =
-            Arc::new(Shared { dir: dir.to_owned(), db: Db::clone(&disk.db), state: RwLock::new(state) });
+        let shared = Arc::new(Shared {
+            dir: dir.to_owned(),
+            disk: RwLock::new(disk.reader()),
+            state: RwLock::new(state),
+        });
         let (jobs, queue) = mpsc::channel(QUEUE);
-        let writer = Writer { disk, shared: shared.clone(), options, purging: purged, failure: None, gate };
+        let writer = Writer {
+            disk,
+            shared: shared.clone(),
+            options,
+            purged,
+            is_purging: purged.is_some(),
+            converting: Vec::new(),
+            failure: None,
+            gate,
+        };
         std::thread::Builder::new().name("raft-log".to_owned()).spawn(move || writer.run(queue))?;
         Ok(LogStore { shared, jobs, unsent: None, appends: 0, appended_bytes: Arc::default() })
+    }
+
+    /// A handle that converts this log to segment files, also after a group has taken the log.
+    #[must_use]
+    pub fn converter(&self) -> LogConverter<C> {
+        LogConverter(self.jobs.downgrade())
     }
 
     /// Records that this log has lost entries, if other nodes notice that.
@@ -163,17 +187,17 @@ impl<C: RaftTypeConfig> Drop for LogStore<C> {
 }
 
 impl<C: RaftTypeConfig> State<C> {
-    fn load(db: &Db) -> io::Result<Self> {
-        let purged: Option<LogIdOf<C>> = read(db, PURGED_KEY)?;
-        let last = match entries::last(db)? {
+    fn load(disk: &Disk) -> io::Result<Self> {
+        let purged: Option<LogIdOf<C>> = disk.get(Value::Purged)?;
+        let last = match disk.last()? {
             Some((index, entry)) if purged.as_ref().is_none_or(|purged| index > purged.index) => {
                 Some(decode::<C::Entry>(&entry)?.log_id())
             }
             _ => purged.clone(),
         };
         Ok(State {
-            vote: read(db, VOTE_KEY)?,
-            committed: read(db, COMMITTED_KEY)?,
+            vote: disk.get(Value::Vote)?,
+            committed: disk.get(Value::Committed)?,
             purged,
             last,
             tail: BTreeMap::new(),
@@ -265,7 +289,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> Shared<C> {
         limit: usize,
     ) -> io::Result<(Vec<(u64, (C::Entry, usize))>, bool)> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        for entry in entries::read(&self.db, range) {
+        let disk = self.disk.read();
+        for entry in disk.read(range) {
             let (index, entry) = entry?;
             if bytes > limit {
                 return Ok((rows, false));
@@ -308,7 +333,7 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         let value = encode(vote)?;
-        self.perform(|done| Job::Put { key: VOTE_KEY, value, done }).await?;
+        self.perform(|done| Job::Vote { value, done }).await?;
         self.shared.state.write().vote = Some(vote.clone());
         Ok(())
     }
@@ -350,7 +375,8 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
                 state.last = Some(id);
             }
         }
-        self.send(Job::Append { rows, append, flushed }).await
+        let committed = self.unsent.take();
+        self.send(Job::Append { committed, rows, append, flushed }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
@@ -381,85 +407,4 @@ impl<C: RaftTypeConfig<Entry: Clone>> RaftLogStorage<C> for LogStore<C> {
 
 fn gone() -> io::Error {
     io::Error::other("the raft log is closed")
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-    use openraft::EntryPayload;
-    use openraft::alias::EntryOf;
-    use openraft::impls::leader_id_adv::LeaderId;
-    use openraft::storage::RaftLogStorageExt as _;
-
-    use super::*;
-    use crate::node_id::NodeId;
-    use crate::raft::types::{RouteGroup, StoreBatch, StoreGroup};
-
-    #[tokio::test]
-    async fn entries_behind_a_gap_are_not_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let options = LogOptions { tail_bytes: 0, ..LogOptions::default() };
-        let mut log = LogStore::<RouteGroup>::open(dir.path(), options).unwrap();
-        let leader = LeaderId { term: 1, node_id: NodeId::new(7) };
-        let entries = (0..9).map(|index| EntryOf::<RouteGroup> {
-            log_id: LogIdOf::<RouteGroup>::new(leader, index),
-            payload: EntryPayload::Blank,
-        });
-        log.blocking_append(entries).await.unwrap();
-        let mut reader = log.get_log_reader().await;
-        assert_eq!(reader.try_get_log_entries(2..7).await.unwrap().len(), 5);
-        log.shared.db.remove(entries::key(4)).unwrap();
-        let error = reader.try_get_log_entries(2..7).await.err().unwrap();
-        assert!(error.to_string().contains("entry 4"), "{error}");
-        assert_eq!(reader.try_get_log_entries(5..).await.unwrap().len(), 4);
-    }
-
-    /// Replication may still read when the runtime of a stopped node shuts down. openraft logs each error of a read.
-    #[test]
-    fn a_read_that_the_end_of_the_runtime_cancels_is_no_error() {
-        let dir = tempfile::tempdir().unwrap();
-        let open = || LogStore::<RouteGroup>::open(dir.path(), LogOptions::default()).unwrap();
-        let leader = LeaderId { term: 1, node_id: NodeId::new(7) };
-        let entries = (0..9).map(|index| EntryOf::<RouteGroup> {
-            log_id: LogIdOf::<RouteGroup>::new(leader, index),
-            payload: EntryPayload::Blank,
-        });
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(open().blocking_append(entries)).unwrap();
-        // A log that was just opened has no entries in memory.
-        let mut reader = runtime.block_on(open().get_log_reader());
-        let handle = runtime.handle().clone();
-        runtime.shutdown_background();
-        let _entered = handle.enter();
-        let read = reader.try_get_log_entries(2..7).now_or_never();
-        assert!(read.is_none(), "{read:?}");
-    }
-
-    /// Photos and long messages are written and purged for a long time. sled never releases some large pages.
-    #[tokio::test]
-    async fn a_log_of_large_entries_that_is_purged_does_not_grow() {
-        const ROUNDS: u64 = 24;
-        const ENTRIES: u64 = 100;
-        let dir = tempfile::tempdir().unwrap();
-        let mut log = LogStore::<StoreGroup>::open(dir.path(), LogOptions::default()).unwrap();
-        let leader = LeaderId { term: 1, node_id: NodeId::new(7) };
-        let id = |index| LogIdOf::<StoreGroup>::new(leader, index);
-        let mut sizes = Vec::new();
-        for round in 0..ROUNDS {
-            let entries = (round * ENTRIES..(round + 1) * ENTRIES).map(|index| EntryOf::<StoreGroup> {
-                log_id: id(index),
-                payload: EntryPayload::Normal(StoreBatch {
-                    commands: vec![vec![index as u8; 60_000].into()],
-                    ..StoreBatch::default()
-                }),
-            });
-            log.blocking_append(entries).await.unwrap();
-            log.purge(id((round + 1) * ENTRIES - 10)).await.unwrap();
-            sizes.push(log.shared.db.size_on_disk().unwrap() >> 20);
-        }
-        let (early, late) = (sizes[7], sizes[23]);
-        assert!(late <= 2 * early, "MiB on disk after each round of 6 MB: {sizes:?}");
-        let files = std::fs::read_dir(dir.path().join("log/blobs")).unwrap().count();
-        assert_eq!(files, 0, "pages in files of their own, of which sled leaves some");
-    }
 }

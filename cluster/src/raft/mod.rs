@@ -33,7 +33,7 @@ pub const QUIET_LOG: &str =
 
 pub use barrier::Barrier;
 pub use group::{GroupError, GroupHandle, GroupNumbers, GroupTimes};
-pub use log_store::{LogOptions, LogReader, LogStore};
+pub use log_store::{LogConverter, LogOptions, LogReader, LogStore};
 pub use membership::RaftGroup;
 pub(crate) use network::ask_member;
 pub use proposer::{ProposeError, Proposer, Urgency};

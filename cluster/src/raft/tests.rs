@@ -218,12 +218,14 @@ async fn start(number: u64, start: u64, ca: &Ca, dir: &Path, rows: Rows) -> Node
     let gate = |least| Gate::new(Some(disk.clone()), least);
     rows.2.set(gate(SpaceLevel::Low)).unwrap();
     let machine = StoreMachine::open(Arc::new(rows.clone()), &dirs[1]).await.unwrap();
+    let log = LogStore::open_behind(&dirs[1], LogOptions::default(), gate(SpaceLevel::Routes)).unwrap();
+    log.converter().convert().await.unwrap();
     let (store_group, store_service) = GroupHandle::start(GroupParts {
         links: links.clone(),
         start: Incarnation(start),
         dir: dirs[1].clone(),
         times,
-        log: LogStore::open_behind(&dirs[1], LogOptions::default(), gate(SpaceLevel::Routes)).unwrap(),
+        log,
         applied: machine.applied(),
         machine,
         spool: StoreSpool(Arc::new(rows.clone())),

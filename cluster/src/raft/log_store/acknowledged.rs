@@ -6,55 +6,56 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use sled::{Db, Tree};
 use tokio::sync::watch;
 
-use super::disk::invalid;
+use super::disk::{await_release, invalid};
 
-const TREE: &str = "flushes";
-const KEY: &[u8] = b"count";
 /// The file beside the log's folder.
 const FILE: &str = "log.flushes";
 /// Position of a byte in the file, after the count. It is present if the leader has found a loss.
 const LOSS: u64 = 8;
 
-/// Counts flushes in two places: in the log, as the last row of each flush, and in a file, after the flush. If the
+/// Counts flushes in two places: in the log, at the end of each flush, and in a file, after the flush. If the
 /// file has the higher count, the log has lost flushes.
 pub(super) struct Acknowledged {
-    tree: Tree,
     file: File,
     count: u64,
 }
 
 impl Acknowledged {
-    /// Compares both counts for the log below `dir`.
+    /// Opens the file of the log below `dir`. Its lock keeps out a second writer.
+    pub(super) fn lock(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(FILE);
+        await_release(&path)?;
+        let file = File::options().write(true).create(true).truncate(false).open(&path)?;
+        file.lock()?;
+        Ok(Acknowledged { file, count: 0 })
+    }
+
+    /// Continues with the count that the log below `dir` has.
     ///
     /// # Errors
     /// [`io::ErrorKind::InvalidData`] for a log that has lost flushes.
-    pub(super) fn open(dir: &Path, db: &Db) -> io::Result<Self> {
-        let tree = db.open_tree(TREE)?;
-        let count =
-            tree.get(KEY)?.and_then(|count| count.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes);
+    pub(super) fn resume(&mut self, dir: &Path, count: u64) -> io::Result<()> {
         let path = dir.join(FILE);
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(&path)?;
         let told = std::fs::read(&path)?;
         let confirmed = told.first_chunk().map_or(0, |count| u64::from_be_bytes(*count));
         if confirmed > count || told.len() > LOSS as usize {
             return Err(lost(dir, &path));
         }
-        Ok(Acknowledged { tree, file, count })
-    }
-
-    /// Counts a flush that is about to begin.
-    pub(super) fn begin(&mut self) -> io::Result<()> {
-        self.count += 1;
-        self.tree.insert(KEY, &self.count.to_be_bytes())?;
+        self.count = count;
         Ok(())
     }
 
-    /// Records that the flush has ended. The file is not synced: with an older count, only fewer losses are detected.
-    pub(super) fn end(&self) -> io::Result<()> {
-        self.file.write_all_at(&self.count.to_be_bytes(), 0)
+    /// The count of the last flush.
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Records that a flush has ended. The file is not synced: with an older count, only fewer losses are detected.
+    pub(super) fn record(&mut self, count: u64) -> io::Result<()> {
+        self.count = count;
+        self.file.write_all_at(&count.to_be_bytes(), 0)
     }
 }
 

@@ -1,117 +1,225 @@
-//! The database of a log: opens it, flushes it, and removes entries in steps.
+//! The files of a log: a database until the log is converted, and segments after that.
 
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use sled::Db;
 
-use super::LogOptions;
 use super::acknowledged::Acknowledged;
-use super::entries;
-use crate::durable::{self, Batch, Database};
-use crate::wire;
+use super::conversion::Conversion;
+use super::database::LogDatabase;
+use super::segments::{self, SegmentReader, Segments};
+use super::{LogOptions, entries};
+use crate::{durable, wire};
 
-/// Version of the layout. Version 1 has each entry in one row, and can still be read.
-const FORMAT: u32 = 2;
-/// Keys of single values. They sort before all entries.
-const FORMAT_KEY: &[u8] = b"\0format";
-pub(super) const VOTE_KEY: &[u8] = b"\0vote";
-pub(super) const COMMITTED_KEY: &[u8] = b"\0committed";
-pub(super) const PURGED_KEY: &[u8] = b"\0purged";
+/// A single value of a log. The order is that in a record of a segment.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Value {
+    Vote,
+    /// The ID of the last committed entry.
+    Committed,
+    /// The ID of the last purged entry.
+    Purged,
+}
 
-/// sled's directory, sled's file in it, and a file that shows that the log was in use.
-const DIRECTORY: &str = "log";
-const DATABASE_FILE: &str = "db";
-const USED_FILE: &str = "log.used";
+/// Reads entries, on any thread.
+pub(super) enum DiskReader {
+    Database(Db),
+    Segments(Arc<SegmentReader>),
+}
 
-/// The database of a log.
+impl DiskReader {
+    /// The entries of `range`, in order.
+    pub(super) fn read(
+        &self,
+        range: Range<u64>,
+    ) -> Box<dyn Iterator<Item = io::Result<(u64, Vec<u8>)>> + '_> {
+        match self {
+            DiskReader::Database(db) => Box::new(entries::read(db, range)),
+            DiskReader::Segments(segments) => Box::new(segments.read(range)),
+        }
+    }
+}
+
+enum Files {
+    Database(LogDatabase),
+    Segments(Segments),
+}
+
+/// The files of a log, for its writer.
 pub(super) struct Disk {
-    pub(super) db: Database,
+    dir: PathBuf,
+    files: Files,
+    conversion: Option<Conversion>,
+    /// It has the lock of the log, so it is dropped last.
     acknowledged: Acknowledged,
 }
 
 impl Disk {
-    /// Opens or creates the database below `dir`; see [`super::LogStore::open`].
+    /// Opens or creates the log below `dir`; see [`super::LogStore::open`].
     pub(super) fn open(dir: &Path, options: LogOptions) -> io::Result<Self> {
-        let path = dir.join(DIRECTORY);
-        durable::create_private(&path)?;
-        durable::await_release(&path.join(DATABASE_FILE)).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => io::Error::new(error.kind(), "another process has the log open"),
-            _ => error,
-        })?;
-        let config = sled::Config::new().cache_capacity(options.cache_bytes).mode(sled::Mode::HighThroughput);
-        // On damaged files, sled may panic instead of returning an error.
-        let db = catch_unwind(AssertUnwindSafe(|| Database::open(&path, config)))
-            .map_err(|_| damaged(dir, "cannot be read"))??;
-        check_format(dir, &db)?;
-        let acknowledged = Acknowledged::open(dir, &db)?;
-        Ok(Disk { db, acknowledged })
+        durable::create_private(dir)?;
+        let mut acknowledged = Acknowledged::lock(dir)?;
+        let files = match LogDatabase::open(dir, options)? {
+            Some(database) => {
+                acknowledged.resume(dir, database.flushes()?)?;
+                // The rest of an interrupted conversion.
+                durable::remove_folder(&dir.join(segments::DIRECTORY))?;
+                Files::Database(database)
+            }
+            None => Files::Segments(Segments::open(dir, |flushes| acknowledged.resume(dir, flushes))?),
+        };
+        Ok(Disk { dir: dir.to_owned(), files, conversion: None, acknowledged })
+    }
+
+    pub(super) fn reader(&self) -> DiskReader {
+        match &self.files {
+            Files::Database(database) => DiskReader::Database(Db::clone(&database.db)),
+            Files::Segments(segments) => DiskReader::Segments(Arc::clone(&segments.reader)),
+        }
+    }
+
+    pub(super) fn get<T: serde::de::DeserializeOwned>(&self, value: Value) -> io::Result<Option<T>> {
+        let bytes = match &self.files {
+            Files::Database(database) => database.get(value)?,
+            Files::Segments(segments) => segments.get(value),
+        };
+        bytes.map(|bytes| decode(&bytes)).transpose()
+    }
+
+    /// The last entry.
+    pub(super) fn last(&self) -> io::Result<Option<(u64, Vec<u8>)>> {
+        match &self.files {
+            Files::Database(database) => entries::last(&database.db),
+            Files::Segments(Segments { reader, entries, .. }) => {
+                reader.read(entries.end.saturating_sub(1)..entries.end).next().transpose()
+            }
+        }
+    }
+
+    /// The first missing index between `purged` and the last entry.
+    pub(super) fn first_gap(&self, purged: Option<u64>) -> io::Result<Option<u64>> {
+        match &self.files {
+            Files::Database(database) => entries::first_gap(&database.db, purged),
+            Files::Segments(Segments { entries, .. }) => {
+                Ok(purged.map(|index| index + 1).filter(|next| !entries.is_empty() && *next < entries.start))
+            }
+        }
+    }
+
+    pub(super) fn set(&mut self, value: Value, bytes: Option<&[u8]>) -> io::Result<()> {
+        match &mut self.files {
+            Files::Database(database) => database.set(value, bytes)?,
+            Files::Segments(segments) => segments.set(value, bytes),
+        }
+        Ok(())
     }
 
     /// Writes entries, each with its index. A crash leaves no gap and no part of an entry.
-    pub(super) fn append(&self, rows: &[(u64, Vec<u8>)]) -> io::Result<()> {
-        if rows.iter().all(|(_, bytes)| entries::is_one_row(bytes)) {
-            return Ok(rows
-                .iter()
-                .try_for_each(|(index, bytes)| self.db.put(&entries::key(*index), bytes))?);
+    pub(super) fn append(&mut self, rows: &[(u64, Vec<u8>)]) -> io::Result<()> {
+        match &mut self.files {
+            Files::Database(database) => database.append(rows)?,
+            Files::Segments(segments) => {
+                for (index, bytes) in rows {
+                    segments.append(*index, bytes);
+                }
+            }
         }
-        let mut batch = Batch::default();
-        rows.iter().for_each(|(index, bytes)| entries::insert(&mut batch, *index, bytes));
-        Ok(self.db.apply(&self.db, batch, || ())?)
+        Ok(())
+    }
+
+    /// Removes the entry `from` and all later ones.
+    pub(super) fn truncate(&mut self, from: u64) -> io::Result<()> {
+        if let Some(conversion) = &mut self.conversion {
+            conversion.copy.truncate(from);
+        }
+        match &mut self.files {
+            Files::Database(database) => while database.remove_latest(from)? {},
+            Files::Segments(segments) => segments.truncate(from),
+        }
+        Ok(())
+    }
+
+    /// Records that the entries up to `through`, which has this encoded ID, are not needed any more.
+    pub(super) fn purge(&mut self, through: u64, id: &[u8]) -> io::Result<()> {
+        if let Files::Segments(segments) = &mut self.files {
+            segments.purge(through);
+        }
+        self.set(Value::Purged, Some(id))
     }
 
     /// Returns when all earlier writes are on disk and can be acknowledged.
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        self.acknowledged.begin()?;
-        self.db.flush()?;
-        self.acknowledged.end()
+        let count = self.acknowledged.count() + 1;
+        match &mut self.files {
+            Files::Database(database) => database.flush(count)?,
+            Files::Segments(segments) => segments.flush(count)?,
+        }
+        self.acknowledged.record(count)
     }
 
-    /// Removes some of the latest entries, down to `from`. Returns whether there were any.
-    pub(super) fn remove_latest(&self, from: u64) -> io::Result<bool> {
-        self.remove(entries::remove_latest(&self.db, from)?)
+    /// Deletes some of the entries up to `through`, whose purge is flushed. Returns whether there were any.
+    pub(super) fn remove_earliest(&mut self, through: u64) -> io::Result<bool> {
+        match &mut self.files {
+            Files::Database(database) => database.remove_earliest(through),
+            Files::Segments(segments) => segments.remove_oldest(),
+        }
     }
 
-    /// Removes some of the earliest entries, up to `through`. Returns whether there were any.
-    pub(super) fn remove_earliest(&self, through: u64) -> io::Result<bool> {
-        self.remove(entries::remove_earliest(&self.db, through)?)
+    /// Copies a part of the database to segments, if all the rest fits into `spare_bytes`. Returns whether nothing is left
+    /// to copy. After an error the copy is deleted, and the log can still be written.
+    pub(super) fn copy_part(&mut self, purged: Option<u64>, spare_bytes: u64) -> io::Result<bool> {
+        let copied = self.try_copy_part(purged, spare_bytes);
+        if copied.is_err() {
+            durable::remove_folder(&self.dir.join(segments::DIRECTORY))?;
+        }
+        copied
     }
 
-    fn remove(&self, entries: Option<Batch>) -> io::Result<bool> {
-        let Some(batch) = entries else { return Ok(false) };
-        self.db.apply(&self.db, batch, || ())?;
-        Ok(true)
+    fn try_copy_part(&mut self, purged: Option<u64>, spare_bytes: u64) -> io::Result<bool> {
+        let Files::Database(database) = &self.files else { return Ok(true) };
+        let mut conversion = match self.conversion.take() {
+            Some(conversion) => conversion,
+            None => Conversion {
+                copy: Segments::create(&self.dir)?,
+                remaining_bytes: database.db.size_on_disk()?,
+            },
+        };
+        let needed = conversion.remaining_bytes;
+        if spare_bytes <= needed {
+            let text = format!(
+                "a copy needs up to {needed} bytes, and the disk has {spare_bytes} above its reserve"
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        let is_complete = conversion.step(database, purged, self.acknowledged.count())?;
+        self.conversion = Some(conversion);
+        Ok(is_complete)
+    }
+
+    /// Makes the copy the log, also for `reader`. Nothing may be written between the last [`Disk::copy_part`] and this.
+    pub(super) fn switch_to_copy(&mut self, reader: &RwLock<DiskReader>) -> io::Result<()> {
+        if let Some(Conversion { copy, .. }) = self.conversion.take()
+            && let Files::Database(database) = std::mem::replace(&mut self.files, Files::Segments(copy))
+        {
+            database.mark_converted()?;
+            *reader.write() = self.reader();
+            database.discard(&self.dir)?;
+            tracing::info!("the raft log is converted to segments");
+        }
+        Ok(())
     }
 }
 
-/// Checks the format of the log. A log without a format number is new, unless a file shows that it was in use: sled
-/// treats some kinds of damage as an empty database.
-fn check_format(dir: &Path, db: &Database) -> io::Result<()> {
-    let used = dir.join(USED_FILE);
-    match read::<u32>(db, FORMAT_KEY)? {
-        Some(FORMAT) => Ok(()),
-        // From now on, an older release would read the first part of an entry as the whole entry.
-        Some(1) => {
-            db.insert(FORMAT_KEY, encode(&FORMAT)?)?;
-            Ok(db.flush()?)
-        }
-        Some(other) => Err(invalid(&format!(
-            "the log {} has format {other}, this release reads {FORMAT}: start the release that made it, or give the node an \
-             empty node.data_dir, and the others bring it up to date",
-            dir.display()
-        ))),
-        None if used.try_exists()? || !db.is_empty() => Err(damaged(dir, "has lost its format number")),
-        None => {
-            db.insert(FORMAT_KEY, encode(&FORMAT)?)?;
-            db.flush()?;
-            let mut file = File::create(&used)?;
-            writeln!(file, "The log beside this file has been in use.")?;
-            file.sync_all()?;
-            File::open(dir)?.sync_all()
-        }
-    }
+/// Waits until a log that this process has closed releases `file`.
+pub(super) fn await_release(file: &Path) -> io::Result<()> {
+    durable::await_release(file).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => io::Error::new(error.kind(), "another process has the log open"),
+        _ => error,
+    })
 }
 
 /// The error for a log that lacks an entry. Without the entry, the data of this node would differ from that of the
@@ -120,7 +228,7 @@ pub(super) fn gap(dir: &Path, index: u64) -> io::Error {
     damaged(dir, &format!("lacks the entry {index}, and has later ones"))
 }
 
-fn damaged(dir: &Path, what: &str) -> io::Error {
+pub(super) fn damaged(dir: &Path, what: &str) -> io::Error {
     invalid(&format!(
         "the log {} {what}: it is damaged. Give the node an empty node.data_dir, and the others bring it up to date",
         dir.display()
@@ -133,10 +241,6 @@ pub(super) fn encode<T: serde::Serialize>(value: &T) -> io::Result<Vec<u8>> {
 
 pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     wire::decode(bytes).map_err(|error| invalid(&format!("a row of the log does not decode ({error})")))
-}
-
-pub(super) fn read<T: serde::de::DeserializeOwned>(db: &Db, key: &[u8]) -> io::Result<Option<T>> {
-    db.get(key)?.map(|value| decode(&value)).transpose()
 }
 
 pub(super) fn invalid(what: &str) -> io::Error {

@@ -9,9 +9,9 @@ use openraft::RaftTypeConfig;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
-use super::disk::{COMMITTED_KEY, Disk, PURGED_KEY, invalid};
+use super::disk::{Disk, Value, invalid};
 use super::{LogOptions, Shared};
-use crate::disk::Gate;
+use crate::disk::{Gate, SpaceLevel};
 
 /// Maximum number of jobs that share a flush.
 const MAX_JOBS_PER_FLUSH: usize = 1_024;
@@ -20,16 +20,16 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A job for the writer.
 pub(super) enum Job<C: RaftTypeConfig> {
     Append {
+        /// A new commit index. As a job of its own, it would wake the writer once more.
+        committed: Option<Committed>,
         rows: Vec<(u64, Vec<u8>)>,
         append: u64,
         flushed: IOFlushed<C>,
     },
-    Put {
-        key: &'static [u8],
+    Vote {
         value: Vec<u8>,
         done: Done,
     },
-    /// This needs no flush of its own.
     Committed(Committed),
     Truncate {
         from: u64,
@@ -40,6 +40,16 @@ pub(super) enum Job<C: RaftTypeConfig> {
         marker: Vec<u8>,
         done: Done,
     },
+    /// Later jobs do not wait for this one.
+    Convert {
+        done: Done,
+    },
+}
+
+impl<C: RaftTypeConfig> Job<C> {
+    fn is_write(&self) -> bool {
+        !matches!(self, Job::Convert { .. })
+    }
 }
 
 /// The encoded ID of the last committed entry, if there is one.
@@ -53,8 +63,12 @@ pub(super) struct Writer<C: RaftTypeConfig> {
     pub(super) disk: Disk,
     pub(super) shared: Arc<Shared<C>>,
     pub(super) options: LogOptions,
-    /// Entries up to this index are purged, but some may still be on disk.
-    pub(super) purging: Option<u64>,
+    /// The index of the last purged entry.
+    pub(super) purged: Option<u64>,
+    /// Whether purged entries may still be on disk.
+    pub(super) is_purging: bool,
+    /// The callers that wait for the conversion to segments.
+    pub(super) converting: Vec<Done>,
     /// After a failed write, the state of the disk is unknown, so all later jobs get the first error.
     pub(super) failure: Option<String>,
     /// Closed while the disk has too little space for entries.
@@ -66,7 +80,7 @@ impl<C: RaftTypeConfig> Writer<C> {
     pub(super) fn run(mut self, mut queue: mpsc::Receiver<Job<C>>) {
         let mut group = Vec::with_capacity(MAX_JOBS_PER_FLUSH);
         loop {
-            if self.purging.is_none() || self.failure.is_some() {
+            if (!self.is_purging && self.converting.is_empty()) || self.failure.is_some() {
                 if queue.blocking_recv_many(&mut group, MAX_JOBS_PER_FLUSH) == 0 {
                     return;
                 }
@@ -84,8 +98,9 @@ impl<C: RaftTypeConfig> Writer<C> {
             if !self.wait_for_space(&queue, &group) {
                 self.failure = Some("the node ends, and the disk has no room".to_owned());
             }
-            let result = self.commit(&group);
+            let result = self.attempt(|writer| writer.write(&group));
             self.report(&mut group, &result);
+            self.convert_part();
         }
     }
 
@@ -96,8 +111,7 @@ impl<C: RaftTypeConfig> Writer<C> {
     /// and with it the core of the group, which would not learn of a new leader. Therefore the group stops accepting
     /// entries first, and the entries that it has accepted are written as long as there is space for votes.
     fn wait_for_space(&self, queue: &mpsc::Receiver<Job<C>>, group: &[Job<C>]) -> bool {
-        let needs_space = |job: &Job<C>| !matches!(job, Job::Committed(_));
-        if !group.iter().any(needs_space) || self.failure.is_some() || self.gate.look() {
+        if !group.iter().any(Job::is_write) || self.failure.is_some() || self.gate.look() {
             return true;
         }
         tracing::warn!("the raft log stands still until the disk has room");
@@ -111,12 +125,12 @@ impl<C: RaftTypeConfig> Writer<C> {
         true
     }
 
-    /// Writes the jobs and flushes, unless all of them can wait for the next flush.
-    fn commit(&mut self, group: &[Job<C>]) -> io::Result<()> {
+    /// Runs `write`, unless an earlier one has failed.
+    fn attempt<T>(&mut self, write: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
         if let Some(failure) = &self.failure {
             return Err(io::Error::other(failure.clone()));
         }
-        let written = catch_unwind(AssertUnwindSafe(|| self.write(group)));
+        let written = catch_unwind(AssertUnwindSafe(|| write(self)));
         let result = written.unwrap_or_else(|_| Err(invalid("the database panicked")));
         if let Err(error) = &result {
             tracing::error!(%error, "the raft log writes no more");
@@ -125,48 +139,69 @@ impl<C: RaftTypeConfig> Writer<C> {
         result
     }
 
+    /// Writes the jobs, and flushes once.
     fn write(&mut self, group: &[Job<C>]) -> io::Result<()> {
-        let db = &self.disk.db;
+        let disk = &mut self.disk;
         for job in group {
             match job {
-                Job::Append { rows, .. } => self.disk.append(rows)?,
-                Job::Put { key, value, .. } => db.put(key, value)?,
-                Job::Committed(Some(value)) => db.put(COMMITTED_KEY, value)?,
-                Job::Committed(None) => drop(db.remove(COMMITTED_KEY)?),
-                Job::Truncate { from, .. } => while self.disk.remove_latest(*from)? {},
-                Job::Purge { through, marker, .. } => {
-                    db.put(PURGED_KEY, marker)?;
-                    self.purging = self.purging.max(Some(*through));
+                Job::Append { committed, rows, .. } => {
+                    if let Some(value) = committed {
+                        disk.set(Value::Committed, value.as_deref())?;
+                    }
+                    disk.append(rows)?;
                 }
+                Job::Vote { value, .. } => disk.set(Value::Vote, Some(value))?,
+                Job::Committed(value) => disk.set(Value::Committed, value.as_deref())?,
+                Job::Truncate { from, .. } => disk.truncate(*from)?,
+                Job::Purge { through, marker, .. } => {
+                    disk.purge(*through, marker)?;
+                    (self.purged, self.is_purging) = (self.purged.max(Some(*through)), true);
+                }
+                Job::Convert { .. } => {}
             }
         }
-        if group.iter().any(|job| !matches!(job, Job::Committed(_))) {
-            self.disk.flush()?;
+        if group.iter().any(Job::is_write) {
+            disk.flush()?;
         }
         // Remove entries only after the flush, when the purge marker is on disk.
-        if let Some(through) = self.purging
-            && !self.disk.remove_earliest(through)?
-        {
-            self.purging = None;
+        if let Some(through) = self.purged.filter(|_| self.is_purging) {
+            self.is_purging = disk.remove_earliest(through)?;
         }
         Ok(())
     }
 
-    fn report(&self, group: &mut Vec<Job<C>>, result: &io::Result<()>) {
-        let copy =
-            || result.as_ref().map(|_| ()).map_err(|error| io::Error::new(error.kind(), error.to_string()));
+    /// Takes the next step of a conversion. The steps are short, because all replicas convert at the same time.
+    fn convert_part(&mut self) {
+        if self.converting.is_empty() {
+            return;
+        }
+        let spare_bytes = self.gate.for_more(SpaceLevel::Enough).spare();
+        // A copy that fails is no failure of the log.
+        let copied = self.attempt(|writer| Ok(writer.disk.copy_part(writer.purged, spare_bytes)));
+        let result = match copied.flatten() {
+            Ok(false) => return,
+            Ok(true) => self.attempt(|writer| writer.disk.switch_to_copy(&writer.shared.disk)),
+            Err(error) => Err(error),
+        };
+        for done in self.converting.drain(..) {
+            let _gone = done.send(copy(&result));
+        }
+    }
+
+    fn report(&mut self, group: &mut Vec<Job<C>>, result: &io::Result<()>) {
         for job in group.drain(..) {
             match job {
                 Job::Append { append, flushed, .. } => {
                     if result.is_ok() {
                         self.trim(append);
                     }
-                    flushed.io_completed(copy());
+                    flushed.io_completed(copy(result));
                 }
-                Job::Put { done, .. } | Job::Truncate { done, .. } | Job::Purge { done, .. } => {
-                    let _gone = done.send(copy());
+                Job::Vote { done, .. } | Job::Truncate { done, .. } | Job::Purge { done, .. } => {
+                    let _gone = done.send(copy(result));
                 }
                 Job::Committed(_) => {}
+                Job::Convert { done } => self.converting.push(done),
             }
         }
     }
@@ -183,4 +218,8 @@ impl<C: RaftTypeConfig> Writer<C> {
             }
         }
     }
+}
+
+fn copy(result: &io::Result<()>) -> io::Result<()> {
+    result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string()))
 }

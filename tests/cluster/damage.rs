@@ -22,7 +22,7 @@ const MESSAGES: usize = 40;
 const PAGE: usize = 4_096;
 const MARGIN: Duration = Duration::from_secs(8);
 
-/// The files below a data directory that are written all the time: sled's databases and fjall's journal.
+/// The files below a data directory that have its data: sled's databases, the segments of a log, and fjall's journal.
 fn databases(data: &Path) -> Result<Vec<PathBuf>> {
     let (mut found, mut folders) = (BTreeSet::new(), vec![data.to_owned()]);
     while let Some(folder) = folders.pop() {
@@ -30,7 +30,9 @@ fn databases(data: &Path) -> Result<Vec<PathBuf>> {
             let path = entry?.path();
             if path.is_dir() {
                 folders.push(path);
-            } else if path.ends_with("db") || path.extension().is_some_and(|kind| kind == "jnl") {
+            } else if path.ends_with("db")
+                || path.extension().is_some_and(|kind| kind == "jnl" || kind == "segment")
+            {
                 found.insert(path);
             }
         }
@@ -80,8 +82,9 @@ async fn serve_again(cluster: &mut TestCluster, what: &str) -> Result<()> {
 async fn a_node_that_lost_its_data_or_a_part_of_it_serves_again_and_nothing_is_lost() {
     let mut cluster = TestCluster::start(3, SHORT_TIMES).await.unwrap();
     let data = cluster.node(DAMAGED).setup().data();
+    cluster.node(DAMAGED).until_log_in_segments().await.unwrap();
     let files = databases(&data).unwrap();
-    assert!(files.len() >= 3, "the store and two logs: {files:?}");
+    assert!(files.len() >= 4, "the store, two logs and a format number: {files:?}");
     let mut damages: Vec<(String, Option<PathBuf>, u64)> = vec![("all of it is gone".to_owned(), None, 0)];
     for file in files {
         let name = file.strip_prefix(&data).unwrap().display().to_string();

@@ -406,6 +406,14 @@ impl TestNode {
         logged.await.with_context(|| format!("{words:?} is not in:\n{}", self.log_end()))
     }
 
+    /// Waits until the node has converted the Raft log of `store` for the first time.
+    ///
+    /// # Errors
+    /// It has not done so in time.
+    pub async fn until_log_in_segments(&self) -> Result<()> {
+        self.until_logged(&["the raft log is converted to segments"]).await
+    }
+
     /// The last lines of the log.
     #[must_use]
     pub fn log_end(&self) -> String {

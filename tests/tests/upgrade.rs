@@ -7,7 +7,7 @@
 #![allow(clippy::print_stdout, reason = "a test harness speaks to its terminal")]
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -266,7 +266,30 @@ async fn offers_sasl2(cluster: &TestCluster, node: usize) -> Result<bool> {
     Ok(features.has_child("authentication", ns::SASL2))
 }
 
-async fn upgrade_all(cluster: &mut TestCluster) -> Result<()> {
+/// While another node runs the earlier release, an upgraded node can go back to it.
+async fn go_back_and_forth(cluster: &mut TestCluster, node: usize, released: &Path) -> Result<()> {
+    cluster.node_mut(node).terminate().await?;
+    cluster.node_mut(node).set_binary(Some(released.to_owned()));
+    cluster.node_mut(node).restart().await?;
+    cluster.until_settled().await?;
+    upgrade(cluster, node).await
+}
+
+/// After the upgrade, the earlier release refuses the data directory and does it no harm.
+async fn check_refusal(cluster: &mut TestCluster, released: &Path) -> Result<()> {
+    let node = cluster.node_mut(0);
+    node.until_log_in_segments().await?;
+    node.terminate().await?;
+    node.set_binary(Some(released.to_owned()));
+    node.spawn()?;
+    ensure!(node.ended().await? == Some(1), "the earlier release reports no failure");
+    node.until_logged(&["start the release that made it"]).await?;
+    node.set_binary(None);
+    node.restart().await?;
+    cluster.until_settled().await
+}
+
+async fn upgrade_all(cluster: &mut TestCluster, released: &Path) -> Result<()> {
     cluster.start_all().await?;
     let mut owner = newcomer(&cluster.endpoint(0), "owner").await?;
     for room in 0..ROOMS {
@@ -286,7 +309,11 @@ async fn upgrade_all(cluster: &mut TestCluster) -> Result<()> {
         for asked in 0..nodes() {
             ensure!(offers_sasl2(cluster, asked).await? == is_due, "SASL2 of node {asked} after node {node}");
         }
+        if node + 2 == nodes() {
+            go_back_and_forth(cluster, node, released).await.context("going back")?;
+        }
     }
+    check_refusal(cluster, released).await?;
     // The cluster keeps the replicas that it had, and takes the commands of this release.
     let all: Vec<usize> = (0..nodes()).collect();
     cluster.until_members(&all, &all).await?;
@@ -301,7 +328,7 @@ async fn run(released: PathBuf) -> Result<()> {
     for node in cluster.nodes_mut() {
         node.set_binary(Some(released.clone()));
     }
-    let result = Box::pin(upgrade_all(&mut cluster)).await;
+    let result = Box::pin(upgrade_all(&mut cluster, &released)).await;
     if result.is_err() {
         (0..nodes()).for_each(|node| {
             println!("the end of the log of node {node}:\n{}", cluster.node(node).log_end())

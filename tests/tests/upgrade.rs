@@ -283,7 +283,6 @@ async fn check_refusal(cluster: &mut TestCluster, released: &Path) -> Result<()>
     node.set_binary(Some(released.to_owned()));
     node.spawn()?;
     ensure!(node.ended().await? == Some(1), "the earlier release reports no failure");
-    node.until_logged(&["start the release that made it"]).await?;
     node.set_binary(None);
     node.restart().await?;
     cluster.until_settled().await

@@ -30,6 +30,11 @@ const TARGET_FACTOR: f64 = 2.5;
 const PERIOD_MS: u64 = 20_000;
 const PROBE_MS: u64 = 200;
 
+/// A node that is flooded from its start has seen no commit without a queue. So in the first seconds in which its window is full,
+/// each second begins with a probe.
+const EARLY_SECONDS: u32 = 4;
+const EARLY_PERIOD_MS: u64 = 1_000;
+
 /// The commit of one message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Commit {
@@ -48,6 +53,9 @@ pub(super) struct Window {
     was_full: bool,
     is_probing: bool,
     period: u64,
+    /// The number of seconds in which the window was full, and the last of them.
+    full_seconds: u32,
+    last_full_second: u64,
     fastest: Duration,
     fastest_of_last_period: Duration,
 }
@@ -60,6 +68,8 @@ impl Default for Window {
             was_full: false,
             is_probing: false,
             period: 0,
+            full_seconds: 0,
+            last_full_second: 0,
             fastest: Duration::MAX,
             fastest_of_last_period: Duration::MAX,
         }
@@ -83,8 +93,14 @@ impl Window {
             self.fastest_of_last_period = std::mem::replace(&mut self.fastest, Duration::MAX);
         }
         self.fastest = self.fastest.min(commit.duration);
+        let second = commit.at.as_millis() / EARLY_PERIOD_MS;
+        if self.was_full && std::mem::replace(&mut self.last_full_second, second) != second {
+            self.full_seconds = self.full_seconds.saturating_add(1);
+        }
+        let period_ms =
+            if (2..=EARLY_SECONDS).contains(&self.full_seconds) { EARLY_PERIOD_MS } else { PERIOD_MS };
         let was_probing =
-            std::mem::replace(&mut self.is_probing, commit.at.as_millis() % PERIOD_MS < PROBE_MS);
+            std::mem::replace(&mut self.is_probing, commit.at.as_millis() % period_ms < PROBE_MS);
         if Some(commit.submitted) < self.resized && !was_probing {
             return;
         }
@@ -101,16 +117,16 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// Keeps the windows of `nodes` full for ten and a half minutes. They share a store, whose commits take `fixed` and `each`
+    /// Keeps the windows of `nodes` full from 1.5 s until `end_ms`. They share a store, whose commits take `fixed` and `each`
     /// for each message. Returns the duration and the number of messages of the last commit.
-    fn flood(nodes: usize, fixed: Duration, each: Duration) -> (Duration, u32) {
+    fn flood(nodes: usize, fixed: Duration, each: Duration, end_ms: u64) -> (Duration, u32) {
         let mut windows: Vec<_> = (0..nodes).map(|_| Window::default()).collect();
-        let (start, mut elapsed) = (Instant::now(), Duration::from_secs(1));
+        let (start, mut elapsed) = (Instant::now(), Duration::from_millis(1_500));
         loop {
             let messages: u32 = windows.iter().map(Window::size).sum();
             let (submitted, duration) = (start + elapsed, fixed + each * messages);
             elapsed += duration;
-            if elapsed > Duration::from_secs(630) {
+            if elapsed > Duration::from_millis(end_ms) {
                 return (duration, messages);
             }
             for window in &mut windows {
@@ -122,9 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn the_queue_stays_short_in_a_long_flood() {
-        for nodes in [1, 3] {
-            let (duration, messages) = flood(nodes, Duration::from_millis(3), Duration::from_micros(200));
+    fn the_queue_is_short_after_a_second_and_stays_short() {
+        for (nodes, end_ms) in [(1, 2_700), (3, 2_700), (1, 630_000), (3, 630_000)] {
+            let (duration, messages) =
+                flood(nodes, Duration::from_millis(3), Duration::from_micros(200), end_ms);
             assert!(duration < Duration::from_millis(21), "{duration:?} with {nodes} nodes");
             assert!(messages >= 40, "{messages} messages with {nodes} nodes");
         }
@@ -132,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_store_with_slow_commits_gets_large_batches() {
-        assert_eq!(flood(1, Duration::from_millis(100), Duration::from_micros(50)).1, MAX_WINDOW);
+        assert_eq!(flood(1, Duration::from_millis(100), Duration::from_micros(50), 630_000).1, MAX_WINDOW);
     }
 
     #[test]

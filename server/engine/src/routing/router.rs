@@ -597,6 +597,13 @@ impl RoutingAttempt<'_> {
             let has_record = ack_guard.wait_for_record().await;
             node.routing().in_flight.wait_until_clear(stanza.from(), None).await;
             ack_guard.wait_for_earlier_stanzas().await;
+            let turns = &node.routing().turns;
+            let turn =
+                match stanza.from().map(|from| turns.take(Sender::Account(from), stanza.to_bytes().len())) {
+                    Some(Ok(turn)) => Some(turn),
+                    Some(Err(granted)) => granted.await.ok(),
+                    None => None,
+                };
             let is_serving = node.lease.serving().await && node.lease.losses() == losses;
             if !is_serving || node.sessions.get(sender).is_none() {
                 // The session has ended or moved without counting the message, so the client sends it again.
@@ -607,7 +614,7 @@ impl RoutingAttempt<'_> {
                 let error = StorageError::Unavailable { why: "it has no record of the stream".to_owned() };
                 return bounce::not_stored(&node, &stanza, &error);
             }
-            route_after_waiting(&node, stanza, None, None, Some(ack_guard)).resolve().await
+            route_after_waiting(&node, stanza, None, turn, Some(ack_guard)).resolve().await
         }))
     }
 

@@ -4,12 +4,20 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use althing_base::runtime::wait;
 use althing_proto::jid::{BareJid, Jid};
+
+/// A message that reaches the store this soon after one of its sender was given up has waited behind that one.
+const BURST_GAP: Duration = Duration::from_secs(1);
+
+/// How long that is remembered. No attempt to store a message takes longer.
+const GIVEN_UP_RETENTION: Duration = Duration::from_secs(60);
 
 /// The messages of this node that are being stored, or whose notifications are unanswered. [`StorePermits`] and the links limit
 /// their number.
@@ -21,6 +29,8 @@ pub struct InFlight {
     changed: Notify,
     /// The number of messages that may be in the store without their receivers knowing.
     unannounced: AtomicUsize,
+    /// When the last message of each sender was given up because the store was unavailable.
+    given_up: Mutex<HashMap<Option<Jid>, Instant>>,
 }
 
 /// The messages of one sender.
@@ -127,6 +137,19 @@ impl InFlightGuard {
         let is_first =
             |of: &Sender| of.messages.first_key_value().is_none_or(|(first, _)| *first >= self.number);
         wait::until(&self.all.changed, || self.all.with_sender(self.sender.as_ref(), is_first)).await;
+    }
+
+    /// Records that the message is given up because the store is unavailable.
+    pub(crate) fn mark_given_up(&self) {
+        let mut given_up = self.all.given_up.lock();
+        if given_up.insert(self.sender.clone(), Instant::now()).is_none() {
+            given_up.retain(|_, at| at.elapsed() < GIVEN_UP_RETENTION);
+        }
+    }
+
+    /// Whether the message, which reached the store at `since`, has waited behind one that was given up.
+    pub(crate) fn is_behind_given_up(&self, since: Instant) -> bool {
+        self.all.given_up.lock().get(&self.sender).is_some_and(|at| since < *at + BURST_GAP)
     }
 
     /// Makes new messages of the sender wait.

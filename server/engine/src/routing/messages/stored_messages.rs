@@ -324,7 +324,15 @@ impl PreparedMessage {
                 Ok(numbers) => return Ok(numbers),
                 Err(error) => error,
             };
-            let is_final = !error.is_transient() || since.elapsed() >= STORE_RETRY_TIMEOUT;
+            // A burst has one timeout, and not one for each part that fits into the window.
+            let is_late = since.elapsed() >= STORE_RETRY_TIMEOUT
+                || !may_be_stored
+                    && matches!(error, StorageError::Unavailable { .. })
+                    && guard.is_behind_given_up(since);
+            if is_late {
+                guard.mark_given_up();
+            }
+            let is_final = is_late || !error.is_transient();
             // A later attempt that fails says nothing about an earlier one, unless the store has looked for the message.
             may_be_stored = match error {
                 StorageError::Unknown => true,

@@ -299,3 +299,26 @@ async fn a_message_that_waits_for_its_turn_does_not_overtake_retries() {
     }
     assert_eq!(archived_ids(&node, &busy).await, sent);
 }
+
+#[actix_rt::test]
+async fn in_an_outage_a_long_burst_fails_after_one_timeout() {
+    let ((node, store), busy) = (Failing::forgetful_node(u32::MAX), session("a@localhost/x", 1));
+    node.has_account(&BareJid::new("b@localhost").unwrap()).await;
+    tokio::time::pause();
+    let start = Instant::now();
+    for number in 0..500 {
+        complete(&node, &busy, chat(&node, &busy, &number.to_string())).await;
+    }
+    assert!(archived_ids(&node, &busy).await.is_empty());
+    assert_eq!(node.metrics.stored_messages.count(StoreResult::Refused).0, 500);
+    assert!(
+        (STORE_RETRY_TIMEOUT..2 * STORE_RETRY_TIMEOUT).contains(&start.elapsed()),
+        "{:?}",
+        start.elapsed()
+    );
+
+    tokio::time::advance(Duration::from_secs(2)).await;
+    store.failures.store(3, Ordering::Relaxed);
+    complete(&node, &busy, chat(&node, &busy, "later")).await;
+    assert_eq!(archived_ids(&node, &busy).await, ["later"]);
+}

@@ -18,7 +18,7 @@ use althing_base::rules::occupant_presence::OccupantPresence;
 use althing_base::runtime::wait;
 use althing_cluster::routes::{BindIndex, Route};
 use althing_proto::jid::{BareJid, FullJid};
-use althing_proto::stanza::{Kind, Stanza};
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stream::error::{StreamCondition, StreamError};
 
 use super::nodes::address_queues::Congested;
@@ -139,6 +139,13 @@ pub fn deliver_to(
         }
         return Ok(());
     }
+    // A broadcast waits for no receiver, so one contact could otherwise fill the mailbox.
+if matches!(stanza.kind(), Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
+&& matches!(share, OtherReceivers::Broadcast) && stanza.to().is_some_and(|to| to.resource().is_none())
+&& is_behind(node, session) && session.deliver_occupant(stanza.clone()).is_ok() {
+node.metrics.delivery(Delivery::Delivered);
+return Ok(());
+}
     let result = session.deliver(stanza, share);
     match result {
         Ok(()) => node.metrics.delivery(Delivery::Delivered),
@@ -159,14 +166,19 @@ pub fn deliver_to(
 const MAX_STRANGER_PRESENCE_BYTES: usize = 16 << 10;
 
 /// Less than half of the size of any presence. Bytes therefore limit the number of stanzas too, which actix does not tell.
-const STRANGER_BYTES_PER_SLOT: usize = 24;
+const BYTES_PER_SLOT: usize = 24;
 
 /// Whether a stranger's presence leaves most of the mailbox to others.
 fn has_capacity_for_stranger(node: &NodeContext, session: &SessionHandle, presence: &Stanza) -> bool {
+presence.to_bytes().len() <= MAX_STRANGER_PRESENCE_BYTES && !is_behind(node, session)
+}
+
+/// Whether more than a small part of the mailbox is in use.
+fn is_behind(node: &NodeContext, session: &SessionHandle) -> bool {
     let config = node.config();
     let share =
-        (config.limits.mailbox_stanzas * STRANGER_BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);
-    presence.to_bytes().len() <= MAX_STRANGER_PRESENCE_BYTES && session.pressure().mailbox_bytes() < share
+        (config.limits.mailbox_stanzas * BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);
+    session.pressure().mailbox_bytes() >= share
 }
 
 /// Delivers the presences that a session has asked for. If its mailbox is full, its stream is closed.

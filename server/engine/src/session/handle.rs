@@ -23,7 +23,7 @@ use althing_cluster::node_id::{Incarnation, NodeId};
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::sasl::DeviceId;
-use althing_proto::stanza::Stanza;
+use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_proto::stream::Framing;
 use althing_proto::stream::error::StreamError;
 use althing_proto::stream::server::Pair;
@@ -35,6 +35,21 @@ use super::stream_management::handover::{Claim, TransferError, TransferredSessio
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::message_entry::Entry;
 use crate::core::pipeline::Effects;
+
+/// If about this many bytes of presence wait in a row, that of a contact replaces its previous one.
+const REPLACE_PRESENCE_BYTES: usize = 64 << 10;
+/// The number of waiting presences that are searched for it.
+const MAX_SEARCHED_PRESENCES: usize = 512;
+
+/// The position of the waiting broadcast that `next` replaces.
+fn find_outdated(waiting: &[Stanza], next: &Stanza) -> Option<usize> {
+    if next.to()?.resource().is_some() || waiting.len() * next.to_bytes().len() < REPLACE_PRESENCE_BYTES {
+        return None;
+    }
+    let mut recent = waiting.iter().enumerate().rev().take(MAX_SEARCHED_PRESENCES);
+    let (position, previous) = recent.find(|(_, it)| it.from() == next.from())?;
+    (previous.to() == next.to() && previous.kind() == Kind::Presence(PresenceType::Available)).then_some(position)
+}
 
 /// Why a session or a component did not accept a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,6 +227,7 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn show(&self, presences: Vec<Stanza>) -> Result<(), Refused> {
+self.close_presences();
         let bytes = presences.iter().map(|presence| presence.to_bytes().len()).sum();
         if !self.pressure.enter_presence(bytes) {
             return Err(Refused::Full);
@@ -236,7 +252,7 @@ impl SessionHandle {
         if !self.pressure.enter(bytes) {
             return Err(Refused::Full);
         }
-        *self.last_occupants.lock() = Weak::new();
+        self.close_presences();
         let sent = self.actor.deliver(Deliver { stanza, share });
         if sent.is_err() {
             self.pressure.leave(bytes);
@@ -244,8 +260,13 @@ impl SessionHandle {
         Ok(sent?)
     }
 
+    /// Keeps later presence from overtaking what is added to the mailbox next.
+    fn close_presences(&self) {
+        *self.last_occupants.lock() = Weak::new();
+    }
+
     /// Adds the presence of an occupant to the session's mailbox. A room sends thousands at once, so consecutive ones share one
-    /// message, and their bytes have a separate limit.
+    /// message, and their bytes have a separate limit. So does the presence of contacts while the session is behind.
     ///
     /// # Errors
     /// [`Refused`].
@@ -262,6 +283,9 @@ impl SessionHandle {
         if let Some(shared) = last.upgrade()
             && let Some(presences) = shared.lock().as_mut()
         {
+if let Some(outdated) = find_outdated(presences, &presence) {
+self.pressure.leave_occupant(presences.remove(outdated).to_bytes().len());
+}
             presences.push(presence);
             return Ok(());
         }
@@ -285,6 +309,7 @@ impl SessionHandle {
             }
             return false;
         }
+self.close_presences();
         match self.actor.notify_message(NewMessage(Arc::clone(entry))) {
             Ok(()) => true,
             Err(SendError::Full(_)) => {
@@ -300,6 +325,7 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify(&self, event: UserEvent) -> Result<(), Refused> {
+self.close_presences();
         Ok(self.actor.notify(Notify(event))?)
     }
 
@@ -351,6 +377,7 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
+self.close_presences();
         Ok(self.actor.notify_lost(LostSessions(lost))?)
     }
 
@@ -702,5 +729,25 @@ impl SessionHandle {
     #[deprecated(since = "0.4.0", note = "renamed to `SessionHandle::notify_server_event`")]
     pub fn tell_of_servers(&self, event: ServerEvent) -> Result<(), Refused> {
         self.notify_server_event(event)
+    }
+}
+
+#[cfg(test)]
+mod presence_tests {
+    use super::*;
+
+    fn presence(from: &str, to: &str) -> Stanza {
+        Stanza::from_own(format!("<presence xmlns='jabber:client' from='{from}' to='{to}'/>").as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn only_a_broadcast_in_a_long_queue_replaces_that_of_its_sender() {
+        let (contact, occupant) = (presence("a@b/c", "u@b"), presence("room@b/c", "u@b/x"));
+        let mut waiting = vec![contact.clone(); 5_000];
+        waiting.push(occupant.clone());
+        assert_eq!(find_outdated(&waiting, &contact), Some(4_999));
+        assert_eq!(find_outdated(&waiting[..10], &contact), None);
+        assert_eq!(find_outdated(&waiting, &occupant), None);
+        assert_eq!(find_outdated(&waiting, &presence("a@b/d", "u@b")), None);
     }
 }

@@ -7,25 +7,29 @@ import select
 import socket
 import statistics
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from multiprocessing.connection import Connection
 
 from lab import Server
 from load import Crowd
 from servers import BenchLab, enter_lab, report
-from sessions import Session, in_parallel, register
+from sessions import THREADS, Session, in_parallel, register
 
 QUIET_USERS = 50
 QUIET_RATE = 50
 LOGINS = 5
-# Nodes that have just started need up to 20 s to learn how fast the store is without a queue.
-MESSAGES_WARM_UP_S = 21
-WARM_UP_S = 3
+FIRST_FLOODER = QUIET_USERS + 1
+RECEIVERS = 200
+# In this time the accounts use up their bursts, and the nodes find the size of their windows.
+WARM_UP_S = 8
 # A flood ends by itself after this time.
 MAX_FLOOD_S = 300
 # As large as an encrypted text.
 TEXT = "x" * 700
+MUC = "http://jabber.org/protocol/muc"
+PUBSUB = "http://jabber.org/protocol/pubsub"
+ROOM = "flood@conference.althing.test"
 
 
 @dataclass(frozen=True)
@@ -35,32 +39,95 @@ class Flood:
     accounts: int
     stanza: str
     mark: bytes
+    # Makes further sessions, its second argument, receive the flood. Each copy then counts as a result.
+    connect: Callable[[list[Session], list[Session]], None] | None = None
+
+    @property
+    def numbers(self) -> range:
+        """The accounts that flood, and then those that only receive."""
+        return range(FIRST_FLOODER, FIRST_FLOODER + self.accounts + (RECEIVERS if self.connect else 0))
+
+
+def send_and_wait(session: Session, stanzas: str) -> None:
+    session.ask(f"{stanzas}<iq type='get' id='done'><ping xmlns='urn:xmpp:ping'/></iq>", "id=.done")
+
+
+def bare(session: Session) -> str:
+    return session.jid.decode().partition("/")[0]
+
+
+def subscribe_to_presence(senders: list[Session], receivers: list[Session]) -> None:
+    requests = "".join(f"<presence type='subscribe' to='{bare(sender)}'/>" for sender in senders)
+    approvals = "".join(f"<presence type='subscribed' to='{bare(receiver)}'/>" for receiver in receivers)
+    in_parallel(lambda receiver: send_and_wait(receiver, requests), receivers)
+    in_parallel(lambda sender: send_and_wait(sender, approvals), senders)
+
+
+def subscribe_to_items(senders: list[Session], receivers: list[Session]) -> None:
+    def subscribe(receiver: Session) -> None:
+        request = f"<pubsub xmlns='{PUBSUB}'><subscribe node='flood' jid='{bare(receiver)}'/></pubsub>"
+        for sender in senders:
+            receiver.ask(f"<iq type='set' id='sub' to='{bare(sender)}'>{request}</iq>", "id=.sub")
+
+    subscribe_to_presence(senders, receivers)
+    in_parallel(lambda sender: sender.ask(PUBLICATION, "<publish"), senders)
+    in_parallel(subscribe, receivers)
+
+
+def enter_room(senders: list[Session], receivers: list[Session]) -> None:
+    for session in senders + receivers:
+        session.ask(f"<presence to='{ROOM}/{session.user}'><x xmlns='{MUC}'/></presence>", "<subject")
+        if session is senders[0]:
+            form = f"<query xmlns='{MUC}#owner'><x xmlns='jabber:x:data' type='submit'/></query>"
+            session.ask(f"<iq type='set' id='open' to='{ROOM}'>{form}</iq>", "id=.open")
 
 
 MESSAGE = f"<message to='{{to}}' type='chat'><body>{TEXT}</body></message>"
 ITEM = f"<publish node='flood'><item id='one'><text xmlns='urn:example:flood'>{TEXT}</text></item></publish>"
+PUBLICATION = f"<iq type='set' id='p'><pubsub xmlns='{PUBSUB}'>{ITEM}</pubsub></iq>"
+PRESENCE = "<presence><status>busy</status></presence>"
 FLOODS = {
     "none": Flood(0, "", b""),
     "messages": Flood(12, MESSAGE, b"<stanza-id"),
-    "presence": Flood(12, "<presence><status>busy</status></presence>", b"<presence"),
+    "presence": Flood(12, PRESENCE, b"<presence"),
     "archives": Flood(12, "<iq type='set' id='q'><query xmlns='urn:xmpp:mam:2'/></iq>", b"<fin"),
-    "items": Flood(
-        12, f"<iq type='set' id='p'><pubsub xmlns='http://jabber.org/protocol/pubsub'>{ITEM}</pubsub></iq>", b"result"
+    "items": Flood(12, PUBLICATION, b"result"),
+    "logins": Flood(1, "", b""),
+    "room": Flood(
+        12, f"<message to='{ROOM}' type='groupchat'><body>{TEXT}</body></message>", b"<stanza-id", enter_room
     ),
     "crowd": Flood(1000, MESSAGE, b"<stanza-id"),
+    # These come last, because their subscriptions stay.
+    "contacts": Flood(12, PRESENCE, b"<presence", subscribe_to_presence),
+    "subscribers": Flood(12, PUBLICATION, b"<event", subscribe_to_items),
 }
+
+
+def log_in_repeatedly(server: Server, _: Flood, parent: Connection) -> None:
+    """As `send`, with logins of one account on several connections."""
+
+    def run(seconds: float) -> float:
+        start, logins = time.monotonic(), 0
+        while time.monotonic() < start + seconds and not parent.poll():
+            Session(server, FIRST_FLOODER).close()
+            logins += 1
+        return logins / (time.monotonic() - start)
+
+    for seconds in (WARM_UP_S, MAX_FLOOD_S):
+        parent.send(sum(in_parallel(run, [seconds] * THREADS)))
 
 
 def send(server: Server, flood: Flood, parent: Connection) -> None:
     """Floods until the parent writes. Tells it when the warm-up is over, and at last the results per second."""
-    first = QUIET_USERS + 1
-    sessions = in_parallel(lambda number: Session(server, number), range(first, first + flood.accounts))
+    sessions = in_parallel(lambda number: Session(server, number), flood.numbers)
+    if flood.connect:
+        flood.connect(sessions[: flood.accounts], sessions[flood.accounts :])
     poller, streams, unsent = select.epoll(), {}, {}
     for number, session in enumerate(sessions):
         session.socket.setblocking(False)
         # The server would go on with a large buffer long after the end.
         session.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16_384)
-        poller.register(session.socket, select.EPOLLIN | select.EPOLLOUT)
+        poller.register(session.socket, select.EPOLLIN | (select.EPOLLOUT if number < flood.accounts else 0))
         streams[session.socket.fileno()] = (
             session,
             flood.stanza.format(to=sessions[number - 1].jid.decode()).encode() * 20,
@@ -81,7 +148,7 @@ def send(server: Server, flood: Flood, parent: Connection) -> None:
             time.sleep(0.005)
         return results / (time.monotonic() - start)
 
-    parent.send(run(MESSAGES_WARM_UP_S if flood.stanza == MESSAGE else WARM_UP_S))
+    parent.send(run(WARM_UP_S))
     parent.send(run(MAX_FLOOD_S))
 
 
@@ -89,7 +156,8 @@ def send(server: Server, flood: Flood, parent: Connection) -> None:
 def flooding(server: Server, flood: Flood) -> Iterator[Connection]:
     """Runs the flood in another process, so that it does not delay the quiet clients."""
     near, far = multiprocessing.Pipe()
-    process = multiprocessing.get_context("fork").Process(target=send, args=(server, flood, far))
+    target = log_in_repeatedly if flood is FLOODS["logins"] else send
+    process = multiprocessing.get_context("fork").Process(target=target, args=(server, flood, far))
     process.start()
     far.close()
     try:
@@ -135,7 +203,7 @@ def main() -> None:
             database = stack.enter_context(lab.start_postgres()) if options.postgres else None
             server = lab.start_althing(options.nodes, database, program)
             report("creating accounts")
-            register(server, QUIET_USERS + 1 + max(FLOODS[name].accounts for name in options.only))
+            register(server, max(FLOODS[name].numbers.stop for name in options.only))
             for number, name in enumerate(options.only):
                 if number:
                     # This ends what is left of the last flood.

@@ -50,6 +50,7 @@ use crate::session::logouts::Logouts;
 use crate::session::node_loss::NodeLossWatch;
 use crate::session::sleepers::Sleepers;
 use crate::session::stream_management::stream_records::Records;
+use crate::session::workload::HeavyShare;
 
 /// The parts of the context of a node. [`NodeContext`] describes the fields.
 #[allow(missing_docs)]
@@ -109,6 +110,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     let mut state = State::default();
     // State that each message needs comes first, because the list is searched from the start.
     state.add(RoutingState::default());
+    state.add(HeavyShare::new(workers(config), tokio::time::Instant::now()));
     state.add(ComponentRegistry::new(component_config(config)?));
     state.add(Logouts::default());
     state.add(NodeLossWatch::default());

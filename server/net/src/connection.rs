@@ -1,6 +1,7 @@
 //! One client connection from accept to close. This file has the login; `established` reads after it, and `writer` writes.
 
 mod established;
+mod portions;
 mod silence;
 pub mod writer;
 
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 use minidom::Element;
 use tokio::io::{AsyncRead, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tracing::debug;
 
 use althing_base::metrics::Listener;
@@ -25,12 +26,14 @@ use althing_engine::auth;
 use althing_engine::auth::anonymous;
 use althing_engine::auth::slowdown::Attempt;
 use althing_engine::core::context::NodeContext;
+use althing_engine::session::account_rates::AccountRates;
 use althing_engine::session::bans;
 use althing_engine::session::bind::bind;
-use althing_engine::session::handle::{ClientConnection, EndReason, SessionHandle, Work};
+use althing_engine::session::handle::{ClientConnection, EndReason, SessionHandle};
 use althing_engine::session::outbox::Outbox;
 use althing_engine::session::pressure::Pressure;
 use althing_engine::session::resume;
+use althing_engine::session::workload::{LOGIN_WORK, Pace};
 use althing_modules as modules;
 use althing_proto::jid::BareJid;
 use althing_proto::sasl::Secret;
@@ -48,6 +51,7 @@ use super::web::request::Client;
 use super::web::{Accepted, WebSocket};
 use super::{login, web};
 use established::{Established, advance};
+use portions::Portion;
 
 /// Timeout if the state machine has set no timer. It is longer than any login.
 const NEVER: Duration = Duration::from_secs(24 * 3_600);
@@ -113,6 +117,8 @@ struct Connection {
     in_order: bool,
     /// Elements that the client sent right after its bind.
     early: VecDeque<Element>,
+    /// The size of the read that contained them.
+    early_bytes: usize,
     /// Bytes that were read while the node was suspended. The state machine has not processed them yet.
     kept: Vec<u8>,
     /// Counts the connection for the client's address, if the address of the socket is that of a proxy.
@@ -212,6 +218,7 @@ impl Connection {
             session: None,
             in_order: false,
             early,
+            early_bytes: 0,
             kept: Vec::new(),
             by_address,
         };
@@ -230,8 +237,7 @@ impl Connection {
             }
             Some(session) => {
                 // Elements right after the bind are processed, even if the same read contained the end of the stream.
-                let elements = std::mem::take(&mut connection.early);
-                advance(&connection.node, &session, Work { elements, ..Work::default() }).await;
+                Box::pin(connection.pass_early(&session)).await;
                 if connection.in_order || !session.detach().await {
                     session.end(EndReason::ClientGone).await;
                 }
@@ -244,9 +250,45 @@ impl Connection {
         }
     }
 
+    /// Lets the session process the early elements of a stream that has ended, as fast as the account may go on.
+    async fn pass_early(&mut self, session: &SessionHandle) {
+        let node = &self.node;
+        let rate = node.state::<AccountRates>().register(session.jid.to_bare(), Instant::now().into());
+        loop {
+            let portion = Portion::take(node, &rate, &mut self.early, std::mem::take(&mut self.early_bytes));
+            if let Some(until) = portion.pause_until {
+                node.metrics.turns.count_account_pause();
+                tokio::select! {
+                    () = sleep_until(until) => {}
+                    () = self.outbox.ended() => {}
+                }
+            }
+            if !advance(node, session, portion.work).await || self.early.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Charges an account for its login, and pauses if it is heavy. This follows the authentication, or strangers could slow down
+    /// any account.
+    async fn pace_login(&self, user: BareJid) {
+        let (node, now) = (&self.node, tokio::time::Instant::now());
+        let rate = node.state::<AccountRates>().register(user, now);
+        rate.charge_work(LOGIN_WORK, node.state(), now);
+        if let Pace::Heavy { pause_until: Some(until) } = rate.begin_work(node.state(), now) {
+            node.metrics.turns.count_account_pause();
+            let mut stopping = node.stopping.subscribe();
+            tokio::select! {
+                () = sleep_until(until.min(now + self.time_left() / 2)) => {}
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+            }
+        }
+    }
+
     /// Runs the state machine until a resource is bound or the stream has ended. `first` has the bytes that are already read.
     async fn log_in(&mut self, first: &[u8]) -> io::Result<()> {
         let mut stopping = self.node.stopping.subscribe();
+        let mut last_read = first.len();
         if !first.is_empty() {
             let mut actions = Vec::new();
             self.machine.handle(Input::Bytes(first), self.node.now(), &mut actions);
@@ -258,7 +300,8 @@ impl Connection {
             let time_limit = self.machine.deadline().map_or(NEVER, |deadline| deadline.since(now));
             tokio::select! {
                 read = read(&self.node, &mut self.socket, &mut self.machine, &mut self.kept, &mut actions) => {
-                    if read? == 0 {
+                    last_read = read?;
+                    if last_read == 0 {
                         self.machine.handle(Input::PeerClosed, self.node.now(), &mut actions);
                     }
                 }
@@ -275,6 +318,9 @@ impl Connection {
                 }
             }
             self.perform(actions.into()).await?;
+        }
+        if !self.early.is_empty() {
+            self.early_bytes = last_read;
         }
         Ok(())
     }
@@ -363,6 +409,9 @@ impl Connection {
                 Action::LoginEnded { mechanism, failure } => {
                     let who = std::mem::take(&mut self.claimant);
                     login::ended(&self.node, self.peer, &who, mechanism, failure);
+                    if let (LoginUser::Account(user), None) = (who, failure) {
+                        Box::pin(self.pace_login(user)).await;
+                    }
                 }
                 Action::StreamFailed(condition) => {
                     self.in_order = true;

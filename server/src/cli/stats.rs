@@ -1,4 +1,4 @@
-//! `althing stats`: shows statistics of all nodes, or the accounts that send most to one node.
+//! `althing stats`: shows statistics of all nodes, or the accounts that cost most on one node.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub(super) struct StatsArgs {
     /// Show the figures of all modules and components too
     #[arg(long)]
     all: bool,
-    /// Show the accounts that send most to this node now
+    /// Show the accounts that cost most on this node now
     #[arg(long, conflicts_with = "all")]
     top: bool,
     #[command(flatten)]
@@ -41,10 +41,16 @@ pub(super) fn stats(args: &StatsArgs) -> anyhow::Result<()> {
 fn top_text(report: &TopAccountsReport) -> String {
     let rows = report.accounts.iter().map(|it| {
         let slowed = if it.slowed { "yes" } else { "no" }.to_owned();
-        vec![it.account.clone(), it.stanzas_per_second.to_string(), it.bytes_per_second.to_string(), slowed]
+        vec![
+            it.account.clone(),
+            it.stanzas_per_second.to_string(),
+            it.bytes_per_second.to_string(),
+            it.work_ms_per_second.to_string(),
+            slowed,
+        ]
     });
-    let rows = table(&["ACCOUNT", "STANZAS/S", "BYTES/S", "SLOWED"], rows);
-    format!("Accounts that send most to {}. Other nodes are not included.\n{rows}", report.node)
+    let rows = table(&["ACCOUNT", "STANZAS/S", "BYTES/S", "WORK MS/S", "SLOWED"], rows);
+    format!("Accounts that cost most on {}. Other nodes are not included.\n{rows}", report.node)
 }
 
 /// The rows without `--all`: the label, and the name in the statistics of a node.

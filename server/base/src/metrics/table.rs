@@ -299,7 +299,7 @@ pub const METRICS: &[Metric] = &[
     counter(
         "althing_account_pauses_total",
         &[],
-        "Pauses of client connections because of `limits.account_stanzas_per_second` or `limits.account_bytes_per_second`.",
+        "Pauses of client connections of heavy accounts, or because of `limits.account_stanzas_per_second` or `limits.account_bytes_per_second`.",
     ),
     gauge(
         "althing_turns_waiting",

@@ -54,7 +54,7 @@ impl ThrottleMetrics {
         self.binds_refused.inc(reason);
     }
 
-    /// Counts a pause of a connection whose account is above its rate limit.
+    /// Counts a pause of a connection whose account is heavy or above its rate limit.
     pub fn count_account_pause(&self) {
         self.account_pauses.inc();
     }

@@ -140,12 +140,15 @@ pub fn deliver_to(
         return Ok(());
     }
     // A broadcast waits for no receiver, so one contact could otherwise fill the mailbox.
-if matches!(stanza.kind(), Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
-&& matches!(share, OtherReceivers::Broadcast) && stanza.to().is_some_and(|to| to.resource().is_none())
-&& is_behind(node, session) && session.deliver_occupant(stanza.clone()).is_ok() {
-node.metrics.delivery(Delivery::Delivered);
-return Ok(());
-}
+    if matches!(stanza.kind(), Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
+        && matches!(share, OtherReceivers::Broadcast)
+        && stanza.to().is_some_and(|to| to.resource().is_none())
+        && is_behind(node, session)
+        && session.deliver_occupant(stanza.clone()).is_ok()
+    {
+        node.metrics.delivery(Delivery::Delivered);
+        return Ok(());
+    }
     let result = session.deliver(stanza, share);
     match result {
         Ok(()) => node.metrics.delivery(Delivery::Delivered),
@@ -170,14 +173,13 @@ const BYTES_PER_SLOT: usize = 24;
 
 /// Whether a stranger's presence leaves most of the mailbox to others.
 fn has_capacity_for_stranger(node: &NodeContext, session: &SessionHandle, presence: &Stanza) -> bool {
-presence.to_bytes().len() <= MAX_STRANGER_PRESENCE_BYTES && !is_behind(node, session)
+    presence.to_bytes().len() <= MAX_STRANGER_PRESENCE_BYTES && !is_behind(node, session)
 }
 
 /// Whether more than a small part of the mailbox is in use.
 fn is_behind(node: &NodeContext, session: &SessionHandle) -> bool {
     let config = node.config();
-    let share =
-        (config.limits.mailbox_stanzas * BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);
+    let share = (config.limits.mailbox_stanzas * BYTES_PER_SLOT).min(config.limits.mailbox_bytes / 4);
     session.pressure().mailbox_bytes() >= share
 }
 

@@ -1,4 +1,4 @@
-//! Measures how much each account sends to this node, and decides when its connections have to pause.
+//! Measures how much each account sends to this node and how much work it causes, and decides when its connections have to pause.
 //!
 //! A connection looks up its account once. After that, it shares a lock only with the other connections of this account.
 
@@ -13,10 +13,14 @@ use tokio::time::Instant;
 use althing_base::config::Limits;
 use althing_proto::jid::BareJid;
 
+use super::workload::{HeavyShare, Pace, Workload};
+
 /// A rate is the average over the current window and the previous one.
 const WINDOW_DURATION: Duration = Duration::from_secs(5);
 /// In the ranking of accounts, this many bytes weigh as much as one stanza.
 const BYTES_PER_STANZA: u64 = 1_024;
+/// And this many as much as a microsecond of work.
+const BYTES_PER_WORK_MICRO: u128 = 8;
 /// Unused entries are removed when there are this many entries, or twice as many as after the last removal.
 const MIN_CLEANUP_ACCOUNTS: usize = 1_024;
 /// Maximum number of accounts without a connection that a removal keeps.
@@ -84,6 +88,29 @@ impl AccountRate {
         meter.current.bytes += received.bytes;
         Grant { stanzas, pause_until }
     }
+
+    /// Records that the account is active, and returns the pace that its earlier work permits.
+    pub fn begin_work(&self, share: &HeavyShare, now: Instant) -> Pace {
+        let mut meter = self.0.lock();
+        let pace = meter.workload.begin(share, now);
+        if let Pace::Heavy { pause_until } = pace {
+            meter.paused_until = meter.paused_until.max(pause_until);
+        }
+        pace
+    }
+
+    /// Counts work that the account has caused.
+    pub fn charge_work(&self, work: Duration, share: &HeavyShare, now: Instant) {
+        let mut meter = self.0.lock();
+        meter.advance_window(now);
+        meter.current.work += work;
+        meter.workload.charge(work, share, now);
+    }
+
+    /// Whether the account has used up its allowance of work.
+    pub(super) fn is_heavy(&self, now: Instant) -> bool {
+        self.0.lock().workload.is_heavy(now)
+    }
 }
 
 /// A token bucket that can be overdrawn.
@@ -118,8 +145,17 @@ struct Meter {
     bytes: Bucket,
     paused_until: Option<Instant>,
     window_start: Instant,
-    current: Volume,
-    previous: Volume,
+    current: Usage,
+    previous: Usage,
+    workload: Workload,
+}
+
+/// What an account has sent and caused in some time.
+#[derive(Debug, Default)]
+struct Usage {
+    stanzas: u64,
+    bytes: u64,
+    work: Duration,
 }
 
 impl Meter {
@@ -130,15 +166,16 @@ impl Meter {
             bytes: Bucket { full_at: now },
             paused_until: None,
             window_start: now,
-            current: Volume::default(),
-            previous: Volume::default(),
+            current: Usage::default(),
+            previous: Usage::default(),
+            workload: Workload::new(now),
         }
     }
 
     fn advance_window(&mut self, now: Instant) {
         let age = now.duration_since(self.window_start);
         if age >= 2 * WINDOW_DURATION {
-            (self.previous, self.current) = (Volume::default(), Volume::default());
+            (self.previous, self.current) = (Usage::default(), Usage::default());
             self.window_start = now;
         } else if age >= WINDOW_DURATION {
             self.previous = std::mem::take(&mut self.current);
@@ -146,20 +183,23 @@ impl Meter {
         }
     }
 
-    /// Returns the volume per second, rounded up.
-    fn measure(&mut self, now: Instant) -> Volume {
+    /// Returns the usage per second, rounded up.
+    fn measure(&mut self, now: Instant) -> Usage {
         self.advance_window(now);
         let period = millis(WINDOW_DURATION + now.duration_since(self.window_start));
         let rate = |count: u64| count.saturating_mul(1_000).div_ceil(period);
-        Volume {
+        Usage {
             stanzas: rate(self.previous.stanzas + self.current.stanzas),
             bytes: rate(self.previous.bytes + self.current.bytes),
+            work: Duration::from_millis(rate(millis(self.previous.work + self.current.work))),
         }
     }
 
     /// Whether a new meter would behave the same.
     fn is_idle(&self, now: Instant) -> bool {
-        now >= self.stanzas.full_at.max(self.bytes.full_at).max(self.window_start + 2 * WINDOW_DURATION)
+        self.workload.is_idle(now)
+            && now
+                >= self.stanzas.full_at.max(self.bytes.full_at).max(self.window_start + 2 * WINDOW_DURATION)
     }
 }
 
@@ -174,6 +214,8 @@ pub struct ActiveAccount {
     pub account: BareJid,
     /// Its rate.
     pub per_second: Volume,
+    /// The estimated work that it causes in a second, without that for its chat messages.
+    pub work: Duration,
     /// Whether one of its connections has paused in the last seconds.
     pub is_slowed: bool,
 }
@@ -214,7 +256,12 @@ impl AccountRates {
         Arc::clone(entry.or_insert_with(|| Arc::new(AccountRate(Mutex::new(Meter::new(now))))))
     }
 
-    /// The `count` accounts that send most, in descending order. Visits all accounts.
+    /// The rate of an account that has a connection, or had one recently.
+    pub(super) fn get(&self, account: &BareJid) -> Option<Arc<AccountRate>> {
+        self.0.lock().accounts.get(account).cloned()
+    }
+
+    /// The `count` accounts that cost most, in descending order. Visits all accounts.
     #[must_use]
     pub fn top(&self, count: usize, now: Instant) -> Vec<ActiveAccount> {
         // A copy, because logins wait for the table.
@@ -222,13 +269,17 @@ impl AccountRates {
         let mut active = Vec::new();
         for (account, rate) in accounts {
             let mut meter = rate.0.lock();
-            let per_second = meter.measure(now);
+            let Usage { stanzas, bytes, work } = meter.measure(now);
+            let per_second = Volume { stanzas, bytes };
             let is_slowed = meter.paused_until.is_some_and(|until| now < until + WINDOW_DURATION);
-            if is_slowed || per_second != Volume::default() {
-                active.push(ActiveAccount { account: BareJid::clone(&account), per_second, is_slowed });
+            if is_slowed || per_second != Volume::default() || !work.is_zero() {
+                active.push(ActiveAccount { account: BareJid::clone(&account), per_second, work, is_slowed });
             }
         }
-        active.sort_by_key(|it| Reverse(it.per_second.stanzas * BYTES_PER_STANZA + it.per_second.bytes));
+        active.sort_by_key(|it| {
+            let sent = it.per_second.stanzas * BYTES_PER_STANZA + it.per_second.bytes;
+            Reverse(u128::from(sent) + it.work.as_micros() * BYTES_PER_WORK_MICRO)
+        });
         active.truncate(count);
         active
     }
@@ -277,11 +328,29 @@ mod tests {
         rates.register(account("quiet"), now).charge(volume(1, 50), LIMIT, now);
         rates.register(account("large"), now).charge(volume(6, 6_000), LIMIT, now);
         rates.register(account("many"), now).charge(volume(60, 600), AccountLimit::default(), now);
-        let many = ActiveAccount { account: account("many"), per_second: volume(10, 100), is_slowed: false };
-        let large =
-            ActiveAccount { account: account("large"), per_second: volume(1, 1_000), is_slowed: true };
+        let many = ActiveAccount {
+            account: account("many"),
+            per_second: volume(10, 100),
+            work: Duration::ZERO,
+            is_slowed: false,
+        };
+        let large = ActiveAccount {
+            account: account("large"),
+            per_second: volume(1, 1_000),
+            work: Duration::ZERO,
+            is_slowed: true,
+        };
         assert_eq!(rates.top(2, now + 6 * SECOND), [many, large]);
         assert!(rates.top(2, now + 10 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn work_counts_in_the_top() {
+        let (rates, now) = (AccountRates::default(), Instant::now());
+        rates.register(account("chatty"), now).charge(volume(60, 600), AccountLimit::default(), now);
+        rates.register(account("dear"), now).charge_work(SECOND / 10, &HeavyShare::new(1, now), now);
+        let top = rates.top(1, now);
+        assert_eq!((&top[0].account, top[0].work), (&account("dear"), SECOND / 50));
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod sleep;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::{BoxFuture, FutureExt, Shared};
@@ -33,13 +34,14 @@ use althing_base::runtime::throttle::BurstThrottle;
 use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_proto::sasl::DeviceId;
-use althing_proto::stanza::Stanza;
+use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::stream::SessionFeatures;
 use althing_proto::time::Timestamp;
 
+use super::account_rates::{AccountRate, AccountRates};
 use super::announcements::RowWriter;
-use super::logouts;
 use super::outbox::Outbox;
+use super::{logouts, workload};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later, SessionChange, effects_after_close, stanza_span};
 use crate::core::pipeline;
@@ -212,6 +214,7 @@ impl Session {
                 match effect {
                     Effect::Background(job) => self.submit_for_client(job),
                     effect => {
+                        self.charge_work(workload::of_effect(&self.node, &effect));
                         self.mark_last(&effect, work.effects.iter().all(Effect::stores_nothing));
                         self.perform(effect, EffectOrigin::Client)
                     }
@@ -245,6 +248,20 @@ impl Session {
                 return Progress::Waiting(Box::pin(std::future::ready(Vec::new())), work);
             }
         }
+    }
+
+    /// Counts work that the client has caused.
+    fn charge_work(&self, work: Duration) {
+        if !work.is_zero()
+            && let Some(rate) = self.account_rate()
+        {
+            rate.charge_work(work, self.node.state(), tokio::time::Instant::now());
+        }
+    }
+
+    /// Looked up for each use, so that a sleeping session keeps no rate in memory.
+    fn account_rate(&self) -> Option<Arc<AccountRate>> {
+        self.node.state::<AccountRates>().get(self.state.account())
     }
 
     /// Performs one effect. Returns what has to be performed next.
@@ -299,6 +316,10 @@ impl Session {
                 return routing::route(&self.node, stanza, origin);
             }
             Effect::FanOut { stanza, to, hidden } => {
+                if to.len() > 1 && matches!(stanza.kind(), Kind::Presence(_)) {
+                    // Silent contacts feel it too, and no commit limits its rate.
+                    self.node.state::<workload::HeavyShare>().mark_contended(tokio::time::Instant::now());
+                }
                 broadcast::to_accounts(&self.node, stanza, &to, hidden.as_deref());
             }
             Effect::Probe { from, asker, targets, here } => {

@@ -48,7 +48,8 @@ fn find_outdated(waiting: &[Stanza], next: &Stanza) -> Option<usize> {
     }
     let mut recent = waiting.iter().enumerate().rev().take(MAX_SEARCHED_PRESENCES);
     let (position, previous) = recent.find(|(_, it)| it.from() == next.from())?;
-    (previous.to() == next.to() && previous.kind() == Kind::Presence(PresenceType::Available)).then_some(position)
+    (previous.to() == next.to() && previous.kind() == Kind::Presence(PresenceType::Available))
+        .then_some(position)
 }
 
 /// Why a session or a component did not accept a message.
@@ -227,7 +228,7 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn show(&self, presences: Vec<Stanza>) -> Result<(), Refused> {
-self.close_presences();
+        self.close_presences();
         let bytes = presences.iter().map(|presence| presence.to_bytes().len()).sum();
         if !self.pressure.enter_presence(bytes) {
             return Err(Refused::Full);
@@ -283,9 +284,9 @@ self.close_presences();
         if let Some(shared) = last.upgrade()
             && let Some(presences) = shared.lock().as_mut()
         {
-if let Some(outdated) = find_outdated(presences, &presence) {
-self.pressure.leave_occupant(presences.remove(outdated).to_bytes().len());
-}
+            if let Some(outdated) = find_outdated(presences, &presence) {
+                self.pressure.leave_occupant(presences.remove(outdated).to_bytes().len());
+            }
             presences.push(presence);
             return Ok(());
         }
@@ -309,7 +310,7 @@ self.pressure.leave_occupant(presences.remove(outdated).to_bytes().len());
             }
             return false;
         }
-self.close_presences();
+        self.close_presences();
         match self.actor.notify_message(NewMessage(Arc::clone(entry))) {
             Ok(()) => true,
             Err(SendError::Full(_)) => {
@@ -325,7 +326,7 @@ self.close_presences();
     /// # Errors
     /// [`Refused`].
     pub fn notify(&self, event: UserEvent) -> Result<(), Refused> {
-self.close_presences();
+        self.close_presences();
         Ok(self.actor.notify(Notify(event))?)
     }
 
@@ -377,7 +378,7 @@ self.close_presences();
     /// # Errors
     /// [`Refused`].
     pub fn notify_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
-self.close_presences();
+        self.close_presences();
         Ok(self.actor.notify_lost(LostSessions(lost))?)
     }
 
@@ -737,7 +738,8 @@ mod presence_tests {
     use super::*;
 
     fn presence(from: &str, to: &str) -> Stanza {
-        Stanza::from_own(format!("<presence xmlns='jabber:client' from='{from}' to='{to}'/>").as_bytes()).unwrap()
+        Stanza::from_own(format!("<presence xmlns='jabber:client' from='{from}' to='{to}'/>").as_bytes())
+            .unwrap()
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! | `handle`, `pressure` | what other parts of the node see of a session |
 //! | `actor`, `outbox` | performs the decisions, and queues stanzas for the client |
 //! | `bind`, `resume`, `ending` | how a session begins, moves and ends |
+//! | `account_rates`, `workload` | what each account sends and costs, and when its connections pause |
 //! | `sleepers` | the memory of sessions without a connection, and the waking of their devices |
 //!
 //! The files of the first three rows are a part of the layer `core`: the pipeline and routing use them. The others use routing.
@@ -32,3 +33,4 @@ pub mod resume;
 pub mod sleepers;
 pub mod state;
 pub mod stream_management;
+pub mod workload;

@@ -22,11 +22,12 @@ use althing_base::runtime::throttle::BurstThrottle;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::effects_after_close;
 use althing_engine::routing;
-use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates, Volume};
+use althing_engine::session::account_rates::{AccountLimit, AccountRate, AccountRates};
 use althing_engine::session::handle::{EndReason, Progress, SessionHandle, Work};
 use althing_engine::session::outbox::Outbox;
 use althing_proto::stream::{Action, Input, StreamMachine};
 
+use super::portions::Portion;
 use super::silence::{Silence, ask};
 use super::{Connection, read, writer};
 use crate::login;
@@ -62,8 +63,19 @@ pub(super) struct Established {
 impl Established {
     /// Starts to write what the session has for the client.
     pub(super) fn new(connection: Connection, session: Arc<SessionHandle>) -> Box<Self> {
-        let Connection { node, machine, socket, peer, outbox, early, in_order, kept, by_address, .. } =
-            connection;
+        let Connection {
+            node,
+            machine,
+            socket,
+            peer,
+            outbox,
+            early,
+            early_bytes,
+            in_order,
+            kept,
+            by_address,
+            ..
+        } = connection;
         let (reader, write_half) = tokio::io::split(socket);
         let writer = {
             let (node, outbox) = (Arc::clone(&node), Rc::clone(&outbox));
@@ -84,7 +96,7 @@ impl Established {
             elements: early,
             read_ahead: Vec::new(),
             rate,
-            uncharged_bytes: 0,
+            uncharged_bytes: early_bytes,
             in_order,
             kept,
             _by_address: by_address,
@@ -113,7 +125,7 @@ impl Established {
         Box::pin(self.finish()).await;
     }
 
-    /// Lets the session process the elements, as fast as the rate limit of the account permits. Returns `false` if the session or
+    /// Lets the session process the elements, as fast as the account may go on. Returns `false` if the session or
     /// the stream has ended.
     async fn pass_elements(&mut self) -> bool {
         Box::pin(async {
@@ -123,15 +135,12 @@ impl Established {
                 elements.retain(|element| !self.outbox.take_acknowledgement(element));
             }
             let (node, session) = (Arc::clone(&self.node), Arc::clone(&self.session));
-            let mut received = Volume {
-                stanzas: elements.iter().filter(|element| is_stanza(element)).count() as u64,
-                bytes: std::mem::take(&mut self.uncharged_bytes) as u64,
-            };
+            let mut bytes = std::mem::take(&mut self.uncharged_bytes);
             loop {
                 let limit = AccountLimit::of(&node.config().limits);
-                let grant = self.rate.charge(received, limit, Instant::now());
-                received = Volume { stanzas: received.stanzas - grant.stanzas, bytes: 0 };
-                if let Some(until) = grant.pause_until
+                let Portion { pause_until, work } =
+                    Portion::take(&node, &self.rate, &mut elements, std::mem::take(&mut bytes));
+                if let Some(until) = pause_until
                     && !Box::pin(self.pause(until, limit)).await
                 {
                     return false;
@@ -139,7 +148,6 @@ impl Established {
                 if has_only_bytes {
                     return true;
                 }
-                let work = Work { elements: take_stanzas(&mut elements, grant.stanzas), ..Work::default() };
                 let is_alive = tokio::select! {
                     biased;
                     is_alive = advance(&node, &session, work) => is_alive,
@@ -257,19 +265,6 @@ impl Established {
         // The writer ends by itself: all its waits are limited.
         let _ = (&mut self.writer).await;
         linger(&mut self.reader).await;
-    }
-}
-
-fn is_stanza(element: &Element) -> bool {
-    matches!(element.name(), "message" | "presence" | "iq")
-}
-
-/// Takes the first `count` stanzas, and all other elements before the next stanza.
-fn take_stanzas(elements: &mut VecDeque<Element>, count: u64) -> VecDeque<Element> {
-    let mut stanzas = elements.iter().enumerate().filter(|(_, element)| is_stanza(element));
-    match stanzas.nth(usize::try_from(count).unwrap_or(usize::MAX)) {
-        Some((next, _)) => elements.drain(..next).collect(),
-        None => std::mem::take(elements),
     }
 }
 

@@ -297,7 +297,7 @@ pub enum Request {
     /// Returns the statistics of all nodes: [`Answer::Statistics`].
     #[serde(rename = "statistics.1")]
     Statistics,
-    /// Returns the accounts that send most to this node: [`Answer::TopAccounts`].
+    /// Returns the accounts that cost most on this node: [`Answer::TopAccounts`].
     #[serde(rename = "top_accounts.1")]
     TopAccounts,
     /// Returns the streams and queues for other servers: [`Answer::Servers`].
@@ -715,7 +715,7 @@ pub struct NodeStatistics {
     pub figures: Option<BTreeMap<String, u64>>,
 }
 
-/// The accounts that send most to one node.
+/// The accounts that cost most on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopAccountsReport {
     /// Name of the node.
@@ -733,7 +733,9 @@ pub struct TopAccount {
     pub stanzas_per_second: u64,
     /// Bytes per second, rounded up.
     pub bytes_per_second: u64,
-    /// Whether the rate limit has slowed it down.
+    /// Estimated milliseconds of work per second, for all but its chat messages.
+    pub work_ms_per_second: u64,
+    /// Whether it was slowed down, by the rate limit or for its work.
     pub slowed: bool,
 }
 

@@ -143,7 +143,7 @@ pub(crate) async fn statistics(node: &NodeContext, status: &ClusterStatus) -> an
     Ok(Answer::Statistics(StatisticsReport { users, nodes }))
 }
 
-/// Returns the accounts that send most to this node.
+/// Returns the accounts that cost most on this node.
 pub(crate) async fn top_accounts(node: &Arc<NodeContext>, status: &ClusterStatus) -> anyhow::Result<Answer> {
     let (context, now) = (Arc::clone(node), tokio::time::Instant::now());
     let top = tokio::task::spawn_blocking(move || context.state::<AccountRates>().top(MAX_TOP_ACCOUNTS, now));
@@ -151,6 +151,7 @@ pub(crate) async fn top_accounts(node: &Arc<NodeContext>, status: &ClusterStatus
         account: active.account.to_string(),
         stanzas_per_second: active.per_second.stanzas,
         bytes_per_second: active.per_second.bytes,
+        work_ms_per_second: u64::try_from(active.work.as_millis()).unwrap_or(u64::MAX),
         slowed: active.is_slowed,
     });
     let report = TopAccountsReport { node: name(status, node.node_id), accounts: accounts.collect() };

@@ -39,6 +39,11 @@ impl RoomListeners {
         }
     }
 
+    /// The number of this node's sessions in `room`.
+    pub(crate) fn count(&self, room: &BareJid) -> usize {
+        self.0.lock().get(room).map_or(0, HashMap::len)
+    }
+
     /// Forgets the sessions that have ended or moved without another event of their rooms.
     pub fn remove_ended(&self, node: &NodeContext) {
         self.0.lock().retain(|_, sessions| {

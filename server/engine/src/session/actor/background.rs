@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use actix::Context;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use althing_base::metrics::Dropped;
 use althing_base::rules::copies::OtherReceivers;
@@ -19,23 +20,32 @@ use crate::core::pipeline::{Effects, Pass};
 use crate::routing;
 use crate::routing::nodes::transit;
 use crate::routing::{Next, background, bounce, deliver};
+use crate::session::workload;
 
 /// Most background jobs of one client at the same time. If it has more, the server does not read its socket, so that one client
 /// cannot fill the queue of a module.
 const MAX_BACKGROUND_JOBS: usize = 64;
 
+/// A job of a heavy account counts as this many, so that all its sessions together cannot fill the queue either.
+const HEAVY_JOB_WEIGHT: u32 = 8;
+
 impl Session {
     /// Submits a job of the session's own client as soon as it has fewer than [`MAX_BACKGROUND_JOBS`].
     pub(crate) fn submit_for_client(&mut self, job: Job) -> Next {
+        let is_heavy = self.account_rate().is_some_and(|rate| rate.is_heavy(Instant::now()));
+        let weight = if is_heavy { HEAVY_JOB_WEIGHT } else { 1 };
         let permits =
             self.background_jobs.get_or_insert_with(|| Arc::new(Semaphore::new(MAX_BACKGROUND_JOBS)));
-        match Arc::clone(permits).try_acquire_owned() {
-            Ok(permit) => Next::Effects(self.submit(job.with_permit(permit))),
+        match Arc::clone(permits).try_acquire_many_owned(weight) {
+            Ok(permit) => {
+                self.charge_work(workload::of_job(&job));
+                Next::Effects(self.submit(job.with_permit(permit)))
+            }
             Err(_) => {
                 let permits = Arc::clone(permits);
                 Next::Wait(Box::pin(async move {
                     // The semaphore is never closed. The next attempt takes the permit, since no other task competes for it.
-                    drop(permits.acquire().await);
+                    drop(permits.acquire_many(weight).await);
                     vec![Effect::Background(job)]
                 }))
             }

@@ -30,7 +30,7 @@ use crate::session::handle::{
 };
 use crate::session::state::SessionState;
 use crate::session::state::roster_pushes::missed_pushes;
-use crate::session::{ending, logouts};
+use crate::session::{ending, logouts, workload};
 
 impl Actor for Session {
     type Context = Context<Self>;
@@ -127,6 +127,9 @@ impl Handler<JobEffects> for Session {
             return false;
         }
         let effects = std::mem::take(&mut *effects.lock());
+        if sender.is_none() {
+            self.charge_work(workload::of_results(&self.node, &effects));
+        }
         if self.over().is_some() {
             let effects = self.forward_deliveries(effects);
             if self.node.lease.losses() == self.losses {
@@ -241,6 +244,7 @@ impl Session {
 
     /// Commits the priority to the route table. Later effects wait for this.
     pub(crate) fn commit_priority(&self, priority: Option<i8>) -> BoxFuture<'static, Effects> {
+        self.charge_work(workload::COMMIT_WORK);
         let (node, jid, index) = (Arc::clone(&self.node), self.state.jid().clone(), self.state.index());
         Box::pin(async move {
             if let Err(error) = node.routes.set_priority(&jid, index, priority).await {

@@ -34,8 +34,12 @@ impl Session {
     /// Processes presences one after another. If one has to wait, the others and the mailbox wait too.
     fn receive_occupants(&mut self, mut presences: IntoIter<Stanza>, ctx: &mut Context<Self>) {
         let incoming = |stanza: Stanza| {
-let is_broadcast = stanza.to().is_some_and(|to| to.resource().is_none());
-IncomingStanza { stanza, share: if is_broadcast { OtherReceivers::Broadcast } else { OtherReceivers::Alone } } };
+            let is_broadcast = stanza.to().is_some_and(|to| to.resource().is_none());
+            IncomingStanza {
+                stanza,
+                share: if is_broadcast { OtherReceivers::Broadcast } else { OtherReceivers::Alone },
+            }
+        };
         if self.over().is_some() {
             return presences.for_each(|presence| self.forward_or_reroute(incoming(presence)));
         }

@@ -1,0 +1,156 @@
+"""Accounts that cause much work are slowed down without a rate limit, and lose nothing."""
+
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness import xmpp
+from harness.client import Client, session
+from harness.node import Node
+from harness.wait import until
+
+PAUSES = "althing_account_pauses_total"
+ITEM = "<publish node='n'><item id='one'><text xmlns='urn:example:flood'/></item></publish>"
+
+
+@pytest.fixture
+def small_node(tmp_path):
+    with Node(tmp_path, "[runtime]\nworkers = 1") as node:
+        yield node
+
+
+def log_in(node, account):
+    return Client(node).open().log_in(account)
+
+
+@contextlib.contextmanager
+def quiet_user(node):
+    """Another account pings the server twice a second, and is not slowed down."""
+    account, done = node.add_user("quiet"), threading.Event()
+    client = log_in(node, account)
+
+    def ping():
+        while not done.wait(0.5):
+            client.sync()
+
+    with ThreadPoolExecutor(1) as pool:
+        pinging = pool.submit(ping)
+        try:
+            yield
+        finally:
+            done.set()
+        pinging.result()
+    assert not any(row["slowed"] for row in top(node) if row["account"] == account.jid)
+
+
+def top(node):
+    return node.rows("stats", "--top")[0]["accounts"]
+
+
+def ask_all(client, kind, payload, count):
+    """Sends requests in one write, and expects their results in order."""
+    ids = [str(number) for number in range(count)]
+    client.send(*(xmpp.iq(kind, payload, id=id) for id in ids))
+    answers = [client.next("iq", skip=("message", "presence")) for _ in ids]
+    assert [(answer.get("id"), answer.get("type")) for answer in answers] == [(id, "result") for id in ids]
+
+
+def repeat_until_slowed(node, account, work):
+    with quiet_user(node):
+        until(lambda: (work(), node.metric(PAUSES))[1], "the account pauses")
+        first = top(node)[0]
+    assert first["account"] == account.jid and first["slowed"] and first["work_ms_per_second"]
+
+
+@pytest.mark.parametrize(
+    "payload",
+    ["<query xmlns='urn:xmpp:mam:2'/>", f"<pubsub xmlns='http://jabber.org/protocol/pubsub'>{ITEM}</pubsub>"],
+    ids=["archive", "publication"],
+)
+def test_requests_are_slowed_and_answered(small_node, payload):
+    account = small_node.add_user()
+    client = log_in(small_node, account)
+    repeat_until_slowed(small_node, account, lambda: ask_all(client, "set", payload, 200))
+
+
+def test_logins_are_slowed_and_succeed(small_node):
+    account = small_node.add_user()
+    repeat_until_slowed(small_node, account, lambda: [log_in(small_node, account).close() for _ in range(20)])
+
+
+def test_texts_to_rooms_are_slowed_and_arrive(small_node):
+    account = small_node.add_user()
+    client = log_in(small_node, account)
+    rooms = (f"room{number}@conference.{account.domain}" for number in range(100))
+    texts = [str(number) for number in range(80)]
+
+    def write():
+        room = next(rooms)
+        client.send(f"<presence to='{room}/me'><x xmlns='http://jabber.org/protocol/muc'/></presence>")
+        client.wait_for("{*}subject")
+        client.send(*(f"<message to='{room}' type='groupchat'><body>{text}</body></message>" for text in texts))
+        assert [client.body() for _ in texts] == texts
+
+    repeat_until_slowed(small_node, account, write)
+
+
+def test_a_burst_of_presence_is_counted_and_disconnects_no_receiver(small_node):
+    account = small_node.add_user()
+    sender, receiver = log_in(small_node, account), log_in(small_node, account)
+    receiver.send("<presence/>")
+    receiver.sync()
+    sender.send("<presence/>" * 3000, "<presence><status>last</status></presence>")
+    for client in (receiver, sender):
+        client.wait_for("{*}status")
+    assert top(small_node)[0]["work_ms_per_second"] > 1
+
+
+def test_a_receiver_that_falls_behind_gets_the_last_presence_of_each_sender(tmp_path):
+    with Node(tmp_path, "[runtime]\nworkers = 1\n[limits]\nmailbox_stanzas = 16") as node:
+        account = node.add_user()
+        receiver, *senders = clients = [log_in(node, account) for _ in range(5)]
+        for client in clients:
+            client.send("<presence/>")
+            client.sync()
+        for sender in senders:
+            sender.send(*(f"<presence id='{number}'><status>{'x' * 900}</status></presence>" for number in range(100)))
+        last = {sender.jid: -1 for sender in senders}
+        while min(last.values()) < 99:
+            presence = receiver.wait_for("{*}status")
+            assert int(presence.get("id")) > last[presence.get("from")]
+            last[presence.get("from")] = int(presence.get("id"))
+        assert not node.metric("althing_mailbox_full_total")
+
+
+def test_a_burst_after_the_login_does_not_pause(small_node):
+    with quiet_user(small_node):
+        ask_all(log_in(small_node, small_node.add_user()), "get", "<prefs xmlns='urn:xmpp:mam:2'/>", 1000)
+    assert not small_node.metric(PAUSES)
+
+
+def test_many_sessions_of_an_account_do_not_fill_the_queue_of_a_module(own_node):
+    account = own_node.add_user()
+    clients = [log_in(own_node, account) for _ in range(80)]
+    for client in clients:
+        client.send(xmpp.iq("set", f"<pubsub xmlns='http://jabber.org/protocol/pubsub'>{ITEM}</pubsub>") * 64)
+    assert {xmpp.outcome(client.next("iq")) for client in clients for _ in range(64)} == {"result"}
+
+
+def test_a_message_that_waits_for_the_record_of_its_stream_takes_a_turn(own_node):
+    account = own_node.add_user()
+    client = log_in(own_node, account)
+    client.send(xmpp.ENABLE, xmpp.chat(account.jid, "first"))
+    until(lambda: own_node.metric("althing_message_wait_seconds_count"), "the turn is measured")
+
+
+@pytest.mark.parametrize("end", ["", xmpp.STREAM_END], ids=["open", "closed"])
+@pytest.mark.parametrize("limit", ["stanzas_per_second = 10", "bytes_per_second = 1000"])
+def test_stanzas_that_arrive_with_the_bind_are_charged(tmp_path, limit, end):
+    with Node(tmp_path, f"[limits]\naccount_burst_s = 1\naccount_{limit}") as node:
+        receiver, texts = log_in(node, node.add_user("bob")), [str(number) for number in range(15)]
+        chats = [xmpp.chat(receiver.jid, text) for text in texts]
+        with session(node, node.add_user("alice"), xmpp.bind2(), then=(*chats, end)).socket:
+            assert [receiver.body() for _ in texts] == texts
+        assert node.metric(PAUSES)

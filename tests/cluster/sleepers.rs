@@ -28,7 +28,7 @@ async fn sleeping_phones(endpoint: &Endpoint) -> Result<Vec<Resumable>> {
         let mut client = connect(endpoint, &account, &name).await?;
         register(&mut client, DOMAIN, &name).await?;
         let mut phone = Resumable::come_online(account.clone(), client).await?;
-        drop(phone.client.take_socket());
+        phone.client.disconnect();
         phones.push(phone);
     }
     Ok(phones)
@@ -39,9 +39,11 @@ async fn sleeping_phones(endpoint: &Endpoint) -> Result<Vec<Resumable>> {
 async fn a_rolling_restart_ends_no_sleeping_session() {
     let mut cluster = TestCluster::start(3, OVERLAY).await.unwrap();
     let endpoints = cluster.endpoints();
+    let began = Instant::now();
     let accounts = stream::iter(0..number("ALTHING_TEST_SLEEPERS", 1_200) / PHONES_PER_ACCOUNT);
     let phones = accounts.map(|number| sleeping_phones(&endpoints[number % 3])).buffer_unordered(TOGETHER);
     let mut phones: Vec<_> = phones.try_concat().await.unwrap();
+    println!("{} phones have logged in after {:?}", phones.len(), began.elapsed());
     for index in 0..3 {
         let began = Instant::now();
         if index == 0 {
@@ -54,7 +56,7 @@ async fn a_rolling_restart_ends_no_sleeping_session() {
     let resumed =
         stream::iter(phones.iter_mut().zip(endpoints.iter().cycle())).map(async |(phone, endpoint)| {
             phone.resume(endpoint).await?;
-            drop(phone.client.take_socket());
+            phone.client.disconnect();
             anyhow::Ok(())
         });
     resumed.buffer_unordered(TOGETHER).try_collect::<()>().await.unwrap();

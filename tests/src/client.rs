@@ -200,6 +200,12 @@ impl Client {
         std::mem::replace(&mut self.socket, Box::new(tokio::io::empty()))
     }
 
+    /// Breaks the connection. Dropping the socket of a [bound](Client::bound) client would leave it open until more data arrives.
+    pub fn disconnect(&mut self) {
+        self.read_ahead.abort_all();
+        drop(self.take_socket());
+    }
+
     /// Continues on this connection.
     pub(crate) fn set_socket(&mut self, socket: Socket) {
         self.socket = socket;

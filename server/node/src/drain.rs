@@ -72,7 +72,7 @@ impl Node {
         };
         let draining = async {
             self.drain.begin(true);
-            info!(reason, sessions = self.context.sessions.all().len(), "node is drained");
+            info!(reason, sessions = self.context.sessions.len(), "node is drained");
             self.refuse_clients();
             if self.drain.stage() == (DrainStage::HandingOver { is_paced: true }) {
                 let handed_over = async {

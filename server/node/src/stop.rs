@@ -20,19 +20,27 @@ use althing_proto::stream::error::StreamCondition;
 /// A stopping node transfers its sessions in groups of this size, so the time for them grows with their number.
 const SESSIONS_PER_GROUP: usize = 500;
 
+/// The size of the groups if no other node can take sessions. Ending all at once would overflow the queues of logouts and of
+/// records of streams, and take longer than one timeout.
+pub(super) const SESSIONS_PER_ENDING_GROUP: usize = 2_000;
+
 /// Timeout for ending a group of sessions.
 const END_SESSIONS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The transfers of a group start within this time. The rest of [`END_SESSIONS_TIMEOUT`] is for ending the other sessions.
 const HANDOFF_START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A drained node passes this number of sessions to each other node per [`DRAIN_STEP_INTERVAL`]. Each of their clients needs a TLS handshake and a
+/// A drained node passes this number of connected sessions to each other node per [`DRAIN_STEP_INTERVAL`]. Each of their clients needs a TLS handshake and a
 /// login there.
 const SESSIONS_PER_DRAIN_STEP: usize = 25;
 const DRAIN_STEP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum number of such groups of sessions that are on their way. Slow nodes lower the pace this way.
 const GROUPS_AT_ONCE: usize = 10;
+
+/// The same for sessions without a connection. No login follows their transfer, so only this number limits their pace. Messages
+/// share their commits, and wait longer if there are more.
+const SLEEPING_GROUPS_AT_ONCE: usize = 3;
 
 /// Timeout for closing the connections if the cluster has lost its majority.
 const CLOSE_CONNECTIONS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,7 +64,9 @@ pub(super) async fn store_failure(context: &NodeContext) -> String {
 /// Transfers sessions with resumable streams to other nodes. Ends the other sessions and the components of this node with
 /// `system-shutdown`.
 pub(super) async fn end_sessions(context: &Arc<NodeContext>) {
-    let sessions = connected_first(context);
+    // Those with a connection come first, because their users wait.
+    let (mut sessions, sleeping) = context.sessions.connected_and_sleeping();
+    sessions.extend(sleeping);
     let (in_time, components) = tokio::join!(
         hand_over_in_groups(context, &sessions),
         timeout(END_SESSIONS_TIMEOUT, end_components(context))
@@ -66,20 +76,13 @@ pub(super) async fn end_sessions(context: &Arc<NodeContext>) {
     }
 }
 
-/// All sessions. Those with a connection come first, because their users wait.
-fn connected_first(context: &NodeContext) -> Vec<Arc<SessionHandle>> {
-    let (detached, mut sessions): (Vec<_>, Vec<_>) =
-        context.sessions.all().into_iter().partition(|session| session.shown().is_detached());
-    sessions.extend(detached);
-    sessions
-}
-
 /// Returns whether all sessions have moved or ended in time. If a group takes long and none of its sessions moves, all others
 /// are one last group.
 async fn hand_over_in_groups(context: &Arc<NodeContext>, mut sessions: &[Arc<SessionHandle>]) -> bool {
-    let (mut all_given, mut in_time, mut is_stuck) = (0, true, count_receivers(context) == 0);
+    let (mut all_given, mut in_time, mut is_stuck) = (0, true, false);
+    let most = if count_receivers(context) == 0 { SESSIONS_PER_ENDING_GROUP } else { SESSIONS_PER_GROUP };
     while !sessions.is_empty() {
-        let size = if is_stuck { sessions.len() } else { sessions.len().min(SESSIONS_PER_GROUP) };
+        let size = if is_stuck { sessions.len() } else { sessions.len().min(most) };
         let (group, began) = (sessions.split_off(..size).unwrap_or_default(), Instant::now());
         let given = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
         in_time &= given.is_ok();
@@ -101,16 +104,18 @@ fn count_receivers(context: &NodeContext) -> usize {
 
 /// As [`end_sessions`] without the components, at a pace that the other nodes can take. The remaining sessions are served meanwhile.
 pub(super) async fn hand_over_paced(context: &Arc<NodeContext>) {
-    let (sessions, others) = (connected_first(context), count_receivers(context));
-    let groups = stream::iter(sessions.chunks(SESSIONS_PER_DRAIN_STEP * others.max(1))).then(async |group| {
+    let (connected, sleeping) = context.sessions.connected_and_sleeping();
+    let size = SESSIONS_PER_DRAIN_STEP * count_receivers(context).max(1);
+    let leave = |group| async move {
+        // A session that takes longer is among those that `end_sessions` finds.
+        let _ = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
+    };
+    let groups = stream::iter(connected.chunks(size)).then(async |group| {
         tokio::time::sleep(DRAIN_STEP_INTERVAL).await;
         group
     });
-    let leaving = groups.for_each_concurrent(GROUPS_AT_ONCE, |group| async move {
-        // A session that takes longer is among those that `end_sessions` finds.
-        let _ = timeout(END_SESSIONS_TIMEOUT, hand_over(context, group)).await;
-    });
-    leaving.await;
+    groups.for_each_concurrent(GROUPS_AT_ONCE, leave).await;
+    stream::iter(sleeping.chunks(size)).for_each_concurrent(SLEEPING_GROUPS_AT_ONCE, leave).await;
 }
 
 /// Waits until the other stopping nodes have handed their sessions over, [`END_SESSIONS_TIMEOUT`] at most. They may have chosen this
@@ -121,7 +126,7 @@ pub(super) async fn wait_for_other_transfers(context: &NodeContext) {
         let table = context.routes.table();
         let has_sessions = |node: &NodeId| *node != context.node_id && table.sessions_on(*node) > 0;
         table.stopping_nodes().iter().any(has_sessions)
-            || table.sessions_on(context.node_id) > context.sessions.all().len()
+            || table.sessions_on(context.node_id) > context.sessions.len()
     };
     let done = async {
         // Without a majority no session moves, and the timeout applies.

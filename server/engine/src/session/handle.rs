@@ -1,8 +1,9 @@
 //! The interface of a session for other parts of the node: its handle, the messages that its actor accepts, and the registry of
 //! this node's sessions.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::IpAddr;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, Weak};
 
 use actix::dev::ToEnvelope;
@@ -475,12 +476,16 @@ impl SessionHandle {
 /// An action for a session that has not started yet. It gets `None` if the session does not start.
 pub type StartAction = Box<dyn FnOnce(Option<&Arc<SessionHandle>>) + Send>;
 
+/// A walk over all sessions reads this many under one lock. While a bind waits for that lock, all deliveries wait too.
+const SESSIONS_PER_PAGE: usize = 1_024;
+
 /// All sessions of this node.
 #[derive(Default)]
 pub struct SessionRegistry {
     /// The actions for sessions that are in the route table, but not registered yet.
     starting: Mutex<HashMap<BindIndex, Vec<StartAction>>>,
-    sessions: RwLock<HashMap<BindIndex, Arc<SessionHandle>>>,
+    /// A tree can be read in pages, and never moves all its entries to grow.
+    sessions: RwLock<BTreeMap<BindIndex, Arc<SessionHandle>>>,
     /// Notifies waiting tasks of each added session.
     added: tokio::sync::Notify,
     /// Notifies waiting tasks of each removed session.
@@ -538,10 +543,41 @@ impl SessionRegistry {
         self.sessions.read().get(&index).cloned()
     }
 
-    /// All sessions at this moment.
+    pub(super) fn contains(&self, index: BindIndex) -> bool {
+        self.sessions.read().contains_key(&index)
+    }
+
+    /// All sessions, in the order of their binds. One that begins or ends meanwhile may be missing.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<SessionHandle>> {
-        self.sessions.read().values().cloned().collect()
+        self.pages().flatten().collect()
+    }
+
+    /// [All](Self::all) sessions: those with a connection, and those without.
+    #[must_use]
+    pub fn connected_and_sleeping(&self) -> (Vec<Arc<SessionHandle>>, Vec<Arc<SessionHandle>>) {
+        self.pages().flatten().partition(|session| !session.shown().is_detached())
+    }
+
+    /// The results of `select` for [all](Self::all) sessions. The other tasks of the thread run meanwhile.
+    pub async fn filter_map<T>(&self, mut select: impl FnMut(Arc<SessionHandle>) -> Option<T>) -> Vec<T> {
+        let mut selected = Vec::new();
+        for page in self.pages() {
+            selected.extend(page.into_iter().filter_map(&mut select));
+            tokio::task::yield_now().await;
+        }
+        selected
+    }
+
+    fn pages(&self) -> impl Iterator<Item = Vec<Arc<SessionHandle>>> {
+        let mut start = Some(Unbounded);
+        std::iter::from_fn(move || {
+            let sessions = self.sessions.read();
+            let page = sessions.range::<BindIndex, _>((start?, Unbounded)).take(SESSIONS_PER_PAGE);
+            let page: Vec<_> = page.map(|(_, session)| Arc::clone(session)).collect();
+            start = page.get(SESSIONS_PER_PAGE - 1).map(|last| Excluded(last.index));
+            Some(page)
+        })
     }
 
     /// The number of sessions.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 use tracing::{debug, info, warn};
 
@@ -270,18 +271,27 @@ impl Orphans {
         if node.routes.node_state(node.node_id) != Some(NodeState::Up(own)) {
             return;
         }
-        let table = node.routes.table();
-        let is_orphan =
-            |(jid, index): &(FullJid, BindIndex)| is_session(jid) && node.sessions.get(*index).is_none();
-        let routes = table.routes_on(node.node_id).filter(|(_, route)| route.incarnation == own);
-        let found = routes.map(|(jid, route)| (jid.clone(), route.index)).filter(is_orphan);
-        let before = std::mem::replace(&mut self.0, found.map(|(jid, index)| (index, jid)).collect());
+        let searched = Arc::clone(node);
+        // The search reads all routes of the node. It fails only if the node stops.
+        let Ok(found) = spawn_blocking(move || find_orphans(&searched, own)).await else { return };
+        let before = std::mem::replace(&mut self.0, found);
         for (index, jid) in before {
             if self.0.remove(&index).is_some() {
                 end(node, jid, index).await;
             }
         }
     }
+}
+
+fn find_orphans(node: &NodeContext, own: Incarnation) -> HashMap<BindIndex, FullJid> {
+    let table = node.routes.table();
+    let routes =
+        table.routes_on(node.node_id).filter(|(jid, route)| route.incarnation == own && is_session(jid));
+    let mut routes: Vec<_> = routes.map(|(jid, route)| (route.index, jid)).collect();
+    // In this order, each look-up finds most of its way in the processor's cache.
+    routes.sort_unstable_by_key(|(index, _)| *index);
+    routes.retain(|(index, _)| !node.sessions.contains(*index));
+    routes.into_iter().map(|(index, jid)| (index, jid.clone())).collect()
 }
 
 async fn end(node: &Arc<NodeContext>, jid: FullJid, index: BindIndex) {

@@ -1,5 +1,6 @@
 //! After the crash of a node, each session has to find out whether that node has stored messages for it without notifying it.
 //! One query answers this for many accounts, and pauses between the queries leave the store time for other work.
+//! Sessions with a connection come first, because their users wait.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ pub struct InboxChecks(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     waiting: HashMap<BareJid, Waiters>,
+    /// The checks of sessions without a connection.
+    sleeping: HashMap<BareJid, Waiters>,
     /// Whether a task sends the queries.
     is_running: bool,
 }
@@ -38,12 +41,13 @@ impl InboxChecks {
     /// Removes the accounts of the next query. `None` if there are none, so that the task ends.
     fn take(&self) -> Option<(Vec<BareJid>, Vec<Waiters>)> {
         let mut state = self.0.lock();
-        if state.waiting.is_empty() {
-            // This also frees the memory of the map.
+        if state.waiting.is_empty() && state.sleeping.is_empty() {
+            // This also frees the memory of the maps.
             *state = State::default();
             return None;
         }
-        Some(state.waiting.extract_if(|_, _| true).take(MAX_MAILBOXES).unzip())
+        let next = if state.waiting.is_empty() { &mut state.sleeping } else { &mut state.waiting };
+        Some(next.extract_if(|_, _| true).take(MAX_MAILBOXES).unzip())
     }
 
     /// Adds the accounts of a failed query again, without the sessions that have ended.
@@ -61,10 +65,15 @@ impl InboxChecks {
 
 /// Reads the mailbox of an account, by a query that begins after this call. The query is repeated until the store answers, so the
 /// receiver fails only if the node stops.
-pub(crate) fn check(node: &Arc<NodeContext>, user: &BareJid) -> oneshot::Receiver<Mailbox> {
+pub(crate) fn check(
+    node: &Arc<NodeContext>,
+    user: &BareJid,
+    is_detached: bool,
+) -> oneshot::Receiver<Mailbox> {
     let (waiter, mailbox) = oneshot::channel();
     let mut state = node.state::<InboxChecks>().0.lock();
-    state.waiting.entry(user.clone()).or_default().push(waiter);
+    let checks = if is_detached { &mut state.sleeping } else { &mut state.waiting };
+    checks.entry(user.clone()).or_default().push(waiter);
     if !std::mem::replace(&mut state.is_running, true) {
         node.runtime.spawn(run(Arc::clone(node)));
     }

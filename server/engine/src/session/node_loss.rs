@@ -1,6 +1,7 @@
 //! Notifies sessions of the loss of another node, and ends them if this node loses its lease.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
@@ -15,7 +16,11 @@ use super::logouts;
 use crate::core::context::NodeContext;
 use crate::routing::components::attach;
 use crate::routing::deliver;
-use crate::session::handle::{EndReason, Refused};
+use crate::session::handle::{EndReason, Refused, SessionHandle};
+
+/// After an orderly stop of another node, this many sessions without a connection are notified per [`STEP_INTERVAL`].
+const SLEEPERS_PER_STEP: usize = 128;
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The number of lost nodes of which the sessions of this node were notified.
 #[derive(Debug)]
@@ -67,10 +72,12 @@ pub async fn announce(node: Arc<NodeContext>, mut ended: mpsc::Receiver<Ended>) 
             debug!(member, applied = index, sessions = sessions.len(), "contacts are told");
         }
         // An orderly start ends nothing. A node that ends may have had rooms or stored messages, even without sessions.
-        if !is_orderly || !matches!(node.routes.node_state(lost), Some(NodeState::Up(_))) {
+        if !is_orderly {
             let mut lost = Lost::new(sessions.clone(), &node.seen_keys);
-            lost.is_crash = !is_orderly;
+            lost.is_crash = true;
             notify_all(&node, lost);
+        } else if !matches!(node.routes.node_state(lost), Some(NodeState::Up(_))) {
+            notify_of_stop(&node);
         }
         node.announced_losses().one_more();
         if !sessions.is_empty() {
@@ -85,10 +92,29 @@ pub fn notify_all(node: &NodeContext, lost: Lost) {
     let lost = Arc::new(lost);
     node.components().notify_lost(&lost);
     for session in node.sessions.all() {
-        if session.notify_lost(Arc::clone(&lost)) == Err(Refused::Full) {
-            node.metrics.mailbox_full();
-            deliver::close_congested(&session);
+        notify(node, &session, &lost);
+    }
+}
+
+/// As [`notify_all`], for a node that has lost neither sessions nor messages. Sessions then only repeat their requests to rooms,
+/// as they do when they are resumed. So those without a connection can wait.
+fn notify_of_stop(node: &Arc<NodeContext>) {
+    let (node, lost) = (Arc::clone(node), Arc::new(Lost::new([], &node.seen_keys)));
+    node.components().notify_lost(&lost);
+    let (connected, sleeping) = node.sessions.connected_and_sleeping();
+    connected.iter().for_each(|session| notify(&node, session, &lost));
+    tokio::spawn(async move {
+        for step in sleeping.chunks(SLEEPERS_PER_STEP) {
+            step.iter().for_each(|session| notify(&node, session, &lost));
+            tokio::time::sleep(STEP_INTERVAL).await;
         }
+    });
+}
+
+fn notify(node: &NodeContext, session: &Arc<SessionHandle>, lost: &Arc<Lost>) {
+    if session.notify_lost(Arc::clone(lost)) == Err(Refused::Full) {
+        node.metrics.mailbox_full();
+        deliver::close_congested(session);
     }
 }
 

@@ -1,19 +1,22 @@
 //! The sessions of a node that have no connection: the memory that they may hold, and the notifications that wake their devices.
 
-use std::collections::HashSet;
+use std::collections::{BinaryHeap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
+use althing_cluster::routes::BindIndex;
 use althing_proto::jid::FullJid;
 use althing_storage::{StorageError, StreamRecord};
 
 use super::handle::EndReason;
+use super::pressure::Pressure;
 use super::state::sleep::Schedule;
 use super::stream_management::stream_records;
 use crate::core::context::NodeContext;
@@ -36,6 +39,9 @@ pub struct Sleepers {
     /// The time of the last waking, which can be in the future.
     last_wake: Mutex<Option<Instant>>,
     is_short_of_memory: AtomicBool,
+    /// The sums of [`Pressure::held`] over the sessions.
+    held_bytes: AtomicUsize,
+    held_presence_bytes: AtomicUsize,
 }
 
 impl NodeContext {
@@ -51,6 +57,22 @@ impl Sleepers {
     #[must_use]
     pub fn is_short_of_memory(&self) -> bool {
         self.is_short_of_memory.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that wait for sleeping clients, without presence.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records what a session holds for its client. Only the session calls this, at last with zeros.
+    pub(super) fn set_held(&self, session: &Pressure, bytes: usize, presence_bytes: usize) {
+        let (old_bytes, old_presence_bytes) = session.held();
+        session.set_held(bytes, presence_bytes);
+        // The additions wrap too, so a lower value is subtracted.
+        self.held_bytes.fetch_add(bytes.wrapping_sub(old_bytes), Ordering::Relaxed);
+        self.held_presence_bytes
+            .fetch_add(presence_bytes.wrapping_sub(old_presence_bytes), Ordering::Relaxed);
     }
 
     fn next_turn(&self) -> Instant {
@@ -82,31 +104,37 @@ pub async fn wake(node: Arc<NodeContext>, jid: FullJid) {
 /// Keeps the sessions without a connection within `push.sleep_bytes`. From three quarters on, it wakes the devices of the largest.
 /// Beyond the limit, it ends these sessions. Presence ends none: it only stops growing. Never returns.
 pub async fn keep_budget(node: Arc<NodeContext>) {
-    let mut woken = HashSet::new();
+    let mut woken = HashSet::<BindIndex>::new();
     loop {
         sleep(CHECK_INTERVAL).await;
         let budget = node.config().push.sleep_bytes;
-        let sessions = node.sessions.all().into_iter().filter(|session| session.shown().is_detached());
-        let mut sessions: Vec<_> = sessions.map(|session| (session.pressure().held(), session)).collect();
-        let presence: usize = sessions.iter().map(|((_, presence), _)| presence).sum();
-        node.sleepers().is_short_of_memory.store(presence > budget, Ordering::Relaxed);
-        let mut total: usize = sessions.iter().map(|((bytes, _), _)| bytes).sum();
-        let (mut ended, wake_from) = (Vec::new(), budget - budget / 4);
-        if total > wake_from {
-            sessions.sort_unstable_by_key(|((bytes, _), _)| std::cmp::Reverse(*bytes));
+        let (sleepers, wake_from) = (node.sleepers(), budget - budget / 4);
+        let presence = sleepers.held_presence_bytes.load(Ordering::Relaxed);
+        sleepers.is_short_of_memory.store(presence > budget, Ordering::Relaxed);
+        if sleepers.held_bytes() <= wake_from {
+            continue;
         }
-        woken.retain(|index| node.sessions.get(*index).is_some());
-        for ((bytes, _), session) in &sessions {
-            if total <= wake_from {
-                break;
-            }
+        let (woken_before, mut total) = (std::mem::take(&mut woken), 0);
+        let holders = node.sessions.filter_map(|session| {
+            woken.extend(woken_before.get(&session.index).copied());
+            let (bytes, _) = session.pressure().held();
+            total += bytes;
+            (bytes > 0).then_some((bytes, session.index))
+        });
+        let (mut largest, mut ended) = (BinaryHeap::from(holders.await), Vec::new());
+        while total > wake_from
+            && let Some((bytes, index)) = largest.pop()
+        {
+            consume_budget().await;
+            let must_end = total > budget;
+            total -= bytes;
+            let Some(session) = node.sessions.get(index) else { continue };
             if woken.insert(session.index) {
                 actix_rt::spawn(wake(Arc::clone(&node), session.jid.clone()));
             }
-            if total > budget {
-                ended.push(session.end(EndReason::ClientGone));
+            if must_end {
+                ended.push(async move { session.end(EndReason::ClientGone).await });
             }
-            total -= bytes;
         }
         if !ended.is_empty() {
             warn!(

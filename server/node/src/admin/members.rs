@@ -89,7 +89,7 @@ impl Members {
             }
             tracing::info!("drain begun by an operator");
         }
-        let waiting_for = match (self.drain.stage(), node.sessions.all().len()) {
+        let waiting_for = match (self.drain.stage(), node.sessions.len()) {
             (DrainStage::Drained, _) => None,
             (_, 0) => Some("rooms and leadership to move".to_owned()),
             (_, 1) => Some("1 session to move".to_owned()),

@@ -3,7 +3,6 @@
 //! A node cannot choose where a client connects. If it has too many sessions, it closes the connections of idle clients that can
 //! resume their streams (XEP-0198), and the load balancer or DNS chooses again. The route table shows where they went.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -140,11 +139,13 @@ impl Closer {
     async fn close(&mut self, wanted: usize, now: Instant) -> usize {
         if wanted > 0 && self.candidates.is_empty() && now >= self.next_search {
             self.next_search = now + SEARCH_INTERVAL;
-            let (sessions, time) = (self.node.sessions.all(), self.node.now());
-            let idle = sessions.iter().filter(|session| !session.shown().is_used(time));
-            self.candidates = idle.map(|session| session.index).collect();
+            let time = self.node.now();
+            let idle = self.node.sessions.filter_map(|session| {
+                (!session.shown().is_detached() && !session.shown().is_used(time)).then_some(session.index)
+            });
+            self.candidates = idle.await;
             // A resumption raises the bind index, so a client that came back is the last to be closed again.
-            self.candidates.sort_unstable_by_key(|index| Reverse(*index));
+            self.candidates.reverse();
         }
         let mut count = 0;
         for _ in 0..MAX_ROUNDS {

@@ -30,7 +30,7 @@ impl Database {
             let status = self.engine.status();
             if std::mem::replace(&mut known, status.losses) < status.losses {
                 warn!(
-                    sessions = node.sessions.all().len(),
+                    sessions = node.sessions.len(),
                     "the database has lost commits: all clients have to log in again"
                 );
                 self.end_all_sessions(node).await;

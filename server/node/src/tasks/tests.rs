@@ -13,6 +13,7 @@ mod moves;
 mod preferences;
 mod pubsub;
 mod rooms;
+mod sleepers;
 mod store;
 mod streams;
 mod support;

@@ -50,9 +50,11 @@ pub async fn run(node: Arc<NodeContext>) {
         }
         let with_rooms = number.is_multiple_of(ROUNDS_PER_ROOM_CHECK);
         let event = ServerEvent::Check { with_rooms, pinged: Arc::default() };
-        let mut sessions = node.sessions.all();
-        sessions.retain(|session| !session.shown().watched_servers().is_empty());
-        for step in sessions.chunks(SESSIONS_PER_STEP) {
+        let sessions = node.sessions.filter_map(|session| {
+            let watches_servers = !session.shown().watched_servers().is_empty();
+            watches_servers.then_some(session)
+        });
+        for step in sessions.await.chunks(SESSIONS_PER_STEP) {
             for session in step {
                 // A session with a full mailbox takes part in the next round.
                 let _ = session.notify_server_event(event.clone());

@@ -44,6 +44,7 @@ impl Drop for Session {
     /// A panic in a handler skips [`End`], but the route has to be removed in any case.
     fn drop(&mut self) {
         drop(self.end(&EndReason::Error(StreamCondition::InternalServerError.into())));
+        self.node.sleepers().set_held(self.outbox.pressure(), 0, 0);
         self.node.metrics.session_ended();
     }
 }

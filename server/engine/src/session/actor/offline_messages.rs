@@ -130,7 +130,7 @@ impl Session {
             return;
         }
         self.draining.check = InboxCheck::Asked;
-        let mailbox = inbox_checks::check(&self.node, self.state.account());
+        let mailbox = inbox_checks::check(&self.node, self.state.account(), self.resumption.is_detached());
         ctx.spawn(mailbox.into_actor(self).map(|mailbox, session, ctx| {
             if let Ok(mailbox) = mailbox {
                 session.when_serving(ctx, move |session, ctx| session.finish_inbox_check(mailbox, ctx));

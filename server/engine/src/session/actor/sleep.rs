@@ -130,8 +130,9 @@ impl Session {
         if !self.resumption.is_detached() {
             return;
         }
-        self.outbox.pressure().set_held(self.outbox.held_bytes(), self.outbox.backlog_bytes());
-        self.outbox.freeze_backlog(self.node.sleepers().is_short_of_memory());
+        let sleepers = self.node.sleepers();
+        sleepers.set_held(self.outbox.pressure(), self.outbox.held_bytes(), self.outbox.backlog_bytes());
+        self.outbox.freeze_backlog(sleepers.is_short_of_memory());
         if self.outbox.is_crowded() {
             self.wake_early();
         }

@@ -100,10 +100,13 @@ impl Records {
                 let _ = timeout(END_WRITE_TIMEOUT, written).await;
             });
         }
-        // A stopping node writes all these changes together.
+        // A stopping node writes these changes in full batches.
         let mut state = node.records.state.lock();
         if state.changes.len() < MAX_WAITING {
             state.changes.push(change);
+        }
+        if state.changes.len() >= MAX_CHANGES {
+            node.records.write_now();
         }
         state.start_writing(node);
         Box::pin(std::future::ready(()))
@@ -304,13 +307,16 @@ pub async fn sweep_and_visit(
         let page = node.storage.ask(ListStreams { after: after.clone(), limit: u32::MAX }).await?;
         let Some(last) = page.last() else { break };
         after = Some(last.key.jid.clone());
+        let is_gone = |record: &StreamRecord| {
+            node.routes.locate(&record.key.jid).is_none_or(|route| route.index != record.bind)
+        };
+        if !page.iter().any(is_gone) {
+            continue;
+        }
         // The record may belong to a bind that is not in this node's route table yet.
         if let Err(error) = node.routes.barrier().await {
             return Err(StorageError::Unavailable { why: error.to_string() });
         }
-        let is_gone = |record: &StreamRecord| {
-            node.routes.locate(&record.key.jid).is_none_or(|route| route.index != record.bind)
-        };
         let mut gone = Vec::new();
         for record in page.iter().filter(|record| is_gone(record)) {
             visit(record).await?;

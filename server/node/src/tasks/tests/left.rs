@@ -22,7 +22,7 @@ use super::support::{Client, Node, cluster, message};
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Stores a message for `user@localhost` that is pending for the session `bind`.
-async fn store_pending_message(node: &Node, user: &str, bind: BindIndex, number: usize) {
+pub(super) async fn store_pending_message(node: &Node, user: &str, bind: BindIndex, number: usize) {
     let owner = BareJid::new(&format!("{user}@localhost")).unwrap();
     let from = "xmlns='jabber:client' from='x@localhost/r'";
     let xml = message(&format!("{user}@localhost"), "chat", number).replacen(' ', &format!(" {from} "), 1);
@@ -41,7 +41,7 @@ async fn store_pending_message(node: &Node, user: &str, bind: BindIndex, number:
 }
 
 /// Stops a node and declares it down.
-fn lose(log: &Log, node: &mut Node) {
+pub(super) fn lose(log: &Log, node: &mut Node) {
     let lost = node.context.node_id;
     node.stop();
     log.append(None, NodeDown { node: lost, incarnation: Incarnation(1) });

@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-floods bench-sleepers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-day bench-age bench-floods bench-sleepers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -179,6 +179,11 @@ bench-peers: $(VENV)/.installed ## compare CPU time, latency and memory with Pro
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/peers.py \
 		$(call option,baseline,BASELINE) $(call option,only,ONLY) $(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(OPTIONS)
+
+bench-day: $(VENV)/.installed ## compare Althing with ejabberd in the busiest hour of 10,000 phones (root); SERVERS, SECONDS, USERS, CACHE
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
+		$(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
 
 bench-floods: $(VENV)/.installed ## measure the latency of quiet users beside accounts that flood (root); ONLY, NODES, SECONDS, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from harness.endpoint import Endpoint
 from harness.node import binary
@@ -24,6 +24,7 @@ DATABASE_PACKAGES = {
     "erlang-p1-pgsql": "usr/lib/erlang/lib/p1_pgsql-*",
 }
 DATABASE_ADDRESS = "127.0.0.1"
+EJABBERD_SCHEMA = pathlib.Path("/usr/share/ejabberd/sql/pg.sql")
 _addresses = (f"127.0.1.{number}" for number in itertools.count(1))
 
 
@@ -115,11 +116,16 @@ class BenchLab(Lab):
         database: Database | None = None,
         program: str | None = None,
         variables: dict[str, str] | None = None,
+        hosts: Iterable[str] = _addresses,
+        keys_of: Callable[[str], str] = lambda address: "",
     ) -> BenchServer:
-        """Althing with the embedded store, or with this database. The program can be that of an earlier release."""
+        """Althing with the embedded store, or with this database. The program can be that of an earlier release.
+
+        The nodes take their addresses from `hosts`. `keys_of` gives further dotted keys for the node at an address.
+        """
         domain, program = "althing.test", os.path.abspath(program or binary())
         keys = subprocess.run([program, "reference", "config"], check=True, capture_output=True, text=True).stdout
-        addresses = {f"node-{address.rpartition('.')[2]}": address for address in itertools.islice(_addresses, nodes)}
+        addresses = {f"node-{address.rpartition('.')[2]}": address for address in itertools.islice(hosts, nodes)}
         peers = self.directory / f"peers-{next(iter(addresses))}"
         command = [program, "cert", "cluster", "--dir", str(peers), "--name", *addresses]
         subprocess.run(command, check=True, capture_output=True)
@@ -134,6 +140,7 @@ class BenchLab(Lab):
                 registration = {{ enabled = true, unlimited_on_loopback = true }}
                 log.filter = "warn"
                 {storage}
+                {keys_of(address)}
                 [listen]
                 c2s = ["{address}:5222"]
                 c2s_tls = []
@@ -189,7 +196,7 @@ class BenchLab(Lab):
     def start_ejabberd(self, database: Database) -> BenchServer:
         """ejabberd with its archive in this database. All other data stays in Mnesia, where it costs least."""
         domain, address = "ejabberd.test", next(_addresses)
-        database.sql(pathlib.Path("/usr/share/ejabberd/sql/pg.sql").read_text())
+        database.sql(EJABBERD_SCHEMA.read_text())
         config = f"""
             hosts: [{domain}]
             loglevel: warning
@@ -207,7 +214,10 @@ class BenchLab(Lab):
             """
         modules = "blocking carboncopy disco offline ping privacy register roster stream_mgmt".split()
         config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
-        name = f"ejabberd-{address}"
+        return self.start_ejabberd_with(self._write(f"ejabberd-{address}.yml", config), domain, address)
+
+    def start_ejabberd_with(self, config: pathlib.Path, domain: str, address: str) -> BenchServer:
+        name = config.stem
         # Idle schedulers would spin, which counts as processor time.
         command = "erl -noinput +sbwt none +sbwtdcpu none +sbwtdio none -s ejabberd -mnesia dir".split()
         launch = functools.partial(
@@ -216,7 +226,7 @@ class BenchLab(Lab):
             [*command, '"spool"'],
             "ejabberd",
             ERL_LIBS=str(next(pathlib.Path("/usr/lib").glob("*/ejabberd-*")).parent),
-            EJABBERD_CONFIG_PATH=str(self._write(f"{name}.yml", config)),
+            EJABBERD_CONFIG_PATH=str(config),
             EJABBERD_LOG_PATH=str(self.directory / name / "ejabberd.log"),
         )
         return self._start_peer(domain, address, launch)

@@ -43,6 +43,16 @@ def resident_bytes(process: Process) -> int:
     return int(pathlib.Path(f"/proc/{process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
+def proportional_bytes(pid: int) -> int:
+    """The proportional set size (PSS) of a process and its descendants, in which shared memory counts once."""
+    total, folder = 0, pathlib.Path(f"/proc/{pid}")
+    # A descendant may end meanwhile.
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        total += int((folder / "smaps_rollup").read_text().partition("Pss:")[2].split()[0]) * 1024
+        total += sum(proportional_bytes(int(child)) for child in (folder / f"task/{pid}/children").read_text().split())
+    return total
+
+
 def descriptors(process: Process) -> int:
     return len(os.listdir(f"/proc/{process.pid}/fd"))
 

@@ -1,0 +1,80 @@
+"""Althing. All its stores are restored from one backup."""
+
+import pathlib
+import subprocess
+import typing
+from collections.abc import Iterator
+
+from day import stanzas
+from day.backup import add_history, stanza_id
+from day.plan import Population
+from day.subject import ADDRESSES, ITERATIONS, KEYS, SALT, Subject
+from harness.node import SECRET
+from harness.xmpp import b64
+from servers import BenchLab, Database, administer
+
+KEEP_ALL = "archive.retention_days = 0"
+
+
+def keys_of(address: str) -> str:
+    return f"""
+        {KEEP_ALL}
+        # The phones send the pings, as with ejabberd.
+        limits.client_ping_s = 0
+        components.listen = ["{address}:5347"]
+        components.external = [{{ domain = "{stanzas.PUSH_SERVICE}", secret = "{SECRET}" }}]
+        """
+
+
+def export_user(population: Population, user: int) -> Iterator[str]:
+    """XEP-0227."""
+    yield (
+        f"<user name='user{user}'><scram-credentials xmlns='urn:xmpp:pie:0#scram' mechanism='SCRAM-SHA-1'>"
+        f"<iter-count>{ITERATIONS}</iter-count><salt>{b64(SALT)}</salt><server-key>{b64(KEYS.server)}</server-key>"
+        f"<stored-key>{b64(KEYS.stored)}</stored-key></scram-credentials><query xmlns='jabber:iq:roster'>"
+    )
+    for contact in population.contacts(user):
+        yield f"<item jid='{stanzas.jid(contact)}' name='User {contact}' subscription='both'/>"
+    profile, form = stanzas.Profile(), stanzas.form(f"{stanzas.PUBSUB}#node_config", stanzas.NODE_OPTIONS)
+    yield f"</query><pubsub xmlns='{stanzas.PUBSUB}#owner'>"
+    yield from (f"<configure node='{node}'>{form}</configure>" for node in profile.ids)
+    yield f"</pubsub><pubsub xmlns='{stanzas.PUBSUB}'>"
+    yield from (f"<items node='{node}'>{profile.item(node)}</items>" for node in profile.ids)
+    yield "</pubsub></user>\n"
+
+
+class Althing(Subject):
+    def __init__(
+        self, lab: BenchLab, database: Database | None, population: Population, nodes: int, backup: pathlib.Path
+    ) -> None:
+        self._lab, self.database, self.population, self._backup = lab, database, population, backup
+        self.server = lab.start_althing(nodes, database, hosts=ADDRESSES, keys_of=keys_of)
+
+    def archive_id(self, user: int, position: int) -> str:
+        return stanza_id(self.population, user, position).hex()
+
+    def fill(self) -> None:
+        administer(self.server, "restore", str(self._backup))
+
+    def write_backup(self) -> None:
+        """Creates the backup, with the help of this empty server."""
+        population, source, accounts = self.population, self._lab.directory / "users.xml", self._lab.directory / "users"
+        with source.open("w") as file:
+            file.write(f"<server-data xmlns='urn:xmpp:pie:0'><host jid='{stanzas.DOMAIN}'>")
+            for user in range(population.size):
+                file.writelines(export_user(population, user))
+            file.write("</host></server-data>")
+        administer(self.server, "import", str(source))
+        self.create_rooms()
+        administer(self.server, "backup", "--no-files", str(accounts))
+        add_history(population, accounts, self._backup)
+
+    def end_ramp_up(self) -> None:
+        """Nothing was left out."""
+
+    def expire(self, days: int) -> None:
+        for process in self.server.processes:
+            program, *_, path = typing.cast(list[str], process.args)
+            config = pathlib.Path(path)
+            config.write_text(config.read_text().replace(KEEP_ALL, f"archive.retention_days = {days}"))
+            subprocess.run([program, "reload", "--config", path], check=True, stdout=subprocess.DEVNULL)

@@ -1,0 +1,107 @@
+"""Fills the store of each server once, keeps it, and starts the server on a copy."""
+
+import contextlib
+import dataclasses
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+
+from day.althing import Althing
+from day.ejabberd import Ejabberd
+from day.plan import Population
+from day.progress import phase
+from day.subject import Subject
+from harness.postgres import Postgres
+from lab import START_S
+from servers import DATABASE_ADDRESS, BenchLab, Database, stop
+
+# A change of what the stores contain needs the next number.
+VERSION = 1
+# All else has its default, so each commit is flushed and autovacuum runs.
+POSTGRES_SETTINGS = ("shared_buffers = 512MB", "random_page_cost = 1.1")
+
+
+@dataclasses.dataclass(frozen=True)
+class Setup:
+    title: str
+    nodes: int = 1
+    has_database: bool = False
+
+
+EJABBERD = "ejabberd"
+SETUPS = {
+    "one": Setup("Althing, 1 node"),
+    "three": Setup("Althing, 3 nodes", nodes=3),
+    "postgres": Setup("Althing, PostgreSQL", has_database=True),
+    EJABBERD: Setup("ejabberd, PostgreSQL", has_database=True),
+}
+
+
+def copy(source: pathlib.Path, target: pathlib.Path) -> None:
+    """Unlike `shutil`, it keeps the owners."""
+    subprocess.run(["cp", "-aT", "--reflink=auto", source, target], check=True)
+
+
+class Store:
+    def __init__(self, cache: pathlib.Path, name: str, population: Population) -> None:
+        self._name, self._population = name, population
+        self._folder = cache / f"{population.size}-users-v{VERSION}" / name
+        self._backup = self._folder.with_name("althing.backup")
+
+    @contextlib.contextmanager
+    def serve(self, lab: BenchLab) -> Iterator[Subject]:
+        """The server on a copy of the store, or on an empty one if none is prepared."""
+        setup, database = SETUPS[self._name], None
+        with contextlib.ExitStack() as cleanup:
+            with phase("copying the store"):
+                for node in self._folder.glob("node-*"):
+                    copy(node, lab.directory / node.name)
+                if setup.has_database:
+                    postgres = Postgres(DATABASE_ADDRESS, *POSTGRES_SETTINGS)
+                    if self._folder.exists():
+                        shutil.rmtree(postgres.directory / "data")
+                        copy(self._folder / "database", postgres.directory / "data")
+                    database = Database("postgres", cleanup.enter_context(postgres))
+                # Otherwise, the kernel would write the copy during the run.
+                os.sync()
+            with phase("starting the server"):
+                subject: Subject
+                if database and self._name == EJABBERD:
+                    subject = Ejabberd(lab, database, self._population)
+                else:
+                    subject = Althing(lab, database, self._population, setup.nodes, self._backup)
+            cleanup.callback(stop, subject.server)
+            try:
+                yield subject
+            except Exception:
+                print(lab.log_ends(), file=sys.stderr)
+                raise
+
+    def prepare(self) -> None:
+        """The folder gets its name when it is complete."""
+        if self._folder.exists():
+            return
+        partial = self._folder.with_suffix(".partial")
+        if partial.exists():
+            shutil.rmtree(partial)
+        partial.mkdir(parents=True)
+        if self._name != EJABBERD and not self._backup.exists():
+            with BenchLab.open("certs") as lab, phase(f"writing {self._backup}"):
+                Althing(lab, None, self._population, 1, self._backup).write_backup()
+        with BenchLab.open("certs") as lab, self.serve(lab) as subject, phase(f"filling {self._folder}"):
+            subject.fill()
+            subject.wait_until_quiet()
+            for process in subject.server.processes:
+                process.terminate()
+            for process in subject.server.processes:
+                process.wait(START_S)
+            for data in lab.directory.glob("node-*/data"):
+                copy(data.parent, partial / data.parent.name)
+            if subject.database:
+                subject.database.sql("VACUUM ANALYZE; CHECKPOINT")
+                subject.database.server.stop()
+                copy(subject.database.server.directory / "data", partial / "database")
+        partial.rename(self._folder)

@@ -85,8 +85,10 @@ class BenchServer(Server):
 class BenchLab(Lab):
     """Each method returns when its server serves. Several can run side by side."""
 
+    start_timeout_s = START_S
+
     def _until(self, is_serving: Callable[[], object], processes: list[subprocess.Popen[bytes]]) -> None:
-        deadline = time.monotonic() + START_S
+        deadline = time.monotonic() + self.start_timeout_s
         while not is_serving():
             if any(process.poll() is not None for process in processes) or time.monotonic() > deadline:
                 raise RuntimeError(f"a server does not serve\n{self.log_ends()}")
@@ -118,10 +120,12 @@ class BenchLab(Lab):
         variables: dict[str, str] | None = None,
         hosts: Iterable[str] = _addresses,
         keys_of: Callable[[str], str] = lambda address: "",
+        while_starting: Callable[[BenchServer], None] = lambda server: None,
     ) -> BenchServer:
         """Althing with the embedded store, or with this database. The program can be that of an earlier release.
 
         The nodes take their addresses from `hosts`. `keys_of` gives further dotted keys for the node at an address.
+        `while_starting` is called again and again until all nodes are ready.
         """
         domain, program = "althing.test", os.path.abspath(program or binary())
         keys = subprocess.run([program, "reference", "config"], check=True, capture_output=True, text=True).stdout
@@ -163,8 +167,13 @@ class BenchLab(Lab):
             command = [program, "run", "--config", str(path)]
             launchers.append(functools.partial(self._spawn, name, command, None, **variables or {}))
         endpoints = [Endpoint(address, str(self.issuer), domain) for address in addresses.values()]
-        is_ready = lambda: all(endpoint.is_ready() for endpoint in endpoints)
-        return self._start(BenchServer(domain, endpoints, [], launchers, is_ready))
+
+        def is_ready() -> bool:
+            while_starting(server)
+            return all(endpoint.is_ready() for endpoint in endpoints)
+
+        server = BenchServer(domain, endpoints, [], launchers, is_ready)
+        return self._start(server)
 
     def start_prosody(self) -> BenchServer:
         """Prosody with its archive in files, which it does not flush."""
@@ -235,7 +244,7 @@ class BenchLab(Lab):
 def administer(server: Server, command: str, *arguments: str) -> None:
     """Runs a command of `althing` with the program and the configuration of the first node."""
     program, _, *config = typing.cast(list[str], server.processes[0].args)
-    done = subprocess.run([program, command, *config, *arguments], capture_output=True, text=True)
+    done = subprocess.run([program, *command.split(), *config, *arguments], capture_output=True, text=True)
     if done.returncode != 0:
         raise RuntimeError(f"{program} {command} has failed: {done.stderr}")
 

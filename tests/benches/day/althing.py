@@ -1,7 +1,9 @@
-"""Althing. All its stores are restored from one backup."""
+"""Althing. A single server is filled from a backup. A cluster grows from that server, which costs less."""
 
+import contextlib
 import pathlib
 import subprocess
+import time
 import typing
 from collections.abc import Iterator
 
@@ -11,9 +13,14 @@ from day.plan import Population
 from day.subject import ADDRESSES, ITERATIONS, KEYS, SALT, Subject
 from harness.node import SECRET
 from harness.xmpp import b64
-from servers import BenchLab, Database, administer
+from servers import BenchLab, BenchServer, Database, administer, metric
 
 KEEP_ALL = "archive.retention_days = 0"
+# `MIN_ROUND_INTERVAL` in server/node/src/retention.rs. It applies to up to 12,000 accounts.
+ROUND_INTERVAL_S = 60
+# A measurement has at least this much time before and after the beginning of a round.
+BEFORE_ROUND_S, AFTER_ROUND_S = 8, 20
+REPLICATION_TIMEOUT_S = 1800
 
 
 def keys_of(address: str) -> str:
@@ -48,13 +55,32 @@ class Althing(Subject):
         self, lab: BenchLab, database: Database | None, population: Population, nodes: int, backup: pathlib.Path
     ) -> None:
         self._lab, self.database, self.population, self._backup = lab, database, population, backup
-        self.server = lab.start_althing(nodes, database, hosts=ADDRESSES, keys_of=keys_of)
+        self._needs_init = nodes > 1 and len(list(lab.directory.glob("node-*/data"))) == 1
+        if self._needs_init:
+            lab.start_timeout_s = REPLICATION_TIMEOUT_S
+        self.server = lab.start_althing(nodes, database, hosts=ADDRESSES, keys_of=keys_of, while_starting=self._init)
+        self._started = time.monotonic()
+
+    def _init(self, server: BenchServer) -> None:
+        if self._needs_init:
+            time.sleep(1)
+            # The command fails until all nodes run.
+            with contextlib.suppress(RuntimeError):
+                administer(server, "cluster init")
+                self._needs_init = False
 
     def archive_id(self, user: int, position: int) -> str:
         return stanza_id(self.population, user, position).hex()
 
     def fill(self) -> None:
-        administer(self.server, "restore", str(self._backup))
+        nodes, deadline = len(self.server.processes), time.monotonic() + REPLICATION_TIMEOUT_S
+        if nodes == 1:
+            administer(self.server, "restore", str(self._backup))
+            return
+        while metric(self.server, "althing_cluster_replicas_may_fail") < nodes:
+            if time.monotonic() > deadline:
+                raise TimeoutError("the new nodes have not become replicas")
+            time.sleep(1)
 
     def write_backup(self) -> None:
         """Creates the backup, with the help of this empty server."""
@@ -71,6 +97,12 @@ class Althing(Subject):
 
     def end_ramp_up(self) -> None:
         """Nothing was left out."""
+
+    def choose_start(self, earliest: float, seconds: float) -> float:
+        if seconds < BEFORE_ROUND_S + AFTER_ROUND_S:
+            return earliest
+        until_round = BEFORE_ROUND_S + (self._started - earliest - BEFORE_ROUND_S) % ROUND_INTERVAL_S
+        return earliest + max(0, until_round + AFTER_ROUND_S - seconds)
 
     def expire(self, days: int) -> None:
         for process in self.server.processes:

@@ -31,9 +31,9 @@ class Setup:
     has_database: bool = False
 
 
-EJABBERD = "ejabberd"
+SINGLE, EJABBERD = "one", "ejabberd"
 SETUPS = {
-    "one": Setup("Althing, 1 node"),
+    SINGLE: Setup("Althing, 1 node"),
     "three": Setup("Althing, 3 nodes", nodes=3),
     "postgres": Setup("Althing, PostgreSQL", has_database=True),
     EJABBERD: Setup("ejabberd, PostgreSQL", has_database=True),
@@ -47,17 +47,18 @@ def copy(source: pathlib.Path, target: pathlib.Path) -> None:
 
 class Store:
     def __init__(self, cache: pathlib.Path, name: str, population: Population) -> None:
-        self._name, self._population = name, population
+        self._cache, self._name, self._population = cache, name, population
         self._folder = cache / f"{population.size}-users-v{VERSION}" / name
         self._backup = self._folder.with_name("althing.backup")
 
     @contextlib.contextmanager
     def serve(self, lab: BenchLab) -> Iterator[Subject]:
-        """The server on a copy of the store, or on an empty one if none is prepared."""
+        """The server on a copy of the store. If none is prepared, it is empty, or that of the single server."""
         setup, database = SETUPS[self._name], None
         with contextlib.ExitStack() as cleanup:
             with phase("copying the store"):
-                for node in self._folder.glob("node-*"):
+                is_new_cluster = setup.nodes > 1 and not self._folder.exists()
+                for node in (self._folder.with_name(SINGLE) if is_new_cluster else self._folder).glob("node-*"):
                     copy(node, lab.directory / node.name)
                 if setup.has_database:
                     postgres = Postgres(DATABASE_ADDRESS, *POSTGRES_SETTINGS)
@@ -91,6 +92,8 @@ class Store:
         if self._name != EJABBERD and not self._backup.exists():
             with BenchLab.open("certs") as lab, phase(f"writing {self._backup}"):
                 Althing(lab, None, self._population, 1, self._backup).write_backup()
+        if SETUPS[self._name].nodes > 1:
+            Store(self._cache, SINGLE, self._population).prepare()
         with BenchLab.open("certs") as lab, self.serve(lab) as subject, phase(f"filling {self._folder}"):
             subject.fill()
             subject.wait_until_quiet()

@@ -46,6 +46,10 @@ class Subject(abc.ABC):
     def expire(self, days: int) -> None:
         """Tells the server to delete archived messages that are older."""
 
+    def choose_start(self, earliest: float, seconds: float) -> float:
+        """The start of a measurement of this length, such that it includes the deletion."""
+        return earliest
+
     def server_cpu_s(self) -> float:
         return cpu_s(self.server.processes)
 

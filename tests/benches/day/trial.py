@@ -58,7 +58,7 @@ class Trial:
                 cleanup.callback(phone.disconnect)
             await self._ramp_up()
             with phase("the load"):
-                ledger.start = time.monotonic() + WARM_UP_S
+                ledger.start = self._subject.choose_start(time.monotonic() + WARM_UP_S, self._load.seconds)
                 ledger.end = ledger.start + self._load.seconds
                 await asyncio.gather(self._play(), self._measure(result))
             with phase("the checks"):

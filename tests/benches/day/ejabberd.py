@@ -23,7 +23,8 @@ MODULES: dict[str, object] = {
     **{f"mod_{name}": {} for name in "blocking caps carboncopy client_state disco offline ping privacy push".split()},
     "mod_push_keepalive": {},
     "mod_roster": {"versioning": True},
-    "mod_stream_mgmt": {"resend_on_timeout": "if_offline"},
+    # This timeout also runs after a silent push, which wakes no phone.
+    "mod_stream_mgmt": {"resume_timeout": 3600, "resend_on_timeout": "if_offline"},
     "mod_mam": {"default": "always", "assume_mam_usage": True},
     "mod_muc": {"default_room_options": {"mam": True}},
 }

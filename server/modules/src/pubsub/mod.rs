@@ -66,9 +66,7 @@ use super::{Discovered, Feature, Module, Spec};
 pub(super) use last_items::last_items_for;
 pub(super) use removal::remove_user;
 pub(super) use request::Request;
-use request::{
-    ATTEMPTS, Answer, Refused, changes_too_often, is_anonymous, is_of_client, name_of, peer,
-};
+use request::{ATTEMPTS, Answer, Refused, changes_too_often, is_anonymous, is_of_client, name_of, peer};
 
 /// The module.
 pub(super) const MODULE: Pubsub = Pubsub;

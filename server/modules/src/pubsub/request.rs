@@ -188,7 +188,7 @@ impl Request {
     /// The sender as the owner of the node sees this user.
     pub(super) async fn requester(&self, name: &str, state: &PubsubNode) -> Result<Requester, Refused> {
         let peer = peer(&self.node, &self.owner, &self.from).await?;
-Ok(with_subscription(self.stored(name), state, peer).await?)
+        Ok(with_subscription(self.stored(name), state, peer).await?)
     }
 
     /// A node that exists, and the sender as its owner sees this user.
@@ -197,7 +197,10 @@ Ok(with_subscription(self.stored(name), state, peer).await?)
     }
 
     /// The same, if the node exists.
-    pub(super) async fn find_with_requester(&self, name: &str) -> Result<Option<(Requester, PubsubNode)>, StorageError> {
+    pub(super) async fn find_with_requester(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Requester, PubsubNode)>, StorageError> {
         let found = self.stored(name).find_with(peer_check(&self.owner, &self.from)).await?;
         let Some((state, policy)) = found else { return Ok(None) };
         let peer = peer_with(&self.node, &self.owner, &self.from, policy.as_ref());
@@ -341,9 +344,14 @@ pub(super) fn name_of(element: &Element) -> Result<&str, Refused> {
 }
 
 /// Adds whether the user is subscribed, if that matters for this node.
-pub(super) async fn with_subscription(stored: StoredNode<'_>, state: &PubsubNode, mut requester: Requester) -> Result<Requester, StorageError> {
+pub(super) async fn with_subscription(
+    stored: StoredNode<'_>,
+    state: &PubsubNode,
+    mut requester: Requester,
+) -> Result<Requester, StorageError> {
     if !requester.is_owner && state.subscriptions > 0 && access::depends_on_subscription(state) {
-        let (owner, nodes, user) = (stored.owner.clone(), vec![stored.name.to_owned()], requester.account.clone());
+        let (owner, nodes, user) =
+            (stored.owner.clone(), vec![stored.name.to_owned()], requester.account.clone());
         let own = stored.context.storage.ask(FindSubscriptions { owner, nodes, user }).await?;
         requester.is_subscribed = own.iter().any(|own| own.state == SubscriptionState::Subscribed);
     }
@@ -366,7 +374,12 @@ pub(super) fn peer_check(owner: &BareJid, from: &Jid) -> Option<CheckPeer> {
 }
 
 /// As [`peer`], with the answer to [`peer_check`].
-pub(super) fn peer_with(node: &NodeContext, owner: &BareJid, from: &Jid, policy: Option<&PeerPolicy>) -> Requester {
+pub(super) fn peer_with(
+    node: &NodeContext,
+    owner: &BareJid,
+    from: &Jid,
+    policy: Option<&PeerPolicy>,
+) -> Requester {
     let requester = Requester::new(from.to_bare());
     if owner.node().is_none() {
         // A service has no presence, and hides no node. The administrators can remove what users have created there.

@@ -8,9 +8,10 @@ use althing_proto::jid::BareJid;
 use althing_proto::pubsub::NodeOptions;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    ChangeSubscriptions, CheckPeer, PeerPolicy, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions, GetPubsubNode,
-    GetPubsubPosition, ITEMS_PER_STEP, ItemsChanged, ListSubscriptions, MAX_CHANGED_SUBSCRIPTIONS, NodeName,
-    PubsubChange, PubsubNode, PutPubsubNode, RetractItems, StorageError, TrimItems,
+    ChangeSubscriptions, CheckPeer, ConfigureNode, DeletePubsubNode, GetConfiguredNode, GetNodeOptions,
+    GetPubsubNode, GetPubsubPosition, ITEMS_PER_STEP, ItemsChanged, ListSubscriptions,
+    MAX_CHANGED_SUBSCRIPTIONS, NodeName, PeerPolicy, PubsubChange, PubsubNode, PutPubsubNode, RetractItems,
+    StorageError, TrimItems,
 };
 
 /// The version of the protocol between nodes that has options, positions and steps.
@@ -72,13 +73,18 @@ impl StoredNode<'_> {
     }
 
     /// As [`find`](Self::find), and the result of `check` from the same request to the store.
-    pub(super) async fn find_with(self, check: Option<CheckPeer>) -> Result<Option<(PubsubNode, Option<PeerPolicy>)>, StorageError> {
+    pub(super) async fn find_with(
+        self,
+        check: Option<CheckPeer>,
+    ) -> Result<Option<(PubsubNode, Option<PeerPolicy>)>, StorageError> {
         let (owner, node, checks) = (self.owner.clone(), self.name.to_owned(), Vec::from_iter(check));
         if !is_upgraded(self.context) {
-            let (found, mut policies) = self.context.storage.ask((GetPubsubNode { owner, node }, checks)).await?;
+            let (found, mut policies) =
+                self.context.storage.ask((GetPubsubNode { owner, node }, checks)).await?;
             return Ok(found.map(|state| (state, policies.pop())));
         }
-        let (found, mut policies) = self.context.storage.ask((GetConfiguredNode { owner, node }, checks)).await?;
+        let (found, mut policies) =
+            self.context.storage.ask((GetConfiguredNode { owner, node }, checks)).await?;
         Ok(found.map(|(mut state, options)| {
             state.config.options = options;
             (state, policies.pop())

@@ -18,14 +18,14 @@ use althing_storage::{FindDue, StorageError, Swept};
 /// Time from the beginning of one round to the next, at least and at most. Short rounds spread the work evenly.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// What each page of accounts adds to this time. A round reads all accounts, so a large site has fewer rounds.
+/// The time that each page of accounts adds to the interval. A round reads all accounts, so a large site has fewer rounds.
 const INTERVAL_PER_PAGE: Duration = Duration::from_secs(1);
 /// Delay after each page, unless the round is late.
 const PAGE_DELAY: Duration = Duration::from_millis(50);
 /// Number of accounts that one query checks.
 const ACCOUNTS_PER_PAGE: u32 = 200;
 
-/// What a round has done.
+/// The totals of a round.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Round {
     /// Deleted messages of inboxes and of archives.

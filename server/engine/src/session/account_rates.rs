@@ -150,7 +150,7 @@ struct Meter {
     workload: Workload,
 }
 
-/// What an account has sent and caused in some time.
+/// The traffic and the work of an account in some time.
 #[derive(Debug, Default)]
 struct Usage {
     stanzas: u64,

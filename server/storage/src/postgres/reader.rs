@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
         let remote = Remote::new(false);
         let rows = Rows::remote(remote.clone());
         let (mut width, mut trips, mut is_open) = (GROUP, 0, false);
-        // What the last snapshot has fetched, if it has ended.
+        // The rows that the last snapshot has fetched, if it has ended.
         let mut earlier = Wanted::default();
         loop {
             let mut wanted = self.run_queries(&rows, &remote, width)?;

@@ -102,7 +102,7 @@ class Crowd:
         while self._read(QUIET_S, begin, result):
             pass
         for client in self.clients:
-            if client.acknowledged < client.handled:
+            if client.has_management and client.acknowledged < client.handled:
                 client.acknowledge()
         result.messages, result.per_second = self.messages - first, done / seconds
         return result

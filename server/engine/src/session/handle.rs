@@ -229,12 +229,12 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn show(&self, presences: Vec<Stanza>) -> Result<(), Refused> {
-        self.close_presences();
         let bytes = presences.iter().map(|presence| presence.to_bytes().len()).sum();
         if !self.pressure.enter_presence(bytes) {
             return Err(Refused::Full);
         }
         let sent = self.actor.show(Show(presences));
+        self.close_presences();
         if sent.is_err() {
             self.pressure.leave_presence(bytes);
         }
@@ -254,15 +254,16 @@ impl SessionHandle {
         if !self.pressure.enter(bytes) {
             return Err(Refused::Full);
         }
-        self.close_presences();
         let sent = self.actor.deliver(Deliver { stanza, share });
+        self.close_presences();
         if sent.is_err() {
             self.pressure.leave(bytes);
         }
         Ok(sent?)
     }
 
-    /// Keeps later presence from overtaking what is added to the mailbox next.
+    /// Keeps later presence from overtaking what was just added to the mailbox. It follows the addition, because until then
+    /// another thread can begin a new group of presences in front of it.
     fn close_presences(&self) {
         *self.last_occupants.lock() = Weak::new();
     }
@@ -311,8 +312,9 @@ impl SessionHandle {
             }
             return false;
         }
+        let sent = self.actor.notify_message(NewMessage(Arc::clone(entry)));
         self.close_presences();
-        match self.actor.notify_message(NewMessage(Arc::clone(entry))) {
+        match sent {
             Ok(()) => true,
             Err(SendError::Full(_)) => {
                 // A message without a number is not stored, so it returns to its sender.
@@ -327,8 +329,9 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify(&self, event: UserEvent) -> Result<(), Refused> {
+        let sent = self.actor.notify(Notify(event));
         self.close_presences();
-        Ok(self.actor.notify(Notify(event))?)
+        Ok(sent?)
     }
 
     /// Notifies the session of events of a chat room.
@@ -379,8 +382,9 @@ impl SessionHandle {
     /// # Errors
     /// [`Refused`].
     pub fn notify_lost(&self, lost: Arc<Lost>) -> Result<(), Refused> {
+        let sent = self.actor.notify_lost(LostSessions(lost));
         self.close_presences();
-        Ok(self.actor.notify_lost(LostSessions(lost))?)
+        Ok(sent?)
     }
 
     /// Notifies the session of an event that concerns other servers.
@@ -776,6 +780,76 @@ mod presence_tests {
     fn presence(from: &str, to: &str) -> Stanza {
         Stanza::from_own(format!("<presence xmlns='jabber:client' from='{from}' to='{to}'/>").as_bytes())
             .unwrap()
+    }
+
+    /// A mailbox to which another sender adds presence just before each single stanza arrives.
+    #[derive(Debug)]
+    struct Contended {
+        session: Weak<SessionHandle>,
+        groups: Arc<Mutex<Vec<Group>>>,
+    }
+
+    type Group = Arc<Mutex<Option<Vec<Stanza>>>>;
+
+    macro_rules! unused {
+        ($($post:ident($message:ty),)* ; $($ask:ident($question:ty) -> $answer:ty,)*) => {
+            $(fn $post(&self, _: $message) -> Result<(), SendError<$message>> { panic!() })*
+            $(fn $ask(&self, _: $question) -> BoxFuture<'static, Result<$answer, MailboxError>> { panic!() })*
+        };
+    }
+
+    impl SessionActor for Contended {
+        fn deliver(&self, message: Deliver) -> Result<(), SendError<Deliver>> {
+            self.session.upgrade().unwrap().deliver_occupant(presence("other@b/c", "u@b")).unwrap();
+            self.groups.lock().push(Arc::new(Mutex::new(Some(vec![message.stanza]))));
+            Ok(())
+        }
+
+        fn show_occupants(&self, Occupants(group): Occupants) -> Result<(), SendError<Occupants>> {
+            self.groups.lock().push(group);
+            Ok(())
+        }
+
+        unused! {
+            show(Show),
+            notify_message(NewMessage),
+            notify(Notify),
+            notify_room_events(RoomEvents),
+            notify_lost(LostSessions),
+            notify_server_event(ServerEvent),
+            ;
+            return_effects(JobEffects) -> bool,
+            can_move(CanMove) -> bool,
+            check_receipts(CheckReceipts) -> bool,
+            advance(Advance) -> Progress,
+            detach(Detach) -> bool,
+            close_if_idle(CloseIfIdle) -> bool,
+            prepare(Prepare) -> Result<(), TransferError>,
+            hand_over(HandOver) -> (),
+            end(End) -> (),
+        }
+    }
+
+    #[test]
+    fn presence_does_not_overtake_in_a_group_that_another_sender_has_begun() {
+        let groups = Arc::<Mutex<Vec<Group>>>::default();
+        let start = SessionStart {
+            jid: FullJid::new("u@b/x").unwrap(),
+            index: BindIndex(1),
+            losses: 0,
+            since: Timestamp::from_millis(0),
+            connection: None,
+            device: None,
+        };
+        let session = Arc::new_cyclic(|session| {
+            let actor = Contended { session: Weak::clone(session), groups: Arc::clone(&groups) };
+            SessionHandle::new(start, actor, Arc::new(Pressure::new(1_000_000)), Arc::default())
+        });
+        session.deliver(presence("a@b/first", "u@b"), OtherReceivers::Broadcast).unwrap();
+        session.deliver_occupant(presence("a@b/second", "u@b")).unwrap();
+        let stanzas: Vec<_> = groups.lock().iter().flat_map(|group| group.lock().take().unwrap()).collect();
+        let senders: Vec<_> = stanzas.iter().map(|stanza| stanza.from().unwrap().as_str()).collect();
+        assert_eq!(senders, ["other@b/c", "a@b/first", "a@b/second"]);
     }
 
     #[test]

@@ -534,6 +534,12 @@ impl RoutingAttempt<'_> {
             Origin::Server(_) => (Sender::Domain(stanza.from()?), None),
             Origin::Session(_) | Origin::AfterTurn(_) | Origin::Elsewhere => return None,
         };
+        // A private message in a room can only be routed by its session, to which no turn can be handed. So it needs none if
+        // its session has no other message on the way. Otherwise it could ask for a turn again and again while a flood lasts.
+        let is_for_room = stanza.to().is_some_and(|to| rooms::is_room(self.node, to));
+        if is_for_room && !self.node.routing().in_flight.contains(stanza.from(), None) {
+            return None;
+        }
         let granted = match self.node.routing().turns.take(sender, stanza.to_bytes().len()) {
             Ok(turn) => {
                 routable.turn = Some(turn);
@@ -544,8 +550,7 @@ impl RoutingAttempt<'_> {
         let (node, stanza, ack_guard) =
             (Arc::clone(self.node), stanza.clone(), self.ack_guard(routable).cloned());
         let (brake, losses) = (self.origin.brake(), node.lease.losses());
-        if stanza.to().is_some_and(|to| rooms::is_room(&node, to)) {
-            // A private message in a room can only be routed by its session, to which no turn can be handed.
+        if is_for_room {
             return Some(Next::Wait(Box::pin(async move {
                 drop(granted.await);
                 node.routing().in_flight.wait_until_clear(stanza.from(), None).await;

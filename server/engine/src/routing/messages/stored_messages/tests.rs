@@ -19,6 +19,7 @@ use althing_storage::{
 
 use super::*;
 use crate::core::effect::Effect;
+use crate::routing::messages::turns::Sender;
 use crate::routing::{Next, route};
 use crate::session::state::SessionState;
 use crate::session::stream_management::acknowledgements::ReceivedStanzas;
@@ -321,4 +322,18 @@ async fn in_an_outage_a_long_burst_fails_after_one_timeout() {
     store.failures.store(3, Ordering::Relaxed);
     complete(&node, &busy, chat(&node, &busy, "later")).await;
     assert_eq!(archived_ids(&node, &busy).await, ["later"]);
+}
+
+#[actix_rt::test]
+async fn a_private_message_in_a_room_does_not_wait_for_other_sessions_of_its_account() {
+    let (node, phone) = (Failing::node(0), session("a@localhost/phone", 1));
+    node.has_account(phone.account()).await;
+    let desk = althing_proto::jid::parse("a@localhost/desk").unwrap();
+    let _flood: Vec<_> =
+        std::iter::from_fn(|| node.routing().turns.take(Sender::Account(&desk), 100).ok()).collect();
+    let addresses = "from='a@localhost/phone' to='room@conference.localhost/b'";
+    let xml = format!("<message xmlns='jabber:client' {addresses} type='chat'><body>x</body></message>");
+    let next = route(&node, Stanza::parse(xml.parse().unwrap()).unwrap(), Origin::Client(&phone));
+    assert!(matches!(next, Next::Effects(effects) if effects.is_empty()));
+    assert!(node.routing().in_flight.contains(Some(&phone.jid().clone().into()), None));
 }

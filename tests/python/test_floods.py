@@ -8,7 +8,7 @@ import pytest
 
 from harness import xmpp
 from harness.client import Client, session
-from harness.node import Node
+from harness.node import SECRET, Node
 from harness.wait import until
 
 PAUSES = "althing_account_pauses_total"
@@ -23,6 +23,10 @@ def small_node(tmp_path):
 
 def log_in(node, account):
     return Client(node).open().log_in(account)
+
+
+def attach_gateway(node):
+    return Client(node, "component", f"gateway.{node.domain}").handshake(SECRET)
 
 
 @contextlib.contextmanager
@@ -154,3 +158,14 @@ def test_stanzas_that_arrive_with_the_bind_are_charged(tmp_path, limit, end):
         with session(node, node.add_user("alice"), xmpp.bind2(), then=(*chats, end)).socket:
             assert [receiver.body() for _ in texts] == texts
         assert node.metric(PAUSES)
+
+
+def test_the_contacts_of_a_gateway_do_not_disconnect_their_user(tmp_path):
+    with Node(tmp_path, "[runtime]\nworkers = 1\n[limits]\nmailbox_stanzas = 16") as node:
+        account = node.add_user()
+        client, gateway = log_in(node, account), attach_gateway(node)
+        client.send("<presence/>")
+        client.sync()
+        contacts = [f"{number}@{gateway.domain}/r" for number in range(500)]
+        gateway.send(*(f"<presence from='{it}' to='{account.jid}'><show>away</show></presence>" for it in contacts))
+        assert [client.wait_for("{*}show").get("from") for _ in contacts] == contacts

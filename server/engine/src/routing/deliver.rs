@@ -139,9 +139,8 @@ pub fn deliver_to(
         }
         return Ok(());
     }
-    // A broadcast waits for no receiver, so one contact could otherwise fill the mailbox.
+    // Broadcasts and components wait for no receiver, so one contact or gateway could otherwise fill the mailbox.
     if matches!(stanza.kind(), Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
-        && matches!(share, OtherReceivers::Broadcast)
         && stanza.to().is_some_and(|to| to.resource().is_none())
         && is_behind(node, session)
         && session.deliver_occupant(stanza.clone()).is_ok()

@@ -169,3 +169,11 @@ def test_the_contacts_of_a_gateway_do_not_disconnect_their_user(tmp_path):
         contacts = [f"{number}@{gateway.domain}/r" for number in range(500)]
         gateway.send(*(f"<presence from='{it}' to='{account.jid}'><show>away</show></presence>" for it in contacts))
         assert [client.wait_for("{*}show").get("from") for _ in contacts] == contacts
+
+
+def test_a_receiver_runs_during_a_burst_of_a_gateway(tmp_path):
+    with Node(tmp_path, "[runtime]\nworkers = 1\n[limits]\nmailbox_stanzas = 256") as node:
+        client, gateway = log_in(node, node.add_user()), attach_gateway(node)
+        ids = [str(number) for number in range(600)]
+        gateway.send(*(f"<message type='headline' to='{client.jid}' id='{id}'/>" for id in ids))
+        assert [client.message().get("id") for _ in ids] == ids

@@ -41,6 +41,9 @@ use super::socket::{Socket, linger};
 /// Size of the read buffer in bytes.
 const READ_BYTES: usize = 64 * 1024;
 
+/// After this many stanzas of a component, the other connections of its thread run, also those that receive the stanzas.
+const STANZAS_PER_STEP: usize = 64;
+
 /// Timeout for sending the end of the stream and closing TLS.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -272,7 +275,11 @@ impl<R: AsyncRead + Unpin> Reading<R> {
 
     /// Processes the elements up to the first one that ends the stream. The rest is ignored (RFC 6120 §4.9.1.1).
     async fn take_all(&self, elements: &mut VecDeque<Element>) {
-        for element in elements.drain(..) {
+        for (number, element) in elements.drain(..).enumerate() {
+            // Also before the first one, because a read has few stanzas if they are large.
+            if number.is_multiple_of(STANZAS_PER_STEP) {
+                tokio::task::yield_now().await;
+            }
             if !self.intake.has_capacity() {
                 tokio::select! {
                     () = self.intake.wait_for_capacity() => {}

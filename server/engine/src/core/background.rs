@@ -80,7 +80,7 @@ pub struct Job {
     pub(crate) queue: Arc<Queue>,
     pub(crate) packet: Packet,
     pub(crate) future: BoxFuture<'static, Effects>,
-    /// One of the permits that limit the background jobs of a client. Set if the packet is from the session's own client.
+    /// One of the permits that limit the background jobs of a client, or those for the requests of a component or another server.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 

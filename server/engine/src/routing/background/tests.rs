@@ -21,6 +21,7 @@ use crate::core::module::Module;
 use crate::core::pipeline::tests::{FakeModule, NOTHING, routed_message, stanza, with_modules};
 use crate::core::pipeline::{At, Interest, Outcome, Packet};
 use crate::routing;
+use crate::routing::servers::intake::Intake;
 use crate::session::bind::bind;
 use crate::session::handle::{EndReason, Progress, SessionHandle, Work};
 use crate::session::outbox::Outbox;
@@ -424,4 +425,41 @@ async fn what_belongs_to_no_session_is_driven() {
     let alone = "<iq type='get' id='i2' from='b@localhost/r' to='localhost'><q xmlns='urn:waits'/></iq>";
     routing::drive(&node, vec![Effect::Route(stanza(alone))]).await;
     client.until("done").await;
+}
+
+/// The requests of a component or another server wait in its stream, so those of a client find space in the queue.
+#[actix_rt::test]
+async fn a_component_does_not_fill_the_queue_of_a_module() {
+    static GATE: Semaphore = Semaphore::const_new(0);
+    static SLOW: FakeModule = FakeModule {
+        interests: &[WAITS],
+        capacity: Capacity { jobs: 100, workers: 100 },
+        process: |packet| match packet.stanza.id() {
+            Some("i1") => {
+                let answer = packet.stanza.result(None);
+                Outcome::background(async move { vec![Effect::Route(answer)] })
+            }
+            id => {
+                let done = routed_message(id.unwrap());
+                Outcome::background(async move {
+                    GATE.acquire().await.unwrap().forget();
+                    vec![done]
+                })
+            }
+        },
+        ..NOTHING
+    };
+    let node = node(&[&SLOW]);
+    let (mut client, intake) = (Client::new(&node, "x").await, Intake::of_component(&node));
+    let ids: Vec<_> = (100..300).map(|number| format!("c{number}")).collect();
+    for id in &ids {
+        let addresses = "from='gateway.localhost' to='localhost'";
+        intake.submit(stanza(&format!("<iq type='get' id='{id}' {addresses}><q xmlns='urn:waits'/></iq>")));
+    }
+    client.send([get(1, "urn:waits").as_str()]).await;
+    client.until("i1").await;
+    assert!(!client.got.contains("resource-constraint"), "{}", client.got);
+    GATE.add_permits(ids.len());
+    client.until("c299").await;
+    assert_eq!(client.ids()[1..], ids[..]);
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use althing_base::metrics::Dropped;
@@ -24,6 +24,7 @@ use althing_proto::stream::management::Count;
 
 use super::refusals;
 use super::strangers::StrangerFilter;
+use crate::core::background::Job;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
@@ -33,6 +34,10 @@ use crate::session::stream_management::acknowledgements::{AckGuard, ReceivedStan
 
 /// With this many bytes of stanzas in its lanes, a stream is not read.
 const MAX_LANE_BYTES: usize = 4 << 20;
+
+/// Most background jobs for the requests of one stream. Further requests wait in their lanes, and not in the queue of a module,
+/// where those of local users would wait behind them.
+const MAX_REQUEST_JOBS: usize = 64;
 
 /// A stanza that has waited for this long no longer waits for a slow receiver. Acknowledgements are cumulative, so one account
 /// would otherwise set the pace for its whole stream.
@@ -53,6 +58,8 @@ struct Shared {
     lane_bytes: Cell<usize>,
     /// Notified when `lane_bytes` has fallen.
     progress: Notify,
+    /// One permit for each background job of a request.
+    request_jobs: Arc<Semaphore>,
 }
 
 /// A stanza with the effects that remain to be performed for it.
@@ -89,6 +96,7 @@ impl Intake {
             lanes: RefCell::default(),
             lane_bytes: Cell::new(0),
             progress: Notify::new(),
+            request_jobs: Arc::new(Semaphore::new(MAX_REQUEST_JOBS)),
         }))
     }
 
@@ -248,14 +256,33 @@ impl Shared {
                 });
                 Next::NOTHING
             }
-            // A change is committed before it is acknowledged. Other jobs may wait for an answer on this very stream.
-            Effect::Background(mut job) if matches!(routing.stanza.kind(), Kind::Iq(IqType::Set)) => {
-                let ack_guard = routing.ack_guard.clone();
-                job.future = Box::pin(job.future.inspect(move |_| drop(ack_guard)));
-                perform(&self.node, Effect::Background(job))
+            // Other jobs may wait for an answer on this very stream, so they must not delay it.
+            Effect::Background(job)
+                if matches!(routing.stanza.kind(), Kind::Iq(IqType::Get | IqType::Set)) =>
+            {
+                self.submit_request(job, routing)
             }
             effect => perform(&self.node, effect),
         }
+    }
+
+    /// Submits the job of a request as soon as the stream has fewer than [`MAX_REQUEST_JOBS`].
+    fn submit_request(&self, mut job: Job, routing: &Routing) -> Next {
+        job.permit = job.permit.or_else(|| Arc::clone(&self.request_jobs).try_acquire_owned().ok());
+        if job.permit.is_none() {
+            let permit = Arc::clone(&self.request_jobs).acquire_owned();
+            return Next::Wait(Box::pin(async move {
+                // The semaphore is never closed.
+                job.permit = permit.await.ok();
+                vec![Effect::Background(job)]
+            }));
+        }
+        if routing.stanza.kind() == Kind::Iq(IqType::Set) {
+            // A change is committed before it is acknowledged.
+            let ack_guard = routing.ack_guard.clone();
+            job.future = Box::pin(job.future.inspect(move |_| drop(ack_guard)));
+        }
+        perform(&self.node, Effect::Background(job))
     }
 }
 

@@ -1,15 +1,32 @@
 """The rate limit of accounts, and `althing stats --top`."""
 
+import re
 import signal
 import time
 
+import pytest
+
 from harness import xmpp
+from harness.bosh import BoshClient
 from harness.client import Client, session
 from harness.node import Node
 from harness.wait import until
 
 LIMITS = "[limits]\naccount_burst_s = 1\n"
 PAUSES = "althing_account_pauses_total"
+
+
+class WebSocketClient(Client):
+    """Gives each stanza its namespace (RFC 7395 §3.3.3)."""
+
+    def __init__(self, node):
+        super().__init__(node, "websocket")
+
+    def send(self, *elements):
+        super().send(*(re.sub("^<(iq|message)", r"<\1 xmlns='jabber:client'", element) for element in elements))
+
+
+CLIENTS = {"tls": Client, "websocket": WebSocketClient, "bosh": lambda node: BoshClient([node])}
 
 
 def log_in(node, account):
@@ -77,3 +94,43 @@ def test_a_pause_delays_neither_a_resumption_nor_the_stop(tmp_path):
         send_too_much(node, second, alice)
         node.end(signal.SIGTERM)
         assert "system-shutdown" in xmpp.names(second.stream_error())
+
+
+@pytest.mark.parametrize("transport", CLIENTS)
+def test_each_transport_pauses_and_passes_a_stanza_above_the_burst(tmp_path, transport):
+    with Node(tmp_path, LIMITS + "account_bytes_per_second = 20000") as node:
+        receiver = log_in(node, node.add_user("bob"))
+        sender = CLIENTS[transport](node).open().log_in(node.add_user("alice"))
+        texts = ["x" * 50_000, *"abc"]
+        start = time.monotonic()
+        # BOSH answers the request when the ping has its result.
+        sender.send(*(xmpp.chat(receiver.jid, text) for text in texts), xmpp.iq("get", xmpp.PING, node.domain))
+        assert [receiver.body() for _ in texts] == texts
+        assert xmpp.outcome(sender.next("iq")) == "result"
+        assert time.monotonic() - start >= (50_000 - 20_000) / 20_000
+        assert node.metric(PAUSES)
+
+
+@pytest.mark.parametrize("transport", CLIENTS)
+def test_the_end_of_a_stream_in_a_pause_loses_nothing(tmp_path, transport):
+    with Node(tmp_path, LIMITS + "account_stanzas_per_second = 10") as node:
+        receiver = log_in(node, node.add_user("bob"))
+        sender = CLIENTS[transport](node).open().log_in(node.add_user("alice"))
+        texts = [str(number) for number in range(20)]
+        chats = [xmpp.chat(receiver.jid, text) for text in texts]
+        if transport == "bosh":
+            sender.request("".join(chats), "type='terminate'").condition()
+        else:
+            close = "<close xmlns='urn:ietf:params:xml:ns:xmpp-framing'/>"
+            sender.send(*chats, close if transport == "websocket" else xmpp.STREAM_END)
+        assert [receiver.body() for _ in texts] == texts
+        assert node.metric(PAUSES)
+
+
+def test_requests_for_acknowledgements_do_not_count_as_stanzas(tmp_path):
+    with Node(tmp_path, LIMITS + "account_stanzas_per_second = 1") as node:
+        client = session(node, node.add_user(), xmpp.bind2(xmpp.ENABLE))
+        client.send(f"<r xmlns='{xmpp.SM}'/>" * 50)
+        client.next("a")
+        client.sync()
+        assert not node.metric(PAUSES)

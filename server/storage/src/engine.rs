@@ -164,8 +164,7 @@ impl Engine {
     /// [`StorageError::Backup`] if no backup can be made, for example because another one is being read.
     pub async fn read_rows(&self) -> Result<Box<dyn RowReader>, StorageError> {
         if let Some(database) = self.postgres() {
-            let engine = self.clone();
-            return database.read_rows(move || engine.has_version(UNDO_VERSION)).await;
+            return database.read_rows(self.has_version(UNDO_VERSION)).await;
         }
         let rows = Arc::clone(self.backup_source()?);
         if let Engine::Replicated(store) = self {

@@ -57,7 +57,7 @@ impl RowReader for Backup {
 /// Begins the backup, on a connection of its own.
 pub(super) async fn begin(
     shared: Arc<Shared>,
-    is_upgraded: impl Fn() -> bool + Send + 'static,
+    is_upgraded: bool,
 ) -> Result<Box<dyn RowReader>, StorageError> {
     let only = Arc::clone(&shared.backup).try_lock_owned().map_err(|_| StorageError::Backup {
         why: "another backup is being made here: try again when it is done, or ask another node".to_owned(),
@@ -65,11 +65,11 @@ pub(super) async fn begin(
     let writing = shared.writing()?;
     let (reply, begun) = oneshot::channel();
     let (chunks, parts) = mpsc::channel(1);
-    let read = move || match open(&shared, writing, is_upgraded()) {
+    let read = move || match open(&shared, writing, is_upgraded) {
         Ok((connection, undo)) => {
             let _gone = reply.send(Ok(()));
             let end = match undo {
-                Some(undo) => send_with_undo(&connection, undo, &chunks, is_upgraded),
+                Some(undo) => send_with_undo(&connection, undo, &chunks),
                 None => send_rows(&chunks, |scan| tables::scan(&connection, scan))
                     .and_then(|()| connection.execute(COMMIT)),
             };
@@ -119,14 +119,9 @@ fn send_with_undo(
     connection: &Connection,
     mut undo: Undo,
     chunks: &mpsc::Sender<Part>,
-    is_upgraded: impl Fn() -> bool,
 ) -> Result<(), Failure> {
     let sent = send_rows(chunks, |scan| {
-        let page = undo.scan(connection, scan).or_else(|failure| roll_back(connection, failure))?;
-        match is_upgraded() {
-            true => Ok(page),
-            false => Err(Failure::away("a node of an older release has started: begin another backup")),
-        }
+        undo.scan(connection, scan).or_else(|failure| roll_back(connection, failure))
     });
     if let Err(failure) = undo.end(connection) {
         tracing::warn!(error = %failure.error, "the backup has ended, but nodes save old values for a few more minutes");

@@ -266,10 +266,7 @@ impl Postgres {
     }
 
     /// Begins a backup. `is_upgraded` says whether all nodes save old values.
-    pub(crate) async fn read_rows(
-        &self,
-        is_upgraded: impl Fn() -> bool + Send + 'static,
-    ) -> Result<Box<dyn RowReader>, StorageError> {
+    pub(crate) async fn read_rows(&self, is_upgraded: bool) -> Result<Box<dyn RowReader>, StorageError> {
         backup::begin(Arc::clone(&self.shared), is_upgraded).await
     }
 

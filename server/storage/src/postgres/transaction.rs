@@ -95,10 +95,11 @@ impl Transaction<'_> {
         }
         let rows = writes.iter().map(|(key, value)| (&key[..], value.as_deref()));
         let changed: Vec<_> = rows.filter(|(key, value)| !batch.remote.has(key, *value)).collect();
-        let mut calls = match batch.remote.has(undo::MARKER, None) {
-            true => Vec::new(),
-            false => tables::saves(changed.iter().map(|(key, _)| *key)),
-        };
+        let mut calls = Vec::new();
+        if !batch.remote.has(undo::MARKER, None) {
+            calls.push(undo::count_batch(self.writing));
+            calls.extend(tables::saves(changed.iter().map(|(key, _)| *key)));
+        }
         calls.extend(tables::writes(changed.iter().copied()));
         calls.push(Call::new(COMMIT));
         self.connection.round_trip(&calls)?;

@@ -3,6 +3,9 @@
 //! While a snapshot is open, PostgreSQL keeps each version of a row, and each use of the row steps over all of them. So a backup
 //! holds no snapshot between its pages. Instead, while the row [`MARKER`] exists, each transaction first copies the rows that it
 //! writes to `althing_undo`, unless they are there already. The backup reads these in place of the current ones.
+//!
+//! Release 0.3.0 saves nothing, and can reach the database before its cluster refuses it. But each release counts its transactions in
+//! `althing_writers`. So `althing_undo` has a copy of each count, which follows only the steps that save. The backup fails if they differ.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +16,7 @@ use super::error::{Failure, optional};
 use super::layout::Table;
 use super::schema::{LOCK_META, roll_back};
 use super::tables::{self, Page, Scan};
-use super::writers::{LOCK_ALL_WRITERS, Writing};
+use super::writers::{LOCK_ALL_WRITERS, Writing, signed};
 use crate::embedded::keys;
 
 /// The first version of the protocol between nodes whose transactions save old values.
@@ -42,6 +45,15 @@ const UNMARK: &str = "DELETE FROM althing_hot WHERE k = $1 AND substr(v, 9) = $2
 const SAVE_MARKER: &str = "INSERT INTO althing_undo VALUES ($1, NULL, '')";
 const IS_INTACT: &str = "SELECT k FROM althing_hot WHERE k = $1 AND substr(v, 9) = $2 \
                          AND EXISTS (SELECT 1 FROM althing_undo WHERE k = $1)";
+
+/// The key of a copied count is 255, which no kind of rows has, and the ID of the node. A missing copy stands for 0.
+const COPY_COUNTS: &str = "INSERT INTO althing_undo SELECT '\\xff'::bytea || int8send(node), NULL, int8send(batch) FROM althing_writers";
+const ADD_COUNT: &str = "INSERT INTO althing_undo VALUES ('\\xff'::bytea || int8send($1), NULL, int8send(0::bigint)) ON CONFLICT DO NOTHING";
+const ADVANCE_COUNT: &str =
+    "UPDATE althing_undo SET v = int8send($3) WHERE k = '\\xff'::bytea || int8send($1) AND v = int8send($2)";
+const FIND_OLDER_WRITERS: &str = "SELECT node FROM althing_writers WHERE int8send(batch) <> \
+     COALESCE((SELECT v FROM althing_undo WHERE k = '\\xff'::bytea || int8send(node)), int8send(0::bigint))";
+const HAS_TABLE: &str = "SELECT to_regclass('althing_undo') IS NOT NULL";
 
 /// Deletes an expired marker. Returns a row if there are old values without a marker.
 const EXPIRE: &str = "WITH expired AS (DELETE FROM althing_hot WHERE k = $1 AND v < int8send(extract(epoch FROM now())::bigint)) \
@@ -73,7 +85,7 @@ impl Undo {
             return connection.execute(ROLLBACK).map(|()| false);
         }
         let (save, mark) = (Call::new(SAVE_MARKER).with(MARKER), self.call(MARK).with(LIFETIME_S));
-        connection.round_trip(&[Call::new(EMPTY), save, mark, Call::new(COMMIT)])?;
+        connection.round_trip(&[Call::new(EMPTY), Call::new(COPY_COUNTS), save, mark, Call::new(COMMIT)])?;
         Ok(true)
     }
 
@@ -87,10 +99,23 @@ impl Undo {
             self.renewed = Instant::now();
             connection.query(self.call(RENEW).with(LIFETIME_S))?;
         }
-        let begin = [Call::new(BEGIN_SNAPSHOT), self.writing.find_batch(), self.call(IS_INTACT)];
-        if connection.round_trip(&begin)?.iter().skip(1).any(Vec::is_empty) {
+        let begin = [
+            Call::new(BEGIN_SNAPSHOT),
+            self.writing.find_batch(),
+            self.call(IS_INTACT),
+            Call::new(FIND_OLDER_WRITERS),
+        ];
+        let mut answers = connection.round_trip(&begin)?;
+        let older_writers = answers.pop().unwrap_or_default();
+        if answers.iter().skip(1).any(Vec::is_empty) {
             connection.execute(ROLLBACK)?;
             return Err(Failure::away("the old values of changed rows are gone: begin another backup"));
+        }
+        if !older_writers.is_empty() {
+            connection.execute(ROLLBACK)?;
+            return Err(Failure::away(
+                "a node of an older release has used the database: stop or upgrade it, and begin another backup",
+            ));
         }
         let mut page = tables::scan(connection, scan)?;
         let old = tables::scan_in(connection, &Scan { range: page.range, ..*scan }, &[Table::Undo])?;
@@ -109,6 +134,28 @@ impl Undo {
     pub(super) fn end(self, connection: &Connection) -> Result<(), Failure> {
         connection.query(self.call(UNMARK)).map(drop)
     }
+}
+
+/// The call by which a transaction that saves old values advances the copy of its count.
+pub(super) fn count_batch(writing: Writing) -> Call<'static> {
+    writing.call(ADVANCE_COUNT).with(writing.batch + 1)
+}
+
+/// The calls by which a node that attaches during a backup advances the copy of its count from `found`. `althing_meta` is locked before.
+pub(super) fn count_attachment(
+    connection: &Connection,
+    writing: Writing,
+    found: i64,
+) -> Result<Vec<Call<'static>>, Failure> {
+    // A marker without the table must not keep nodes out, since only an attached node deletes it.
+    if found == writing.batch
+        || connection.query(Call::new(FIND).with(vec![MARKER]))?.is_empty()
+        || !connection.value::<bool>(HAS_TABLE)?
+    {
+        return Ok(Vec::new());
+    }
+    let advance = Writing { batch: found, ..writing }.call(ADVANCE_COUNT).with(writing.batch);
+    Ok(vec![Call::new(ADD_COUNT).with(signed(writing.identity.node.get())), advance])
 }
 
 /// Deletes what a backup has left. If the database refuses that, the next call tries again.

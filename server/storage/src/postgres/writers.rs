@@ -11,6 +11,7 @@ use tokio_postgres::Row;
 use super::connection::{BEGIN, COMMIT, Call, Connection};
 use super::error::{DatabaseError, Failure};
 use super::schema::{self, Meta, SHARE_META, repeat, roll_back};
+use super::undo;
 
 const CLAIM: &str = "UPDATE althing_meta SET owner = $1 WHERE owner IS NULL";
 const LOCK: &str = "SELECT batch, fenced, incarnation FROM althing_writers WHERE node = $1 FOR UPDATE";
@@ -52,7 +53,8 @@ pub struct Identity {
     pub may_claim: bool,
 }
 
-fn signed(number: u64) -> i64 {
+/// An ID or an incarnation as the table has it.
+pub(super) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
@@ -67,7 +69,8 @@ pub(super) struct Writing {
 }
 
 impl Writing {
-    fn call(&self, sql: &'static str) -> Call<'static> {
+    /// A statement with the node and its batch as the first values.
+    pub(super) fn call(&self, sql: &'static str) -> Call<'static> {
         Call::new(sql).with(signed(self.identity.node.get())).with(self.batch)
     }
 
@@ -131,6 +134,8 @@ pub(super) struct Attaching {
     pub(super) is_fenced: bool,
     /// Whether the database was repaired since the node has last attached.
     pub(super) is_repaired: bool,
+    /// The batch that the row has now.
+    found: i64,
 }
 
 impl Attaching {
@@ -168,6 +173,7 @@ impl Attaching {
             history,
             is_fenced,
             is_repaired,
+            found,
         })
     }
 
@@ -176,7 +182,9 @@ impl Attaching {
     pub(super) fn confirm(&self, connection: &Connection) -> Result<(), Failure> {
         let Writing { identity, batch, .. } = self.writing;
         let row = Call::new(CONFIRM).with(signed(identity.node.get())).with(signed(identity.incarnation.0));
-        connection.round_trip(&[row.with(batch), Call::new(COMMIT)]).map(drop)
+        let mut calls = undo::count_attachment(connection, self.writing, self.found)?;
+        calls.extend([row.with(batch), Call::new(COMMIT)]);
+        connection.round_trip(&calls).map(drop)
     }
 }
 

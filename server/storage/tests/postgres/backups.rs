@@ -63,6 +63,38 @@ async fn a_backup_fails_if_old_values_are_missing() {
 }
 
 #[tokio::test]
+async fn a_backup_fails_if_an_older_release_writes() {
+    let Some(database) = Database::create().await else { return };
+    let node = filled(&database).await;
+    // Release 0.3.0 changes its row like this, and saves no old values.
+    let attach = "INSERT INTO althing_writers VALUES (2, 1, 0, 2, now())";
+    let commit = "UPDATE althing_writers SET batch = batch + 1 WHERE node = 2";
+    for (older, is_upgraded_afterwards) in [(attach, false), (commit, false), (commit, true)] {
+        let backup = node.storage.engine.read_rows().await.unwrap();
+        database.sql(older).await;
+        if is_upgraded_afterwards {
+            assert_eq!(database.node(2).await.create("tybalt").await, Ok(true));
+        }
+        let error = read_to_end(backup).await.map(drop).unwrap_err();
+        assert!(error.to_string().contains("older release"), "{error}");
+    }
+    assert!(!rows_of(&node.storage).await.is_empty(), "the next backup works");
+}
+
+#[tokio::test]
+async fn nodes_join_and_restart_during_a_backup() {
+    let Some(database) = Database::create().await else { return };
+    let node = filled(&database).await;
+    drop(database.node(2).await);
+    let before = rows_of(&node.storage).await;
+    let backup = node.storage.engine.read_rows().await.unwrap();
+    for (number, name) in [(2, "tybalt"), (3, "paris"), (3, "mercutio")] {
+        assert_eq!(database.node(number).await.create(name).await, Ok(true));
+    }
+    assert!(read_to_end(backup).await.unwrap() == before);
+}
+
+#[tokio::test]
 async fn an_unfinished_backup_leaves_nothing() {
     let Some(database) = Database::create().await else { return };
     let node = filled(&database).await;

@@ -326,7 +326,9 @@ async fn in_an_outage_a_long_burst_fails_after_one_timeout() {
 
 #[actix_rt::test]
 async fn a_private_message_in_a_room_does_not_wait_for_other_sessions_of_its_account() {
-    let (node, phone) = (Failing::node(0), session("a@localhost/phone", 1));
+    let mut node = crate::testing::context();
+    node.add_state(crate::routing::rooms::ClientRates::default());
+    let (node, phone) = (Arc::new(node), session("a@localhost/phone", 1));
     node.has_account(phone.account()).await;
     let desk = althing_proto::jid::parse("a@localhost/desk").unwrap();
     let _flood: Vec<_> =

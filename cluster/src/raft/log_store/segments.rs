@@ -233,8 +233,13 @@ impl Segments {
                 last.insert(file)
             }
         };
-        file.write_all_at(&buffer, offset)?;
-        file.sync_data()?;
+        if let Err(error) = file.write_all_at(&buffer, offset).and_then(|()| file.sync_data()) {
+            // After a failed sync, Linux keeps the bytes in its cache as if they were written. The next process must not build on them.
+            if let Err(error) = file.set_len(offset) {
+                tracing::warn!(%error, "the unwritten end of a Raft log cannot be removed");
+            }
+            return Err(error);
+        }
         self.publish(Position { segment, offset: offset + buffer.len() as u64 });
         Ok(())
     }

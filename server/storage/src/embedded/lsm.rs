@@ -16,8 +16,10 @@ mod scan;
 mod space;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
 
 use super::batch::Batch;
@@ -27,6 +29,24 @@ use journal::{Copies, FlushedBatches, Progress};
 
 pub(crate) use held::HeldTables;
 pub(crate) use scan::{LsmTree, Scan};
+
+/// Number of flushed tables that are merged into the first level at once. Each scan reads all of them, so more would slow it down.
+const LEVEL_0_TABLES: u8 = 8;
+/// The size of a merged table. The journal's flush can wait for the disk while one is synced.
+const TABLE_BYTES: u64 = 32 << 20;
+/// How much larger each level is than the one before; the last ratio repeats. The first level has 256 MiB.
+const LEVEL_RATIOS: [f32; 4] = [4.0, 4.0, 4.0, 10.0];
+
+/// The options for the rows of a new store. One that exists keeps those that it was created with.
+///
+/// Texts have random keys, so a merge rewrites all that it touches of the next level. Small ratios keep that short.
+fn row_options() -> KeyspaceCreateOptions {
+    let strategy = Leveled::default()
+        .with_l0_threshold(LEVEL_0_TABLES)
+        .with_table_target_size(TABLE_BYTES)
+        .with_level_ratio_policy(LEVEL_RATIOS.into());
+    KeyspaceCreateOptions::default().compaction_strategy(Arc::new(strategy))
+}
 
 /// An open fjall database.
 pub(crate) struct Lsm {
@@ -64,9 +84,9 @@ impl Lsm {
     fn recover(path: &Path, cache_bytes: u64) -> Result<Lsm, Fault> {
         // With two threads, the default on two cores, one of them spins for as long as the other one compacts.
         let database = fjall::Database::builder(path).worker_threads(4).cache_size(cache_bytes).open()?;
+        let rows = database.keyspace(keys::TREE, row_options)?;
         let keyspace = |name| database.keyspace(name, KeyspaceCreateOptions::default);
-        let (rows, spill, format) =
-            (keyspace(keys::TREE)?, keyspace(keys::UNDO_TREE)?, keyspace(keys::FORMAT_TREE)?);
+        let (spill, format) = (keyspace(keys::UNDO_TREE)?, keyspace(keys::FORMAT_TREE)?);
         let batches = rows.get(keys::BATCHES)?.map_or(Ok(0), |count| {
             let count = <[u8; 8]>::try_from(&*count).map(u64::from_be_bytes);
             count.map_err(|_| Fault::Row("its count of batches is not a number".to_owned()))

@@ -12,7 +12,7 @@ use crate::embedded::fault::Fault;
 use crate::embedded::keys;
 
 /// An upper estimate of what concurrent compactions below the first two levels read, in bytes. Each of the three threads
-/// merges a table of 64 MiB with about ten of the next level.
+/// merges a table of up to 64 MiB with about ten of the next level.
 const DEEP_COMPACTION_BYTES: u64 = 2 << 30;
 
 /// Number of deleted rows from which it is worth rewriting all tables.

@@ -20,7 +20,7 @@ use althing_storage::{
 use super::*;
 use crate::core::effect::Effect;
 use crate::routing::messages::turns::Sender;
-use crate::routing::{Next, route};
+use crate::routing::{Next, rooms, route};
 use crate::session::state::SessionState;
 use crate::session::stream_management::acknowledgements::ReceivedStanzas;
 
@@ -327,7 +327,8 @@ async fn in_an_outage_a_long_burst_fails_after_one_timeout() {
 #[actix_rt::test]
 async fn a_private_message_in_a_room_does_not_wait_for_other_sessions_of_its_account() {
     let mut node = crate::testing::context();
-    node.add_state(crate::routing::rooms::ClientRates::default());
+    node.add_state(rooms::ClientRates::default());
+    node.add_state(rooms::requests::RoomQueues::default());
     let (node, phone) = (Arc::new(node), session("a@localhost/phone", 1));
     node.has_account(phone.account()).await;
     let desk = althing_proto::jid::parse("a@localhost/desk").unwrap();

@@ -145,6 +145,8 @@ class BenchLab(Lab):
                 log.filter = "warn"
                 {storage}
                 {keys_of(address)}
+                # The clients write to each other without being contacts.
+                {"offline.strangers_per_hour = 0" if "| `strangers_per_hour`" in keys else ""}
                 [listen]
                 c2s = ["{address}:5222"]
                 c2s_tls = []

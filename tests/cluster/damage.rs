@@ -16,8 +16,8 @@ use althing_tests::offline::{Writer, take};
 use anyhow::{Context, Result, bail, ensure};
 
 const DAMAGED: usize = 2;
-/// Number of messages before each damage.
-const MESSAGES: usize = 40;
+/// Number of messages before each damage. All together must fit into the part of an inbox for strangers.
+const MESSAGES: usize = 25;
 /// Size of a page of the file system in bytes.
 const PAGE: usize = 4_096;
 const MARGIN: Duration = Duration::from_secs(8);

@@ -12,6 +12,7 @@ FUZZ_TARGETS := xml_reader own_xml socks5 stream_machine bosh jid server_outgoin
 VENV := .venv
 ALTHING := target/debug/althing
 REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md log-fields:docs/reference/log-fields.md \
+              api:docs/reference/api.md openapi:docs/reference/openapi.json \
               queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
 
 # nextest runs the tests of all programs side by side (.config/nextest.toml), but no examples in comments. NEXTEST= does without it.

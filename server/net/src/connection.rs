@@ -137,11 +137,12 @@ impl Connection {
         let (mut socket, tls) = match listener {
             Listener::C2s
             | Listener::Web
+            | Listener::Api
             | Listener::Component
             | Listener::Server
             | Listener::Acme
             | Listener::Proxy65 => (Socket::Plain(tcp), None),
-            Listener::C2sTls | Listener::WebTls | Listener::ComponentTls | Listener::ServerTls => {
+            Listener::C2sTls | Listener::WebTls | Listener::ApiTls | Listener::ComponentTls | Listener::ServerTls => {
                 let accepted = login::accept_tls(&node, tcp, listener, time_limit);
                 let (stream, info) = BurstThrottle::here(&node.metrics.turns).each(accepted).await?;
                 (Socket::Tls(stream), Some(info))
@@ -149,10 +150,11 @@ impl Connection {
         };
         let (mut peer, mut first, mut by_address) = (source.ip(), Vec::new(), None);
         let transport = match (listener, tls) {
-            (Listener::Web | Listener::WebTls, tls) => {
+            (Listener::Web | Listener::WebTls | Listener::Api | Listener::ApiTls, tls) => {
                 let accepted = Accepted {
                     peer,
-                    proxied: listener == Listener::Web && config.web.trusts(peer),
+                    proxied: matches!(listener, Listener::Web | Listener::Api) && config.web.trusts(peer),
+                    is_api: matches!(listener, Listener::Api | Listener::ApiTls),
                     is_tls: tls.is_some(),
                     is_http2: socket.is_http2(),
                     elapsed: began.elapsed(),

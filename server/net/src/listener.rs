@@ -19,7 +19,7 @@ use althing_cluster::descriptors::Connection;
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 
-use super::{acme, component, connection, proxy_protocol, proxy65, servers};
+use super::{acme, component, connection, proxy_protocol, proxy65, servers, web};
 
 /// Delay after a failed accept. If the file descriptors have run out, retrying at once does not help.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -117,7 +117,7 @@ fn has_proxy_header(config: &Config, peer: IpAddr, kind: Listener) -> bool {
         | Listener::ServerTls
         | Listener::Proxy65
         | Listener::Acme => config.listen.expects_proxy_header(peer),
-        Listener::Component | Listener::ComponentTls => false,
+        Listener::Component | Listener::ComponentTls | Listener::Api | Listener::ApiTls => false,
     }
 }
 
@@ -157,6 +157,11 @@ fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, R
         Listener::Component | Listener::ComponentTls => {
             let most = config.components.connections;
             return node.components().connections.admit(peer, most, most);
+        }
+        Listener::Api | Listener::ApiTls => {
+            let most = config.api.connections;
+            let is_proxy = kind == Listener::Api && config.web.trusts(peer);
+            return node.state::<web::ApiConnections>().0.admit(peer, most, if is_proxy { most } else { most / 2 });
         }
     };
     match has_proxy_header(&config, peer, kind) {
@@ -231,7 +236,12 @@ fn hand_over(
             let node = Arc::clone(&carried.node);
             // Boxed, so that it uses no memory before its turn.
             match kind {
-                Listener::C2s | Listener::C2sTls | Listener::Web | Listener::WebTls => {
+                Listener::C2s
+                | Listener::C2sTls
+                | Listener::Web
+                | Listener::WebTls
+                | Listener::Api
+                | Listener::ApiTls => {
                     Box::pin(connection::serve(node, tcp, peer, kind)).await;
                 }
                 Listener::Component | Listener::ComponentTls => {

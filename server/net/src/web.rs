@@ -19,6 +19,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::CONTENT_LENGTH;
 use hyper::rt::Executor;
@@ -31,7 +33,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
 use althing_base::metrics::{Rejection, WebAnswer};
-use althing_base::runtime::connections::ByAddress;
+use althing_base::runtime::connections::{ByAddress, Connections};
 use althing_base::runtime::web_body;
 use althing_base::runtime::web_body::{CONNECTION_SEND_BYTES, SMALL_PIECE_BYTES, SendBudget, WebBody};
 use althing_engine::core::context::NodeContext;
@@ -55,11 +57,23 @@ const MAX_STREAMS: u32 = 32;
 /// Maximum number of bytes that an HTTP/2 connection has received and not processed.
 const MAX_RECEIVED: u32 = 256 * 1024;
 
+/// The state by which a node answers a request to the API, from a client with this address.
+pub struct ApiHandler(pub fn(Arc<NodeContext>, IpAddr, Request<Incoming>) -> ApiAnswer);
+
+/// The answer of an [`ApiHandler`].
+pub type ApiAnswer = LocalBoxFuture<'static, Response<Bytes>>;
+
+/// Counts the connections to the API. They do not take the place of clients, nor clients theirs.
+#[derive(Default)]
+pub(super) struct ApiConnections(pub(super) Arc<Connections>);
+
 /// What the HTTP server has to know about an accepted connection.
 pub(super) struct Accepted {
     pub(super) peer: IpAddr,
     /// Whether the peer is a trusted proxy.
     pub(super) proxied: bool,
+    /// Whether the port is that of the API, which serves nothing else.
+    pub(super) is_api: bool,
     /// Whether the socket has TLS.
     pub(super) is_tls: bool,
     /// Whether TLS has negotiated HTTP/2.
@@ -215,6 +229,11 @@ impl Exchange {
         let client = request::client(&self.node.config(), request.headers(), peer, proxied);
         let is_head = request.method() == Method::HEAD;
         let response = match request.uri().path().split('/').nth(1) {
+            _ if self.accepted.is_api => {
+                let _held = self.progress.hold();
+                let answer = self.node.state::<ApiHandler>().0;
+                answer(Arc::clone(&self.node), client.address, request).await.map(web_body::whole)
+            }
             _ if self.node.is_banned(client.address) => {
                 self.node.metrics.connection_rejected(Rejection::Banned);
                 self.finish(Answer::forbidden(), client)

@@ -3,12 +3,14 @@
 pub mod acme;
 pub mod admin;
 mod admins;
+pub mod api;
 pub mod backup;
 pub mod cluster;
 pub mod database;
 pub mod drain;
 pub mod identity;
 pub mod missing_keys;
+pub mod operations;
 mod parts;
 mod recovery;
 mod rejoin;
@@ -54,6 +56,7 @@ use admin::{AdminBackend, AdminSocket, Health, NodeAdmin, status};
 use database::Database;
 use drain::{Drain, DrainStage};
 use identity::Identity;
+use operations::Operations;
 use parts::{CoreServices, load_tls, warn_about_settings};
 pub use reload::{Reloader, Source};
 
@@ -63,6 +66,8 @@ const MAX_SECRET_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 /// One running node.
 pub struct Node {
     context: Arc<NodeContext>,
+    /// The API and ad-hoc commands find them for as long as the node exists.
+    _operations: Arc<Operations>,
     health: Arc<Health>,
     /// Answers probes until the last session has ended.
     http: ProbeServer,
@@ -206,6 +211,13 @@ impl Node {
         }
         tasks.push(actix_rt::spawn(bans::follow(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(last_logins::run(Arc::clone(&context))));
+        let drain = Drain::default();
+        let members = Members {
+            cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)),
+            database: database.clone(),
+            drain: drain.clone(),
+        };
+        let operations = operations_of(&context, members).publish();
         let mut listeners = Vec::new();
         let for_servers = |addresses: &[SocketAddr]| {
             if config.federation.enabled { addresses.to_vec() } else { Vec::new() }
@@ -217,6 +229,8 @@ impl Node {
             (Listener::C2sTls, "listen.c2s_tls", &listen.c2s_tls),
             (Listener::Web, "listen.web", &listen.web),
             (Listener::WebTls, "listen.web_tls", &listen.web_tls),
+            (Listener::Api, "listen.api", &listen.api),
+            (Listener::ApiTls, "listen.api_tls", &listen.api_tls),
             (Listener::Component, "components.listen", &context.config().components.listen),
             (Listener::ComponentTls, "components.listen_tls", &context.config().components.listen_tls),
             (Listener::Server, "federation.listen", &for_servers(&config.federation.listen)),
@@ -263,14 +277,8 @@ impl Node {
         let reloader = source
             .map(|source| Reloader::new(Arc::clone(&context), Arc::clone(&health), source))
             .map(Arc::new);
-        let drain = Drain::default();
-        let members = Members {
-            cluster: part.as_ref().map(|part| Arc::clone(&part.cluster)),
-            database: database.clone(),
-            drain: drain.clone(),
-        };
         let admin_tls = part.as_ref().map(|part| part.certificate.admin.clone());
-        let admin = open_admin(&context, members, reloader.clone(), admin_tls)?;
+        let admin = open_admin(&operations, reloader.clone(), admin_tls)?;
         health.set_started();
         health.set_listening(true);
         if part.is_none() && database.is_none() {
@@ -279,6 +287,7 @@ impl Node {
         drop(config);
         Ok(Node {
             context,
+            _operations: operations,
             health,
             http,
             admin,
@@ -433,16 +442,7 @@ fn log_serving(context: &NodeContext) {
     info!(node = %config.node.name, domains = ?config.xmpp.domains, "node serves");
 }
 
-/// Opens the admin socket and the admin port. A node without a data directory has neither.
-fn open_admin(
-    context: &Arc<NodeContext>,
-    members: Members,
-    reloader: Option<Arc<Reloader>>,
-    tls: Option<cluster::AdminTls>,
-) -> anyhow::Result<Option<AdminListeners>> {
-    if context.config().storage.backend == Backend::Memory {
-        return Ok(None);
-    }
+fn operations_of(context: &Arc<NodeContext>, members: Members) -> Operations {
     let status = match &members.cluster {
         Some(cluster) => cluster::source(cluster, &context.config().node.name),
         None => status::single(context),
@@ -451,7 +451,20 @@ fn open_admin(
         Some(database) => status::with_database(status, database),
         None => status,
     };
-    let backend = NodeAdmin::new(Arc::clone(context), status, reloader).with_members(members);
+    Operations { node: Arc::clone(context), status, members }
+}
+
+/// Opens the admin socket and the admin port. A node without a data directory has neither.
+fn open_admin(
+    operations: &Operations,
+    reloader: Option<Arc<Reloader>>,
+    tls: Option<cluster::AdminTls>,
+) -> anyhow::Result<Option<AdminListeners>> {
+    let Operations { node: context, status, members } = operations.clone();
+    if context.config().storage.backend == Backend::Memory {
+        return Ok(None);
+    }
+    let backend = NodeAdmin::new(Arc::clone(&context), status, reloader).with_members(members);
     let (backend, config): (Arc<dyn AdminBackend>, _) = (Arc::new(backend), context.config());
     let socket = AdminSocket::open(&config.node.data_dir, Arc::clone(&backend))?;
     let port = tls.map(|tls| AdminPort::open(&config.listen.admin, tls, backend, context.metrics.clone()));

@@ -24,6 +24,7 @@ use super::backup::making::CurrentBackup;
 use super::cluster::ClusterPart;
 use super::database::{Database, ensure_unused};
 use super::identity::ensure_alone;
+use super::operations::CurrentOperations;
 use super::tasks::NodeExecutor;
 
 /// The parts that differ between a single server and a member of a cluster.
@@ -163,5 +164,7 @@ pub(super) fn publish_certificate(tls: &TlsContext, metrics: &NodeMetrics, healt
 pub(super) fn add_state(context: &mut NodeContext) -> anyhow::Result<()> {
     althing_net::add_state(context)?;
     context.add_state(CurrentBackup::default());
+    context.add_state(CurrentOperations::default());
+    super::api::add_state(context);
     Ok(())
 }

@@ -156,7 +156,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     (
         "by",
         "text",
-        "Who has made a request: the user of the system at the admin socket, the IP address at the admin port, or the JID that runs an ad-hoc command.",
+        "Who has made a request: the user of the system at the admin socket, the IP address at the admin port, the name of an API key, or the JID that runs an ad-hoc command.",
     ),
     ("bytes", "number", "Size of the stanza that is written, or of the part of a snapshot that is done."),
     ("change", "text", "Change of the members of a Raft group, or of a room."),
@@ -180,6 +180,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("incarnation", "number", "Number that grows each time the node starts or loses its lease."),
     ("invitation", "text", "Id of an invitation, as in `althing invite list`. It does not reveal the link."),
     ("jid", "JID", "Full JID of the session or component, or bare JID of the account."),
+    ("key", "text", "Name of an API key."),
     ("kind", "text", "`message`, `presence` or `iq`."),
     (
         "lane",

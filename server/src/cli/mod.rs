@@ -3,6 +3,8 @@
 mod account_access;
 mod accounts;
 mod announce;
+mod api_key;
+mod api_reference;
 mod backup;
 mod ban;
 mod cert;
@@ -85,6 +87,9 @@ enum Command {
     /// Refuse clients by their IP address, on all nodes
     #[command(subcommand)]
     Ban(ban::BanCommand),
+    /// Create, list and revoke the keys of the HTTP API
+    #[command(subcommand)]
+    ApiKey(api_key::ApiKeyCommand),
     /// Show the cluster or change its members, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -226,6 +231,7 @@ impl Cli {
             Command::Invite(args) => invite::invite(args)?,
             Command::Group(command) => group::group(command)?,
             Command::Ban(command) => ban::ban(command)?,
+            Command::ApiKey(command) => api_key::api_key(command)?,
             Command::Cluster(command) => return cluster::cluster(&command),
             Command::Database(command) => database::database(&command)?,
             Command::Drain(args) => cluster::drain(&args)?,

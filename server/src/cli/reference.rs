@@ -7,9 +7,10 @@ use clap::ValueEnum;
 use althing_base::config::reference;
 use althing_base::metrics;
 use althing_modules::REGISTRY;
+use althing_node::api::openapi;
 use althing_node::telemetry;
 
-use super::queues;
+use super::{api_reference, queues};
 
 /// A reference page.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -28,6 +29,10 @@ pub(super) enum Reference {
     Xeps,
     /// Queues with bounds and policies, as Markdown
     Queues,
+    /// The operations of the HTTP API, as Markdown
+    Api,
+    /// The same in OpenAPI 3.1
+    Openapi,
 }
 
 impl Reference {
@@ -43,6 +48,8 @@ impl Reference {
             Reference::LogFields => telemetry::markdown(),
             Reference::Xeps => specifications(),
             Reference::Queues => queues::markdown(),
+            Reference::Api => api_reference::markdown(),
+            Reference::Openapi => openapi::text().to_owned(),
         }
     }
 }

@@ -11,8 +11,10 @@ pub(crate) mod accounts;
 pub(crate) mod acme;
 pub(crate) mod activity;
 pub(crate) mod announcements;
+pub(crate) mod api_keys;
 pub(crate) mod archive;
 pub(crate) mod bans;
+pub(crate) mod conversations;
 pub(crate) mod documents;
 pub(crate) mod groups;
 pub(crate) mod imports;
@@ -228,6 +230,8 @@ concerns! {
     bans since 4 { 330 PutBan, 331 RemoveBan } { 330 ListBans }
     activity since 4 { 335 NoteLogins } { 335 SummarizeAccounts }
     push since 5 { 400 SettlePushes, 401 OweRoomPush } { 400 GetPushLedger, 401 ListPushMarks }
+    api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse } { 420 GetApiKey, 421 ListApiKeys }
+    conversations since 5 {} { 425 ListConversations, 426 CountUnread }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -26,6 +26,10 @@ section! {
         /// The same without TLS, on loopback addresses or behind a proxy of `web.trusted_proxies` that terminates TLS. May
         /// be empty.
         web: Vec<SocketAddr> = Vec::new();
+        /// The HTTP API for applications over TLS, with the certificate for clients; usually port 5286. See `[api]`. May be empty.
+        api_tls: Vec<SocketAddr> = Vec::new();
+        /// The same without TLS, on loopback addresses unless `api.allow_plaintext` is true; usually port 5285. May be empty.
+        api: Vec<SocketAddr> = Vec::new();
         /// Addresses or networks (`10.0.0.0/8`) of load balancers that use the PROXY protocol, version 1 or 2. Their
         /// connections to `c2s`, `c2s_tls`, `web`, `web_tls` and the ports of `[federation]`, `[acme]` and `[proxy65]` must begin with its header, which
         /// has the client's address. Everybody in these networks can claim any address.

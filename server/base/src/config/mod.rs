@@ -7,6 +7,7 @@
 mod access;
 mod account_sources;
 mod acme;
+mod api;
 mod change;
 mod cluster;
 mod components;
@@ -43,6 +44,7 @@ use serde::{Deserialize, Serialize};
 pub use access::{Auth, MECHANISMS, Registration, Search};
 pub use account_sources::{HttpSource, JwtSource, LdapSource, Sources};
 pub use acme::{Acme, dns_name};
+pub use api::Api;
 pub use change::{Change, needs_restart};
 pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
@@ -90,6 +92,8 @@ pub struct Config {
     pub acme: Acme,
     /// Section `[web]`.
     pub web: Web,
+    /// Section `[api]`.
+    pub api: Api,
     /// Section `[upload]`.
     pub upload: Upload,
     /// Section `[proxy65]`.
@@ -162,6 +166,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Tls>(),
     info::<Acme>(),
     info::<Web>(),
+    info::<Api>(),
     info::<Upload>(),
     info::<Proxy65>(),
     info::<Cluster>(),

@@ -58,6 +58,7 @@ impl Config {
         self.check_auth(&mut found);
         self.check_sources(&mut found);
         self.check_web(&mut found);
+        self.check_api(&mut found);
         super::network::check("listen.proxy_protocol", &self.listen.proxy_protocol, &mut found);
         self.check_upload(&mut found);
         self.check_proxy65(&mut found);
@@ -168,6 +169,8 @@ impl Config {
             Some("listen.c2s_tls has an address")
         } else if !listen.web_tls.is_empty() {
             Some("listen.web_tls has an address")
+        } else if !listen.api_tls.is_empty() {
+            Some("listen.api_tls has an address")
         } else if !listen.c2s.is_empty() && !self.auth.allow_plaintext {
             Some("listen.c2s has an address and auth.allow_plaintext is off")
         } else if self.federation.enabled {

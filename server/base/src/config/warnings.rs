@@ -73,7 +73,7 @@ impl Config {
                     .extend(is_set.then(|| finding(key, what, "an address in listen.web_tls or listen.web")));
             }
         }
-        if listen.web.is_empty() && !web.trusted_proxies.is_empty() {
+        if listen.web.is_empty() && listen.api.is_empty() && !web.trusted_proxies.is_empty() {
             let what = "applies to listen.web only, which has no address";
             found.push(finding("web.trusted_proxies", what, "an address in listen.web for the proxy"));
         }

@@ -49,6 +49,10 @@ labels! {
         Web = "web",
         /// `listen.web_tls`: the same over TLS.
         WebTls = "web_tls",
+        /// `listen.api`: the HTTP API.
+        Api = "api",
+        /// `listen.api_tls`: the same over TLS.
+        ApiTls = "api_tls",
         /// `components.listen`: external components (XEP-0114).
         Component = "component",
         /// `components.listen_tls`: external components over direct TLS.

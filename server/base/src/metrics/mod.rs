@@ -10,6 +10,7 @@ mod files;
 mod incoming;
 mod labels;
 mod module;
+mod operations;
 mod proxy65;
 mod rooms;
 mod servers;
@@ -45,6 +46,7 @@ pub use labels::{
 use labels::{CounterMatrix, Counters, Gauges, Label, Name};
 use module::Modules;
 pub use module::{ModuleMetrics, ModuleNumbers, SAMPLED};
+pub use operations::OperationMetrics;
 pub use proxy65::ProxyMetrics;
 pub use rooms::RoomMetrics;
 pub use servers::ServerMetrics;
@@ -102,6 +104,8 @@ pub struct NodeMetrics {
     pub acme: AcmeMetrics,
     /// Metrics of sources of accounts.
     pub sources: SourceMetrics,
+    /// Operations of the API, the command line and ad-hoc commands.
+    pub operations: OperationMetrics,
     /// Metrics of chat rooms.
     pub rooms: RoomMetrics,
     /// Metrics of streams to and from other servers.
@@ -192,6 +196,7 @@ impl NodeMetrics {
             logins_slowed: make.by_label("althing_logins_slowed_total")?,
             acme: AcmeMetrics::new(&make)?,
             sources: SourceMetrics::new(&make)?,
+            operations: OperationMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
             servers: ServerMetrics::new(&make)?,
             incoming: IncomingMetrics::new(&make)?,

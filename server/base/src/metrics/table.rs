@@ -91,6 +91,12 @@ pub const METRICS: &[Metric] = &[
         "Connections that were closed immediately, because a limit was reached, a PROXY header was missing or the address is banned.",
     ),
     counter("althing_web_requests_total", &["answer"], "Requests to `listen.web` and `listen.web_tls`."),
+    counter(
+        "althing_operations_total",
+        &["operation", "outcome"],
+        "Calls by the HTTP API, the command line and ad-hoc commands. The outcome is `ok` or the kind of the error.",
+    ),
+    histogram("althing_operation_duration_seconds", WAITING, &["operation"], "Time that these calls have taken."),
     gauge("althing_bosh_sessions", &[], "BOSH sessions that this node owns, also before their login."),
     counter(
         "althing_bosh_sessions_failed_total",

@@ -15,20 +15,20 @@ use althing_engine::auth::{
 };
 use althing_engine::core::context::NodeContext;
 use althing_modules::remove_account;
-use althing_modules::rooms::operator as rooms;
 use althing_modules::upload::{FileRestore, copy_restored, read_for_backup, test_slot};
 use althing_proto::jid::{BareJid, DomainPart, FullJid};
 use althing_storage::{ListAccounts, ListDisabled, MeasureAccount, PurgedSender, RestoreRows};
 
-use super::members::Members;
+use super::members::{self, Members};
 use super::protocol::{
-    Answer, CheckedSlot, DataUsage, Request, RouteReport, SESSIONS, SessionReport, USERS, UploadCheck,
+    Answer, CheckedSlot, DataUsage, Request, RouteReport, SESSIONS, SessionReport, UNKNOWN_REQUEST, USERS, UploadCheck,
 };
 use super::status::StatusSource;
-use super::{restore, sessions};
+use super::{restore, rooms, sessions, statistics};
 use crate::Reloader;
 use crate::backup::file::PIECE_BYTES;
 use crate::backup::source::BackupSources;
+use crate::operations::{self, Caller, Operations};
 use crate::telemetry::LogFilter;
 
 /// The size of a test file in bytes.
@@ -52,41 +52,16 @@ pub trait AdminBackend: Send + Sync {
 /// # Errors
 /// The address is not valid. The error says why.
 pub fn account_address(jid: &str, domains: &[String]) -> anyhow::Result<BareJid> {
-    let parsed = althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
-    if parsed.resource().is_some() {
-        bail!("\"{jid}\" has a resource; an account is user@domain");
-    }
-    let bare = parsed.into_bare();
-    if bare.node().is_none() {
-        bail!("\"{jid}\" names no user; an account is user@domain");
-    }
-    check_served(bare.domain().as_str(), domains)?;
-    Ok(bare)
-}
-
-fn check_served(domain: &str, domains: &[String]) -> anyhow::Result<()> {
-    let is_served = domains.iter().any(|served| served == domain);
-    ensure!(is_served, "{domain} is not a domain of this server; xmpp.domains has {}", domains.join(", "));
-    Ok(())
-}
-
-/// Parses and prepares a domain that must be one of `domains`.
-pub(crate) fn served_domain(domain: &str, domains: &[String]) -> anyhow::Result<DomainPart> {
-    let parsed =
-        althing_proto::jid::parse(domain).with_context(|| format!("\"{domain}\" is not a domain"))?;
-    ensure!(parsed.node().is_none() && parsed.resource().is_none(), "\"{domain}\" is not a domain");
-    check_served(parsed.domain().as_str(), domains)?;
-    Ok(parsed.domain().to_owned())
+    Ok(operations::parse_account(jid, domains)?)
 }
 
 /// The backend of a running node.
 pub struct NodeAdmin {
     context: Arc<NodeContext>,
-    status: StatusSource,
+    operations: Operations,
     reloader: Option<Arc<Reloader>>,
     backups: BackupSources,
     restored_file: FileRestore,
-    members: Members,
 }
 
 impl NodeAdmin {
@@ -94,39 +69,38 @@ impl NodeAdmin {
     #[must_use]
     pub fn new(context: Arc<NodeContext>, status: StatusSource, reloader: Option<Arc<Reloader>>) -> Self {
         NodeAdmin {
+            operations: Operations { node: Arc::clone(&context), status, members: Members::default() },
             context,
-            status,
             reloader,
             backups: BackupSources::default(),
             restored_file: FileRestore::default(),
-            members: Members::default(),
         }
     }
 
     /// Lets the backend change the members of the cluster, and drain the node.
     #[must_use]
     pub fn with_members(self, members: Members) -> Self {
-        NodeAdmin { members, ..self }
+        NodeAdmin { operations: Operations { members, ..self.operations }, ..self }
     }
 
     async fn perform(&self, request: Request) -> anyhow::Result<Answer> {
         Ok(match request {
-            Request::ClusterStatus => Answer::ClusterStatus(Box::new((self.status)())),
-            Request::RemoveMember { id } => self.members.remove(&id).await?,
-            Request::SetReplicas { replicas } => self.members.set_replicas(replicas).await?,
-            Request::Drain => self.members.drain(&self.context).await?,
-            Request::ClusterRecover { confirmed } => Box::pin(self.members.recover(confirmed)).await?,
+            Request::ClusterStatus => Answer::ClusterStatus(Box::new((self.operations.status)())),
+            Request::RemoveMember { id } => members::remove(&self.operations, id).await?,
+            Request::SetReplicas { replicas } => members::set_replicas(&self.operations, replicas).await?,
+            Request::Drain => members::drain(&self.operations).await?,
+            Request::ClusterRecover { confirmed } => Box::pin(self.operations.members.recover(confirmed)).await?,
             Request::ClusterInit => {
                 let single =
                     "this node runs as a single server: restart it with cluster.enabled = true first";
-                self.members.cluster.as_ref().context(single)?.init().await?;
+                self.operations.members.cluster.as_ref().context(single)?.init().await?;
                 tracing::info!("cluster founded by an operator");
                 Answer::Done { changed: true }
             }
             Request::DatabaseTakeOver { force } => {
-                self.members.database()?.take_over(&self.context, force).await?
+                self.operations.members.database()?.take_over(&self.context, force).await?
             }
-            Request::DatabaseCheck => Answer::Database(Box::new(self.members.database()?.report().await?)),
+            Request::DatabaseCheck => Answer::Database(Box::new(self.operations.members.database()?.report().await?)),
             Request::Reload => {
                 let reloader =
                     self.reloader.as_ref().context("nobody knows where the configuration came from")?;
@@ -209,7 +183,7 @@ impl NodeAdmin {
             Request::SessionList { user, domain, after } => {
                 sessions::list(
                     &self.context,
-                    &(self.status)(),
+                    &(self.operations.status)(),
                     sessions::SessionFilter { user, domain, after },
                 )
                 .await?
@@ -217,17 +191,9 @@ impl NodeAdmin {
             Request::SessionKick { jid, reason } => {
                 sessions::kick(&self.context, &jid, reason.as_deref()).await?
             }
-            Request::RoomList { after } => {
-                Answer::Rooms(rooms::list(&self.context, after).await.map_err(anyhow::Error::msg)?)
-            }
-            Request::RoomShow { room } => {
-                let details = rooms::inspect(&self.context, &room).await.map_err(anyhow::Error::msg)?;
-                Answer::Room(Box::new(details))
-            }
-            Request::RoomChange { room, change } => {
-                rooms::change(&self.context, &room, &change).await.map_err(anyhow::Error::msg)?;
-                Answer::Done { changed: true }
-            }
+            Request::RoomList { after } => rooms::list(&self.operations, after).await?,
+            Request::RoomShow { room } => rooms::show(&self.operations, room).await?,
+            Request::RoomChange { room, change } => rooms::change(&self.operations, room, change).await?,
             Request::UserUsage { jid } => {
                 let user = self.account(&jid)?;
                 let usage = self.context.storage.ask(MeasureAccount { user }).await?;
@@ -237,7 +203,7 @@ impl NodeAdmin {
                 sessions::announce(&self.context, &text, (user, domain)).await?
             }
             Request::Invitations { invitations } => {
-                let answer = Box::pin(super::invitations::perform(&self.context, invitations)).await?;
+                let answer = Box::pin(super::invitations::perform(&self.operations, invitations)).await?;
                 Answer::Invitations { invitations: Box::new(answer) }
             }
             Request::UserDetails { jids } => {
@@ -257,19 +223,19 @@ impl NodeAdmin {
                 Answer::RevokedDevices(revoked)
             }
             Request::Group { action } => {
-                Answer::Group { result: Box::pin(super::groups::answer(&self.context, action)).await? }
+                Answer::Group { result: Box::pin(super::groups::answer(&self.operations, action)).await? }
             }
             Request::Ban { action } => {
-                Answer::Ban { result: Box::pin(super::bans::answer(&self.context, action)).await? }
+                Answer::Ban { result: Box::pin(super::bans::answer(&self.operations, action)).await? }
             }
-            Request::Statistics => sessions::statistics(&self.context, &(self.status)()).await?,
-            Request::TopAccounts => sessions::top_accounts(&self.context, &(self.status)()).await?,
+            Request::Statistics => statistics::of_nodes(&self.operations).await?,
+            Request::TopAccounts => statistics::top_accounts(&self.operations).await?,
             Request::Certificates => Answer::Certificates(super::certificates::report(&self.context).await),
             Request::RenewCertificates { name } => {
                 Answer::Certificates(super::certificates::renew(&self.context, name.as_deref()).await?)
             }
             Request::Servers { domain } => {
-                Answer::Servers(Box::pin(super::servers::report(&self.context, domain.as_deref())).await?)
+                Answer::Servers(Box::pin(super::servers::report(&self.operations, domain)).await?)
             }
             Request::DomainCheck { domain, from, part } => {
                 let check = super::domain_check::run(&self.context, &domain, from.as_deref(), part);
@@ -290,6 +256,12 @@ impl NodeAdmin {
             }
             Request::Import { command } => Box::pin(super::moving::import(&self.context, &command)).await?,
             Request::StoreQuery { query } => super::moving::read(&self.context, &query).await?,
+            Request::Operation { name, input } => {
+                let entry = operations::entries().find(|entry| entry.spec.name == name);
+                let entry = entry.with_context(|| format!("{UNKNOWN_REQUEST}: {name}"))?;
+                let performed = (entry.perform)(&self.operations, &Caller::operator(), input.0).await?;
+                Answer::Operation { output: serde_json::from_slice(&performed.json)? }
+            }
             Request::LogFilter { filter } => {
                 let log = self.reloader.as_ref().context("the log is not this node's own")?.log();
                 if let Some(filter) = filter {
@@ -365,7 +337,7 @@ impl NodeAdmin {
     fn route(&self, jid: &str) -> anyhow::Result<RouteReport> {
         let parsed =
             althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
-        let (routes, status) = (&self.context.routes, (self.status)());
+        let (routes, status) = (&self.context.routes, (self.operations.status)());
         let mut found: Vec<SessionReport> = Vec::new();
         let mut total = 0;
         let mut see = |jid: &FullJid, route: &Route| {

@@ -5,12 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::line;
-use super::protocol::{ANSWER_BYTES, Answer, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
+use super::protocol::{ANSWER_BYTES, Answer, OperationInput, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
+use crate::operations::Operation;
 
 /// Timeout for an answer. It is longer than the node's own timeout for a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
@@ -56,6 +58,21 @@ impl AdminClient {
                 format!("the admin socket {} cannot be used; ask as the node's own user", path.display())
             }),
         }
+    }
+
+    /// Performs the operation `O`.
+    ///
+    /// # Errors
+    /// See [`ask`](Self::ask).
+    pub async fn run<O>(&mut self, input: serde_json::Value) -> anyhow::Result<O::Output>
+    where
+        O: Operation<Output: DeserializeOwned>,
+    {
+        let request = Request::Operation { name: O::SPEC.name.to_owned(), input: OperationInput(input) };
+        let Answer::Operation { output } = self.ask(&request).await? else {
+            bail!("the node answers something else than was asked")
+        };
+        serde_json::from_value(output).context("the node's answer is of another release")
     }
 
     /// Sends a request and waits for the answer.

@@ -18,10 +18,12 @@ pub mod probe;
 pub mod protocol;
 pub mod remote;
 pub mod restore;
+mod rooms;
 pub mod servers;
 pub mod sessions;
 pub mod setup;
 pub mod socket;
+mod statistics;
 pub mod status;
 pub mod users;
 

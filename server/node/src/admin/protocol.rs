@@ -363,6 +363,24 @@ pub enum Request {
         /// The new filter, as in `log.filter`.
         filter: Option<String>,
     },
+    /// Performs any [operation](crate::operations): [`Answer::Operation`]. New commands need no other kind.
+    #[serde(rename = "operation.1")]
+    Operation {
+        /// Its name.
+        name: String,
+        /// Its input.
+        input: OperationInput,
+    },
+}
+
+/// The input of an operation. It is never shown, because it can have a password.
+#[derive(Serialize, Deserialize)]
+pub struct OperationInput(pub serde_json::Value);
+
+impl std::fmt::Debug for OperationInput {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OperationInput")
+    }
 }
 
 /// An answer of a node.
@@ -546,6 +564,12 @@ pub enum Answer {
     LogFilter {
         /// The filter that applies now.
         filter: String,
+    },
+    /// To [`Request::Operation`].
+    #[serde(rename = "operation.1")]
+    Operation {
+        /// Its output.
+        output: serde_json::Value,
     },
     /// The change is durable, or no change was necessary.
     #[serde(rename = "done.1")]

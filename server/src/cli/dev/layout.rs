@@ -155,6 +155,7 @@ fn configuration(
                 ("c2s", Value::Array(vec![address(5222)?])),
                 ("c2s_tls", Value::Array(vec![address(5223)?])),
                 ("http", address(5280)?),
+                ("api", Value::Array(vec![address(5285)?])),
                 ("web_tls", Value::Array(vec![address(5281)?])),
                 ("web", Value::Array(if args.plaintext { vec![address(5282)?] } else { Vec::new() })),
             ]),

@@ -96,7 +96,7 @@ pub(super) fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
 fn check_ports(node: &NodeFiles) -> anyhow::Result<()> {
     let (listen, cluster) = (&node.config.listen, &node.config.cluster);
     let links = cluster.enabled.then_some(&cluster.listen);
-    let web = listen.web.iter().chain(&listen.web_tls).chain(&node.config.components.listen);
+    let web = listen.web.iter().chain(&listen.web_tls).chain(&listen.api).chain(&node.config.components.listen);
     let federation = &node.config.federation;
     let servers = federation.listen.iter().chain(&federation.listen_tls).filter(|_| federation.enabled);
     let web = web.chain(servers);
@@ -275,6 +275,9 @@ fn introduce(args: &DevArgs, nodes: &[NodeFiles]) -> anyhow::Result<()> {
         if federation.enabled {
             let (starttls, direct) = (list(&federation.listen), list(&federation.listen_tls));
             print_line(format_args!("  servers  {starttls} (STARTTLS), {direct} (direct TLS)"))?;
+        }
+        for address in &listen.api {
+            print_line(format_args!("  API      http://{address}/v1/openapi.json"))?;
         }
         print_line(format_args!("  metrics  http://{}/metrics", listen.http))?;
         print_line(format_args!("  health   http://{}/readyz?verbose", listen.http))?;

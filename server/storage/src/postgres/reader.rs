@@ -50,6 +50,7 @@ fn is_shallow(query: &Query) -> bool {
         Query::Together(together) => together.queries.iter().all(is_shallow),
         Query::CheckPeer(_)
         | Query::GetAccount(_)
+        | Query::GetApiKey(_)
         | Query::GetArchivePreferences(_)
         | Query::GetConfiguredNode(_)
         | Query::GetInboxSummary(_)

@@ -1,0 +1,32 @@
+//! Section `[api]`: the HTTP API at `listen.api` and `listen.api_tls`.
+
+use super::Config;
+use super::section::section;
+use super::validate::{Finding, finding};
+
+section! {
+    /// The HTTP API for applications, at `listen.api` and `listen.api_tls`. The limits apply to each node.
+    Api = "api" {
+        /// Whether `listen.api` may have addresses other than loopback. Keys and messages then cross the network without
+        /// encryption, so set this only behind a proxy with TLS, or in a network that you trust.
+        allow_plaintext: bool = false;
+        /// Maximum number of connections. One IP address other than loopback can have half of them.
+        connections: usize = 1_024, in 2..=1000000;
+        /// Requests that one key can make in a second. Further ones wait, and get the status 429 if that would take more
+        /// than a second. 0: no limit.
+        requests_per_second: u32 = 2_000, in 0..=1000000;
+    }
+}
+
+impl Config {
+    pub(super) fn check_api(&self, found: &mut Vec<Finding>) {
+        let is_exposed = |address: &&std::net::SocketAddr| !address.ip().is_loopback();
+        for address in self.listen.api.iter().filter(is_exposed).filter(|_| !self.api.allow_plaintext) {
+            found.push(finding(
+                "listen.api",
+                format!("{address} can be reached by others, without TLS"),
+                "loopback addresses; use listen.api_tls for others, or set api.allow_plaintext = true",
+            ));
+        }
+    }
+}

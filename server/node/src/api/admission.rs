@@ -1,0 +1,232 @@
+//! Checks the key of a request, and limits the requests of each key.
+//!
+//! Each request reads its key from the store, so a revoked key is refused on all nodes at once. The limits of a key that this
+//! node has seen apply before that read.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use parking_lot::Mutex;
+use subtle::ConstantTimeEq as _;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info};
+
+use althing_base::runtime::rate_limit::RateLimit;
+use althing_engine::core::context::NodeContext;
+use althing_storage::{ApiKey, GetApiKey, MAX_API_KEYS, NoteApiKeyUse};
+
+use crate::operations::keys::scopes_of;
+use crate::operations::keys::secret::Fingerprint;
+use crate::operations::{Caller, Error, ErrorKind, Role, Scope};
+
+/// The permits of each key. See [`Cost`].
+const PERMITS: usize = 64;
+/// How long a request waits for its permits.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A key can make the requests of this time at once. Further ones wait, for as long at most.
+const RATE_WINDOW: Duration = Duration::from_secs(1);
+/// How many keys that this node does not know an address can try at once, and in an hour, without a delay.
+const STRANGE_KEYS_BURST: u32 = 20;
+const STRANGE_KEYS_PER_HOUR: u32 = 3_600;
+const STRANGE_KEY_DELAY: Duration = Duration::from_millis(500);
+/// How often the use of a key is stored.
+const USE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How many permits a request takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cost {
+    /// Messages share commits, and take turns with those of clients.
+    Message = 1,
+    /// Other work waits in the same queues as logins: for the hash of a password, or for a reader of the store.
+    Other = 8,
+}
+
+impl Cost {
+    pub(super) fn of(scope: Scope) -> Self {
+        if scope == Scope::MessagesSend { Cost::Message } else { Cost::Other }
+    }
+}
+
+/// A request with a valid key.
+pub(super) struct Admitted {
+    pub(super) caller: Caller,
+    /// The name of the key.
+    pub(super) name: String,
+    pub(super) permits: OwnedSemaphorePermit,
+}
+
+/// The keys that were valid when this node saw them last, and the addresses that have tried others.
+pub(super) struct Keys {
+    /// By hash, so the time of a lookup tells nothing about a secret.
+    known: Mutex<HashMap<[u8; 32], Arc<Usage>>>,
+    strangers: Mutex<RateLimit>,
+}
+
+impl Default for Keys {
+    fn default() -> Self {
+        let strangers = RateLimit::new(STRANGE_KEYS_BURST, STRANGE_KEYS_PER_HOUR);
+        Keys { known: Mutex::default(), strangers: Mutex::new(strangers) }
+    }
+}
+
+impl Keys {
+    fn remember(&self, hash: [u8; 32]) -> Arc<Usage> {
+        let mut known = self.known.lock();
+        // Revoked keys that nobody uses again would stay for ever.
+        if known.len() >= 2 * MAX_API_KEYS {
+            known.clear();
+        }
+        Arc::clone(known.entry(hash).or_insert_with(|| Arc::new(Usage::new())))
+    }
+}
+
+/// The requests of one key on this node.
+struct Usage {
+    permits: Arc<Semaphore>,
+    /// When the admitted requests would be over at the permitted rate.
+    due: Mutex<Instant>,
+    /// When this node has begun to store a use.
+    noted: Mutex<Option<Instant>>,
+}
+
+impl Usage {
+    fn new() -> Self {
+        let permits = Arc::new(Semaphore::new(PERMITS));
+        Usage { permits, due: Mutex::new(Instant::now()), noted: Mutex::default() }
+    }
+
+    async fn take_turn(&self, per_second: u32, cost: Cost) -> Result<OwnedSemaphorePermit, Error> {
+        let delay = delay_for_rate(&mut self.due.lock(), Instant::now(), per_second);
+        let Some(delay) = delay else {
+            // A client that repeats its request at once would keep a core busy.
+            sleep(RATE_WINDOW).await;
+            let detail = format!("api.requests_per_second permits {per_second} requests of a key on each node");
+            return Err(Error::new(ErrorKind::TooManyRequests, detail));
+        };
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+        match timeout(PERMIT_TIMEOUT, Arc::clone(&self.permits).acquire_many_owned(cost as u32)).await {
+            Ok(Ok(permits)) => Ok(permits),
+            _ => Err(Error::new(ErrorKind::TooManyRequests, "earlier requests of this key are not done yet")),
+        }
+    }
+
+    fn note(&self, node: &Arc<NodeContext>, key: &ApiKey) {
+        let at = node.now();
+        if key.last_used.is_some_and(|last| at.since(last) < USE_INTERVAL) {
+            return;
+        }
+        let mut noted = self.noted.lock();
+        if noted.is_none_or(|noted| noted.elapsed() >= USE_INTERVAL) {
+            *noted = Some(Instant::now());
+            let (node, id) = (Arc::clone(node), key.id);
+            tokio::spawn(async move {
+                if let Err(error) = node.storage.run(NoteApiKeyUse { id, at }).await {
+                    tracing::warn!(%error, "the use of an API key is not stored");
+                }
+            });
+        }
+    }
+}
+
+/// PURE: counts a request, and returns how long it waits. `None` if it is refused.
+fn delay_for_rate(due: &mut Instant, now: Instant, per_second: u32) -> Option<Duration> {
+    let Some(interval) = Duration::from_secs(1).checked_div(per_second) else { return Some(Duration::ZERO) };
+    let next = (*due).max(now) + interval;
+    let delay = (next - now).saturating_sub(RATE_WINDOW);
+    if delay > RATE_WINDOW {
+        return None;
+    }
+    *due = next;
+    Some(delay)
+}
+
+/// The key in the header `Authorization` (RFC 6750 §2.1).
+pub(super) fn bearer(headers: &HeaderMap) -> Result<&str, Error> {
+    let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    match value.and_then(|value| value.split_once(' ')) {
+        Some((scheme, key)) if scheme.eq_ignore_ascii_case("Bearer") => Ok(key.trim()),
+        _ => Err(Error::new(
+            ErrorKind::Unauthorized,
+            "send the header \"Authorization: Bearer KEY\", with a key of `althing api-key create`",
+        )),
+    }
+}
+
+/// Checks the key of a request from `client`, and waits for its turn.
+pub(super) async fn admit(
+    node: &Arc<NodeContext>,
+    client: IpAddr,
+    text: &str,
+    cost: Cost,
+) -> Result<Admitted, Error> {
+    let (keys, fingerprint) = (node.state::<Keys>(), Fingerprint::parse(text));
+    let per_second = node.config().api.requests_per_second;
+    let known = fingerprint.and_then(|fingerprint| keys.known.lock().get(&fingerprint.hash).cloned());
+    let is_delayed = known.is_none() && !keys.strangers.lock().admit(client, node.now());
+    if is_delayed {
+        sleep(STRANGE_KEY_DELAY).await;
+    }
+    let permits = match &known {
+        Some(usage) => Some(usage.take_turn(per_second, cost).await?),
+        None => None,
+    };
+    let key = match read_valid(node, fingerprint).await? {
+        Ok(key) => key,
+        Err(reason) => {
+            if let Some(fingerprint) = fingerprint {
+                keys.known.lock().remove(&fingerprint.hash);
+            }
+            match is_delayed {
+                true => debug!(peer = %client, reason, "API key refused"),
+                false => info!(peer = %client, reason, "API key refused"),
+            }
+            return Err(Error::new(ErrorKind::Unauthorized, reason));
+        }
+    };
+    let usage = known.unwrap_or_else(|| keys.remember(key.hash));
+    let permits = match permits {
+        Some(permits) => permits,
+        None => usage.take_turn(per_second, cost).await?,
+    };
+    usage.note(node, &key);
+    let caller = Caller { role: Role::Key { id: key.id }, scopes: scopes_of(&key), domains: key.domains };
+    Ok(Admitted { caller, name: key.name, permits })
+}
+
+/// The key, or why it is not valid.
+async fn read_valid(
+    node: &NodeContext,
+    fingerprint: Option<Fingerprint>,
+) -> Result<Result<ApiKey, &'static str>, Error> {
+    const WRONG: &str = "the key is wrong or revoked";
+    let Some(Fingerprint { id, hash }) = fingerprint else { return Ok(Err(WRONG)) };
+    // Nothing was done yet, whatever the store says.
+    let key = node.storage.ask(GetApiKey { id }).await.map_err(Error::unavailable)?;
+    Ok(match key.filter(|key| key.hash.ct_eq(&hash).into()) {
+        None => Err(WRONG),
+        Some(key) if key.expires.is_some_and(|expires| expires <= node.now()) => Err("the key has expired"),
+        Some(key) => Ok(key),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_above_the_rate_wait_and_then_are_refused() {
+        let now = Instant::now();
+        let mut due = now;
+        let delays = [(); 5].map(|()| delay_for_rate(&mut due, now, 2).map(|delay| delay.as_millis()));
+        assert_eq!(delays, [Some(0), Some(0), Some(500), Some(1_000), None]);
+        assert_eq!(delay_for_rate(&mut due, now + 2 * RATE_WINDOW, 2), Some(Duration::ZERO));
+        assert_eq!(delay_for_rate(&mut due, now, 0), Some(Duration::ZERO));
+    }
+}

@@ -1,0 +1,90 @@
+//! One call of an operation: the node, the caller, and the addresses on which the caller may act.
+
+use std::sync::Arc;
+
+use althing_engine::core::context::NodeContext;
+use althing_proto::jid::{BareJid, DomainPart, Jid};
+
+use super::{Caller, Error, Method, Operations, Scope, parse_account, parse_address, parse_domain};
+
+/// One call of an operation.
+pub struct Call<'a> {
+    /// The node.
+    pub node: &'a Arc<NodeContext>,
+    /// The cluster and its status.
+    pub operations: &'a Operations,
+    /// Who calls.
+    pub caller: &'a Caller,
+    pub(super) method: Method,
+}
+
+impl Call<'_> {
+    /// Parses the address of an account that the operation reads, changes or acts as. The account need not exist.
+    ///
+    /// # Errors
+    /// It is not such an address, or the caller may not act on it.
+    pub fn account(&self, text: &str) -> Result<BareJid, Error> {
+        self.need_domain_of(text)?;
+        let user = parse_account(text, &self.node.config().xmpp.domains)?;
+        self.need_account(&user)?;
+        Ok(user)
+    }
+
+    /// Checks that the caller may act on an account of this server that the operation has found by other means.
+    ///
+    /// # Errors
+    /// It may not.
+    pub fn need_account(&self, user: &BareJid) -> Result<(), Error> {
+        self.caller.need_domain(user.domain().as_str())?;
+        // Whoever controls the address of an administrator can do everything by ad-hoc commands.
+        if self.method != Method::Get && self.node.is_admin(&Jid::from(user.clone())) {
+            let explain = |error: Error| Error::new(error.kind, format!("{user} is in xmpp.admins: {error}"));
+            self.caller.need(Scope::All).map_err(explain)?;
+        }
+        Ok(())
+    }
+
+    /// Parses one of `xmpp.domains`.
+    ///
+    /// # Errors
+    /// It is not one of them, or the caller may not act on it.
+    pub fn domain(&self, text: &str) -> Result<DomainPart, Error> {
+        self.need_domain_of(text)?;
+        parse_domain(text, &self.node.config().xmpp.domains)
+    }
+
+    /// The domains that a list covers, in the order of `xmpp.domains`: the one that is asked for, or all of the caller.
+    ///
+    /// # Errors
+    /// As [`domain`](Self::domain).
+    pub fn domains(&self, only: Option<&str>) -> Result<Vec<String>, Error> {
+        if let Some(only) = only {
+            return Ok(vec![self.domain(only)?.as_str().to_owned()]);
+        }
+        let config = self.node.config();
+        Ok(config.xmpp.domains.iter().filter(|domain| self.caller.has_domain(domain)).cloned().collect())
+    }
+
+    /// Parses the address of a chat room of this server. The room need not exist.
+    ///
+    /// # Errors
+    /// It is not such an address, or the caller may not act on the domain to which its service belongs.
+    pub fn room(&self, text: &str) -> Result<BareJid, Error> {
+        let (room, config) = (parse_address(text)?, self.node.config());
+        let is_bare = room.node().is_some() && room.resource().is_none();
+        let Some(host) = config.rooms_host(room.domain().as_str()).filter(|_| is_bare) else {
+            let detail = format!("\"{text}\" is not a room of this server; a room is name@conference.DOMAIN");
+            return Err(Error::invalid(detail));
+        };
+        self.caller.need_domain(host)?;
+        Ok(room.into_bare())
+    }
+
+    /// Comes before other checks, whose errors name all domains of the server.
+    fn need_domain_of(&self, text: &str) -> Result<(), Error> {
+        match self.caller.domains.is_empty() {
+            true => Ok(()),
+            false => self.caller.need_domain(parse_address(text)?.domain().as_str()),
+        }
+    }
+}

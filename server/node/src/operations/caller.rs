@@ -1,0 +1,144 @@
+//! Who calls an operation, and with which rights.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Error, ErrorKind};
+
+macro_rules! scopes {
+    ($($scope:ident = $name:literal, $about:literal;)*) => {
+        /// A right of a key.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+        #[allow(missing_docs, reason = "`about` describes them, and the schema stays a plain list of words")]
+        pub enum Scope { $(#[serde(rename = $name)] $scope,)* }
+
+        impl Scope {
+            /// All scopes.
+            pub const ALL: &[Scope] = &[$(Scope::$scope),*];
+
+            /// The name in keys and errors.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self { $(Scope::$scope => $name,)* }
+            }
+
+            /// What it permits.
+            #[must_use]
+            pub fn about(self) -> &'static str {
+                match self { $(Scope::$scope => $about,)* }
+            }
+        }
+    };
+}
+
+scopes! {
+    All = "all", "do everything, also manage keys, and change or act as the accounts in `xmpp.admins`";
+    UsersRead = "users:read", "read accounts, profiles, contacts, block lists, sessions, groups and invitations";
+    UsersWrite = "users:write", "change accounts, profiles, contacts, block lists, sessions, groups and invitations";
+    UsersLogin = "users:login", "issue login tokens, and check passwords";
+    MessagesRead = "messages:read", "read archives and conversations";
+    MessagesSend = "messages:send", "send and retract messages in the name of users and rooms";
+    RoomsRead = "rooms:read", "read rooms, their members and occupants";
+    RoomsWrite = "rooms:write", "create, change and destroy rooms, and change their members";
+    ServerRead = "server:read", "read the cluster, other servers, bans and statistics";
+    ServerWrite = "server:write", "change the cluster and bans";
+}
+
+impl Scope {
+    /// The scope with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Scope> {
+        Scope::ALL.iter().copied().find(|scope| scope.name() == name)
+    }
+
+    /// Whether operations with this scope concern all domains.
+    #[must_use]
+    pub fn is_for_whole_server(self) -> bool {
+        matches!(self, Scope::All | Scope::ServerRead | Scope::ServerWrite)
+    }
+}
+
+/// How a caller has reached the node. The log shows it after "by".
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Role {
+    /// By the command line.
+    Operator,
+    /// By an ad-hoc command of one of `xmpp.admins`.
+    Administrator,
+    /// By the HTTP API.
+    Key {
+        /// The id of the key. Unlike a name, it is never used again.
+        id: u64,
+    },
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Role::Operator => "an operator",
+            Role::Administrator => "an administrator",
+            Role::Key { .. } => "an API key",
+        })
+    }
+}
+
+/// Who calls an operation. The name is the field `by` of the tracing span around the call.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// How it has reached the node.
+    pub role: Role,
+    /// What it may do.
+    pub scopes: Vec<Scope>,
+    /// The domains for which it may do that; empty for all.
+    pub domains: Vec<String>,
+}
+
+impl Caller {
+    /// An operator at the command line, who may do everything.
+    #[must_use]
+    pub fn operator() -> Self {
+        Caller { role: Role::Operator, scopes: vec![Scope::All], domains: Vec::new() }
+    }
+
+    /// One of `xmpp.admins`, who may do everything.
+    #[must_use]
+    pub fn administrator() -> Self {
+        Caller { role: Role::Administrator, ..Caller::operator() }
+    }
+
+    /// Checks that the caller has `scope`.
+    ///
+    /// # Errors
+    /// It has not, or the scope concerns all domains and the caller has only some.
+    pub fn need(&self, scope: Scope) -> Result<(), Error> {
+        let name = scope.name();
+        if !self.scopes.iter().any(|own| [scope, Scope::All].contains(own)) {
+            return Err(Error::new(ErrorKind::Forbidden, format!("this needs a key with the scope {name}")));
+        }
+        if scope.is_for_whole_server() && !self.domains.is_empty() {
+            let detail = format!("this needs a key with the scope {name} that is not limited to domains");
+            return Err(Error::new(ErrorKind::Forbidden, detail));
+        }
+        Ok(())
+    }
+
+    /// Whether the caller may act on `domain`, one of `xmpp.domains`.
+    #[must_use]
+    pub fn has_domain(&self, domain: &str) -> bool {
+        self.domains.is_empty() || self.domains.iter().any(|own| own == domain)
+    }
+
+    /// Checks that the caller may act on `domain`.
+    ///
+    /// # Errors
+    /// It may not.
+    pub fn need_domain(&self, domain: &str) -> Result<(), Error> {
+        if self.has_domain(domain) {
+            return Ok(());
+        }
+        let detail = format!("this needs a key for {domain}; this one is for {}", self.domains.join(", "));
+        Err(Error::new(ErrorKind::Forbidden, detail))
+    }
+}

@@ -1,0 +1,125 @@
+//! What an operation is, and its entry in the table.
+
+use futures_util::future::BoxFuture;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Call, Caller, Error, ErrorKind, Operations, Scope};
+
+/// An operation. The type is its input, and denies unknown fields. Its documentation and that of its fields are the
+/// reference of the API: the first paragraph is the summary.
+///
+/// In HTTP, the fields that [`Spec::path`] names are parts of the path, and a field `idempotency_key` is the header
+/// `Idempotency-Key`. The other fields are the query of `GET` and `DELETE`, and otherwise the body.
+pub trait Operation: DeserializeOwned + JsonSchema + Send + 'static {
+    /// The result. It is an object, so that it can get more fields.
+    type Output: Serialize + JsonSchema + Send;
+
+    /// How the operation is called.
+    const SPEC: Spec;
+
+    /// Performs the operation. The scope is checked already. Addresses of this server must be parsed by `call`, which checks
+    /// their domains, before anything else is done.
+    fn run(self, call: &Call<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+
+    /// Whether the work goes on after this result. The caller watches it by repeating the call.
+    fn is_pending(_output: &Self::Output) -> bool {
+        false
+    }
+}
+
+/// The HTTP method of an operation. All except `Get` count as changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Method {
+    /// Reads.
+    Get,
+    /// Creates or changes; can be repeated.
+    Put,
+    /// Acts.
+    Post,
+    /// Removes.
+    Delete,
+}
+
+impl Method {
+    /// The name in a request.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Method::Get => "GET",
+            Method::Put => "PUT",
+            Method::Post => "POST",
+            Method::Delete => "DELETE",
+        }
+    }
+}
+
+/// How an operation is called.
+#[derive(Debug, Clone, Copy)]
+pub struct Spec {
+    /// The name in metrics, on the admin socket and in generated clients, such as `get_user`.
+    pub name: &'static str,
+    /// The HTTP method.
+    pub method: Method,
+    /// The HTTP path, such as `/v1/users/{user}`.
+    pub path: &'static str,
+    /// The scope that the caller needs.
+    pub scope: Scope,
+    /// The errors that it can have besides [`ErrorKind::COMMON`].
+    pub errors: &'static [ErrorKind],
+    /// Whether [`Operation::is_pending`] can be true.
+    pub is_long: bool,
+    /// A valid input in JSON, with the domain `example.org`.
+    pub example: &'static str,
+}
+
+/// The result of an operation that was called with JSON.
+#[derive(Debug)]
+pub struct Performed {
+    /// The output in JSON.
+    pub json: Vec<u8>,
+    /// See [`Operation::is_pending`].
+    pub is_pending: bool,
+}
+
+type Performing<'a> = BoxFuture<'a, Result<Performed, Error>>;
+
+/// An operation in the table.
+#[derive(Debug)]
+pub struct Entry {
+    /// How it is called.
+    pub spec: Spec,
+    /// Returns the schema of its input, with all fields.
+    pub input: fn(&mut SchemaGenerator) -> Schema,
+    /// Returns a reference to the schema of its output.
+    pub output: fn(&mut SchemaGenerator) -> Schema,
+    /// Performs it with an input in JSON.
+    pub perform: for<'a> fn(&'a Operations, &'a Caller, Value) -> Performing<'a>,
+}
+
+impl Entry {
+    /// The entry of `O`.
+    #[must_use]
+    pub const fn of<O: Operation>() -> Self {
+        Entry {
+            spec: O::SPEC,
+            input: O::json_schema,
+            output: SchemaGenerator::subschema_for::<O::Output>,
+            perform: perform::<O>,
+        }
+    }
+}
+
+fn perform<'a, O: Operation>(operations: &'a Operations, caller: &'a Caller, input: Value) -> Performing<'a> {
+    Box::pin(async move {
+        let operation: O = serde_path_to_error::deserialize(input).map_err(|error| {
+            operations.node.metrics.operations.refuse(O::SPEC.name, ErrorKind::Malformed.name());
+            Error::new(ErrorKind::Malformed, error)
+        })?;
+        let output = operations.run(caller, operation).await?;
+        let json = serde_json::to_vec(&output).map_err(|error| Error::new(ErrorKind::Internal, error))?;
+        Ok(Performed { json, is_pending: O::is_pending(&output) })
+    })
+}

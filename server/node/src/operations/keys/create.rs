@@ -1,0 +1,88 @@
+//! Creates a key.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::{ApiKey, CreateApiKey};
+
+use super::secret::{self, Fingerprint, KEY_BYTES};
+use crate::operations::values::Time;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+const MAX_NAME_BYTES: usize = 64;
+
+/// Create a key
+///
+/// Only this answer has its secret.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateKey {
+    /// Its name: up to 64 letters, digits, `-`, `_` and `.`, beginning with a letter or digit.
+    pub name: String,
+    /// What it may do.
+    pub scopes: Vec<Scope>,
+    /// The domains for which it may do that. Without any, it is for all.
+    #[serde(default)]
+    pub domains: Vec<String>,
+    /// When it expires. Without a time, it does not.
+    pub expires: Option<Time>,
+}
+
+/// A new key.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct NewKey {
+    /// The value after `Authorization: Bearer`.
+    pub key: String,
+}
+
+impl Operation for CreateKey {
+    type Output = NewKey;
+
+    const SPEC: Spec = Spec {
+        name: "create_key",
+        method: Method::Post,
+        path: "/v1/keys",
+        scope: Scope::All,
+        errors: &[ErrorKind::Conflict, ErrorKind::Full],
+        is_long: false,
+        example: r#"{"name": "shop", "scopes": ["users:write", "messages:send"], "domains": ["example.org"]}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<NewKey, Error> {
+        let CreateKey { name, scopes, domains, expires } = self;
+        let is_word = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        if !is_word || name.len() > MAX_NAME_BYTES {
+            return Err(Error::invalid(format!(
+                "a name has up to {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and begins with a letter or digit"
+            )));
+        }
+        let scopes: Vec<_> = Scope::ALL.iter().filter(|scope| scopes.contains(scope)).collect();
+        if scopes.is_empty() {
+            return Err(Error::invalid("a key needs at least one scope"));
+        }
+        let is_useless = |scope: &&&Scope| scope.is_for_whole_server() && ***scope != Scope::All;
+        if let Some(scope) = scopes.iter().find(is_useless).filter(|_| !domains.is_empty()) {
+            let scope = scope.name();
+            return Err(Error::invalid(format!("{scope} concerns all domains: leave it or the domains out")));
+        }
+        let domains = domains.iter().map(|domain| Ok(call.domain(domain)?.as_str().to_owned()));
+        let mut domains = domains.collect::<Result<Vec<_>, Error>>()?;
+        domains.sort();
+        domains.dedup();
+        let (created, expires) = (call.node.now(), expires.map(|Time(time)| time));
+        if expires.is_some_and(|expires| expires <= created) {
+            return Err(Error::invalid("the time at which the key expires has passed"));
+        }
+        let bytes = call.node.random::<KEY_BYTES>();
+        let bytes = bytes.ok_or_else(|| Error::unavailable("the system gives no random bytes"))?;
+        let Fingerprint { id, hash } = Fingerprint::of(&bytes);
+        let scopes = scopes.iter().map(|scope| scope.name().to_owned()).collect();
+        let key = ApiKey { id, name: name.clone(), hash, scopes, domains, created, expires, last_used: None };
+        if !call.node.storage.run(CreateApiKey { key }).await? {
+            return Err(Error::conflict(format!("a key is named {name}: revoke it, or choose another name")));
+        }
+        tracing::info!(key = name, "API key created by {}", call.caller.role);
+        Ok(NewKey { key: secret::text(&bytes) })
+    }
+}

@@ -1,0 +1,47 @@
+//! Lists the keys.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_storage::ListApiKeys;
+
+use super::Key;
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the keys
+///
+/// They are sorted by name. Expired keys stay until they are revoked.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListKeys {
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListKeys {
+    type Output = Page<Key>;
+
+    const SPEC: Spec = Spec {
+        name: "list_keys",
+        method: Method::Get,
+        path: "/v1/keys",
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: "{}",
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<Key>, Error> {
+        let mut keys = call.node.storage.ask(ListApiKeys).await?;
+        keys.retain(|key| self.after.as_ref().is_none_or(|after| key.name > *after));
+        keys.sort_by(|a, b| a.name.cmp(&b.name));
+        let has_more = keys.len() > self.limit.0;
+        keys.truncate(self.limit.0);
+        let next = keys.last().filter(|_| has_more).map(|key| key.name.clone());
+        Ok(Page { items: keys.into_iter().map(Key::from).collect(), next })
+    }
+}

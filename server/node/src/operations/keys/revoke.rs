@@ -1,0 +1,41 @@
+//! Revokes a key.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_storage::RemoveApiKey;
+
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Revoke a key
+///
+/// After the answer, no node accepts a new request with it.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeKey {
+    /// The name of the key.
+    pub name: String,
+}
+
+impl Operation for RevokeKey {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "revoke_key",
+        method: Method::Delete,
+        path: "/v1/keys/{name}",
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: r#"{"name": "shop"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        if !call.node.storage.run(RemoveApiKey { name: self.name.clone() }).await? {
+            return Err(Error::not_found(format!("no key is named {}", self.name)));
+        }
+        tracing::info!(key = self.name, "API key revoked by {}", call.caller.role);
+        Ok(Changed { changed: true })
+    }
+}

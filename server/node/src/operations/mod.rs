@@ -1,0 +1,119 @@
+//! The operations: everything that operators, administrators and applications can ask of a node.
+//!
+//! Each operation is a type that implements [`Operation`]. The admin socket, the HTTP API and the ad-hoc commands only
+//! translate their requests to these types, so rights, checks and effects are the same for all of them.
+
+mod addresses;
+pub mod archives;
+mod call;
+mod caller;
+pub mod contacts;
+mod definition;
+mod error;
+pub mod groups;
+pub mod invitations;
+pub mod keys;
+pub mod messages;
+pub mod profiles;
+pub mod rooms;
+pub mod server;
+pub mod sessions;
+pub mod users;
+pub mod values;
+
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
+
+use althing_engine::core::context::NodeContext;
+
+use crate::admin::members::Members;
+use crate::admin::status::StatusSource;
+
+pub use addresses::{parse_account, parse_address, parse_domain};
+pub use call::Call;
+pub use caller::{Caller, Role, Scope};
+pub use definition::{Entry, Method, Operation, Performed, Spec};
+pub use error::{Error, ErrorKind};
+
+/// The operations of one subject.
+#[derive(Debug)]
+pub struct Subject {
+    /// Its name in the reference.
+    pub name: &'static str,
+    /// The operations, in the order of the reference.
+    pub entries: &'static [Entry],
+}
+
+/// All operations.
+pub const SUBJECTS: &[Subject] = &[
+    Subject { name: "users", entries: users::TABLE },
+    Subject { name: "profiles", entries: profiles::TABLE },
+    Subject { name: "contacts", entries: contacts::TABLE },
+    Subject { name: "sessions", entries: sessions::TABLE },
+    Subject { name: "messages", entries: messages::TABLE },
+    Subject { name: "archives", entries: archives::TABLE },
+    Subject { name: "rooms", entries: rooms::TABLE },
+    Subject { name: "groups", entries: groups::TABLE },
+    Subject { name: "invitations", entries: invitations::TABLE },
+    Subject { name: "server", entries: server::TABLE },
+    Subject { name: "keys", entries: keys::TABLE },
+];
+
+/// All operations, without their subjects.
+pub fn entries() -> impl Iterator<Item = &'static Entry> {
+    SUBJECTS.iter().flat_map(|subject| subject.entries)
+}
+
+/// Performs operations on a node.
+#[derive(Clone)]
+pub struct Operations {
+    /// The node.
+    pub node: Arc<NodeContext>,
+    /// Returns the status of the cluster.
+    pub status: StatusSource,
+    /// The cluster, the database and the stage of the node.
+    pub members: Members,
+}
+
+/// The state by which a node finds its [`Operations`]. It is weak, because they own the node.
+#[derive(Default)]
+pub(crate) struct CurrentOperations(OnceLock<Weak<Operations>>);
+
+impl Operations {
+    /// Lets [`of`](Self::of) find these operations, for as long as the result is kept.
+    #[must_use]
+    pub fn publish(self) -> Arc<Self> {
+        let operations = Arc::new(self);
+        operations.node.state::<CurrentOperations>().0.get_or_init(|| Arc::downgrade(&operations));
+        operations
+    }
+
+    /// The operations of `node`.
+    ///
+    /// # Errors
+    /// The node has not started yet, or has stopped.
+    pub fn of(node: &NodeContext) -> Result<Arc<Self>, Error> {
+        let current = node.state::<CurrentOperations>().0.get().and_then(Weak::upgrade);
+        current.ok_or_else(|| Error::unavailable("this node starts or stops: try again, or ask another one"))
+    }
+
+    /// Performs an operation for `caller`.
+    ///
+    /// # Errors
+    /// The caller lacks the scope, or the operation has failed.
+    pub async fn run<O: Operation>(&self, caller: &Caller, operation: O) -> Result<O::Output, Error> {
+        let began = Instant::now();
+        let call = Call { node: &self.node, operations: self, caller, method: O::SPEC.method };
+        let result = match caller.need(O::SPEC.scope) {
+            // Boxed, so that adapters which call many operations have small futures.
+            Ok(()) => Box::pin(operation.run(&call)).await,
+            Err(error) => Err(error),
+        };
+        let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
+        self.node.metrics.operations.record(O::SPEC.name, outcome, began.elapsed());
+        result
+    }
+}

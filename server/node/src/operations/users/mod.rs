@@ -1,0 +1,5 @@
+//! Operations.
+
+use super::Entry;
+
+pub(super) const TABLE: &[Entry] = &[];

@@ -1,0 +1,104 @@
+//! `althing api-key`: the keys of the HTTP API.
+
+use std::time::Duration;
+
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use althing_base::runtime::clock;
+use althing_node::operations::Scope;
+use althing_node::operations::keys::{CreateKey, Key, ListKeys, RevokeKey};
+use althing_node::operations::values::Time;
+
+use super::NodeOptions;
+use super::console::{Format, print_line, print_next};
+use super::invite::parse_seconds;
+use super::table::table;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ApiKeyCommand {
+    /// Create a key and print it; it cannot be shown again
+    Create(CreateArgs),
+    /// List the keys, with their last use
+    List(ListArgs),
+    /// Revoke a key, at once on all nodes
+    Revoke(NameArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NameArgs {
+    /// The name of the key, which the log shows for its changes
+    name: String,
+    #[command(flatten)]
+    node_options: NodeOptions,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CreateArgs {
+    #[command(flatten)]
+    key: NameArgs,
+    /// What the key may do; repeat the option, or separate scopes by commas
+    #[arg(long = "scope", value_name = "SCOPE", required = true, value_delimiter = ',', value_parser = scopes())]
+    scopes: Vec<String>,
+    /// Only for this domain and its rooms; can be repeated
+    #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
+    domains: Vec<String>,
+    /// How long the key is valid, such as 12h or 90d; without it, until it is revoked
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_seconds)]
+    duration_s: Option<u64>,
+}
+
+fn scopes() -> PossibleValuesParser {
+    Scope::ALL.iter().map(|scope| PossibleValue::new(scope.name()).help(scope.about())).into()
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ListArgs {
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub(super) fn api_key(command: ApiKeyCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        match command {
+            ApiKeyCommand::Create(args) => create(args).await,
+            ApiKeyCommand::List(args) => list(args).await,
+            ApiKeyCommand::Revoke(NameArgs { name, node_options }) => {
+                node_options.connect().await?.run::<RevokeKey>(json!({ "name": name })).await?;
+                Ok(print_line(format_args!("{name}: revoked"))?)
+            }
+        }
+    })
+}
+
+async fn create(CreateArgs { key, scopes, domains, duration_s }: CreateArgs) -> anyhow::Result<()> {
+    let expires = duration_s.map(|seconds| Time(clock::now().after(Duration::from_secs(seconds))));
+    let input = json!({ "name": key.name, "scopes": scopes, "domains": domains, "expires": expires });
+    Ok(print_line(key.node_options.connect().await?.run::<CreateKey>(input).await?.key)?)
+}
+
+async fn list(ListArgs { node_options, format }: ListArgs) -> anyhow::Result<()> {
+    let (mut node, mut keys, mut after) = (node_options.connect().await?, Vec::new(), None);
+    loop {
+        let page = node.run::<ListKeys>(json!({ "after": after })).await?;
+        keys.extend(page.items);
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    if format.json {
+        return keys.iter().try_for_each(|key| print_next(serde_json::to_string(key)?));
+    }
+    let time = |time: Option<Time>| time.map_or_else(|| "never".to_owned(), |Time(time)| time.to_xep0082());
+    let row = |key: Key| {
+        let scopes: Vec<_> = key.scopes.iter().map(|scope| scope.name()).collect();
+        let domains = if key.domains.is_empty() { "all".to_owned() } else { key.domains.join(",") };
+        vec![key.name, scopes.join(","), domains, time(key.expires), time(key.last_used)]
+    };
+    let head = ["NAME", "SCOPES", "DOMAINS", "EXPIRES", "LAST USED"];
+    print_next(table(&head, keys.into_iter().map(row)).trim_end())
+}

@@ -161,6 +161,12 @@ ingress:
   # The networks of the controller's pods. Their X-Forwarded headers are trusted.
   trustedProxies: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, "fc00::/7"]
 
+# The HTTP API for applications: docs/api.md. It gets the Service RELEASE-althing-api, which has no outside address.
+api:
+  enabled: false
+  # Port 5285 without TLS instead of port 5286, for a cluster whose service mesh encrypts the traffic.
+  plaintext: false
+
 # Uploaded files are on the volumes of the pods, unless there is a bucket: docs/upload.md.
 upload:
   bucket:
@@ -203,6 +209,8 @@ networkPolicy:
   monitoringNamespace: monitoring
   # The namespace of the Ingress controller. Empty: all namespaces.
   ingressNamespace: ""
+  # The pods that may call the API, as `from` of a NetworkPolicy. Empty: all pods of the release's namespace.
+  apiClients: []
   # Further rules. The ports of the buckets and of PostgreSQL are open already.
   extraIngress: []
   extraEgress: []

@@ -36,6 +36,7 @@ EVERYTHING = {
     "clusterCA": {"existingSecret": "own", "certificateKey": "tls.crt", "privateKeyKey": "tls.key"},
     "postgresql": {"url": DATABASE, "passwordSecret": {"name": "db-app"}, "caSecret": {"name": "db-ca"}},
     "autoscaling": {"enabled": True},
+    "api": {"enabled": True},
     "proxyProtocol": {"trustedNetworks": ["192.0.2.0/24"]},
     "ingress": {"enabled": True, "host": "chat.example.org", "className": "nginx"},
     "upload": {"bucket": {"url": "https://files.example.org/uploads", "existingSecret": "uploads"}},
@@ -429,3 +430,25 @@ def test_the_port_without_tls_is_for_the_ingress_only(everything):
     assert {path["backend"]["service"]["name"] for path in rule["http"]["paths"]} == {f"{NAME}-web"}
     assert [port["port"] for port in everything["Service", f"{NAME}-web"]["spec"]["ports"]] == [5282]
     assert [port["port"] for port in everything["Service", NAME]["spec"]["ports"]] == [5222, 5223, 5281, 5269, 5270]
+
+
+def test_the_api_is_off_by_default_and_has_a_service_inside_the_cluster(default, everything):
+    assert ("Service", f"{NAME}-api") not in default and not {"api", "api_tls"} & set(configuration(default)["listen"])
+    # `helm upgrade --reuse-values` from a chart without these values.
+    assert render({"api": None}) == default
+    shop = [{"namespaceSelector": {"matchLabels": {"name": "shop"}}}]
+    plain = render({"api": {"enabled": True, "plaintext": True}, "networkPolicy": {"apiClients": shop}})
+    for objects, key, port, clients in [
+        (everything, "api_tls", 5286, [{"podSelector": {}}]),
+        (plain, "api", 5285, shop),
+    ]:
+        found = configuration(objects)
+        assert {name: value for name, value in found["listen"].items() if "api" in name} == {key: [f"[::]:{port}"]}
+        assert found.get("api") == ({"allow_plaintext": True} if objects is plain else None)
+        service = objects["Service", f"{NAME}-api"]["spec"]
+        (served,) = service["ports"]
+        assert (service["type"], served["port"]) == ("ClusterIP", port)
+        container = objects["StatefulSet", NAME]["spec"]["template"]["spec"]["containers"][0]
+        assert {"name": served["targetPort"], "containerPort": port} in container["ports"]
+        rules = objects["NetworkPolicy", NAME]["spec"]["ingress"]
+        assert [rule["from"] for rule in rules if {"protocol": "TCP", "port": "api"} in rule["ports"]] == [clients]

@@ -15,6 +15,9 @@ listen:
   {{- if .Values.remoteAdmin }}
   admin: ["{{ $any }}:5276"]
   {{- end }}
+  {{- with include "althing.api" . | fromJson }}
+  {{ ternary "api" "api_tls" (eq .scheme "http") }}: ["[::]:{{ .port }}"]
+  {{- end }}
   {{- with .Values.proxyProtocol.trustedNetworks }}
   proxy_protocol: {{ toJson . }}
   {{- end }}
@@ -33,6 +36,10 @@ cluster:
 {{- if .Values.federation.enabled }}
 federation:
   enabled: true
+{{- end }}
+{{- if and (.Values.api).enabled (.Values.api).plaintext }}
+api:
+  allow_plaintext: true
 {{- end }}
 log:
   format: json

@@ -116,6 +116,17 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- .Values.service.type | default (ternary "ClusterIP" "LoadBalancer" .Values.singleNode) -}}
 {{- end }}
 
+{{/* The port of the HTTP API and its scheme, as JSON. Empty if it is off. */}}
+{{- define "althing.api" -}}
+{{- if not (.Values.api).enabled -}}
+{}
+{{- else if .Values.api.plaintext -}}
+{"scheme": "http", "port": 5285}
+{{- else -}}
+{"scheme": "https", "port": 5286}
+{{- end -}}
+{{- end }}
+
 {{/* The TCP port of a URL. */}}
 {{- define "althing.urlPort" -}}
 {{- $url := urlParse . -}}

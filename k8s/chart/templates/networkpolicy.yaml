@@ -54,6 +54,11 @@ spec:
       ports:
         - { protocol: TCP, port: web }
     {{- end }}
+    {{- if (.Values.api).enabled }}
+    - from: {{ $policy.apiClients | default (list (dict "podSelector" dict)) | toJson }}
+      ports:
+        - { protocol: TCP, port: api }
+    {{- end }}
     {{- with $policy.extraIngress }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

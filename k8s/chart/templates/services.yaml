@@ -51,3 +51,20 @@ spec:
     - { name: xmpp-server, port: 5269, targetPort: s2s }
     - { name: xmpps-server, port: 5270, targetPort: s2s-tls }
     {{- end }}
+{{- with include "althing.api" . | fromJson }}
+---
+# For applications.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "althing.fullname" $ }}-api
+  namespace: {{ $.Release.Namespace | quote }}
+  labels:
+    {{- include "althing.labels" $ | nindent 4 }}
+spec:
+  type: ClusterIP
+  selector:
+    {{- include "althing.selectorLabels" $ | nindent 4 }}
+  ports:
+    - { name: api, port: {{ .port }}, targetPort: api, appProtocol: {{ .scheme }} }
+{{- end }}

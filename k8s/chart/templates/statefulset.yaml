@@ -114,6 +114,9 @@ spec:
             {{- if .Values.remoteAdmin }}
             - { name: admin, containerPort: 5276 }
             {{- end }}
+            {{- with include "althing.api" . | fromJson }}
+            - { name: api, containerPort: {{ .port }} }
+            {{- end }}
           # Ten minutes, to replay the log or to receive a snapshot.
           startupProbe:
             httpGet: { path: /startupz, port: http }

@@ -6,10 +6,9 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::Affiliation;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
-use super::operator::{self, Change, PASSWORD_OPTION, RoomOption};
+use super::operator::{self, Change, PASSWORD_OPTION, RoomError, RoomOption};
 use super::options::{Options, PREFIX};
-use super::stored;
-use crate::admin::{max_answer_bytes, not_acceptable, size_of};
+use crate::commands::{max_answer_bytes, size_of};
 
 /// The commands, in the order in which they are listed.
 pub(super) const COMMANDS: &[&dyn Command] = &[
@@ -55,15 +54,12 @@ impl ChosenRoom {
     /// Reads the room that the answers to this form name.
     async fn load(call: &Call, answers: &Answers) -> Result<Self, StanzaError> {
         let jid = address(answers, "room").ok_or(StanzaCondition::BadRequest)?;
-        operator::check_address(&call.node, &jid).map_err(not_acceptable)?;
-        match stored::settings(&call.node, &jid).await.map_err(|error| read_failed(error.to_string()))? {
-            Some(settings) => Ok(ChosenRoom { jid, options: settings.options }),
-            None => Err(StanzaError::new(StanzaCondition::ItemNotFound, format!("{jid} does not exist"))),
-        }
+        let options = operator::overview(&call.node, &jid).await.map_err(stanza_error)?.options;
+        Ok(ChosenRoom { jid, options })
     }
 
     async fn change(&self, call: &Call, change: Change) -> Result<Step, StanzaError> {
-        operator::change(&call.node, &self.jid, &change).await.map_err(not_acceptable)?;
+        operator::change(&call.node, &self.jid, &change, "an administrator").await.map_err(stanza_error)?;
         Ok(Step::done().note(NoteKind::Info, format!("{}: {}", self.jid, change.result())))
     }
 }
@@ -76,8 +72,13 @@ fn reason_field() -> Field {
     Field::text("reason").labelled("Reason, which the occupants see")
 }
 
-fn read_failed(text: String) -> StanzaError {
-    StanzaError::new(StanzaCondition::InternalServerError, text)
+fn stanza_error(error: RoomError) -> StanzaError {
+    let condition = match error {
+        RoomError::NoRoom(_) => StanzaCondition::ItemNotFound,
+        RoomError::Damaged(_) | RoomError::Storage(_) => StanzaCondition::InternalServerError,
+        _ => StanzaCondition::NotAcceptable,
+    };
+    StanzaError::new(condition, error.to_string())
 }
 
 /// A field with as many of the lines as fit into about `max_bytes`, and at least the first. More clients show lines than tables.
@@ -97,7 +98,7 @@ fn list_form() -> Form {
 
 fn list(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
-        let page = operator::list(&call.node, address(&answers, "after")).await.map_err(read_failed)?;
+        let page = operator::list(&call.node, address(&answers, "after")).await.map_err(stanza_error)?;
         let rooms = page.rooms.iter().map(|room| {
             format!("{} (occupants: {}) {}", room.room, room.occupants, room.name).trim_end().to_owned()
         });
@@ -121,7 +122,7 @@ fn show_form() -> Form {
 fn show(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
         let room = ChosenRoom::load(&call, &answers).await?;
-        let details = operator::inspect(&call.node, &room.jid).await.map_err(read_failed)?;
+        let details = operator::inspect(&call.node, &room.jid).await.map_err(stanza_error)?;
         let options = details.options.iter().map(|option| format!("{}={}", option.name, option.value));
         let members = details.affiliations.iter();
         let members = members.map(|member| format!("{} ({})", member.user, member.affiliation.name()));

@@ -1,11 +1,14 @@
-//! Lists, inspects and changes rooms for operators. Each node can do this for every room. Errors are texts for the operator.
+//! Lists, inspects and changes rooms for operators and applications. Each node can do this for every room.
 
+use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use althing_cluster::wire;
+use althing_cluster::wire::{self, WireError};
 use althing_engine::core::context::NodeContext;
 use althing_engine::routing::rooms::requests;
 use althing_engine::routing::rooms::requests::Request;
@@ -13,15 +16,86 @@ use althing_engine::routing::rooms::{host_of, is_room};
 use althing_proto::form::FieldKind;
 use althing_proto::jid::BareJid;
 use althing_proto::muc::{Affiliation, Role};
-use althing_storage::{GetAccount, ListRooms, RoomHead};
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_storage::{
+    GetAccount, GetRoomHead, ListRooms, ListRoomsOfUser, Paged, ReadRoomRows, RoomHead, RoomPart, RoomRow,
+    StorageError,
+};
 
-use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, Options, PREFIX};
+pub use super::options::Options;
+use super::options::{MAX_OCCUPANTS_OPTION, NO_LIMIT, PREFIX};
 use super::room::Settings;
 pub use super::room::{Hat, Member};
-use super::stored;
+use super::stored::{self, Interruption};
 
 /// The name of the option with the password. Its value is never shown.
 pub const PASSWORD_OPTION: &str = "roomsecret";
+/// Maximum number of affiliations in an [`Update`]. They have to fit into one commit.
+pub const MAX_UPDATED_AFFILIATIONS: usize = 100;
+/// The first version of the protocol between nodes that has [`Change::Update`], and refusals that name their condition.
+const UPDATE_VERSION: u16 = 5;
+
+/// Why a room was not read or changed. The texts are for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum RoomError {
+    /// An address or a value cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+    /// There is no such room.
+    #[error("{0} does not exist")]
+    NoRoom(BareJid),
+    /// A user of this server has no account.
+    #[error("{0} has no account: `althing user add` creates one")]
+    NoAccount(BareJid),
+    /// The room has refused the change.
+    #[error("{text}")]
+    Refused {
+        /// The condition that a client would get.
+        condition: StanzaCondition,
+        /// The reason.
+        text: String,
+    },
+    /// The room has not answered, so the change may or may not be made.
+    #[error("{0}")]
+    Unanswered(String),
+    /// A node does not know the change.
+    #[error("this begins when all nodes of the cluster run this release")]
+    OlderNode,
+    /// A row cannot be decoded, or the change cannot be encoded.
+    #[error("{0}")]
+    Damaged(String),
+    /// The store does not answer.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl From<Interruption> for RoomError {
+    fn from(interruption: Interruption) -> Self {
+        match interruption {
+            Interruption::Store(error) => RoomError::Storage(error),
+            other => RoomError::Damaged(other.to_string()),
+        }
+    }
+}
+
+impl From<WireError> for RoomError {
+    fn from(error: WireError) -> Self {
+        Interruption::from(error).into()
+    }
+}
+
+/// Appends the condition to the text of a refusal. Nodes exchange only this text, and older ones show it as it is.
+pub(super) fn with_condition(error: StanzaError) -> StanzaError {
+    let name = error.condition.name();
+    StanzaError::new(error.condition, format!("{} [{name}]", error.text.as_deref().unwrap_or(name)))
+}
+
+/// Reads a text of [`with_condition`].
+fn read_refusal(text: &str) -> Option<RoomError> {
+    let (text, name) = text.strip_suffix(']')?.rsplit_once(" [")?;
+    let condition = *StanzaCondition::ALL.iter().find(|condition| condition.name() == name)?;
+    Some(RoomError::Refused { condition, text: text.to_owned() })
+}
 
 /// A change of a room. Nodes of different releases exchange it: fields never change, and new cases are added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +139,24 @@ pub enum Change {
         /// The reason, which the occupants see.
         reason: Option<String>,
     },
+    /// Changes options and affiliations together. Since version 5.
+    Update(Update),
+}
+
+/// Changes that a room makes completely or not at all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Update {
+    /// Whether this creates the room, as a private one that needs no owner and stays without members. If it exists, the
+    /// refusal has the condition `conflict`.
+    pub creates: bool,
+    /// The options to set.
+    pub options: Vec<RoomOption>,
+    /// The new affiliations. If one is to end that does not exist, the refusal has the condition `registration-required`.
+    pub affiliations: BTreeMap<BareJid, Affiliation>,
+    /// Their reason, which occupants and invitees see.
+    pub reason: Option<String>,
+    /// Whether the room sends an invitation to each user who was no member before.
+    pub invites: bool,
 }
 
 impl Change {
@@ -72,7 +164,8 @@ impl Change {
     #[must_use]
     pub const fn result(&self) -> &'static str {
         match self {
-            Change::Create { .. } => "created",
+            Change::Create { .. } | Change::Update(Update { creates: true, .. }) => "created",
+            Change::Update(_) => "updated",
             Change::Configure(_) => "configured",
             Change::Affiliate { .. } => "affiliation set",
             Change::SetHats { .. } => "hats set",
@@ -82,7 +175,7 @@ impl Change {
     }
 
     /// Checks what does not depend on the state of the room.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), RoomError> {
         match self {
             Change::Create { options, .. } | Change::Configure(options) => {
                 options.iter().try_for_each(RoomOption::check)
@@ -91,26 +184,56 @@ impl Change {
                 .iter()
                 .flat_map(|hat| [&hat.uri, &hat.title])
                 .try_for_each(|text| check_text("a hat", text)),
-            Change::Affiliate { user, affiliation, .. }
-                if user.node().is_none() && *affiliation > Affiliation::None =>
-            {
-                Err(format!("{user} is a domain, which can only be banned: write a user as user@domain"))
+            Change::Affiliate { user, affiliation, reason } => {
+                check_affiliation(user, *affiliation)?;
+                check_reason(reason.as_deref())
             }
-            Change::Affiliate { reason, .. }
-            | Change::Kick { reason, .. }
-            | Change::Destroy { reason, .. } => {
-                check_text("the reason", reason.as_deref().unwrap_or_default())
+            Change::Kick { reason, .. } | Change::Destroy { reason, .. } => check_reason(reason.as_deref()),
+            Change::Update(Update { options, affiliations, reason, .. }) => {
+                if affiliations.len() > MAX_UPDATED_AFFILIATIONS {
+                    let text = format!("one request changes at most {MAX_UPDATED_AFFILIATIONS} members");
+                    return Err(RoomError::Invalid(text));
+                }
+                options.iter().try_for_each(RoomOption::check)?;
+                affiliations.iter().try_for_each(|(user, new)| check_affiliation(user, *new))?;
+                check_reason(reason.as_deref())
             }
+        }
+    }
+
+    /// The users who must have an account. After a typing error, their rights would belong to whoever registers that name.
+    fn needed_accounts(&self, node: &NodeContext) -> Vec<&BareJid> {
+        match self {
+            Change::Create { owner, .. } => vec![owner],
+            Change::Update(update) => {
+                let members = update.affiliations.iter().filter(|(_, new)| **new >= Affiliation::Member);
+                members.map(|(user, _)| user).filter(|user| node.serves(user.domain().as_str())).collect()
+            }
+            _ => Vec::new(),
         }
     }
 }
 
+fn check_affiliation(user: &BareJid, affiliation: Affiliation) -> Result<(), RoomError> {
+    if user.node().is_none() && affiliation > Affiliation::None {
+        let text = format!("{user} is a domain, which can only be banned: write a user as user@domain");
+        return Err(RoomError::Invalid(text));
+    }
+    Ok(())
+}
+
+fn check_reason(reason: Option<&str>) -> Result<(), RoomError> {
+    check_text("the reason", reason.unwrap_or_default())
+}
+
 /// Refuses characters that no stanza can contain (XML 1.0 §2.2).
-fn check_text(what: &str, text: &str) -> Result<(), String> {
+fn check_text(what: &str, text: &str) -> Result<(), RoomError> {
     let is_legal =
         |character: &char| matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..);
     match text.chars().find(|character| !is_legal(character)).map(u32::from) {
-        Some(code) => Err(format!("{what} contains U+{code:04X}, which XML does not allow: remove it")),
+        Some(code) => Err(RoomError::Invalid(format!(
+            "{what} contains U+{code:04X}, which XML does not allow: remove it"
+        ))),
         None => Ok(()),
     }
 }
@@ -126,7 +249,7 @@ pub struct RoomOption {
 
 impl RoomOption {
     /// Checks the value. Unlike the errors of a form, the error names the choices, because an operator does not see them.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), RoomError> {
         let RoomOption { name, value } = self;
         check_text(name, value)?;
         let form = Options::default().accepted_form();
@@ -146,7 +269,7 @@ impl RoomOption {
             }
             _ => return Ok(()),
         };
-        Err(format!("{name} cannot be {value:?}: use {allowed}"))
+        Err(RoomError::Invalid(format!("{name} cannot be {value:?}: use {allowed}")))
     }
 }
 
@@ -204,6 +327,26 @@ pub struct OccupantDetails {
     pub clients: Vec<String>,
 }
 
+/// A room without its lists.
+#[derive(Debug)]
+pub struct Overview {
+    /// Its entry in the list.
+    pub summary: RoomSummary,
+    /// Its subject.
+    pub subject: String,
+    /// Its configuration.
+    pub options: Options,
+}
+
+/// A part of the affiliations or occupants of a room.
+#[derive(Debug)]
+pub struct Listed<T> {
+    /// The entries.
+    pub entries: Vec<T>,
+    /// The next part continues after this key; `None` for the last part.
+    pub next: Option<Bytes>,
+}
+
 fn summary(node: &NodeContext, room: &BareJid, head: &RoomHead, settings: &Settings) -> RoomSummary {
     let host = host_of(node, room);
     RoomSummary {
@@ -217,41 +360,140 @@ fn summary(node: &NodeContext, room: &BareJid, head: &RoomHead, settings: &Setti
     }
 }
 
-pub(super) fn check_address(node: &NodeContext, room: &BareJid) -> Result<(), String> {
+fn check_address(node: &NodeContext, room: &BareJid) -> Result<(), RoomError> {
     let config = node.config();
-    match config.xmpp.domains.iter().find_map(|host| config.rooms_service(host)) {
-        _ if is_room(node, room) => Ok(()),
+    let text = match config.xmpp.domains.iter().find_map(|host| config.rooms_service(host)) {
+        _ if is_room(node, room) => return Ok(()),
         Some(service) => {
-            Err(format!("{room} is no room of this server: their addresses look like NAME@{service}"))
+            format!("{room} is no room of this server: their addresses look like NAME@{service}")
         }
-        None => {
-            Err("this server has no rooms: rooms.service is off, or a component has their domain".to_owned())
-        }
-    }
+        None => "this server has no rooms: rooms.service is off, or a component has their domain".to_owned(),
+    };
+    Err(RoomError::Invalid(text))
 }
 
 /// The rooms after `after`, as many as fit into a page.
 ///
 /// # Errors
 /// The store does not answer.
-pub async fn list(node: &NodeContext, after: Option<BareJid>) -> Result<RoomPage, String> {
-    let page = node.storage.ask(ListRooms { after }).await.map_err(|error| error.to_string())?;
-    let settings = try_join_all(page.rows.iter().map(|(room, _)| stored::settings(node, room)));
-    let settings = settings.await.map_err(|error| error.to_string())?;
-    let rooms = page.rows.iter().zip(settings);
-    let rooms =
-        rooms.filter_map(|((room, head), settings)| Some(summary(node, room, head, &settings?))).collect();
-    Ok(RoomPage { rooms, next: page.rows.last().filter(|_| page.more).map(|(room, _)| room.clone()) })
+pub async fn list(node: &NodeContext, after: Option<BareJid>) -> Result<RoomPage, RoomError> {
+    let page = node.storage.ask(ListRooms { after }).await?;
+    summarize(node, page.rows, page.more).await
+}
+
+/// Up to `limit` rooms of one service: all, or those in which `member` has an affiliation other than a ban. `after` is the last
+/// room of the previous page, or the service.
+///
+/// # Errors
+/// The store does not answer.
+pub async fn list_service(
+    node: &NodeContext,
+    member: Option<&BareJid>,
+    after: &BareJid,
+    limit: usize,
+) -> Result<RoomPage, RoomError> {
+    let is_of_service = |room: &BareJid| room.domain() == after.domain();
+    let Some(user) = member else {
+        let mut page = node.storage.ask(ListRooms { after: Some(after.clone()) }).await?;
+        let has_more = shorten(&mut page.rows, page.more, limit, |(room, _)| is_of_service(room));
+        return summarize(node, page.rows, has_more).await;
+    };
+    let mut page =
+        node.storage.ask(ListRoomsOfUser { user: user.clone(), after: Some(after.clone()) }).await?;
+    let has_more = shorten(&mut page.rows, page.more, limit, is_of_service);
+    let heads = page.rows.iter().map(|room| node.storage.ask(GetRoomHead { room: room.clone() }));
+    let heads = try_join_all(heads).await?.into_iter().map(Option::unwrap_or_default);
+    summarize(node, page.rows.into_iter().zip(heads).collect(), has_more).await
+}
+
+/// Keeps the first rows that are wanted, up to `limit`. Returns whether more wanted ones may follow.
+fn shorten<T>(rows: &mut Vec<T>, has_more: bool, limit: usize, is_wanted: impl Fn(&T) -> bool) -> bool {
+    let wanted = rows.iter().take_while(|row| is_wanted(row)).count();
+    let has_more = wanted > limit || has_more && wanted == rows.len();
+    rows.truncate(wanted.min(limit));
+    has_more
+}
+
+async fn summarize(
+    node: &NodeContext,
+    heads: Vec<(BareJid, RoomHead)>,
+    has_more: bool,
+) -> Result<RoomPage, RoomError> {
+    let settings = try_join_all(heads.iter().map(|(room, _)| stored::settings(node, room))).await?;
+    let rooms = heads.iter().zip(settings).filter_map(|((room, head), settings)| {
+        Some(summary(node, room, head, &settings.filter(Settings::is_in_use)?))
+    });
+    Ok(RoomPage {
+        rooms: rooms.collect(),
+        next: heads.last().filter(|_| has_more).map(|(room, _)| room.clone()),
+    })
+}
+
+/// Describes a room without reading its lists.
+///
+/// # Errors
+/// There is no such room, or the store does not answer.
+pub async fn overview(node: &NodeContext, room: &BareJid) -> Result<Overview, RoomError> {
+    check_address(node, room)?;
+    let head = node.storage.ask(GetRoomHead { room: room.clone() }).await?;
+    let settings = stored::settings(node, room).await?.filter(Settings::is_in_use);
+    let (head, settings) = head.zip(settings).ok_or_else(|| RoomError::NoRoom(room.clone()))?;
+    Ok(Overview {
+        summary: summary(node, room, &head, &settings),
+        subject: settings.subject.map(|subject| subject.text).unwrap_or_default(),
+        options: settings.options,
+    })
+}
+
+/// Up to `limit` affiliations of a room, sorted by domain and name.
+///
+/// # Errors
+/// The store does not answer.
+pub async fn members(
+    node: &NodeContext,
+    room: &BareJid,
+    after: Option<Bytes>,
+    limit: usize,
+) -> Result<Listed<Member>, RoomError> {
+    let rows = ReadRoomRows::new(room, RoomPart::Affiliations);
+    read_part(node, rows, after, limit, wire::decode).await
+}
+
+/// Up to `limit` occupants of a room, sorted by nickname.
+///
+/// # Errors
+/// The store does not answer.
+pub async fn occupants(
+    node: &NodeContext,
+    room: &BareJid,
+    after: Option<Bytes>,
+    limit: usize,
+) -> Result<Listed<OccupantDetails>, RoomError> {
+    read_part(node, ReadRoomRows::new(room, RoomPart::Occupants), after, limit, OccupantDetails::decode).await
+}
+
+async fn read_part<T>(
+    node: &NodeContext,
+    rows: ReadRoomRows,
+    after: Option<Bytes>,
+    limit: usize,
+    decode: fn(&[u8]) -> Result<T, WireError>,
+) -> Result<Listed<T>, RoomError> {
+    let last = after.map(|key| RoomRow { key, value: Bytes::new() });
+    let mut page = node.storage.ask(rows.after(last.as_ref(), u64::MAX)).await?;
+    let has_more = shorten(&mut page.rows, page.more, limit, |_| true);
+    let entries = page.rows.iter().map(|row| decode(&row.value)).collect::<Result<_, _>>()?;
+    Ok(Listed { entries, next: page.rows.pop().filter(|_| has_more).map(|row| row.key) })
 }
 
 /// Describes a room.
 ///
 /// # Errors
 /// There is no such room, or the store does not answer.
-pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, String> {
+pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, RoomError> {
     check_address(node, room)?;
-    let rows = stored::load(node, room).await.map_err(|error| error.to_string())?;
-    let (head, settings) = rows.head.zip(rows.settings).ok_or_else(|| format!("{room} does not exist"))?;
+    let rows = stored::load(node, room).await?;
+    let (head, settings) = rows.head.zip(rows.settings).ok_or_else(|| RoomError::NoRoom(room.clone()))?;
     let fields =
         settings.options.form().fields.into_iter().filter(|field| field.kind != Some(FieldKind::TextPrivate));
     let options = fields.filter_map(|field| {
@@ -265,42 +507,66 @@ pub async fn inspect(node: &NodeContext, room: &BareJid) -> Result<RoomDetails, 
         }
         Some(RoomOption { name, value })
     });
-    let occupants = rows.occupants.iter().map(|occupant| OccupantDetails {
-        nick: occupant.nick().to_owned(),
-        role: occupant.role,
-        clients: occupant.clients().map(ToString::to_string).collect(),
-    });
     Ok(RoomDetails {
         summary: summary(node, room, &head, &settings),
         subject: settings.subject.map(|subject| subject.text).unwrap_or_default(),
         options: options.collect(),
         affiliations: rows.members,
-        occupants: occupants.collect(),
+        occupants: rows.occupants.iter().map(OccupantDetails::of).collect(),
     })
 }
 
-/// Changes a room, and notifies its occupants.
+/// Changes a room, and notifies its occupants. The log names `role` as the author.
 ///
 /// # Errors
 /// The change is invalid, or the room refuses it or does not answer.
-pub async fn change(node: &Arc<NodeContext>, room: &BareJid, change: &Change) -> Result<(), String> {
+pub async fn change(
+    node: &Arc<NodeContext>,
+    room: &BareJid,
+    change: &Change,
+    role: impl Display,
+) -> Result<(), RoomError> {
     check_address(node, room)?;
     change.check()?;
-    // After a typing error, the room would belong to whoever registers that name.
-    if let Change::Create { owner, .. } = change {
-        let account = node.storage.ask(GetAccount { user: owner.clone() }).await;
-        if account.map_err(|error| error.to_string())?.is_none() {
-            return Err(format!("{owner} has no account: `althing user add` creates one"));
-        }
+    let has_older_node = node.links.spoken() < UPDATE_VERSION;
+    if has_older_node && matches!(change, Change::Update(_)) {
+        return Err(RoomError::OlderNode);
     }
-    let encoded = wire::encode(change).map_err(|error| error.to_string())?;
-    requests::ask(node, room, Request::Operator(encoded.into())).await?;
+    try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
+    if let Err(text) = requests::ask(node, room, Request::Operator(wire::encode(change)?.into())).await {
+        return Err(match read_refusal(&text) {
+            Some(refusal) => refusal,
+            None if has_older_node => RoomError::Refused { condition: StanzaCondition::NotAllowed, text },
+            None => RoomError::Unanswered(text),
+        });
+    }
     let (user, affiliation) = match change {
         Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
         Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),
         Change::Kick { nick, .. } => (Some(nick.as_str()), None),
-        Change::Configure(_) | Change::Destroy { .. } => (None, None),
+        Change::Configure(_) | Change::Destroy { .. } | Change::Update(_) => (None, None),
     };
-    tracing::info!(jid = %room, change = change.result(), user, affiliation, "room changed by an operator");
+    let log = |change: &str, user: Option<&str>, affiliation: Option<&str>| {
+        tracing::info!(jid = %room, change, user, affiliation, "room changed by {role}");
+    };
+    let Change::Update(update) = change else {
+        log(change.result(), user, affiliation);
+        return Ok(());
+    };
+    if update.creates || !update.options.is_empty() {
+        log(change.result(), None, None);
+    }
+    for (user, affiliation) in &update.affiliations {
+        log("affiliation set", Some(user.as_str()), Some(affiliation.name()));
+    }
     Ok(())
+}
+
+/// Checks that `user` has an account.
+///
+/// # Errors
+/// It has none, or the store does not answer.
+pub async fn check_account(node: &NodeContext, user: &BareJid) -> Result<(), RoomError> {
+    let account = node.storage.ask(GetAccount { user: user.clone() }).await?;
+    account.map(drop).ok_or_else(|| RoomError::NoAccount(user.clone()))
 }

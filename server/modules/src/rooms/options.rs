@@ -33,26 +33,41 @@ const OCCUPANT_LIMITS: [usize; 9] = [2, 10, 20, 30, 50, 100, 200, 500, 1_000];
 
 const ROLES: [Role; 3] = [Role::Moderator, Role::Participant, Role::Visitor];
 
-/// The configuration. [`Options::form`] explains the fields. They are stored by their names, so new ones can be added.
+/// The configuration of a room. The fields are stored by their names, so new ones can be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Options {
-    pub(super) name: String,
-    pub(super) description: String,
-    pub(super) language: String,
-    pub(super) is_persistent: bool,
-    pub(super) is_public: bool,
-    pub(super) is_members_only: bool,
-    pub(super) is_moderated: bool,
-    pub(super) is_non_anonymous: bool,
-    pub(super) is_archived: bool,
-    pub(super) password: Option<String>,
-    pub(super) members_invite: bool,
-    pub(super) participants_change_subject: bool,
-    pub(super) private_messages_from: Option<Role>,
+pub struct Options {
+    /// Its name.
+    pub name: String,
+    /// Its description.
+    pub description: String,
+    /// Its language.
+    pub language: String,
+    /// Whether it stays when it is empty.
+    pub is_persistent: bool,
+    /// Whether it is in the list of public rooms.
+    pub is_public: bool,
+    /// Whether only members can enter.
+    pub is_members_only: bool,
+    /// Whether guests need permission to speak.
+    pub is_moderated: bool,
+    /// Whether all occupants see real addresses.
+    pub is_non_anonymous: bool,
+    /// Whether its messages are archived.
+    pub is_archived: bool,
+    /// The password to enter.
+    pub password: Option<String>,
+    /// Whether members can invite others to become members.
+    pub members_invite: bool,
+    /// Whether participants can change the subject.
+    pub participants_change_subject: bool,
+    /// The lowest role that can send private messages.
+    pub private_messages_from: Option<Role>,
     pub(super) broadcast_roles: Vec<Role>,
-    pub(super) max_occupants: Option<usize>,
-    pub(super) max_history: Option<usize>,
+    /// Maximum number of occupants.
+    pub max_occupants: Option<usize>,
+    /// Maximum number of earlier messages for new occupants.
+    pub max_history: Option<usize>,
 }
 
 impl Default for Options {
@@ -79,6 +94,17 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The configuration of a persistent room that only its members can find and enter. They see each other's addresses.
+    pub(super) fn private_group() -> Self {
+        Options {
+            is_persistent: true,
+            is_public: false,
+            is_members_only: true,
+            is_non_anonymous: true,
+            ..Options::default()
+        }
+    }
+
     /// The form with the current values.
     pub(super) fn form(&self) -> Form {
         let field =

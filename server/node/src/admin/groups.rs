@@ -1,17 +1,14 @@
-//! Requests about shared roster groups. Each changes one member at most, so that it is answered in seconds.
+//! Requests about shared roster groups. Each is answered in seconds.
 
-use std::sync::Arc;
-
-use anyhow::ensure;
 use serde::{Deserialize, Serialize};
-use tracing::info;
 
-use althing_engine::core::context::NodeContext;
-use althing_modules::groups::{GroupError, MemberChanged, change_member, check_name, has_group};
-use althing_proto::jid::BareJid;
-use althing_storage::{CreateGroup, DeleteGroup, GetGroupMembers, Group, GroupMember, ListGroups};
+use althing_storage::Group;
 
-use super::backend::account_address;
+use crate::operations::groups::{
+    AddGroupMember, CreateGroup, DeleteGroup, GetGroup, ListGroups, RemoveGroupMember,
+};
+use crate::operations::values::Limit;
+use crate::operations::{Caller, Error, Operations};
 
 /// A request about groups.
 #[derive(Debug, Serialize, Deserialize)]
@@ -87,74 +84,34 @@ pub struct ListedMember {
     pub state: String,
 }
 
-impl From<GroupMember> for ListedMember {
-    fn from(member: GroupMember) -> Self {
-        let state = match (member.is_leaving, member.is_complete) {
-            (true, _) => "leaving",
-            (false, false) => "joining",
-            (false, true) => "member",
-        };
-        ListedMember { jid: member.user.to_string(), state: state.to_owned() }
-    }
-}
-
 /// Answers a request.
-pub(super) async fn answer(node: &Arc<NodeContext>, request: GroupRequest) -> anyhow::Result<GroupAnswer> {
+pub(super) async fn answer(operations: &Operations, request: GroupRequest) -> Result<GroupAnswer, Error> {
+    let caller = &Caller::operator();
     Ok(match request {
         GroupRequest::Create { group } => {
-            check_name(&group)?;
-            let changed = node.storage.run(CreateGroup { name: group.clone() }).await?;
-            if changed {
-                info!(roster_group = group, "group created by an operator");
-            }
-            GroupAnswer::Done { changed }
+            GroupAnswer::Done { changed: operations.run(caller, CreateGroup { group }).await?.changed }
         }
         GroupRequest::Delete { group } => {
-            ensure!(has_group(node, &group).await?, GroupError::NoGroup(group));
-            let changed = node.storage.run(DeleteGroup { name: group.clone() }).await?;
-            if changed {
-                info!(roster_group = group, "group deleted by an operator");
-            }
-            GroupAnswer::Done { changed }
+            let progress = operations.run(caller, DeleteGroup { group }).await?;
+            GroupAnswer::Done { changed: progress.waiting_for.is_none() }
         }
-        GroupRequest::SetMember { group, jid, is_member } => {
-            set_member(node, &group, &jid, is_member).await?
+        GroupRequest::SetMember { group, jid, is_member: true } => {
+            let added = operations.run(caller, AddGroupMember { group, user: jid }).await?;
+            GroupAnswer::Member { changed: added.changed, skipped: added.skipped }
+        }
+        GroupRequest::SetMember { group, jid, is_member: false } => {
+            let removed = operations.run(caller, RemoveGroupMember { group, user: jid }).await?;
+            GroupAnswer::Member { changed: removed.changed, skipped: 0 }
         }
         GroupRequest::List { after } => {
-            let page = node.storage.ask(ListGroups { after, limit: u64::MAX }).await?;
-            GroupAnswer::Groups { groups: page.rows, more: page.more }
+            let page = operations.run(caller, ListGroups { after, limit: Limit(Limit::MAX) }).await?;
+            let groups = page.items.into_iter().map(|item| Group { name: item.group, members: item.members });
+            GroupAnswer::Groups { groups: groups.collect(), more: page.next.is_some() }
         }
         GroupRequest::Show { group } => {
-            check_name(&group)?;
-            let members = node.storage.ask(GetGroupMembers { name: group.clone() }).await?;
-            let members = members.ok_or(GroupError::NoGroup(group))?;
-            GroupAnswer::Members { members: members.into_iter().map(ListedMember::from).collect() }
+            let members = operations.run(caller, GetGroup { group }).await?.members.into_iter();
+            let members = members.map(|member| ListedMember { jid: member.user, state: member.state });
+            GroupAnswer::Members { members: members.collect() }
         }
     })
-}
-
-async fn set_member(
-    node: &Arc<NodeContext>,
-    roster_group: &str,
-    jid: &str,
-    is_member: bool,
-) -> anyhow::Result<GroupAnswer> {
-    // A member whose domain is not served any more can still be removed.
-    let user = match is_member {
-        true => account_address(jid, &node.config().xmpp.domains)?,
-        false => address_of_user(jid)?,
-    };
-    let MemberChanged { is_changed, skipped } = change_member(node, roster_group, &user, is_member).await?;
-    match (is_changed, is_member) {
-        (true, true) => info!(jid = %user, roster_group, "member added to a group by an operator"),
-        (true, false) => info!(jid = %user, roster_group, "member removed from a group by an operator"),
-        (false, _) => {}
-    }
-    Ok(GroupAnswer::Member { changed: is_changed, skipped })
-}
-
-/// Parses the address of an account on any domain.
-fn address_of_user(jid: &str) -> anyhow::Result<BareJid> {
-    let domain = althing_proto::jid::parse(jid).map(|parsed| parsed.domain().as_str().to_owned());
-    account_address(jid, &Vec::from_iter(domain.ok()))
 }

@@ -3,8 +3,6 @@
 //! The name of each kind contains the version of its fields. An incompatible change gets a new kind, so the command line of one
 //! release works with a node of the next.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +18,7 @@ use super::servers::ServersReport;
 use super::status::ClusterStatus;
 use crate::backup::file::Head;
 use crate::database::report::DatabaseReport;
+pub use crate::operations::server::{NodeStatistics, StatisticsReport, TopAccount, TopAccountsReport};
 
 /// Name of the socket's file in `node.data_dir`.
 pub const SOCKET: &str = "admin.sock";
@@ -717,50 +716,6 @@ pub struct CheckedSlot {
     pub authorization: Option<String>,
     /// The URL for the download.
     pub get: String,
-}
-
-/// Statistics of all nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatisticsReport {
-    /// Number of users with sessions.
-    pub users: usize,
-    /// The statistics of each node.
-    pub nodes: Vec<NodeStatistics>,
-}
-
-/// Statistics of one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeStatistics {
-    /// Name of the node, or its id if the name is not known.
-    pub node: String,
-    /// Number of users with sessions on this node.
-    pub users: usize,
-    /// Values by name, as in XEP-0039. `None` if the node does not answer.
-    pub figures: Option<BTreeMap<String, u64>>,
-}
-
-/// The accounts that cost most on one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopAccountsReport {
-    /// Name of the node.
-    pub node: String,
-    /// The accounts, in descending order.
-    pub accounts: Vec<TopAccount>,
-}
-
-/// The traffic from an account in the last seconds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TopAccount {
-    /// Its bare JID.
-    pub account: String,
-    /// Stanzas per second, rounded up.
-    pub stanzas_per_second: u64,
-    /// Bytes per second, rounded up.
-    pub bytes_per_second: u64,
-    /// Estimated milliseconds of work per second, for all but its chat messages.
-    pub work_ms_per_second: u64,
-    /// Whether it was slowed down, by the rate limit or for its work.
-    pub slowed: bool,
 }
 
 /// Encodes bytes as Base64 in JSON.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use althing_cluster::lease;
@@ -13,7 +14,7 @@ use crate::database::Database;
 pub type StatusSource = Arc<dyn Fn() -> ClusterStatus + Send + Sync>;
 
 /// The status of the cluster, as one node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// The node that answers.
     pub node: NodeStatus,
@@ -25,19 +26,19 @@ pub struct ClusterStatus {
     pub sessions: usize,
     /// What the node waits for before it accepts clients, as text for the operator.
     pub waiting_for: Option<String>,
-    /// The number of replicas that the cluster is to have. `None` until all members run a release that fixes it.
+    /// The number of replicas that the cluster is to have. Null until all members run a release that fixes it.
     #[serde(default)]
     pub replicas: Option<u8>,
-    /// How many replicas may still fail; negative without a majority. `None` if the node is not part of a cluster.
+    /// How many replicas may still fail; negative without a majority. Null if the node is not part of a cluster.
     #[serde(default)]
     pub may_fail: Option<isize>,
-    /// `None` unless the store is PostgreSQL.
+    /// Absent unless the store is PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<DatabaseStatus>,
 }
 
 /// The PostgreSQL database, as one node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DatabaseStatus {
     /// User, hosts and name of the database.
     pub name: String,
@@ -64,7 +65,7 @@ impl ClusterStatus {
 }
 
 /// The node that answers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeStatus {
     /// The id: 16 hexadecimal digits.
     pub id: String,
@@ -74,13 +75,14 @@ pub struct NodeStatus {
     pub incarnation: u64,
     /// Whether the node may act.
     pub standing: Standing,
-    /// How long the lease still holds, in milliseconds. `None` if the node needs no lease.
+    /// How long the lease still holds, in milliseconds. Null if the node needs no lease.
     pub lease_remaining_ms: Option<u64>,
 }
 
-/// Whether a node may act ([`lease::LeaseState`]).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// Whether a node may act.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "NodeStanding")]
 pub enum Standing {
     /// The node holds its lease.
     Serving,
@@ -101,15 +103,16 @@ impl From<lease::LeaseState> for Standing {
 }
 
 /// One Raft group, as this node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RaftGroupStatus")]
 pub struct GroupStatus {
     /// `routes` or `store`.
     pub name: String,
-    /// Name of the leader. `None` if it is not known.
+    /// Name of the leader. Null if it is not known.
     pub leader: Option<String>,
     /// The Raft term.
     pub term: u64,
-    /// Index of the last entry in this node's log. `None` if the node has no log of the group.
+    /// Index of the last entry in this node's log. Null if the node has no log of the group.
     pub last_log: Option<u64>,
     /// Index of the last entry that this node has applied.
     pub applied: Option<u64>,
@@ -128,7 +131,8 @@ impl GroupStatus {
 }
 
 /// One node of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ClusterMember")]
 pub struct MemberStatus {
     /// The id: 16 hexadecimal digits.
     pub id: String,
@@ -142,7 +146,7 @@ pub struct MemberStatus {
     pub connected: bool,
     /// Number of its sessions in the route table.
     pub sessions: usize,
-    /// Its part in the cluster. `None` for a single server.
+    /// Its part in the cluster. Null for a single server.
     #[serde(default)]
     pub role: Option<Role>,
     /// Whether `althing drain` runs there.
@@ -151,8 +155,9 @@ pub struct MemberStatus {
 }
 
 /// The part of a member in the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "NodeRole")]
 pub enum Role {
     /// It has a copy of the store, and votes.
     Replica,
@@ -165,8 +170,9 @@ pub enum Role {
 }
 
 /// The state of a node in the route table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
+#[schemars(rename = "NodeState")]
 pub enum MemberState {
     /// The node is up.
     Up,

@@ -103,7 +103,12 @@ impl Room {
     }
 
     /// Returns the content of an invitation. In a members-only room, the invitee becomes a member (§9.5).
-    fn invite(&mut self, to: &Jid, invitation: Element, reason: Option<&str>) -> Handled<Vec<Element>> {
+    pub(super) fn invite(
+        &mut self,
+        to: &Jid,
+        invitation: Element,
+        reason: Option<&str>,
+    ) -> Handled<Vec<Element>> {
         if self.settings.options.is_members_only && self.affiliation(&to.to_bare()) == Affiliation::None {
             self.change_affiliations(&[AffiliationChange::new(to.to_bare(), Affiliation::Member)], None)?;
         }

@@ -10,6 +10,7 @@ use althing_proto::muc::{self, Affiliation, Role, Status};
 use althing_proto::ns;
 use althing_proto::stanza::{MessageType, StanzaCondition, StanzaError};
 use althing_proto::time::Timestamp;
+use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 use althing_storage::{RoomChange, RoomTombstone};
 
@@ -18,7 +19,7 @@ use super::messages::Subject;
 use super::occupants::Cause;
 use super::rights::{AffiliationChange, Member, check_reason, reason_in};
 use super::{Handled, Room, Sender, bad_request, not_found, require, text_element};
-use crate::rooms::operator::{Change, RoomOption};
+use crate::rooms::operator::{Change, RoomOption, Update, with_condition};
 use crate::rooms::options::{FORM_TYPE, Options, PREFIX};
 
 /// A new room that its owner has not configured opens with the default configuration after this time (§10.1.1).
@@ -36,6 +37,8 @@ pub(crate) struct Settings {
     pub(super) avatar: Option<String>,
     /// The user for whom the room counts against `rooms.created_per_user`.
     creator: Option<BareJid>,
+    /// Whether an application has created the room. It then needs no owner, and stays without members.
+    is_managed: bool,
     /// The ids of messages and occupants are derived from it.
     pub(super) secret: [u8; 32],
 }
@@ -155,15 +158,33 @@ impl Room {
             let text = format!("you have created {limit} rooms: destroy one of them first");
             return Err(StanzaError::new(StanzaCondition::NotAllowed, text));
         }
-        let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
-        let (phase, creator) = (Phase::Locked(self.facts.now), Some(owner.clone()));
-        self.settings = Settings { phase, creator, secret, ..Settings::default() };
-        self.tombstone = None;
-        self.draft.has_new_settings = true;
+        self.begin(Some(owner.clone()))?;
         self.draft
             .changes
             .push(RoomChange::Created { by: owner.clone(), limit: is_limited.then_some(limit) });
         self.put_member(Member::new(owner.clone(), Affiliation::Owner));
+        Ok(())
+    }
+
+    /// Creates a room that counts for nobody.
+    fn create_managed(&mut self) -> Handled {
+        self.check_disk()?;
+        self.begin(None)?;
+        self.settings.is_managed = true;
+        // The store deletes the tombstone only for a room with a creator, so the service is one for this commit.
+        let service = BareJid::from_parts(None, self.jid.domain());
+        self.draft.changes.push(RoomChange::Created { by: service.clone(), limit: None });
+        self.draft.changes.push(RoomChange::Destroyed(service));
+        Ok(())
+    }
+
+    /// Gives the room the settings of a new, locked one.
+    fn begin(&mut self, creator: Option<BareJid>) -> Handled {
+        let secret = self.facts.random.ok_or(StanzaCondition::InternalServerError)?;
+        self.settings =
+            Settings { phase: Phase::Locked(self.facts.now), creator, secret, ..Settings::default() };
+        self.tombstone = None;
+        self.draft.has_new_settings = true;
         Ok(())
     }
 
@@ -263,14 +284,15 @@ impl Room {
         self.review_all();
     }
 
-    /// Whether the rows of the room are to be deleted. A persistent room ends with the last account of its members.
+    /// Whether the rows of the room are to be deleted. A persistent room of users ends with the last account of its members.
     pub(super) fn is_abandoned(&self) -> bool {
         self.occupants.is_empty()
             && match self.settings.phase {
                 Phase::Absent => false,
                 Phase::Locked(_) | Phase::Destroyed(_) => true,
                 Phase::Open => {
-                    !self.settings.options.is_persistent || self.members.values().all(Member::is_banned)
+                    !self.settings.options.is_persistent
+                        || !self.settings.is_managed && self.members.values().all(Member::is_banned)
                 }
             }
     }
@@ -288,22 +310,27 @@ impl Room {
         self.remove_messages_before(self.head.messages.end);
     }
 
-    /// Makes the change of an operator.
+    /// Makes the change of an operator. Only the text of the error reaches the sender, so it names the condition too.
     pub(crate) fn apply_change(&mut self, change: Change) -> Handled {
+        self.make_change(change).map_err(with_condition)
+    }
+
+    fn make_change(&mut self, change: Change) -> Handled {
         let exists = self.settings.phase != Phase::Absent;
         match change {
             Change::Create { owner, options } => {
                 require(!exists, StanzaCondition::Conflict, "the room exists already")?;
                 let options = with_options(&Options { is_persistent: true, ..Options::default() }, options)?;
-                require(
-                    options.is_persistent,
-                    StanzaCondition::NotAcceptable,
-                    "a room without occupants has to be persistent",
-                )?;
+                self.check_persistence(&options)?;
                 self.create(&owner, false)?;
                 self.configure(options);
             }
+            Change::Update(update) if update.creates => {
+                require(!exists, StanzaCondition::Conflict, "the room exists already")?;
+                self.update(update)?;
+            }
             _ if !self.settings.is_in_use() => return Err(not_found()),
+            Change::Update(update) => self.update(update)?,
             Change::Configure(options) => self.configure(with_options(&self.settings.options, options)?),
             Change::Affiliate { user, affiliation, reason } => {
                 let change =
@@ -324,6 +351,56 @@ impl Room {
                 let reason = check_reason(reason)?;
                 self.destroy_on_request(Destruction { alternative, password: None, reason }, None);
             }
+        }
+        Ok(())
+    }
+
+    /// Refuses options that would end the room at once.
+    fn check_persistence(&self, options: &Options) -> Handled {
+        require(
+            options.is_persistent || !self.occupants.is_empty(),
+            StanzaCondition::NotAcceptable,
+            "a room without occupants has to be persistent",
+        )
+    }
+
+    /// Makes all changes of an update, or none.
+    fn update(&mut self, update: Update) -> Handled {
+        let Update { creates, options, affiliations, reason, invites } = update;
+        let current = if creates { Options::private_group() } else { self.settings.options.clone() };
+        let is_configured = creates || !options.is_empty();
+        let (options, reason) = (with_options(&current, options)?, check_reason(reason)?);
+        if is_configured {
+            self.check_persistence(&options)?;
+        }
+        let (mut changes, mut invitees) = (Vec::new(), Vec::new());
+        for (user, affiliation) in affiliations {
+            let is_effective = affiliation != Affiliation::None || self.has_affiliation(&user);
+            require(is_effective, StanzaCondition::RegistrationRequired, "the user has no affiliation")?;
+            if invites && affiliation >= Affiliation::Member && self.affiliation(&user) < Affiliation::Member
+            {
+                invitees.push(Jid::from(user.clone()));
+            }
+            changes.push(AffiliationChange { user, affiliation, nick: None, reason: reason.clone() });
+        }
+        if !self.settings.is_managed {
+            self.check_owner_stays(&changes)?;
+        }
+        self.check_affiliations(&changes)?;
+        if creates {
+            self.create_managed()?;
+        }
+        // Before the options, so that new members stay in a room that becomes members-only.
+        self.apply_affiliations(&changes, None);
+        if is_configured {
+            self.configure(options);
+        }
+        for to in invitees {
+            let invitation = Element::builder("invite", ns::MUC_USER)
+                .set(name!("from"), self.jid.as_str())
+                .append_all(reason.as_deref().map(|reason| text_element("reason", ns::MUC_USER, reason)));
+            let content = self.invite(&to, invitation.build(), reason.as_deref())?;
+            self.draft.routed.push(self.own_message(MessageType::Normal, content).with_to(to));
         }
         Ok(())
     }

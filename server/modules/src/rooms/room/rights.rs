@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use althing_cluster::wire::{self, WireError};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::muc::{self, Affiliation, Role, Status};
 use althing_proto::ns;
@@ -11,8 +12,9 @@ use althing_proto::stanza::{MessageType, StanzaCondition};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
 
-use super::occupants::{Cause, Review};
+use super::occupants::{Cause, Occupant, Review};
 use super::{Handled, Room, Sender, bad_request, limit_size, require, text_element};
+use crate::rooms::operator::OccupantDetails;
 
 /// Maximum number of changes in one request.
 pub(super) const MAX_ITEMS: usize = 100;
@@ -84,6 +86,21 @@ impl Member {
                     .map(|text| text_element("reason", namespace, text)),
             )
             .build()
+    }
+}
+
+impl OccupantDetails {
+    pub(in crate::rooms) fn of(occupant: &Occupant) -> Self {
+        OccupantDetails {
+            nick: occupant.nick().to_owned(),
+            role: occupant.role,
+            clients: occupant.clients().map(ToString::to_string).collect(),
+        }
+    }
+
+    /// Reads the row of an occupant.
+    pub(in crate::rooms) fn decode(row: &[u8]) -> Result<Self, WireError> {
+        Ok(Self::of(&wire::decode(row)?))
     }
 }
 
@@ -339,14 +356,34 @@ impl Room {
         changes: &[AffiliationChange],
         actor: Option<&str>,
     ) -> Handled {
+        self.check_owner_stays(changes)?;
+        self.check_affiliations(changes)?;
+        self.apply_affiliations(changes, actor);
+        Ok(())
+    }
+
+    /// §10.4.
+    pub(super) fn check_owner_stays(&self, changes: &[AffiliationChange]) -> Handled {
         let mut owners: HashSet<_> = self.users_with(Affiliation::Owner).map(|owner| &owner.user).collect();
-        let (had_owner, mut nicks, mut added) = (!owners.is_empty(), HashSet::new(), 0);
+        let had_owner = !owners.is_empty();
         for change in changes {
             if change.affiliation == Affiliation::Owner {
                 owners.insert(&change.user)
             } else {
                 owners.remove(&change.user)
             };
+        }
+        require(
+            !had_owner || !owners.is_empty(),
+            StanzaCondition::Conflict,
+            "the room needs an owner: appoint another one first",
+        )
+    }
+
+    /// Checks the reserved nicknames, and `rooms.affiliations`.
+    pub(super) fn check_affiliations(&self, changes: &[AffiliationChange]) -> Handled {
+        let (mut nicks, mut added) = (HashSet::new(), 0);
+        for change in changes {
             added += usize::from(
                 change.affiliation != Affiliation::None && !self.members.contains_key(&change.user),
             );
@@ -363,19 +400,15 @@ impl Room {
                 )?;
             }
         }
-        // §10.4.
-        require(
-            !had_owner || !owners.is_empty(),
-            StanzaCondition::Conflict,
-            "the room needs an owner: appoint another one first",
-        )?;
         let has_capacity = added == 0 || self.members.len() + added <= self.facts.config.rooms.affiliations;
-        require(has_capacity, StanzaCondition::ResourceConstraint, "the room has too many members and bans")?;
+        require(has_capacity, StanzaCondition::ResourceConstraint, "the room has too many members and bans")
+    }
+
+    pub(super) fn apply_affiliations(&mut self, changes: &[AffiliationChange], actor: Option<&str>) {
         changes.iter().for_each(|change| self.change_affiliation(change, actor));
         if changes.iter().any(|change| change.user.node().is_none()) {
             self.review_all();
         }
-        Ok(())
     }
 
     pub(super) fn change_affiliation(&mut self, change: &AffiliationChange, actor: Option<&str>) {

@@ -1,5 +1,51 @@
-//! Operations.
+//! The whole server: statistics, the cluster, other servers, and the bans of IP addresses.
+
+mod add_ban;
+mod bans;
+mod cluster;
+mod drain;
+mod get_cluster;
+mod list_bans;
+mod list_servers;
+mod remove_ban;
+mod remove_node;
+mod set_replicas;
+mod statistics;
+mod top_accounts;
+
+use althing_cluster::node_id::NodeId;
 
 use super::Entry;
+use crate::admin::status::ClusterStatus;
 
-pub(super) const TABLE: &[Entry] = &[];
+pub use add_ban::{AddBan, AddedBan};
+pub use bans::ListedBan;
+pub use drain::DrainNode;
+pub use get_cluster::GetCluster;
+pub use list_bans::ListBans;
+pub(crate) use list_servers::NodeLinks;
+pub use list_servers::{Link, LinkStream, ListServers, ServersReport};
+pub use remove_ban::{RemoveBan, RemovedBan};
+pub use remove_node::RemoveNode;
+pub use set_replicas::SetReplicas;
+pub use statistics::{GetStatistics, NodeStatistics, StatisticsReport};
+pub use top_accounts::{ListTopAccounts, TopAccount, TopAccountsReport};
+
+pub(super) const TABLE: &[Entry] = &[
+    Entry::of::<GetStatistics>(),
+    Entry::of::<ListTopAccounts>(),
+    Entry::of::<ListServers>(),
+    Entry::of::<AddBan>(),
+    Entry::of::<ListBans>(),
+    Entry::of::<RemoveBan>(),
+    Entry::of::<GetCluster>(),
+    Entry::of::<SetReplicas>(),
+    Entry::of::<RemoveNode>(),
+    Entry::of::<DrainNode>(),
+];
+
+/// The name of a node, or its id if the name is not known.
+fn node_name(status: &ClusterStatus, node: NodeId) -> String {
+    let id = node.to_string();
+    status.name_of(&id).map_or(id.clone(), str::to_owned)
+}

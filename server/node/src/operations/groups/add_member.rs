@@ -1,0 +1,56 @@
+//! Adds a member to a group.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_modules::groups::{MemberChanged, change_member};
+
+use super::need_members;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Add a member to a shared group
+///
+/// The user and the other members become contacts. A group has up to 500 members, and a user up to 32 groups. If a member
+/// is in `xmpp.admins`, this needs the scope `all`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddGroupMember {
+    /// The name of the group.
+    pub group: String,
+    /// The address of the account.
+    pub user: String,
+}
+
+/// The result of adding a member to a shared group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AddedGroupMember {
+    /// False if the user was a member already.
+    pub changed: bool,
+    /// The number of members who have not become contacts of the user, because one of the two contact lists is full.
+    pub skipped: u32,
+}
+
+impl Operation for AddGroupMember {
+    type Output = AddedGroupMember;
+
+    const SPEC: Spec = Spec {
+        name: "add_group_member",
+        method: Method::Put,
+        path: "/v1/groups/{group}/members/{user}",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Full],
+        is_long: false,
+        example: r#"{"group": "Sales", "user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<AddedGroupMember, Error> {
+        let (user, roster_group) = (call.account(&self.user)?, self.group.as_str());
+        need_members(call, roster_group).await?;
+        let MemberChanged { is_changed, skipped } =
+            change_member(call.node, roster_group, &user, true).await?;
+        if is_changed {
+            tracing::info!(jid = %user, roster_group, "member added to a group by {}", call.caller.role);
+        }
+        Ok(AddedGroupMember { changed: is_changed, skipped })
+    }
+}

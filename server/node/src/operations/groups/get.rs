@@ -1,0 +1,67 @@
+//! Describes a group.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::GroupMember;
+
+use super::read_members;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Get a shared group with its members
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetGroup {
+    /// The name of the group.
+    pub group: String,
+}
+
+/// A shared group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Group {
+    /// Its name.
+    pub group: String,
+    /// All its members, sorted by domain and name.
+    pub members: Vec<ListedGroupMember>,
+}
+
+/// A member of a shared group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "GroupMember")]
+pub struct ListedGroupMember {
+    /// The address of the account.
+    pub user: String,
+    /// `member`, or `joining` or `leaving` until all contact lists are updated.
+    #[schemars(extend("enum" = ["member", "joining", "leaving"]))]
+    pub state: String,
+}
+
+impl From<GroupMember> for ListedGroupMember {
+    fn from(member: GroupMember) -> Self {
+        let state = match (member.is_leaving, member.is_complete) {
+            (true, _) => "leaving",
+            (false, false) => "joining",
+            (false, true) => "member",
+        };
+        ListedGroupMember { user: member.user.into_inner(), state: state.to_owned() }
+    }
+}
+
+impl Operation for GetGroup {
+    type Output = Group;
+
+    const SPEC: Spec = Spec {
+        name: "get_group",
+        method: Method::Get,
+        path: "/v1/groups/{group}",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"group": "Sales"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Group, Error> {
+        let members = read_members(call, &self.group).await?;
+        Ok(Group { group: self.group, members: members.into_iter().map(ListedGroupMember::from).collect() })
+    }
+}

@@ -1,0 +1,49 @@
+//! Removes a member from a group.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::groups::change_member;
+
+use super::need_all_domains;
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_account, parse_address};
+
+/// Remove a member from a shared group
+///
+/// The contacts that the users have added themselves stay.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveGroupMember {
+    /// The name of the group.
+    pub group: String,
+    /// The address of the account.
+    pub user: String,
+}
+
+impl Operation for RemoveGroupMember {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "remove_group_member",
+        method: Method::Delete,
+        path: "/v1/groups/{group}/members/{user}",
+        scope: Scope::UsersWrite,
+        errors: &[],
+        is_long: false,
+        example: r#"{"group": "Sales", "user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        // A member whose domain is not served any more can still be removed.
+        let domain = parse_address(&self.user)?.domain().as_str().to_owned();
+        let (user, roster_group) = (parse_account(&self.user, &[domain])?, self.group.as_str());
+        call.need_account(&user)?;
+        need_all_domains(call)?;
+        let changed = change_member(call.node, roster_group, &user, false).await?.is_changed;
+        if changed {
+            tracing::info!(jid = %user, roster_group, "member removed from a group by {}", call.caller.role);
+        }
+        Ok(Changed { changed })
+    }
+}

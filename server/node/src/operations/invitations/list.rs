@@ -1,0 +1,75 @@
+//! Lists the invitations.
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_storage::InvitationHash;
+
+use super::{ListedInvitation, is_visible, listed, need_release};
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the invitations
+///
+/// They are sorted by id, and include those that users have created. An invitation stays for 30 days after it expires.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListInvitations {
+    /// Only the invitations for this domain.
+    pub domain: Option<String>,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListInvitations {
+    type Output = Page<ListedInvitation>;
+
+    const SPEC: Spec = Spec {
+        name: "list_invitations",
+        method: Method::Get,
+        path: "/v1/invitations",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"domain": "example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<ListedInvitation>, Error> {
+        let only = self.domain.map(|domain| call.domain(&domain)).transpose()?;
+        let after = self.after.as_deref().map(parse_cursor).transpose()?;
+        need_release(call)?;
+        let list =
+            althing_storage::ListInvitations { prefix: Vec::new(), after, limit: self.limit.0 as u64 + 1 };
+        let mut page = call.node.storage.ask(list).await?;
+        let has_more = page.more || page.rows.len() > self.limit.0;
+        let following = page.rows.pop_if(|_| has_more);
+        let next =
+            page.rows.last().zip(following).map(|(last, next)| cursor_of(&boundary(last.hash, &next.hash)));
+        page.rows.retain(|row| is_visible(call, row, only.as_ref().map(|only| only.as_str())));
+        Ok(Page { items: page.rows.into_iter().map(|row| listed(row, call.node.now())).collect(), next })
+    }
+}
+
+/// A position from `last` on and before `following`. Unlike `last`, it does not contain the id of an invitation that may be of
+/// another domain.
+fn boundary(mut last: InvitationHash, following: &InvitationHash) -> InvitationHash {
+    let common = last.iter().zip(following).take_while(|(one, other)| one == other).count();
+    for byte in last.iter_mut().skip(common + 1) {
+        *byte = u8::MAX;
+    }
+    last
+}
+
+pub(crate) fn cursor_of(position: &InvitationHash) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(position)
+}
+
+pub(crate) fn parse_cursor(cursor: &str) -> Result<InvitationHash, Error> {
+    let position = BASE64_URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| bytes.try_into().ok());
+    position.ok_or_else(|| Error::invalid("`after` is not the value of `next` in a page of this list"))
+}

@@ -1,0 +1,57 @@
+//! Revokes an invitation.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::invitations::{ID_BYTES, id_of};
+use althing_storage::{DeleteInvitation, ListInvitations};
+
+use super::{ListedInvitation, is_visible, listed, need_release};
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Revoke an invitation
+///
+/// Its links stop working, and its name is free again. One that was used cannot be revoked.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeInvitation {
+    /// The id of the invitation.
+    pub id: String,
+    /// Revoke it only if it is for this domain.
+    pub domain: Option<String>,
+}
+
+impl Operation for RevokeInvitation {
+    type Output = ListedInvitation;
+
+    const SPEC: Spec = Spec {
+        name: "revoke_invitation",
+        method: Method::Delete,
+        path: "/v1/invitations/{id}",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"id": "3f9a0c51e7", "domain": "example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<ListedInvitation, Error> {
+        let (node, only) = (call.node, self.domain.map(|domain| call.domain(&domain)).transpose()?);
+        need_release(call)?;
+        let unknown = || Error::not_found("there is no such invitation; `althing invite list` shows the ids");
+        let number = u64::from_str_radix(&self.id, 16).ok().filter(|_| self.id.len() == 2 * ID_BYTES);
+        let prefix = number.ok_or_else(unknown)?.to_be_bytes().into_iter().skip(size_of::<u64>() - ID_BYTES);
+        let found =
+            node.storage.list(ListInvitations { prefix: prefix.collect(), after: None, limit: 1 }).await?;
+        let only = only.as_ref().map(|only| only.as_str());
+        let invitation = found.into_iter().find(|found| is_visible(call, found, only)).ok_or_else(unknown)?;
+        invitation.user.iter().chain(&invitation.creator).try_for_each(|user| call.need_account(user))?;
+        if let Some(user) = &invitation.used_by {
+            return Err(Error::conflict(format!("the invitation was already used by {user}")));
+        }
+        if !node.storage.run(DeleteInvitation { hash: invitation.hash }).await? {
+            return Err(unknown());
+        }
+        tracing::info!(invitation = id_of(&invitation.hash), "invitation revoked by {}", call.caller.role);
+        Ok(listed(invitation, node.now()))
+    }
+}

@@ -1,0 +1,45 @@
+//! Removes an occupant from a room.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::rooms::operator::{self, Change};
+
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Kick an occupant
+///
+/// All clients with this nickname leave the room. They can enter again, unless the user is banned, or is no member of a
+/// members-only room.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KickOccupant {
+    /// The address of the room, such as `team@conference.example.org`.
+    pub room: String,
+    /// The nickname.
+    pub nick: String,
+    /// The reason, which the occupants see. Up to 1,024 bytes.
+    pub reason: Option<String>,
+}
+
+impl Operation for KickOccupant {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "kick_occupant",
+        method: Method::Delete,
+        path: "/v1/rooms/{room}/occupants/{nick}",
+        scope: Scope::RoomsWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"room": "team@conference.example.org", "nick": "Ben"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let room = call.room(&self.room)?;
+        let change = Change::Kick { nick: self.nick, reason: self.reason };
+        operator::change(call.node, &room, &change, &call.caller.role).await?;
+        Ok(Changed { changed: true })
+    }
+}

@@ -1,0 +1,42 @@
+//! Lists the rooms.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::{ListedRoom, list_rooms};
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the rooms
+///
+/// The rooms of each domain are sorted by address. Private rooms are included.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListRooms {
+    /// Only the rooms of this domain: `example.org` for those at `conference.example.org`.
+    pub domain: Option<String>,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListRooms {
+    type Output = Page<ListedRoom>;
+
+    const SPEC: Spec = Spec {
+        name: "list_rooms",
+        method: Method::Get,
+        path: "/v1/rooms",
+        scope: Scope::RoomsRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"domain": "example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<ListedRoom>, Error> {
+        let domains = call.domains(self.domain.as_deref())?;
+        list_rooms(call, &domains, None, self.after.as_deref(), self.limit).await
+    }
+}

@@ -1,0 +1,57 @@
+//! Lists the members and bans of a room.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::rooms::operator::{self, Member};
+use althing_proto::muc::Affiliation;
+
+use super::{RoomAffiliation, RoomMember, page_of, parse_cursor};
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the members and bans of a room
+///
+/// They are sorted by domain and name.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListRoomMembers {
+    /// The address of the room, such as `team@conference.example.org`.
+    pub room: String,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListRoomMembers {
+    type Output = Page<RoomMember>;
+
+    const SPEC: Spec = Spec {
+        name: "list_room_members",
+        method: Method::Get,
+        path: "/v1/rooms/{room}/members",
+        scope: Scope::RoomsRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"room": "team@conference.example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<RoomMember>, Error> {
+        let (room, after) = (call.room(&self.room)?, parse_cursor(self.after.as_deref())?);
+        operator::overview(call.node, &room).await?;
+        Ok(page_of(operator::members(call.node, &room, after, self.limit.0).await?, item))
+    }
+}
+
+fn item(Member { user, affiliation, nick, reason, .. }: Member) -> Option<RoomMember> {
+    let affiliation = match affiliation {
+        Affiliation::Owner => RoomAffiliation::Owner,
+        Affiliation::Admin => RoomAffiliation::Admin,
+        Affiliation::Member => RoomAffiliation::Member,
+        Affiliation::Outcast => RoomAffiliation::Outcast,
+        Affiliation::None => return None,
+    };
+    Some(RoomMember { user: user.into_inner(), affiliation, nick, reason })
+}

@@ -1,0 +1,45 @@
+//! Lists the rooms of a user.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::rooms::operator;
+
+use super::{ListedRoom, list_rooms};
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the rooms of a user
+///
+/// These are the rooms of this server in which the user is a member, admin or owner. A key for some domains gets only their rooms.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListUserRooms {
+    /// The address of the account.
+    pub user: String,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListUserRooms {
+    type Output = Page<ListedRoom>;
+
+    const SPEC: Spec = Spec {
+        name: "list_user_rooms",
+        method: Method::Get,
+        path: "/v1/users/{user}/rooms",
+        scope: Scope::RoomsRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<ListedRoom>, Error> {
+        let user = call.account(&self.user)?;
+        operator::check_account(call.node, &user).await?;
+        list_rooms(call, &call.domains(None)?, Some(&user), self.after.as_deref(), self.limit).await
+    }
+}

@@ -1,0 +1,98 @@
+//! Creates or changes a room.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_modules::rooms::operator::{self, Change, RoomError, Update};
+use althing_proto::stanza::StanzaCondition;
+
+use super::{RoomAffiliation, RoomOptionChanges, parse_member};
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Create or change a room
+///
+/// Options and members are set together or not at all. By default, a new room is private: only members find and enter it.
+/// It needs no owner, and stays until it is destroyed, even without members.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PutRoom {
+    /// The address of the room, such as `team@conference.example.org`.
+    pub room: String,
+    /// The options to set.
+    #[serde(default)]
+    pub options: RoomOptionChanges,
+    /// Up to 100 members to add or change. Other members stay.
+    #[serde(default)]
+    pub members: Vec<NewRoomMember>,
+    /// Whether the room sends an invitation to each new member, so that the clients learn of the room. It waits for users who are offline.
+    #[serde(default)]
+    pub invite: bool,
+    /// Whether it is an error if the room exists. Otherwise this also changes a room that a user has created and owns.
+    #[serde(default)]
+    pub only_create: bool,
+}
+
+/// A member to add or change.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewRoomMember {
+    /// An account of this server, a user of another server, or a domain to ban.
+    pub user: String,
+    /// The rights.
+    #[serde(default)]
+    pub affiliation: RoomAffiliation,
+}
+
+/// A room that was created or changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredRoom {
+    /// Its address, in the form in which the server writes it.
+    pub room: String,
+    /// False if it has existed before.
+    pub created: bool,
+}
+
+impl Operation for PutRoom {
+    type Output = StoredRoom;
+
+    const SPEC: Spec = Spec {
+        name: "put_room",
+        method: Method::Put,
+        path: "/v1/rooms/{room}",
+        scope: Scope::RoomsWrite,
+        errors: &[ErrorKind::Conflict, ErrorKind::Full],
+        is_long: false,
+        example: r#"{"room": "team@conference.example.org", "options": {"name": "Team"}, "members": [{"user": "ann@example.org", "affiliation": "owner"}, {"user": "ben@example.org"}], "invite": true}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<StoredRoom, Error> {
+        let (room, mut affiliations) = (call.room(&self.room)?, BTreeMap::new());
+        for NewRoomMember { user, affiliation } in self.members {
+            let member = parse_member(call, &user, affiliation.into())?;
+            if affiliations.insert(member, affiliation.into()).is_some() {
+                return Err(Error::invalid(format!("the list of members has {user} twice")));
+            }
+        }
+        let creates = self.only_create
+            || match operator::overview(call.node, &room).await {
+                Err(RoomError::NoRoom(_)) => true,
+                found => found.map(|_| false)?,
+            };
+        let options = self.options.into_fields();
+        let update = Update { creates, options, affiliations, reason: None, invites: self.invite };
+        let role = &call.caller.role;
+        let created = match operator::change(call.node, &room, &Change::Update(update.clone()), role).await {
+            // Another request has created the room meanwhile.
+            Err(RoomError::Refused { condition: StanzaCondition::Conflict, .. })
+                if creates && !self.only_create =>
+            {
+                let change = Change::Update(Update { creates: false, ..update });
+                operator::change(call.node, &room, &change, role).await.map(|()| false)?
+            }
+            result => result.map(|()| creates)?,
+        };
+        Ok(StoredRoom { room: room.into_inner(), created })
+    }
+}

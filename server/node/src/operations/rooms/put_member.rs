@@ -1,0 +1,61 @@
+//! Adds a member to a room, changes its rights, or bans a user.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_modules::rooms::operator::{self, Change, Update};
+
+use super::{RoomAffiliation, parse_member};
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Add a member, change its rights, or ban a user
+///
+/// A banned user leaves the room at once.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PutRoomMember {
+    /// The address of the room, such as `team@conference.example.org`.
+    pub room: String,
+    /// An account of this server, a user of another server, or a domain to ban.
+    pub user: String,
+    /// The rights.
+    #[serde(default)]
+    pub affiliation: RoomAffiliation,
+    /// The reason, which the occupants and the invited user see. Up to 1,024 bytes.
+    pub reason: Option<String>,
+    /// Whether the room sends an invitation to a new member, so that the clients learn of the room. It waits for users who are offline.
+    #[serde(default)]
+    pub invite: bool,
+}
+
+/// The rights that a user has got.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredRoomMember {
+    /// The user or domain, in the form in which the server writes it.
+    pub user: String,
+    /// The rights.
+    pub affiliation: RoomAffiliation,
+}
+
+impl Operation for PutRoomMember {
+    type Output = StoredRoomMember;
+
+    const SPEC: Spec = Spec {
+        name: "put_room_member",
+        method: Method::Put,
+        path: "/v1/rooms/{room}/members/{user}",
+        scope: Scope::RoomsWrite,
+        errors: &[ErrorKind::Conflict, ErrorKind::Full],
+        is_long: false,
+        example: r#"{"room": "team@conference.example.org", "user": "ann@example.org", "affiliation": "admin", "invite": true}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<StoredRoomMember, Error> {
+        let PutRoomMember { room, user, affiliation, reason, invite } = self;
+        let (room, user) = (call.room(&room)?, parse_member(call, &user, affiliation.into())?);
+        let affiliations = [(user.clone(), affiliation.into())].into();
+        let change = Change::Update(Update { affiliations, reason, invites: invite, ..Update::default() });
+        operator::change(call.node, &room, &change, &call.caller.role).await?;
+        Ok(StoredRoomMember { user: user.into_inner(), affiliation })
+    }
+}

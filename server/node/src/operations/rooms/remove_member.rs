@@ -1,0 +1,51 @@
+//! Ends a membership in a room, or a ban.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::rooms::operator::{self, Change, RoomError, Update};
+use althing_proto::muc::Affiliation;
+use althing_proto::stanza::StanzaCondition;
+
+use super::parse_member;
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Remove a member or a ban
+///
+/// The user leaves a members-only room at once. A room that the API has not created keeps its last owner.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveRoomMember {
+    /// The address of the room, such as `team@conference.example.org`.
+    pub room: String,
+    /// The user, or a banned domain.
+    pub user: String,
+    /// The reason, which the occupants see. Up to 1,024 bytes.
+    pub reason: Option<String>,
+}
+
+impl Operation for RemoveRoomMember {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "remove_room_member",
+        method: Method::Delete,
+        path: "/v1/rooms/{room}/members/{user}",
+        scope: Scope::RoomsWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"room": "team@conference.example.org", "user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let room = call.room(&self.room)?;
+        let affiliations = [(parse_member(call, &self.user, Affiliation::None)?, Affiliation::None)].into();
+        let change = Change::Update(Update { affiliations, reason: self.reason, ..Update::default() });
+        let changed = match operator::change(call.node, &room, &change, &call.caller.role).await {
+            Err(RoomError::Refused { condition: StanzaCondition::RegistrationRequired, .. }) => false,
+            result => result.map(|()| true)?,
+        };
+        Ok(Changed { changed })
+    }
+}

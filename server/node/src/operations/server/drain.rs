@@ -1,0 +1,82 @@
+//! Prepares this node for its stop.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_cluster::cluster::{Cluster, GroupNumbers};
+use althing_cluster::controller::{MemberReply, MemberRequest};
+use althing_cluster::lease::LeaseState;
+
+use super::cluster::progress;
+use crate::drain::DrainStage;
+use crate::operations::values::Progress;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Drain the node that gets this request
+///
+/// As soon as the cluster can spare the node, its sessions, rooms and leadership move to the others. It serves no clients until
+/// it is started again. Send the request to the node itself, not to a load balancer, and repeat it until it is done.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrainNode {}
+
+impl Operation for DrainNode {
+    type Output = Progress;
+
+    const SPEC: Spec = Spec {
+        name: "drain_node",
+        method: Method::Post,
+        path: "/v1/node/drain",
+        scope: Scope::ServerWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: true,
+        example: "{}",
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
+        let (node, members) = (call.node, &call.operations.members);
+        let (cluster, drain) = (members.cluster.as_deref(), &members.drain);
+        if drain.stage() == DrainStage::Serving {
+            let reply = match cluster {
+                Some(cluster) => cluster.request(MemberRequest::Leave(node.links.incarnation())).await,
+                None => MemberReply::AllStop,
+            };
+            match reply {
+                // Nodes of an older release know no permissions, so this node decides by what it sees itself.
+                MemberReply::TooOld(_) if cluster.is_some_and(is_last_of_majority) => {
+                    return progress(MemberReply::Wait(
+                        "a replica that is down: the others are no majority without this node".to_owned(),
+                    ));
+                }
+                MemberReply::Done | MemberReply::TooOld(_) => drain.begin(true),
+                MemberReply::AllStop => drain.begin(false),
+                MemberReply::NoLeader(_) if node.lease.state() == LeaseState::Lost => {
+                    if cluster.is_some_and(|cluster| !cluster.may_stop_alone()) {
+                        let what = "a majority: the other replicas may need this node to form one again";
+                        return progress(MemberReply::Wait(what.to_owned()));
+                    }
+                    drain.begin(false);
+                }
+                other => return progress(other),
+            }
+            tracing::info!("drain begun by {}", call.caller.role);
+        }
+        let waiting_for = match (drain.stage(), node.sessions.len()) {
+            (DrainStage::Drained, _) => None,
+            (_, 0) => Some("rooms and leadership to move".to_owned()),
+            (_, 1) => Some("1 session to move".to_owned()),
+            (_, sessions) => Some(format!("{sessions} sessions to move")),
+        };
+        Ok(Progress { waiting_for })
+    }
+
+    fn is_pending(progress: &Progress) -> bool {
+        progress.waiting_for.is_some()
+    }
+}
+
+fn is_last_of_majority(cluster: &Cluster) -> bool {
+    let is_one_of_several =
+        |routes: &GroupNumbers| routes.voters.len() > 1 && routes.voters.contains(&cluster.node());
+    cluster.groups().first().is_some_and(is_one_of_several) && cluster.may_fail() == Some(0)
+}

@@ -1,0 +1,45 @@
+//! Lists the bans.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::ListedBan;
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the bans of IP addresses
+///
+/// Those that have ended are left out.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListBans {
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListBans {
+    type Output = Page<ListedBan>;
+
+    const SPEC: Spec = Spec {
+        name: "list_bans",
+        method: Method::Get,
+        path: "/v1/bans",
+        scope: Scope::ServerRead,
+        errors: &[],
+        is_long: false,
+        example: "{}",
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<ListedBan>, Error> {
+        let (mut bans, now) = (call.node.storage.ask(althing_storage::ListBans).await?, call.node.now());
+        bans.retain(|ban| ban.is_active(now) && self.after.as_ref().is_none_or(|after| ban.network > *after));
+        bans.sort_by(|one, other| one.network.cmp(&other.network));
+        let has_more = bans.len() > self.limit.0;
+        bans.truncate(self.limit.0);
+        let next = bans.last().filter(|_| has_more).map(|ban| ban.network.clone());
+        Ok(Page { items: bans.into_iter().map(ListedBan::from).collect(), next })
+    }
+}

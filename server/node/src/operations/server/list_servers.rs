@@ -1,0 +1,172 @@
+//! Reports the streams and queues of all nodes for other servers, by pair of domains.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_cluster::task::{ListServerLinks, TaskReply};
+use althing_cluster::wire;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::senders;
+use althing_engine::routing::servers::senders::{SenderStatus, Senders};
+use althing_engine::routing::servers::{incoming, is_active};
+use althing_proto::stream::server::{Authentication, Pair};
+
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// How long a node may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// List the streams and queues for other servers
+///
+/// The server needs `federation.enabled`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListServers {
+    /// Only this domain of another server, and its subdomains.
+    pub domain: Option<String>,
+}
+
+/// The links to other servers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServersReport {
+    /// The pairs of domains, sorted by the other server's.
+    pub links: Vec<Link>,
+    /// The nodes that have not answered.
+    pub silent_nodes: Vec<String>,
+}
+
+/// What is known of a pair of domains.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ServerLink")]
+pub struct Link {
+    /// The domain of the other server.
+    pub remote: String,
+    /// The domain of this server.
+    pub local: String,
+    /// The node that sends for the pair, if any does now.
+    pub node: Option<String>,
+    /// The stream to the other server.
+    pub outgoing: Option<LinkStream>,
+    /// The streams from the other server.
+    pub incoming: Vec<LinkStream>,
+    /// The number of stanzas in the outbox.
+    pub stored: u32,
+    /// The number of stanzas that wait in memory only.
+    pub unstored: u64,
+    /// Why the last attempt has failed.
+    pub failure: Option<String>,
+    /// Whether the users of the other server are shown as unavailable.
+    pub lost: bool,
+}
+
+/// An authenticated stream.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ServerStream")]
+pub struct LinkStream {
+    /// The node that has it.
+    pub node: String,
+    /// The address and the port of the other server.
+    pub peer: String,
+    /// `certificate` or `dialback`.
+    pub authentication: String,
+}
+
+impl LinkStream {
+    fn new(node: &str, peer: String, authentication: Authentication) -> Self {
+        let authentication = match authentication {
+            Authentication::Certificate => "certificate",
+            Authentication::Dialback => "dialback",
+        };
+        LinkStream { node: node.to_owned(), peer, authentication: authentication.to_owned() }
+    }
+}
+
+/// The reply to [`ListServerLinks`]. Nodes of different releases exchange it: fields never change.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct NodeLinks {
+    senders: Vec<(Pair, SenderStatus)>,
+    /// Each with the address of the other server.
+    incoming: Vec<(Pair, String, Authentication)>,
+}
+
+impl NodeLinks {
+    /// The links of this node.
+    pub(crate) fn of(node: &NodeContext) -> Self {
+        let incoming = incoming::list(node).into_iter();
+        NodeLinks {
+            senders: node.state::<Senders>().list(),
+            incoming: incoming
+                .map(|stream| (stream.pair, stream.peer.to_string(), stream.authentication))
+                .collect(),
+        }
+    }
+}
+
+impl Operation for ListServers {
+    type Output = ServersReport;
+
+    const SPEC: Spec = Spec {
+        name: "list_servers",
+        method: Method::Get,
+        path: "/v1/servers",
+        scope: Scope::ServerRead,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"domain": "example.com"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<ServersReport, Error> {
+        let (node, domain) = (call.node, self.domain.as_deref());
+        if !node.config().federation.enabled {
+            return Err(Error::conflict("federation is off: set federation.enabled = true"));
+        }
+        if !is_active(node) {
+            return Err(Error::conflict(
+                "federation begins when all nodes of the cluster run a release that has it",
+            ));
+        }
+        let (mut links, mut silent_nodes) = (BTreeMap::new(), Vec::new());
+        for head in senders::list_outboxes(node).await? {
+            link(&mut links, &head.pair).stored = head.usage.rows;
+        }
+        for (member, reply) in
+            node.links.ask_each(node.nodes_up(), &ListServerLinks {}.into(), ANSWER_TIMEOUT).await
+        {
+            let name = if member == node.node_id {
+                node.config().node.name.clone()
+            } else {
+                node.links.name(member)
+            };
+            let answer = match reply {
+                Ok(TaskReply::ListServerLinks(bytes)) => wire::decode::<NodeLinks>(&bytes).ok(),
+                _ => None,
+            };
+            let Some(answer) = answer else {
+                silent_nodes.push(name);
+                continue;
+            };
+            for (pair, status) in answer.senders {
+                let link = link(&mut links, &pair);
+                link.node = Some(name.clone());
+                link.outgoing = status.stream.map(|(peer, how)| LinkStream::new(&name, peer, how));
+                (link.unstored, link.failure, link.lost) = (status.unstored, status.failure, status.is_lost);
+            }
+            for (pair, peer, how) in answer.incoming {
+                link(&mut links, &pair).incoming.push(LinkStream::new(&name, peer, how));
+            }
+        }
+        let is_selected = |link: &Link| {
+            let labels = domain.map_or(Some(""), |domain| link.remote.strip_suffix(&domain.to_lowercase()));
+            labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
+        };
+        Ok(ServersReport { links: links.into_values().filter(is_selected).collect(), silent_nodes })
+    }
+}
+
+fn link<'a>(links: &'a mut BTreeMap<(String, String), Link>, pair: &Pair) -> &'a mut Link {
+    let (remote, local) = (pair.remote().as_str().to_owned(), pair.local().as_str().to_owned());
+    links.entry((remote.clone(), local.clone())).or_insert_with(|| Link { remote, local, ..Link::default() })
+}

@@ -1,0 +1,50 @@
+//! Removes a ban.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::bans::{canonical, reload_everywhere};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Remove a ban
+///
+/// This removes the ban of exactly this address or network, and not those that overlap with it.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveBan {
+    /// An IP address, or a network such as `192.0.2.0/24`.
+    pub network: String,
+}
+
+/// A ban that was removed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RemovedBan {
+    /// Its address or network.
+    pub network: String,
+    /// The number of nodes that have not answered, and learn of it later.
+    pub unanswered: usize,
+}
+
+impl Operation for RemoveBan {
+    type Output = RemovedBan;
+
+    const SPEC: Spec = Spec {
+        name: "remove_ban",
+        method: Method::Delete,
+        path: "/v1/bans",
+        scope: Scope::ServerWrite,
+        errors: &[],
+        is_long: false,
+        example: r#"{"network": "192.0.2.0/24"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<RemovedBan, Error> {
+        let network = canonical(&self.network)?;
+        if !call.node.storage.run(althing_storage::RemoveBan { network: network.clone() }).await? {
+            let detail = format!("there is no ban of exactly {network}; `althing ban list` shows the bans");
+            return Err(Error::not_found(detail));
+        }
+        tracing::info!(network, "ban removed by {}", call.caller.role);
+        Ok(RemovedBan { network, unanswered: reload_everywhere(call.node).await.unanswered })
+    }
+}

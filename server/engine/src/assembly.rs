@@ -226,7 +226,9 @@ pub fn component_config(config: &Config) -> anyhow::Result<ComponentConfig> {
     })
 }
 
-fn stream_limits(config: &Config) -> Limits {
+/// The limits for the XML of a client that has logged in.
+#[must_use]
+pub fn stream_limits(config: &Config) -> Limits {
     let limits = &config.limits;
     Limits {
         stanza_bytes: limits.stanza_bytes,

@@ -1,4 +1,5 @@
-//! Deletes expired messages and invitations, and the rest of partly deleted accounts. In a cluster, the first node that is up does this for all nodes.
+//! Deletes expired messages, invitations and records of sends, and the rest of partly deleted accounts. In a cluster, the first node
+//! that is up does this for all nodes.
 //!
 //! A round goes through the accounts of each domain, a few at a time, and sends a command to the store only for accounts with
 //! expired messages. It pauses after each step, unless it has already taken the longest interval. If a round is interrupted
@@ -13,7 +14,7 @@ use althing_base::metrics::Dropped;
 use althing_engine::core::context::NodeContext;
 use althing_modules::invitations;
 use althing_proto::time::Timestamp;
-use althing_storage::{FindDue, StorageError, Swept};
+use althing_storage::{FindDue, FindOldSends, ForgetSends, Query, StorageError, Swept};
 
 /// Time from the beginning of one round to the next, at least and at most. Short rounds spread the work evenly.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_secs(60);
@@ -24,6 +25,10 @@ const INTERVAL_PER_PAGE: Duration = Duration::from_secs(1);
 const PAGE_DELAY: Duration = Duration::from_millis(50);
 /// Number of accounts that one query checks.
 const ACCOUNTS_PER_PAGE: u32 = 200;
+/// How long a request to send a message can be repeated.
+const SEND_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+/// Number of records of sends that one change deletes. In PostgreSQL, each takes two locks.
+const SENDS_PER_CHANGE: usize = 50;
 
 /// The totals of a round.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -68,8 +73,26 @@ async fn delete_other_rows(node: &NodeContext, now: impl Fn() -> Timestamp) {
             if let Err(error) = invitations::delete_old(node, now()).await {
                 tracing::warn!(%error, "deleting old invitations was cut off: it will be tried again");
             }
+            if let Err(error) = forget_sends(node, now()).await {
+                tracing::warn!(%error, "deleting old idempotency keys was cut off: it will be tried again");
+            }
         }
     }
+}
+
+/// Deletes the records of sends that can no longer be repeated.
+async fn forget_sends(node: &NodeContext, now: Timestamp) -> Result<(), StorageError> {
+    let before = Timestamp::from_millis(now.as_millis().saturating_sub(SEND_RETENTION.as_secs() * 1_000));
+    let mut query = FindOldSends { before, after: None };
+    while is_responsible(node) && node.storage.engine.has_version(Query::from(query.clone()).since()) {
+        let old = node.storage.ask(query.clone()).await?;
+        for sends in old.chunks(SENDS_PER_CHANGE) {
+            node.storage.run(ForgetSends { sends: sends.to_vec() }).await?;
+        }
+        let Some(last) = old.last() else { break };
+        query.after = Some(*last);
+    }
+    Ok(())
 }
 
 /// Whether this node deletes the expired messages of the cluster.
@@ -128,8 +151,8 @@ mod tests {
     use althing_proto::jid::{BareJid, Jid};
     use althing_proto::stanza_id::StanzaId;
     use althing_storage::{
-        ArchiveDefault, ArchiveQuery, GetInboxSummary, InboxDelivery, MessageOwner, ReadArchive, Storage,
-        StoreMessage,
+        ArchiveDefault, ArchiveQuery, GetInboxSummary, GetSend, InboxDelivery, InboxShares, MessageOwner,
+        ReadArchive, SendKey, Storage, StoreMessage,
     };
 
     use super::*;
@@ -250,5 +273,22 @@ mod tests {
         let swept = round(&node, late).await.unwrap();
         assert_eq!((swept.inbox, swept.archive), (many, many));
         assert_eq!(there(&node.storage).await, (0, 0));
+    }
+
+    #[tokio::test]
+    async fn a_send_can_be_repeated_for_a_day() {
+        let node = node().await;
+        let names: Vec<_> =
+            (0..600_u64).map(|number| StanzaId::derived(b"test", &[&number.to_be_bytes()])).collect();
+        for &id in &names {
+            let message = StoreMessage { name: None, id, stamp: day(1), xml: "".into(), owners: Vec::new() };
+            let key = SendKey { name: id, content: id };
+            node.storage.store_message_once(key, message, InboxShares::UNLIMITED).await.unwrap();
+        }
+        for (today, left) in [(2, names.len()), (3, 0)] {
+            forget_sends(&node, day(today)).await.unwrap();
+            let records = node.storage.ask(Vec::from_iter(names.iter().map(|&name| GetSend { name }))).await;
+            assert_eq!(records.unwrap().iter().flatten().count(), left);
+        }
     }
 }

@@ -32,6 +32,7 @@ pub(crate) mod push;
 pub(crate) mod retention;
 pub(crate) mod rooms;
 pub(crate) mod rosters;
+pub(crate) mod sends;
 pub(crate) mod shares;
 pub(crate) mod streams;
 pub(crate) mod subscriptions;
@@ -43,6 +44,7 @@ pub(crate) mod usage;
 use althing_cluster::disk::SpaceLevel;
 
 use crate::StorageError;
+pub use crate::concern::Paginate;
 use crate::concern::{Apply, Fault, Lookup, Rows};
 use crate::embedded::backup;
 use crate::embedded::view::View;
@@ -183,10 +185,11 @@ concerns! {
         1 CreateAccount, 2 SetCredentials, 3 DeleteAccount, 40 SetDisabled,
         41 BeginDeletion since 4, 42 ContinueDeletion since 4,
     } { 1 GetAccount, 2 ListAccounts, 40 GetStanding for GetAccountStatus, 41 ListDisabled, 42 ListDeletions since 4 }
-    rosters since 1 { 4 ChangeRoster } { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterNews for GetRosterUpdates }
+    rosters since 1 { 4 ChangeRoster, 440 SetContact since 5 }
+        { 3 LoadRoster, 4 GetRosterItem, 7 GetRosterNews for GetRosterUpdates, 440 ListRosterItems since 5 }
     privacy since 1 { 30 ChangePrivacy } { 30 LoadPrivacy, 31 CheckPeer }
     private since 1 { 5 PutPrivate, 6 DeletePrivate, 20 PutPrivateWithQuota } { 5 GetPrivate, 6 ListPrivate }
-    documents since 1 { 21 PutPart, 22 SealDocument } { 20 LoadDocument, 21 SearchDirectory }
+    documents since 1 { 21 PutPart, 22 SealDocument, 441 ReplaceDocument since 5 } { 20 LoadDocument, 21 SearchDirectory }
     logouts since 1 { 23 NoteLogouts } { 22 GetLogout }
     logins since 1 {} { 23 Login }
     together since 5 {} { 24 Together }
@@ -232,6 +235,7 @@ concerns! {
     push since 5 { 400 SettlePushes, 401 OweRoomPush } { 400 GetPushLedger, 401 ListPushMarks }
     api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse } { 420 GetApiKey, 421 ListApiKeys }
     conversations since 5 {} { 425 ListConversations, 426 CountUnread }
+    sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -16,6 +16,15 @@ pub struct Changed {
     pub outcome: RosterOutcome,
 }
 
+/// The result of [`SetContact`](crate::SetContact). A roster that stays the same has `None`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ContactChanged {
+    /// The change of the owner's roster.
+    pub own: Option<Changed>,
+    /// The change of the contact's roster.
+    pub other: Option<Changed>,
+}
+
 /// The result of storing a message for one owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerOutcome {
@@ -30,6 +39,8 @@ pub enum OwnerOutcome {
     /// The stream on which the message arrived is closed. Its client was told that the message is not handled, and
     /// sends it again.
     Closed,
+    /// An earlier request has stored its message in place of this one ([`StoreMessageOnce`](crate::StoreMessageOnce)).
+    Repeated,
 }
 
 /// The result of a [`ClaimInbox`](crate::ClaimInbox). It has only numbers, because the store's Raft group keeps recent replies.

@@ -18,8 +18,8 @@ use crate::reply::Outcome as _;
 use crate::request::{Asked, Change, Paged};
 use crate::{
     EmbeddedOptions, Engine, GetInvitation, Handled, InboxShares, ListPushMarks, ListTokenDevices,
-    MessageOwner, OwnerOutcome, StorageError, StoreMessage, StoreOfflineMessage, StoreOutbound,
-    StoreStreamMessage, embedded, postgres, replicated,
+    MessageChange, MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreMessageOnce,
+    StoreOfflineMessage, StoreOutbound, StoreStreamMessage, embedded, postgres, replicated,
 };
 
 /// A pending store operation for a message. Its output says for each owner whether the message was stored.
@@ -153,13 +153,8 @@ impl Storage {
     /// As [`store_message`](Self::store_message), with options.
     pub fn store_stream_message(&self, message: StoreMessage, options: StoreOptions) -> StoreMessageFuture {
         let StoreOptions { handled, is_durable, shares } = options;
-        let is_offline =
-            |owner: &MessageOwner| owner.inbox.as_ref().is_some_and(|inbox| inbox.sessions.is_empty());
-        let has_shares = shares != InboxShares::UNLIMITED
-            && message.owners.iter().any(is_offline)
-            && self.engine.has_version(SHARES_VERSION);
         let command = match handled {
-            _ if has_shares => StoreOfflineMessage { message, handled, shares }.into(),
+            _ if self.has_shares(&message, shares) => StoreOfflineMessage { message, handled, shares }.into(),
             Some(handled) => StoreStreamMessage { message, handled }.into(),
             None => message.into(),
         };
@@ -169,6 +164,34 @@ impl Storage {
     /// As [`store_message`](Self::store_message), for a stanza to another server.
     pub fn store_outbound(&self, change: StoreOutbound) -> StoreMessageFuture {
         self.submit_message(change.into(), true)
+    }
+
+    /// As [`store_message`](Self::store_message), unless the request `key` has stored a message already.
+    pub fn store_message_once(
+        &self,
+        key: SendKey,
+        message: StoreMessage,
+        shares: InboxShares,
+    ) -> StoreMessageFuture {
+        let change = match self.has_shares(&message, shares) {
+            true => MessageChange::Offline(StoreOfflineMessage { message, handled: None, shares }),
+            false => MessageChange::Plain(message),
+        };
+        self.submit_message(StoreMessageOnce { key, change }.into(), true)
+    }
+
+    /// As [`store_outbound`](Self::store_outbound), unless the request `key` has stored a message already.
+    pub fn store_outbound_once(&self, key: SendKey, change: StoreOutbound) -> StoreMessageFuture {
+        self.submit_message(StoreMessageOnce { key, change: MessageChange::Outbound(change) }.into(), true)
+    }
+
+    /// Whether the shares of an inbox apply to a message.
+    fn has_shares(&self, message: &StoreMessage, shares: InboxShares) -> bool {
+        let is_offline =
+            |owner: &MessageOwner| owner.inbox.as_ref().is_some_and(|inbox| inbox.sessions.is_empty());
+        shares != InboxShares::UNLIMITED
+            && message.owners.iter().any(is_offline)
+            && self.engine.has_version(SHARES_VERSION)
     }
 
     fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {

@@ -374,7 +374,7 @@ impl RoutingAttempt<'_> {
 }
 
 /// The sessions of an account that a rule selects. `None` if the rule delivers to no session.
-fn select_receivers(rule: Rule, mut sessions: Vec<Receiver>) -> Option<Vec<Receiver>> {
+pub(super) fn select_receivers(rule: Rule, mut sessions: Vec<Receiver>) -> Option<Vec<Receiver>> {
     let least = delivery_rules::least_priority(rule, priorities(&sessions))?;
     sessions.retain(|receiver| receiver.route.priority >= Some(least));
     Some(sessions)
@@ -384,7 +384,7 @@ fn priorities(sessions: &[Receiver]) -> impl Iterator<Item = i8> {
     sessions.iter().filter_map(|receiver| receiver.route.priority)
 }
 
-fn reachable(sessions: &[Receiver]) -> bool {
+pub(super) fn reachable(sessions: &[Receiver]) -> bool {
     delivery_rules::top_priority(priorities(sessions)).is_some()
 }
 

@@ -28,7 +28,7 @@ const PAGE: u32 = 50;
 
 /// Removes the message that the packet retracts from the archives. Then the packet continues through the pipeline.
 pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
-    let (Pass::Outbound, Some(session)) = (&packet.pass, view.session) else { return Verdict::Pass };
+    let (Pass::Outbound, Some(from)) = (&packet.pass, packet.stanza.from()) else { return Verdict::Pass };
     let Kind::Message(MessageType::Chat | MessageType::Normal) = packet.stanza.kind() else {
         return Verdict::Pass;
     };
@@ -43,13 +43,15 @@ pub(super) fn retract(packet: &Packet, view: &View<'_>) -> Verdict {
     if !view.node.config().archive.enabled || view.node.storage.engine.is_full() {
         return Verdict::Pass;
     }
-    let (node, account) = (Arc::clone(view.node), session.account().clone());
+    let (node, account) = (Arc::clone(view.node), from.to_bare());
     let (retracted, peer) = (retracted.to_owned(), Jid::from(peer.to_bare()));
-    let (by, now) = (by.to_owned(), view.now);
+    let (by, now, is_of_application) = (by.to_owned(), view.now, from.is_bare());
     Verdict::Later(Box::pin(async move {
         match replace(&node, &account, peer, &retracted, (&by, now)).await {
             Ok(true) => debug!(jid = %account, "a message was retracted"),
             Ok(false) => debug!(jid = %account, "a message that is to be retracted is not in the archive"),
+            // The application gets an error, and repeats its request.
+            Err(_) if is_of_application => return Verdict::Block(Vec::new()),
             // The retraction is delivered anyway. Then the archives contain both the message and the retraction.
             Err(error) => warn!(jid = %account, %error, "a message that was retracted stays in the archive"),
         }

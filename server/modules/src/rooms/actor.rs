@@ -15,18 +15,19 @@ use tracing::{debug, warn};
 
 use althing_base::config::Creators;
 use althing_base::rules::room_events::Publication;
+use althing_base::rules::shared_stanza::SharedStanza;
 use althing_cluster::routes::{BindIndex, NodeState};
 use althing_cluster::wire;
 use althing_engine::auth::anonymous::is_anonymous;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::routing::rooms::host_of;
-use althing_engine::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, Refusals, Request};
+use althing_engine::routing::rooms::requests::{ATTEMPT_TIMEOUT, Batch, PostRefusal, Refusals, Request};
 use althing_engine::routing::servers::sending;
 use althing_engine::routing::{drive, spawn_effects};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza::{Kind, PresenceType, Stanza};
-use althing_storage::{GetRoomHead, RoomRequestId, StorageError};
+use althing_storage::{GetRoomHead, GetSend, RoomRequestId, SendKey, StorageError};
 
 use super::foreign::Delivery;
 use super::other_servers::Outboxes;
@@ -272,7 +273,7 @@ impl Actor<'_> {
             while let Envelope { batch, decided, .. } = &self.envelopes[at]
                 && let Some((number, request)) = batch.requests.get(*decided)
             {
-                let needs_commit = matches!(request, Request::Stanza { stanza, .. } if stanza.stanza().is_some_and(|it| room.needs_commit_before(it)));
+                let needs_commit = matches!(request, Request::Stanza { stanza, .. } | Request::Post { stanza, .. } if stanza.stanza().is_some_and(|it| room.needs_commit_before(it)));
                 if room.is_step_full() || needs_commit {
                     return Ok(());
                 }
@@ -287,7 +288,7 @@ impl Actor<'_> {
         Ok(())
     }
 
-    /// Handles one request. Returns the reason if it is that of an operator and is refused.
+    /// Handles one request. Returns the reason if it is that of an operator or an application, and is refused.
     async fn handle(
         &self,
         room: &mut Room,
@@ -313,6 +314,12 @@ impl Actor<'_> {
                 };
                 incoming.found = search::find(self.node, self.jid, room, &incoming).await?;
                 room.receive(&incoming);
+            }
+            Request::Post { stanza, key } => {
+                let refusal = self.post(room, id, stanza, *key).await?;
+                // If the batch is repeated, the record is that of this very request.
+                let is_own = is_repeated && matches!(refusal, Some(PostRefusal::Repeated));
+                return Ok(refusal.filter(|_| !is_own).map(PostRefusal::encode));
             }
             Request::Attendance { jid, session, attendance } => {
                 // The answer has to go to the node to which the session has just moved.
@@ -347,6 +354,28 @@ impl Actor<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Handles the stanza of an application, unless its request has a record.
+    async fn post(
+        &self,
+        room: &mut Room,
+        request: RoomRequestId,
+        shared: &SharedStanza,
+        key: SendKey,
+    ) -> Result<Option<PostRefusal>, Interruption> {
+        if room.has_posted(key) || self.node.storage.ask(GetSend { name: key.name }).await?.is_some() {
+            return Ok(Some(PostRefusal::Repeated));
+        }
+        let Some(stanza) = shared.stanza() else { return Ok(None) };
+        let Some(jid) = stanza.from() else { return Ok(None) };
+        let mut sender = self.sender(jid, None);
+        sender.is_operator |= sender.user == *self.jid;
+        let (bytes, found) = (shared.xml().len(), Found::default());
+        let mut incoming =
+            Incoming { stanza, sender, bytes, request, fingerprint: None, is_repeated: false, found };
+        incoming.found.retracted = search::find_retracted(self.node, self.jid, room, &incoming).await?;
+        Ok(room.post(&incoming, key).err().map(PostRefusal::Error))
     }
 
     /// Whether this is presence of an ended session, whose successor has entered the room already.

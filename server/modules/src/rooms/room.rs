@@ -6,6 +6,7 @@
 //! | `occupants.rs` | the occupants, and the presence that the room sends for them |
 //! | `presence.rs` | entering, leaving, nicknames (§7.2, §7.6, §7.14) |
 //! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
+//! | `posts.rs` | messages of applications, whose senders need not be in the room |
 //! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
 //! | `corrections.rs` | which messages are versions of the same one (XEP-0308) |
 //! | `private.rs` | private messages (§7.5) |
@@ -32,6 +33,7 @@ mod lifecycle;
 mod mentions;
 mod messages;
 mod occupants;
+mod posts;
 mod presence;
 mod private;
 mod queries;

@@ -31,18 +31,25 @@ pub(super) async fn find(
     if id.is_none() && invitees.is_empty() || !room.deserves_search(incoming) {
         return Ok(Found::default());
     }
-    let mut retracted = None;
-    if let Some(id) = id
-        && let Some(message) = find_message(node, jid, incoming, id).await?
-    {
-        let versions = match !message.archived.retracted && room.may_retract(incoming, &message) {
-            true => find_versions(node, jid, &message).await?,
-            false => Vec::new(),
-        };
-        retracted = Some(Retracted { message, versions });
-    }
+    let retracted = find_retracted(node, jid, room, incoming).await?;
     let receivers = try_join_all(invitees.iter().map(|to| find_invitee(node, incoming, to))).await?;
     Ok(Found { retracted, invitees: HashMap::from_iter(invitees.into_iter().zip(receivers)) })
+}
+
+/// Looks up the message that a stanza retracts.
+pub(super) async fn find_retracted(
+    node: &NodeContext,
+    jid: &BareJid,
+    room: &Room,
+    incoming: &Incoming<'_>,
+) -> Result<Option<Retracted>, StorageError> {
+    let Some(id) = retracted_id(incoming.stanza) else { return Ok(None) };
+    let Some(message) = find_message(node, jid, incoming, id).await? else { return Ok(None) };
+    let versions = match !message.archived.retracted && room.may_retract(incoming, &message) {
+        true => find_versions(node, jid, &message).await?,
+        false => Vec::new(),
+    };
+    Ok(Some(Retracted { message, versions }))
 }
 
 fn messages_of(author: &BareJid) -> ArchiveQuery {

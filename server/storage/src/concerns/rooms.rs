@@ -19,6 +19,7 @@ use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::sends::SendRecord;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, push_user};
@@ -175,6 +176,9 @@ pub enum RoomChange {
     Follower(BareJid, Option<String>),
     /// The followers are to be notified of the message with this number.
     Unnotified(u64),
+    /// The record of a message that an application has sent. If its request has one, the commit fails as with another revision.
+    /// Since version 5.
+    Send(SendRecord),
 }
 
 /// Changes a room. Returns `false` and changes nothing if the room has another revision, also if the commit is repeated.
@@ -215,6 +219,13 @@ impl CommitRoom {
         let key = HEADS.of(&self.room);
         if rows.read::<RoomHead>(&key)?.map(|head| head.revision) != self.based_on {
             return Ok(false);
+        }
+        for change in &self.changes {
+            if let RoomChange::Send(record) = change
+                && record.is_taken(rows)?
+            {
+                return Ok(false);
+            }
         }
         match &self.head {
             Some(head) => rows.put(key, head)?,
@@ -266,6 +277,7 @@ impl RoomChange {
             }
             RoomChange::Follower(user, None) => (pair_key(&FOLLOWERS, room, &user), None),
             RoomChange::Unnotified(number) => return Ok(followers::add_unnotified(rows, room, number)?),
+            RoomChange::Send(record) => return Ok(record.put(rows, Vec::new())?),
             RoomChange::DeleteMessages(numbers) => {
                 super::imports::forget_imported_messages(rows, room, &numbers)?;
                 numbers.for_each(|number| rows.remove(numbered_key(&MESSAGES, room, number)));

@@ -61,6 +61,7 @@ fn is_shallow(query: &Query) -> bool {
         | Query::GetPrivate(_)
         | Query::GetPubsubPosition(_)
         | Query::GetRosterItem(_)
+        | Query::GetSend(_)
         | Query::GetStanding(_)
         | Query::GetStream(_)
         | Query::GetTokenDevice(_)

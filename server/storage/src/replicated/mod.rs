@@ -30,6 +30,7 @@
 //! - `ChangeRoster`: a set writes the same item again and causes one more push. A removal fails with
 //!   [`RosterError::UnknownItem`]. A subscription stanza leads to the same state, and is routed again if the RFC says
 //!   so. The effects of the first attempt are lost.
+//! - `SetContact` finds nothing to change. The effects of the first attempt are lost.
 //! - `ChangePrivacy` leads to the same lists. A removal fails with [`PrivacyError::UnknownList`].
 //! - `PutPrivate` and `PutPrivateWithQuota` write the same value again.
 //! - `PutPart` writes the same part again, if the upload is still in progress.
@@ -40,6 +41,7 @@
 //! - `StoreMessage` finds the message by its id and returns the same numbers. If all owners have deleted the message
 //!   since, it is stored and delivered again.
 //! - `StoreOutbound` finds the message in the archive or the outbox. Without both, it is sent again.
+//! - `StoreMessageOnce` finds its record and returns the same outcome. `ForgetSends` finds no records.
 //! - `ClaimOutbox` and `SettleOutbox` lead to the same rows.
 //! - `RetractMessage` finds the tombstone and returns `false`.
 //! - `ClaimInbox` with the same `pass` returns the same messages again, except those that were received since.
@@ -319,6 +321,7 @@ pub(crate) fn is_in_order(command: &Command) -> bool {
             | Command::StoreStreamMessage(_)
             | Command::StoreOfflineMessage(_)
             | Command::StoreOutbound(_)
+            | Command::StoreMessageOnce(_)
             | Command::ChangeStreams(_)
     )
 }

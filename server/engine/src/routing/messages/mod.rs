@@ -2,6 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `submission.rs` | sends the message of an application, which has no session |
 //! | `turns.rs` | decides whose message is stored next |
 //! | `stored_messages.rs`, `in_flight.rs` | stores a message, in the order of its sender |
 //! | `notifications.rs` | notifies the sessions of an account of it |
@@ -13,5 +14,6 @@ pub mod inbox;
 pub mod inbox_acks;
 pub mod notifications;
 pub mod stored_messages;
+pub mod submission;
 pub(crate) mod turns;
 pub mod waiting_messages;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
@@ -30,7 +31,7 @@ use althing_proto::time::Timestamp;
 use althing_storage as storage;
 use althing_storage::{
     DeliverySession, DeviceId, GetInboxSummary, Handled, InboxDelivery, MAX_MESSAGE_BYTES, MessageName,
-    MessageOwner, OwnerOutcome, StorageError, StoreMessage, StoreOptions, StoreOutbound,
+    MessageOwner, OwnerOutcome, SendKey, StorageError, StoreMessage, StoreOptions, StoreOutbound,
 };
 
 use super::in_flight::{InFlightGuard, StorePermit};
@@ -107,7 +108,7 @@ pub fn needs_durable_commit(
 }
 
 /// Whether this is the address of an account of this server, or of one of its sessions.
-fn is_ours(node: &NodeContext, jid: &Jid) -> bool {
+pub(super) fn is_ours(node: &NodeContext, jid: &Jid) -> bool {
     jid.node().is_some() && node.serves(jid.domain().as_str())
 }
 
@@ -132,7 +133,8 @@ fn recipients(node: &NodeContext, receivers: &[Receiver]) -> Vec<DeliverySession
 }
 
 /// A random id. One system call provides 32 of them.
-fn random_id(node: &NodeContext) -> Option<StanzaId> {
+#[must_use]
+pub fn random_id(node: &NodeContext) -> Option<StanzaId> {
     thread_local!(static UNUSED: RefCell<Vec<[u8; StanzaId::BYTES]>> = const { RefCell::new(Vec::new()) });
     UNUSED.with_borrow_mut(|unused| {
         if unused.is_empty() {
@@ -152,6 +154,14 @@ fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<Sta
     Some(StanzaId::derived(node.stream_secret.get()?, &[b"origin-id", first.as_deref().unwrap_or(xml)]))
 }
 
+/// The application that has submitted a message. It gets the result of the commit, and the sender gets no error.
+#[derive(Debug)]
+pub(super) struct Submitter {
+    pub(super) key: Option<SendKey>,
+    /// `None` once it has the result.
+    pub(super) reply: Option<oneshot::Sender<Result<Vec<OwnerOutcome>, StorageError>>>,
+}
+
 /// A message that has a permit and is ready to be stored.
 #[derive(Debug)]
 pub struct PreparedMessage {
@@ -169,6 +179,7 @@ pub struct PreparedMessage {
     turn: Option<Turn>,
     /// Set if the same commit appends the stanza to the outbox for another server.
     outbox: Option<Box<OutboxTicket>>,
+    submitter: Option<Box<Submitter>>,
 }
 
 impl PreparedMessage {
@@ -207,6 +218,7 @@ impl PreparedMessage {
             permit,
             turn: None,
             outbox: None,
+            submitter: None,
         }
     }
 
@@ -219,6 +231,27 @@ impl PreparedMessage {
     /// Keeps the sender's turn until the commit.
     pub(crate) fn with_turn(self, turn: Option<Turn>) -> Self {
         PreparedMessage { turn, ..self }
+    }
+
+    /// When the server accepted the message.
+    pub(super) fn stamp(&self) -> Timestamp {
+        self.stamp
+    }
+
+    /// Makes it the message of an application, with this id. Its commit is durable, whatever the configuration says.
+    pub(super) fn with_submitter(self, id: StanzaId, submitter: Submitter) -> Self {
+        PreparedMessage { id, submitter: Some(Box::new(submitter)), ..self }
+    }
+
+    fn key(&self) -> Option<SendKey> {
+        self.submitter.as_ref()?.key
+    }
+
+    fn answer_submitter(&mut self, outcome: Result<Vec<OwnerOutcome>, StorageError>) {
+        if let Some(reply) = self.submitter.as_mut().and_then(|submitter| submitter.reply.take()) {
+            // The application may have stopped waiting.
+            let _ = reply.send(outcome);
+        }
     }
 
     /// Keeps the stanza out of all accounts.
@@ -241,14 +274,22 @@ impl PreparedMessage {
         options: StoreOptions,
     ) -> storage::StoreMessageFuture {
         let (Some(ticket), Some(from)) = (&self.outbox, self.stanza.from()) else {
-            return node.storage.store_stream_message(message, options);
+            return match self.key() {
+                Some(key) => node.storage.store_message_once(key, message, options.shares),
+                None => node.storage.store_stream_message(message, options),
+            };
         };
         let (pair, from, limits) = (ticket.pair.clone(), from.clone(), sending::outbox_limits(node));
-        node.storage.store_outbound(StoreOutbound { pair, from, message, handled: options.handled, limits })
+        let change = StoreOutbound { pair, from, message, handled: options.handled, limits };
+        match self.key() {
+            Some(key) => node.storage.store_outbound_once(key, change),
+            None => node.storage.store_outbound(change),
+        }
     }
 
     fn needs_durable_commit(&self, node: &NodeContext) -> bool {
         self.outbox.is_some()
+            || self.submitter.is_some()
             || needs_durable_commit(node, &self.stanza, self.account.as_ref(), self.policy.archive)
     }
 
@@ -271,8 +312,8 @@ impl PreparedMessage {
     ) {
         let recipients = recipients(node, receivers);
         let message = self.message(node, &recipients);
-        if message.owners.is_empty() && self.outbox.is_none() {
-            return;
+        if message.owners.is_empty() && self.outbox.is_none() && self.key().is_none() {
+            return self.answer_submitter(Ok(Vec::new()));
         }
         let options = self.options(node, None);
         let mut ack_guard = ack_guard.filter(|_| options.is_durable);
@@ -418,6 +459,9 @@ impl PreparedMessage {
         recipients: Vec<DeliverySession>,
         (mut ack_guard, guard): (Option<AckGuard>, InFlightGuard),
     ) {
+        if outcome.as_deref() == Ok(&[OwnerOutcome::Repeated]) {
+            return self.answer_submitter(outcome);
+        }
         let result = match &outcome {
             Ok(outcome) if outcome.contains(&OwnerOutcome::Closed) => StoreResult::Closed,
             Ok(_) => StoreResult::Stored,
@@ -452,6 +496,7 @@ impl PreparedMessage {
                 if let Some(ack_guard) = ack_guard {
                     ack_guard.mark_committed();
                 }
+                self.answer_submitter(Ok(outcome));
                 drop(self.permit);
                 let Some((entry, notified)) = notified else { return };
                 if recipients.is_empty() {
@@ -474,6 +519,7 @@ impl PreparedMessage {
                 }
             }
             Err(StorageError::Unknown) => Box::pin(self.finish_unknown(node, ack_guard)).await,
+            Err(error) if self.submitter.is_some() => self.answer_submitter(Err(error)),
             Err(_) if ack_guard.as_ref().is_some_and(AckGuard::is_stream_abandoned) => {
                 ack_guard.into_iter().for_each(AckGuard::never_acknowledge);
             }
@@ -500,7 +546,8 @@ impl PreparedMessage {
         if let Some(account) = self.account.filter(|_| self.policy.is_pending) {
             node.runtime.spawn(waiting_messages::release_when_possible(Arc::clone(node), account, self.id));
         }
-        if ack_guard.as_ref().is_some_and(AckGuard::abandon_stream) {
+        // An application that gets no result takes it as unknown.
+        if self.submitter.is_some() || ack_guard.as_ref().is_some_and(AckGuard::abandon_stream) {
             return;
         }
         let Some(sender) = ack_guard.as_ref().and_then(AckGuard::resumable_session) else {

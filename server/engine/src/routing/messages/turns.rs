@@ -1,7 +1,7 @@
 //! Senders take turns at the store, so that one who sends without a pause slows down only itself.
 //!
-//! A sender is an account with all its sessions, a component, or another server. It is *quiet* if it has no message that waits
-//! here or is being stored; its next message then goes to the store at once. The further messages of all *busy* senders share a
+//! A sender is an account with all its sessions, a component, another server, or an API key. It is *quiet* if it has no message
+//! that waits here or is being stored; its next message then goes to the store at once. The further messages of all *busy* senders share a
 //! window (`turns/window.rs`). When that is full they wait, and each sender gets the same share, measured in cost (start-time fair
 //! queueing). A stream, or a lane of one, reads no further stanza meanwhile, so each has one waiting message at most.
 
@@ -31,6 +31,8 @@ pub(crate) enum Sender<'a> {
     Account(&'a Jid),
     /// The domain of this address. A component or another server can make up any number of accounts.
     Domain(&'a Jid),
+    /// The application with this number, which can write in the name of any account.
+    Application(u64),
 }
 
 /// The turns of one node.
@@ -91,6 +93,7 @@ impl Turns {
         let sender = match sender {
             Sender::Account(jid) => self.hashes.hash_one((jid.node(), jid.domain())),
             Sender::Domain(jid) => self.hashes.hash_one(jid.domain()),
+            Sender::Application(number) => self.hashes.hash_one(number),
         };
         let cost = 1 + u32::from(u16::try_from(bytes / BYTES_PER_UNIT).unwrap_or(u16::MAX));
         let state = &mut *self.state.lock();

@@ -28,6 +28,7 @@ use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
+use althing_storage::SendKey;
 
 use super::{failed_answer, host_of};
 use crate::core::context::NodeContext;
@@ -82,6 +83,47 @@ pub enum Request {
     DomainLost(String),
     /// The previous stanza was this user's own request to leave, and not the end of its session. Since version 5.
     Left(BareJid),
+    /// A stanza of an application. The room commits a record of its result, or answers with a [`PostRefusal`]. Since version 5.
+    Post {
+        /// A message to all occupants, or a request to moderate one. Its sender need not be in the room.
+        stanza: SharedStanza,
+        /// The key of the record.
+        key: SendKey,
+    },
+}
+
+/// Why a room has not sent the message of a [`Request::Post`].
+#[derive(Debug)]
+pub enum PostRefusal {
+    /// Its key has a record already.
+    Repeated,
+    /// A client would have got this error.
+    Error(StanzaError),
+}
+
+impl PostRefusal {
+    const REPEATED: &str = "repeated";
+
+    /// The reason in [`Refusals`].
+    #[must_use]
+    pub fn encode(self) -> String {
+        match self {
+            PostRefusal::Repeated => Self::REPEATED.to_owned(),
+            PostRefusal::Error(error) => {
+                format!("{}\n{}", error.condition.name(), error.text.unwrap_or_default())
+            }
+        }
+    }
+
+    /// `None` if the reason does not come from the room.
+    pub(crate) fn decode(reason: &str) -> Option<Self> {
+        if reason == Self::REPEATED {
+            return Some(PostRefusal::Repeated);
+        }
+        let (name, text) = reason.split_once('\n')?;
+        let condition = StanzaCondition::ALL.iter().find(|condition| condition.name() == name)?;
+        Some(PostRefusal::Error(StanzaError::new(*condition, text)))
+    }
 }
 
 impl Request {
@@ -260,7 +302,7 @@ fn enqueue(
 ) -> Result<(), StanzaError> {
     let bytes = REQUEST_OVERHEAD_BYTES
         + match &request {
-            Request::Stanza { stanza, .. } => stanza.xml().len(),
+            Request::Stanza { stanza, .. } | Request::Post { stanza, .. } => stanza.xml().len(),
             Request::Operator(change) => change.len(),
             Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) | Request::Left(_) => 0,
         };

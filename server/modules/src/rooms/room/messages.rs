@@ -21,7 +21,9 @@ use althing_storage::{ArchivedMessage, MAX_MESSAGE_BYTES, RoomChange, RoomMessag
 
 use super::occupants::Occupant;
 use super::retraction::claims_moderation;
-use super::{Handled, Incoming, Room, Sender, delay, filtered, limit_size, require, text_element};
+use super::{
+    Handled, Incoming, Room, Sender, bad_request, delay, filtered, limit_size, require, text_element,
+};
 
 /// XEP-0091, which some clients still read in place of XEP-0203.
 const LEGACY_DELAY: &str = "jabber:x:delay";
@@ -107,11 +109,23 @@ impl Room {
         if self.is_sent_again(incoming) {
             return Ok(());
         }
-        let sender = &incoming.sender;
-        let occupant = self.sending_occupant(sender)?;
+        let occupant = self.sending_occupant(&incoming.sender)?;
         let (address, role) = (occupant.address.clone(), occupant.role);
         // First, since a message that is refused can have caused a search as well.
         self.limit_rate(incoming)?;
+        self.send_to_all(incoming, address.into(), role)?;
+        self.record_fingerprint(incoming);
+        Ok(())
+    }
+
+    /// Sends a message to all occupants, if a sender with this address and role in the room may. Returns its id.
+    pub(super) fn send_to_all(
+        &mut self,
+        incoming: &Incoming<'_>,
+        address: Jid,
+        role: Role,
+    ) -> Handled<StanzaId> {
+        let sender = &incoming.sender;
         require(role >= Role::Participant, StanzaCondition::Forbidden, "you have no voice in this room")?;
         let element = self.reflected_message(incoming)?;
         self.limit_copies(incoming)?;
@@ -124,18 +138,19 @@ impl Room {
             limit_size("the subject", text.len(), MAX_SUBJECT_BYTES)?;
             let is_plain = !element.has_child("retract", ns::RETRACTION);
             require(is_plain, StanzaCondition::BadRequest, "a retraction cannot change the subject")?;
+            let address =
+                address.try_as_full().map_err(|_| bad_request("only users can change the subject"))?;
             self.settings.subject =
                 Some(Subject { text, address: address.clone(), user, stamp: self.facts.now });
             self.draft.has_new_settings = true;
         } else {
             has_lost_subject = self.retract_own(incoming)?;
         }
-        self.publish_message(address.into(), Some(sender), element);
+        let id = self.publish_message(address, Some(sender), element);
         if has_lost_subject {
             self.broadcast(self.subject_message());
         }
-        self.record_fingerprint(incoming);
-        Ok(())
+        Ok(id)
     }
 
     /// Whether the client or its server has lost its connection before the acknowledgement, and repeats the message.
@@ -172,8 +187,13 @@ impl Room {
             && self.settings.options.password.is_none()
     }
 
-    /// Sends a message to all occupants, and stores it.
-    pub(super) fn publish_message(&mut self, from: Jid, author: Option<&Sender>, mut element: Element) {
+    /// Sends a message to all occupants, and stores it. Returns its id.
+    pub(super) fn publish_message(
+        &mut self,
+        from: Jid,
+        author: Option<&Sender>,
+        mut element: Element,
+    ) -> StanzaId {
         self.draft.messages += 1;
         let is_history =
             element.has_child("body", ns::CLIENT) || element.has_child("retract", ns::RETRACTION);
@@ -198,7 +218,7 @@ impl Room {
             self.record_text(&message, &author.user, is_stored.then_some(self.head.messages.end));
         }
         if !is_stored {
-            return;
+            return id;
         }
         // XEP-0313 §6.1.2. The address is stored only if it is public now, so a later change of the room reveals nobody.
         let xml = match author.filter(|_| self.settings.options.is_non_anonymous) {
@@ -215,6 +235,7 @@ impl Room {
         self.draft.changes.push(RoomChange::Message(message.clone()));
         self.add_to_history(message);
         self.limit_archive();
+        id
     }
 
     /// An id that no other event of the room has. It depends on the time, since the restore of a backup repeats revisions and numbers.

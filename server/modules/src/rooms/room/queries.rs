@@ -132,7 +132,7 @@ impl Room {
                 self.receive_owner_request(&incoming.sender, payload)
             }
             ns::REGISTER => self.register(incoming, payload),
-            ns::MODERATION | FASTENING => self.moderate(incoming, payload),
+            ns::MODERATION | FASTENING => self.moderate(incoming, payload).map(drop),
             ns::VCARD => self.set_vcard(incoming, payload),
             _ => Err(StanzaCondition::ServiceUnavailable.into()),
         }

@@ -101,7 +101,8 @@ impl Room {
     }
 
     /// XEP-0425 §3. The announcement and the tombstone have the elements of both versions, whichever the moderator has used.
-    pub(super) fn moderate(&mut self, incoming: &Incoming<'_>, payload: &Element) -> Handled {
+    /// Returns the id of the announcement.
+    pub(super) fn moderate(&mut self, incoming: &Incoming<'_>, payload: &Element) -> Handled<StanzaId> {
         let (sender, occupant) = (&incoming.sender, self.occupant_of(&incoming.sender.jid));
         require(
             self.is_moderator(sender),
@@ -148,11 +149,11 @@ impl Room {
         let children = [current("retract"), fastening].map(|child| child.set(name!("id"), id).build());
         let mut announcement = self.own_message(MessageType::Groupchat, children).element().clone();
         announcement.set(name!("id"), announcement_id);
-        self.publish_message(self.jid.clone().into(), None, announcement);
+        let id = self.publish_message(self.jid.clone().into(), None, announcement);
         if has_lost_subject {
             self.broadcast(self.subject_message());
         }
-        Ok(())
+        Ok(id)
     }
 
     /// Replaces all versions of a message in archive and history. Returns whether one of them had set the current subject.

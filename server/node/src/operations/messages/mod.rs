@@ -1,5 +1,137 @@
-//! Operations.
+//! Sends and retracts messages in the name of users, rooms and domains.
 
-use super::Entry;
+mod retract;
+mod send;
 
-pub(super) const TABLE: &[Entry] = &[];
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use althing_engine::routing::messages::stored_messages::random_id;
+use althing_engine::routing::messages::submission::{self, SendError, Sent, Submission};
+use althing_engine::routing::rooms::is_room;
+use althing_proto::jid::Jid;
+use althing_proto::stanza::{Stanza, StanzaCondition};
+use althing_proto::stanza_id::StanzaId;
+use althing_storage::SendKey;
+
+use super::values::Time;
+use super::{Call, Entry, Error, ErrorKind, Role, parse_address};
+
+pub use retract::RetractMessage;
+pub use send::{SendMessage, SendType};
+
+pub(super) const TABLE: &[Entry] = &[Entry::of::<SendMessage>(), Entry::of::<RetractMessage>()];
+
+const ERRORS: &[ErrorKind] = &[ErrorKind::Conflict, ErrorKind::Full, ErrorKind::KeyReused];
+const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
+
+/// A message that is committed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SentMessage {
+    /// Its id in the archives of this server. Clients see it as its stanza-id (XEP-0359).
+    pub id: String,
+    /// When the server accepted it.
+    pub time: Time,
+    /// True if an earlier request with this `Idempotency-Key` has sent it. Nothing was sent again.
+    pub repeated: bool,
+}
+
+impl From<Sent> for SentMessage {
+    fn from(sent: Sent) -> Self {
+        SentMessage { id: sent.id.to_string(), time: Time(sent.stamp), repeated: sent.is_repeated }
+    }
+}
+
+impl From<SendError> for Error {
+    fn from(error: SendError) -> Self {
+        let kind = match &error {
+            SendError::Store(error) => return error.clone().into(),
+            SendError::NoAccount(_) => ErrorKind::NotFound,
+            SendError::Disabled(_) | SendError::Blocked | SendError::Offline => ErrorKind::Conflict,
+            SendError::NoReceiver => ErrorKind::Invalid,
+            SendError::TooLarge => ErrorKind::TooLarge,
+            SendError::Full => ErrorKind::Full,
+            SendError::KeyReused => ErrorKind::KeyReused,
+            SendError::Unavailable(_) => ErrorKind::Unavailable,
+            SendError::Refused(error) => match error.condition {
+                StanzaCondition::ItemNotFound | StanzaCondition::Gone => ErrorKind::NotFound,
+                StanzaCondition::BadRequest => ErrorKind::Invalid,
+                StanzaCondition::PolicyViolation => ErrorKind::TooLarge,
+                StanzaCondition::ResourceConstraint => ErrorKind::Unavailable,
+                _ => ErrorKind::Conflict,
+            },
+        };
+        Error::new(kind, error)
+    }
+}
+
+/// The sender and the receiver of a message, on which the caller may act.
+struct Parties {
+    from: Jid,
+    to: Jid,
+    is_for_room: bool,
+}
+
+impl Parties {
+    fn parse(call: &Call<'_>, from: &str, to: &str) -> Result<Self, Error> {
+        let sender = parse_address(from)?;
+        let is_from_room = is_room(call.node, &sender);
+        let from: Jid = if is_from_room {
+            call.room(from)?.into()
+        } else if sender.node().is_none() {
+            call.domain(from)?;
+            call.need_account(&sender.to_bare())?;
+            sender
+        } else {
+            call.account(from)?.into()
+        };
+        let receiver = parse_address(to)?;
+        let is_for_room = is_room(call.node, &receiver);
+        if is_for_room {
+            call.room(to)?;
+        } else if call.node.serves(receiver.domain().as_str()) {
+            call.caller.need_domain(receiver.domain().as_str())?;
+        }
+        if is_from_room && from != receiver {
+            return Err(Error::invalid("a room writes only to its occupants: from and to must be the same"));
+        }
+        if is_for_room && from.node().is_none() {
+            return Err(Error::invalid("a domain cannot write to a room: write as a user, or as the room"));
+        }
+        Ok(Parties { from, to: receiver, is_for_room })
+    }
+}
+
+/// The number of the caller's API key; 0 for other callers.
+fn application(call: &Call<'_>) -> u64 {
+    if let Role::Key { id } = call.caller.role { id } else { 0 }
+}
+
+/// Identifies a request by its `Idempotency-Key`, and by `content`, which has all its other fields.
+fn send_key(call: &Call<'_>, text: Option<&str>, content: &Value) -> Result<Option<SendKey>, Error> {
+    let Some(text) = text.map(str::as_bytes) else { return Ok(None) };
+    if !(1..=MAX_IDEMPOTENCY_KEY_BYTES).contains(&text.len()) {
+        return Err(Error::invalid(format!(
+            "an Idempotency-Key has 1 to {MAX_IDEMPOTENCY_KEY_BYTES} characters"
+        )));
+    }
+    Ok(Some(SendKey {
+        name: StanzaId::derived(text, &[b"name", &application(call).to_be_bytes()]),
+        content: StanzaId::derived(text, &[b"content", content.to_string().as_bytes()]),
+    }))
+}
+
+fn new_id(call: &Call<'_>) -> Result<StanzaId, Error> {
+    random_id(call.node).ok_or_else(|| Error::unavailable("the system gives no random bytes"))
+}
+
+async fn submit(
+    call: &Call<'_>,
+    stanza: Stanza,
+    id: StanzaId,
+    key: Option<SendKey>,
+) -> Result<SentMessage, Error> {
+    let submission = Submission { stanza, id, application: application(call), key };
+    Ok(submission::submit(call.node, submission).await?.into())
+}

@@ -1,0 +1,167 @@
+//! Sends a message.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use althing_engine::assembly::stream_limits;
+use althing_proto::ns;
+use althing_proto::stanza::{Kind, MessageType, Stanza};
+use althing_proto::xml::build::ElementExt;
+use althing_proto::xml::reader::{StreamReader, XmlEvent};
+use althing_proto::xml::{Element, name};
+use althing_storage::MAX_MESSAGE_BYTES;
+
+use super::{ERRORS, Parties, SentMessage, new_id, send_key, submit};
+use crate::operations::contacts::check_text;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// XEP-0335.
+const JSON: &str = "urn:xmpp:json:0";
+/// XEP-0490 §5.2: the receiver must not see this, and only a session can publish it.
+const DISPLAYED_STATE: &str = "urn:xmpp:mds:displayed:0";
+const MAX_ID_BYTES: usize = 255;
+
+/// Send a message
+///
+/// The message is treated as if a client of the sender had sent it: it is archived, copied to the other devices of both
+/// users, and causes push notifications. Success means that it is committed. It needs at least one of `subject`, `body`,
+/// `json` and `xml`, and has up to 64 KiB as XML.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SendMessage {
+    /// The sender: an account, a domain of this server for a notice, or the room that `to` names.
+    pub from: String,
+    /// The receiver: a user of any server with or without a resource, a room of this server, or an address of a component.
+    pub to: String,
+    /// The type. The default is `groupchat` for a room, which takes no other, and otherwise `chat`.
+    #[serde(rename = "type")]
+    pub kind: Option<SendType>,
+    /// The subject. In a room, a subject without a body changes the subject of the room.
+    pub subject: Option<String>,
+    /// The text.
+    pub body: Option<String>,
+    /// Any JSON value, sent in a container of XEP-0335. It is archived like a text.
+    pub json: Option<Value>,
+    /// Further child elements of the message, such as `<x xmlns='jabber:x:oob'><url>https://example.org/a.png</url></x>`.
+    pub xml: Option<String>,
+    /// The `id` attribute, to which receipts, corrections and retractions refer. Up to 255 bytes, and unique in the
+    /// conversation. The default is random.
+    pub id: Option<String>,
+    /// A unique text of up to 255 characters, such as a UUID. For 24 hours, a request with the same text and the same API key
+    /// sends nothing and gets the first result, on any node.
+    pub idempotency_key: Option<String>,
+}
+
+/// The type of a message. A `headline` reaches only sessions that are online, and is not archived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "the schema stays a plain list of words")]
+pub enum SendType {
+    Chat,
+    Normal,
+    Headline,
+    Groupchat,
+}
+
+impl Operation for SendMessage {
+    type Output = SentMessage;
+
+    const SPEC: Spec = Spec {
+        name: "send_message",
+        method: Method::Post,
+        path: "/v1/messages",
+        scope: Scope::MessagesSend,
+        errors: ERRORS,
+        is_long: false,
+        example: r#"{"from": "ann@example.org", "to": "ben@example.org", "body": "Hello"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<SentMessage, Error> {
+        let Parties { from, to, is_for_room } = Parties::parse(call, &self.from, &self.to)?;
+        let kind = match (self.kind, is_for_room) {
+            (None | Some(SendType::Groupchat), true) => MessageType::Groupchat,
+            (None | Some(SendType::Chat), false) => MessageType::Chat,
+            (Some(SendType::Normal), false) => MessageType::Normal,
+            (Some(SendType::Headline), false) => MessageType::Headline,
+            _ => {
+                return Err(Error::invalid(
+                    "messages to rooms of this server, and only these, have the type groupchat",
+                ));
+            }
+        };
+        let SendMessage { subject, body, json, xml, .. } = &self;
+        let content = json!([
+            Self::SPEC.name,
+            from.as_str(),
+            to.as_str(),
+            kind.name(),
+            subject,
+            body,
+            json,
+            xml,
+            self.id
+        ]);
+        let (key, id) = (send_key(call, self.idempotency_key.as_deref(), &content)?, new_id(call)?);
+
+        let mut message = self.content(call, kind)?;
+        let name = self.id.unwrap_or_else(|| id.to_string());
+        if !(1..=MAX_ID_BYTES).contains(&name.len()) {
+            return Err(Error::invalid(format!("an id has 1 to {MAX_ID_BYTES} bytes")));
+        }
+        check_text(&name)?;
+        message.set(name!("id"), name);
+        message.set(name!("type"), kind.name());
+        submit(call, Stanza::from_parts(Kind::Message(kind), Some(from), Some(to), message), id, key).await
+    }
+}
+
+impl SendMessage {
+    /// The message without its attributes.
+    fn content(&self, call: &Call<'_>, kind: MessageType) -> Result<Element, Error> {
+        let mut message = Element::bare("message", ns::CLIENT);
+        for (name, text) in [("subject", &self.subject), ("body", &self.body)] {
+            if let Some(text) = text {
+                check_text(text)?;
+                message.append_child(Element::builder(name, ns::CLIENT).append(text.as_str()).build());
+            }
+        }
+        if let Some(json) = &self.json {
+            // JSON escapes all other characters that XML forbids.
+            let text = json.to_string().replace('\u{fffe}', "\\ufffe").replace('\u{ffff}', "\\uffff");
+            message.append_child(Element::builder("json", JSON).append(text).build());
+        }
+        if let Some(xml) = &self.xml {
+            for child in parse_children(call, xml)?.children() {
+                if child.has_ns(DISPLAYED_STATE) {
+                    return Err(Error::invalid(format!("only clients can send {DISPLAYED_STATE}")));
+                }
+                message.append_child(child.clone());
+            }
+        }
+        if message.children().next().is_none() {
+            return Err(Error::invalid("a message needs a subject, a body, json or xml"));
+        }
+        let has_hint = message.children().any(|child| child.has_ns(ns::HINTS));
+        if self.json.is_some() && self.body.is_none() && kind != MessageType::Headline && !has_hint {
+            message.append_child(Element::bare("store", ns::HINTS));
+        }
+        Ok(message)
+    }
+}
+
+/// Parses `xml` as the content of a client's message. Returns this message.
+fn parse_children(call: &Call<'_>, xml: &str) -> Result<Element, Error> {
+    if xml.len() > MAX_MESSAGE_BYTES {
+        return Err(Error::new(ErrorKind::TooLarge, format!("xml has at most {MAX_MESSAGE_BYTES} bytes")));
+    }
+    let document = format!("<message xmlns='{}'>{xml}</message>", ns::CLIENT);
+    let mut rest = document.as_bytes();
+    match StreamReader::document(stream_limits(&call.node.config())).next(&mut rest) {
+        Ok(Some(XmlEvent::Element(message))) if rest.is_empty() && message.text().trim().is_empty() => {
+            Ok(message)
+        }
+        Ok(_) => Err(Error::invalid("xml must consist of complete elements")),
+        Err(error) => Err(Error::invalid(format!("xml cannot be read: {error}"))),
+    }
+}

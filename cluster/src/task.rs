@@ -555,6 +555,12 @@ cluster_tasks! {
         sessions: Vec<BindIndex>,
     } -> Vec<BindIndex>, since 4, Aside;
 
+    /// Requests `<show/>` and `<status/>` of those of the sessions that publish a presence. A missing element is empty.
+    149 DescribePresences {
+        /// The bind indices of the sessions.
+        sessions: Vec<BindIndex>,
+    } -> Vec<(BindIndex, String, String)>, since 5, Aside;
+
     /// Hands requests to a chat room that the node runs. The reply follows when they are committed, and has the numbers of those
     /// that were refused, with the reasons. It is `None` if the requests have to be sent again.
     100 AskRoom {

@@ -35,6 +35,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ("009207c8043c612f3e", AnswerBoshRequest { id: 7, status: 200, body: xml() }.into()),
         ("0093070173", AbandonBoshRequest { id: 7, sid: "s".into() }.into()),
         ("00940107", FindBoshSessions { sessions: vec![owner] }.into()),
+        ("00950107", DescribePresences { sessions: vec![owner] }.into()),
         ("000b043c612f3e", ReadStore { query: xml() }.into()),
         ("000c043c612f3e", WriteStore { command: xml() }.into()),
         (
@@ -207,6 +208,7 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("0092", TaskReply::AnswerBoshRequest(())),
         ("0093", TaskReply::AbandonBoshRequest(())),
         ("00940107", TaskReply::FindBoshSessions(vec![BindIndex(7)])),
+        ("009501070278610173", TaskReply::DescribePresences(vec![(BindIndex(7), "xa".into(), "s".into())])),
         ("006f", TaskReply::CheckAnnouncement(())),
         ("0065", TaskReply::PublishRoomEvents(())),
         ("0008", TaskReply::AnswerIq(())),

@@ -20,25 +20,29 @@ macro_rules! modules {
     ($($visibility:vis $name:ident,)*) => {
         $($visibility mod $name;)*
 
-        /// All modules, in the order in which each stage of the pipeline calls them.
+        #[allow(non_camel_case_types, dead_code, reason = "only the numbers are used")]
+        enum Position { $($name,)* }
+
+        /// The modules of this crate, in the order in which each stage of the pipeline calls them.
         pub const REGISTRY: &[&dyn Module] = &[$(&$name::MODULE,)*];
     };
 }
 
 modules! {
     // XEP-0490 §5.2: no other module may see what it removes from a message.
-    displayed,
+    pub displayed,
     // XEP-0016 §2.2 rule 4: privacy lists are applied before all other delivery rules.
-    blocking,
+    pub blocking,
     reporting,
     privacy,
     invisible,
-    presence,
-    roster,
+    pub presence,
+    pub roster,
     session,
     stanza_id,
     carbons,
-    archive,
+    pub archive,
+    pub inbox,
     offline,
     offline_retrieval,
     offline_batch,
@@ -51,7 +55,7 @@ modules! {
     pub rooms,
     pub upload,
     pub proxy65,
-    vcard,
+    pub vcard,
     vcard4,
     vcard_avatar,
     last,
@@ -63,7 +67,6 @@ modules! {
     services,
     multicast,
     pub commands,
-    admin,
     devices,
     statistics,
     stream_management,
@@ -73,6 +76,9 @@ modules! {
     time,
     ip_check,
 }
+
+/// Where the node inserts its module for XEP-0133 into [`REGISTRY`]. Ad-hoc commands are listed in the order of their modules.
+pub const ADMIN_POSITION: usize = Position::commands as usize + 1;
 
 /// Returns the beginning of a text: at most `most` bytes, and only whole characters.
 fn truncate_to_bytes(text: &str, most: usize) -> &str {

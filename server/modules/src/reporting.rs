@@ -274,7 +274,7 @@ impl Command for ListReports {
 
 async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanza::StanzaError> {
     let (storage, reader) = (&call.node.storage, call.asker.to_bare());
-    let failed = |error: StorageError| crate::admin::failed(&error);
+    let failed = |error: StorageError| crate::commands::failed(&error);
     let mut rows = storage.list(ListPrivate::of(&reader, ns::REPORTING, SHOWN + 1)).await.map_err(failed)?;
     let more = rows.len() > SHOWN;
     rows.truncate(SHOWN);

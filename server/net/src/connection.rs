@@ -458,7 +458,7 @@ impl Connection {
         if !attempt.admit().await {
             return Input::Throttled;
         }
-        let check = auth::check_password(&self.node, user, password).await;
+        let check = auth::check_login(&self.node, user, password).await;
         self.claimant = LoginUser::new(user.clone(), check.is_known);
         self.token.stamp = check.stamp;
         let is_released = attempt.release(check.verdict == PasswordVerdict::Wrong).await;

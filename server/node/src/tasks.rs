@@ -351,6 +351,9 @@ impl NodeExecutor {
             ClusterTask::FindBoshSessions(task) => {
                 TaskReply::FindBoshSessions(overview::find_bosh_here(node, task.sessions))
             }
+            ClusterTask::DescribePresences(task) => {
+                TaskReply::DescribePresences(overview::presences_here(node, &task.sessions))
+            }
             ClusterTask::ReloadBans(_) => {
                 let ended = Box::pin(althing_engine::session::bans::reload(node)).await;
                 TaskReply::ReloadBans(ended.map_err(|error| error.to_string()))

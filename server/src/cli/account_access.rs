@@ -39,6 +39,15 @@ pub(super) enum AccountSource {
     Store(Box<Accounts>),
 }
 
+impl AccountSource {
+    async fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
+        match self {
+            AccountSource::Node(node) => node.ask(&request).await,
+            AccountSource::Store(accounts) => accounts.admin.ask(request).await,
+        }
+    }
+}
+
 /// Open access to the accounts.
 pub(super) struct AccountAccess {
     source: AccountSource,
@@ -71,7 +80,7 @@ impl AccountAccess {
                  node that runs on this machine",
                 config.node.name
             ),
-            None => AccountSource::Store(Box::new(Accounts::open(config)?.connect().await?)),
+            None => AccountSource::Store(Box::new(Accounts::open(config).await?)),
         };
         Ok(AccountAccess { source, domains: config.xmpp.domains.clone() })
     }
@@ -89,42 +98,35 @@ impl AccountAccess {
         account_address(jid, &self.domains)
     }
 
+    /// Sends a request of the admin socket.
+    pub(super) async fn ask(&mut self, request: Request) -> anyhow::Result<Answer> {
+        self.source.ask(request).await
+    }
+
+    /// Requests a change. Returns whether anything has changed.
+    async fn change(&mut self, request: Request) -> anyhow::Result<bool> {
+        let Answer::Done { changed } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+        Ok(changed)
+    }
+
     /// Creates an account. Returns `false` if it exists, and does not change it then.
     pub(super) async fn add(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        match &mut self.source {
-            AccountSource::Store(accounts) => accounts.add(jid, password.expose()).await,
-            AccountSource::Node(node) => {
-                change(node, Request::UserAdd { jid: jid.to_owned(), password }).await
-            }
-        }
+        self.change(Request::UserAdd { jid: jid.to_owned(), password }).await
     }
 
     /// Sets the password. Returns `false` if the account does not exist.
     pub(super) async fn set_password(&mut self, jid: &str, password: Secret) -> anyhow::Result<bool> {
-        match &mut self.source {
-            AccountSource::Store(accounts) => accounts.set_password(jid, password.expose()).await,
-            AccountSource::Node(node) => {
-                change(node, Request::UserSetPassword { jid: jid.to_owned(), password }).await
-            }
-        }
+        self.change(Request::UserSetPassword { jid: jid.to_owned(), password }).await
     }
 
     /// Deletes the account and all its data. Returns `false` if the account does not exist.
     pub(super) async fn delete(&mut self, jid: &str) -> anyhow::Result<bool> {
-        match &mut self.source {
-            AccountSource::Store(accounts) => accounts.delete(jid).await,
-            AccountSource::Node(node) => change(node, Request::UserDelete { jid: jid.to_owned() }).await,
-        }
+        self.change(Request::UserDelete { jid: jid.to_owned() }).await
     }
 
     /// Disables the account and ends its sessions, or enables it again. Returns `false` if the account does not exist.
     pub(super) async fn set_disabled(&mut self, jid: &str, disabled: bool) -> anyhow::Result<bool> {
-        match &mut self.source {
-            AccountSource::Store(accounts) => accounts.set_disabled(jid, disabled).await,
-            AccountSource::Node(node) => {
-                change(node, Request::UserSetDisabled { jid: jid.to_owned(), disabled }).await
-            }
-        }
+        self.change(Request::UserSetDisabled { jid: jid.to_owned(), disabled }).await
     }
 
     /// Removes the pending messages of a sender from all accounts. Calls `on_step` with the totals so far, and returns them.
@@ -137,21 +139,14 @@ impl AccountAccess {
         for domain in &self.domains {
             loop {
                 let after = all.next.take();
-                let step = match &mut self.source {
-                    AccountSource::Store(accounts) => accounts.purge_sender(domain, sender, after).await?,
-                    AccountSource::Node(node) => {
-                        let request =
-                            Request::PurgeSender { sender: sender.clone(), domain: domain.clone(), after };
-                        let Answer::Purged { messages, accounts, next } = node.ask(&request).await? else {
-                            bail!(OTHER_ANSWER)
-                        };
-                        PurgedSender { messages, accounts, next }
-                    }
+                let request = Request::PurgeSender { sender: sender.clone(), domain: domain.clone(), after };
+                let Answer::Purged { messages, accounts, next } = self.source.ask(request).await? else {
+                    bail!(OTHER_ANSWER)
                 };
                 all = PurgedSender {
-                    messages: all.messages + step.messages,
-                    accounts: all.accounts + step.accounts,
-                    next: step.next,
+                    messages: all.messages + messages,
+                    accounts: all.accounts + accounts,
+                    next,
                 };
                 if all.next.is_none() {
                     break;
@@ -164,39 +159,23 @@ impl AccountAccess {
 
     /// Returns how much data the store has for the account. Empty if the account does not exist.
     pub(super) async fn usage(&mut self, jid: &str) -> anyhow::Result<Vec<DataUsage>> {
-        match &mut self.source {
-            AccountSource::Store(accounts) => {
-                Ok(accounts.usage(jid).await?.into_iter().map(DataUsage::from).collect())
-            }
-            AccountSource::Node(node) => match node.ask(&Request::UserUsage { jid: jid.to_owned() }).await? {
-                Answer::UserUsage { usage } => Ok(usage),
-                _ => bail!(OTHER_ANSWER),
-            },
-        }
+        let request = Request::UserUsage { jid: jid.to_owned() };
+        let Answer::UserUsage { usage } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+        Ok(usage)
     }
 
     /// Describes those of the accounts that exist. There are at most as many addresses as one answer has accounts.
     pub(super) async fn details(&mut self, jids: &[String]) -> anyhow::Result<Vec<UserDetails>> {
-        match &mut self.source {
-            AccountSource::Store(accounts) => accounts.details(jids).await,
-            AccountSource::Node(node) => match node.ask(&Request::UserDetails { jids: jids.to_vec() }).await?
-            {
-                Answer::UserDetails { users } => Ok(users),
-                _ => bail!(OTHER_ANSWER),
-            },
-        }
+        let request = Request::UserDetails { jids: jids.to_vec() };
+        let Answer::UserDetails { users } = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+        Ok(users)
     }
 
     /// Ends all sessions of the account. Their clients get `reason`.
     pub(super) async fn end_sessions(&mut self, jid: &str, reason: &str) -> anyhow::Result<Reached> {
-        let AccountSource::Node(node) = &mut self.source else {
-            return Ok(Reached { sessions: 0, unanswered: 0 });
-        };
-        match node.ask(&Request::SessionKick { jid: jid.to_owned(), reason: Some(reason.to_owned()) }).await?
-        {
-            Answer::Reached(reached) => Ok(reached),
-            _ => bail!(OTHER_ANSWER),
-        }
+        let request = Request::SessionKick { jid: jid.to_owned(), reason: Some(reason.to_owned()) };
+        let Answer::Reached(reached) = self.ask(request).await? else { bail!(OTHER_ANSWER) };
+        Ok(reached)
     }
 
     /// Calls `each` for all accounts of all domains, or only for disabled ones.
@@ -205,14 +184,9 @@ impl AccountAccess {
         disabled: bool,
         mut each: impl FnMut(&str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let node = match &mut self.source {
-            AccountSource::Store(accounts) => return accounts.list(disabled, |jid| each(jid.as_str())).await,
-            AccountSource::Node(node) => node,
-        };
         let mut after = None;
         loop {
-            let Answer::Users { users, more } = node.ask(&Request::UserList { after, disabled }).await?
-            else {
+            let Answer::Users { users, more } = self.ask(Request::UserList { after, disabled }).await? else {
                 bail!(OTHER_ANSWER);
             };
             users.iter().try_for_each(|jid| each(jid))?;
@@ -230,14 +204,6 @@ impl AccountAccess {
             AccountSource::Store(accounts) => accounts.close().await,
             AccountSource::Node(_) => Ok(()),
         }
-    }
-}
-
-/// Requests a change. Returns whether anything has changed.
-async fn change(node: &mut AdminClient, request: Request) -> anyhow::Result<bool> {
-    match node.ask(&request).await? {
-        Answer::Done { changed } => Ok(changed),
-        _ => bail!(OTHER_ANSWER),
     }
 }
 

@@ -4,15 +4,12 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use althing_base::runtime::clock;
-use althing_engine::auth::devices::{ListedDevice, Revoked, list_stored};
+use althing_engine::auth::devices::{ListedDevice, Revoked};
 use althing_node::admin::protocol::{Answer, Request};
-use althing_proto::jid::BareJid;
 use althing_proto::sasl::DeviceId;
-use althing_storage::{ListTokenDevices, RevokeDevices};
 
 use super::OTHER_ANSWER;
-use super::account_access::{AccountAccess, AccountOptions, AccountSource};
+use super::account_access::{AccountAccess, AccountOptions};
 use super::backup::note;
 use super::console::{Format, print_next};
 use super::session::counted;
@@ -58,27 +55,16 @@ struct RevokedOf<'a> {
     sessions: usize,
 }
 
-async fn open(options: &AccountOptions, jid: &str) -> anyhow::Result<(BareJid, AccountSource)> {
-    let access = AccountAccess::open(options).await?;
-    match access.check(jid) {
-        Ok(user) => Ok((user, access.into_source())),
-        Err(error) => access.close().await.and(Err(error)),
-    }
+async fn ask(options: &AccountOptions, request: Request) -> anyhow::Result<Answer> {
+    let mut access = AccountAccess::open(options).await?;
+    let answer = access.ask(request).await;
+    access.close().await?;
+    answer
 }
 
 pub(super) async fn list(ListArgs { config, jid, format }: &ListArgs) -> anyhow::Result<()> {
-    let list = match open(config, jid).await? {
-        (user, AccountSource::Store(accounts)) => {
-            let stored = accounts.storage().ask(ListTokenDevices { user }).await;
-            accounts.close().await?;
-            stored?.map(|stored| list_stored(&stored, clock::now()))
-        }
-        (_, AccountSource::Node(mut node)) => {
-            match node.ask(&Request::UserDevices { jid: jid.clone() }).await? {
-                Answer::UserDevices { list } => list,
-                _ => bail!(OTHER_ANSWER),
-            }
-        }
+    let Answer::UserDevices { list } = ask(config, Request::UserDevices { jid: jid.clone() }).await? else {
+        bail!(OTHER_ANSWER)
     };
     let list = list.with_context(|| format!("{jid}: no such account"))?;
     if format.json {
@@ -106,19 +92,10 @@ fn row(device: &ListedDevice) -> Vec<String> {
 }
 
 pub(super) async fn revoke(args: &RevokeArgs) -> anyhow::Result<()> {
-    let (jid, device) = (&args.jid, args.device);
-    let Revoked { devices, sessions, unanswered } = match open(&args.config, jid).await? {
-        (user, AccountSource::Store(accounts)) => {
-            let devices = accounts.storage().run(RevokeDevices { user, device, now: clock::now() }).await;
-            accounts.close().await?;
-            Revoked { devices: devices?, ..Revoked::default() }
-        }
-        (_, AccountSource::Node(mut node)) => {
-            match node.ask(&Request::RevokeDevices { jid: jid.clone(), device }).await? {
-                Answer::RevokedDevices(revoked) => revoked,
-                _ => bail!(OTHER_ANSWER),
-            }
-        }
+    let jid = &args.jid;
+    let answer = ask(&args.config, Request::RevokeDevices { jid: jid.clone(), device: args.device }).await?;
+    let Answer::RevokedDevices(Revoked { devices, sessions, unanswered }) = answer else {
+        bail!(OTHER_ANSWER)
     };
     ensure!(
         unanswered == 0,

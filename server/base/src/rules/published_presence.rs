@@ -53,6 +53,12 @@ impl PresenceView {
         self
     }
 
+    /// The presence, regardless of who may see it.
+    #[must_use]
+    pub fn presence(&self) -> &Stanza {
+        &self.presence
+    }
+
     /// The presence for a user who asks, if this user may see it: a contact with a subscription, or another resource of the
     /// account (RFC 6121 §4.3.2).
     #[must_use]

@@ -2,6 +2,7 @@
 
 pub mod anonymous;
 pub mod devices;
+pub mod login_tokens;
 pub mod slowdown;
 pub mod sources;
 pub mod tokens;
@@ -152,6 +153,14 @@ pub struct PasswordCheck {
     pub is_known: bool,
     /// The stamp of the keys that the password was checked against, if the server has keys.
     pub stamp: Option<PasswordStamp>,
+}
+
+/// Checks what a client has sent by PLAIN or OAUTHBEARER: one of the [`login_tokens`], or else a password.
+pub async fn check_login(node: &Arc<NodeContext>, user: &BareJid, secret: Secret) -> PasswordCheck {
+    match Box::pin(login_tokens::check(node, user, &secret)).await {
+        Some(check) => check,
+        None => check_password(node, user, secret).await,
+    }
 }
 
 /// Checks the password of a PLAIN login. The check takes as long for an unknown user as for a known one.

@@ -15,7 +15,7 @@
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher as _, RandomState};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -63,6 +63,8 @@ pub struct Attempt<'a> {
     node: &'a NodeContext,
     user: &'a BareJid,
     peer: IpAddr,
+    /// Whether many users are behind `peer`, so that only the limits of the account apply.
+    is_shared: bool,
     began: Instant,
     /// The end of the longest delay that leaves time for the rest of the login.
     latest: Instant,
@@ -72,8 +74,14 @@ impl<'a> Attempt<'a> {
     /// Begins an attempt. `time_left` is the rest of `limits.login_timeout_s`.
     #[must_use]
     pub fn new(node: &'a NodeContext, user: &'a BareJid, peer: IpAddr, time_left: Duration) -> Self {
-        let began = Instant::now();
-        Attempt { node, user, peer, began, latest: began + time_left.saturating_sub(BIND_MARGIN) }
+        let (began, is_shared) = (Instant::now(), node.config().auth.is_shared_address(peer));
+        Attempt { node, user, peer, is_shared, began, latest: began + time_left.saturating_sub(BIND_MARGIN) }
+    }
+
+    /// Begins an attempt that an application makes for a user whose address is not known. It is refused instead of delayed.
+    #[must_use]
+    pub fn of_application(node: &'a NodeContext, user: &'a BareJid) -> Self {
+        Attempt { is_shared: true, ..Attempt::new(node, user, Ipv4Addr::UNSPECIFIED.into(), Duration::ZERO) }
     }
 
     /// Whether the password may be checked. If not, the login is refused before it costs a hash or a request to a directory.
@@ -114,7 +122,7 @@ impl<'a> Attempt<'a> {
         let login = Login {
             user: self.user.as_str(),
             network: network(self.peer),
-            is_shared: config.auth.is_shared_address(self.peer),
+            is_shared: self.is_shared,
             is_wrong,
             max_delay: MAX_DELAY.min(self.latest.saturating_duration_since(Instant::now())),
         };

@@ -12,14 +12,20 @@ use tracing::warn;
 use althing_cluster::link::error::LinkError;
 use althing_cluster::node_id::NodeId;
 use althing_cluster::routes::{BindIndex, Route, RouteTable, is_session};
-use althing_cluster::task::{DescribeSessions, FindBoshSessions, SessionDetails, TaskReply};
+use althing_cluster::task::{
+    DescribePresences, DescribeSessions, FindBoshSessions, SessionDetails, TaskReply,
+};
 use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::ns;
 use althing_proto::stream::Framing;
 
 use crate::core::context::NodeContext;
 
 /// How long a node has to describe its sessions.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A longer text of a presence is cut, so that the answer of a node stays small.
+const MAX_STATUS_CHARS: usize = 256;
 
 /// Which sessions to list.
 #[derive(Debug, Clone, Default)]
@@ -148,6 +154,41 @@ pub fn describe_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<SessionD
             is_encrypted: connection.is_some_and(|client| client.is_encrypted),
             is_detached,
         })
+    };
+    sessions.iter().filter_map(describe).collect()
+}
+
+/// Returns `<show/>` and `<status/>` of those of the sessions that publish a presence. Both are empty for the available sessions
+/// of a node that does not tell.
+pub async fn presences(
+    node: &NodeContext,
+    routes: impl IntoIterator<Item = Route>,
+) -> HashMap<BindIndex, (String, String)> {
+    let mut owned: HashMap<NodeId, Vec<BindIndex>> = HashMap::new();
+    for route in routes.into_iter().filter(|route| route.priority.is_some()) {
+        owned.entry(route.node).or_default().push(route.index);
+    }
+    let asked = owned.into_iter().map(|(owner, sessions)| async move {
+        let task = DescribePresences { sessions: sessions.clone() };
+        match node.links.ask(owner, task.into(), ANSWER_TIMEOUT).await {
+            Ok(TaskReply::DescribePresences(found)) => found,
+            _ => sessions.into_iter().map(|index| (index, String::new(), String::new())).collect(),
+        }
+    });
+    join_all(asked).await.into_iter().flatten().map(|(index, show, status)| (index, (show, status))).collect()
+}
+
+/// The part of [`presences`] for the sessions on this node.
+#[must_use]
+pub fn presences_here(node: &NodeContext, sessions: &[BindIndex]) -> Vec<(BindIndex, String, String)> {
+    let describe = |index: &BindIndex| {
+        let session = node.sessions.get(*index)?;
+        let presence = session.shown().get().as_ref()?.presence().clone();
+        let text = |name: &str| -> String {
+            let text = presence.element().get_child(name, ns::CLIENT).map(|child| child.text());
+            text.unwrap_or_default().chars().take(MAX_STATUS_CHARS).collect()
+        };
+        Some((*index, text("show"), text("status")))
     };
     sessions.iter().filter_map(describe).collect()
 }

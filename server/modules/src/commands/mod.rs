@@ -19,6 +19,8 @@ use althing_proto::form::{Answers, Form, FormKind};
 use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
+use althing_proto::xml::writer::write_element;
+use althing_storage::StorageError;
 
 use super::{Discovered, Feature, Module, Spec, is_info};
 use request::{Action, CommandError, Request, answer, canceled, forbidden, refused};
@@ -231,8 +233,35 @@ async fn run(asked: &Stanza, stage: PendingStage) -> Effects {
 }
 
 /// Whether an address is a bare JID of a user, on a domain of this server. The account need not exist.
-pub(super) fn is_account(node: &NodeContext, jid: &Jid) -> bool {
+#[must_use]
+pub fn is_account(node: &NodeContext, jid: &Jid) -> bool {
     jid.node().is_some() && jid.resource().is_none() && node.serves(jid.domain().as_str())
+}
+
+/// The error for an answer to a form that cannot be used.
+pub fn not_acceptable(text: impl Into<String>) -> StanzaError {
+    StanzaError::new(StanzaCondition::NotAcceptable, text)
+}
+
+/// Logs an error of the store, and returns the error for the asker.
+pub fn failed(error: &StorageError) -> StanzaError {
+    tracing::warn!(%error, "an administrator's command met the store");
+    StanzaError::new(StanzaCondition::InternalServerError, "the store did not answer: try again")
+}
+
+/// Returns the maximum size of an answer, in bytes. It is half of `limits.outbox_bytes`, because other stanzas wait for
+/// the client too, and its stream is closed if the limit is exceeded.
+#[must_use]
+pub fn max_answer_bytes(node: &NodeContext) -> usize {
+    node.config().limits.outbox_bytes / 2
+}
+
+/// Returns the size of a serialized element, in bytes.
+#[must_use]
+pub fn size_of(element: &Element) -> usize {
+    let mut bytes = Vec::new();
+    write_element(element, ns::CLIENT, &mut bytes);
+    bytes.len()
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use althing_proto::jid::{BareJid, Jid};
 use althing_proto::sasl::DeviceId;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
-use crate::admin::{failed, not_acceptable};
 use crate::commands::is_account;
+use crate::commands::{failed, not_acceptable};
 
 pub(super) const COMMANDS: &[&dyn Command] = &[
     &DeviceCommand {

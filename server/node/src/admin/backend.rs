@@ -3,31 +3,32 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::Context;
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use althing_cluster::routes::Route;
+use althing_engine::auth::devices;
 use althing_engine::auth::sources::explain_login;
-use althing_engine::auth::{
-    CreateError, create_account, devices, disable_account, enable_account, set_password,
-};
 use althing_engine::core::context::NodeContext;
-use althing_modules::remove_account;
 use althing_modules::upload::{FileRestore, copy_restored, read_for_backup, test_slot};
-use althing_proto::jid::{BareJid, DomainPart, FullJid};
-use althing_storage::{ListAccounts, ListDisabled, MeasureAccount, PurgedSender, RestoreRows};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_storage::RestoreRows;
 
 use super::members::{self, Members};
 use super::protocol::{
-    Answer, CheckedSlot, DataUsage, Request, RouteReport, SESSIONS, SessionReport, UNKNOWN_REQUEST, USERS, UploadCheck,
+    Answer, CheckedSlot, Request, RouteReport, SESSIONS, SESSIONS_IN_PAGE, SessionReport, UNKNOWN_REQUEST,
+    UploadCheck,
 };
 use super::status::StatusSource;
-use super::{restore, rooms, sessions, statistics};
+use super::{restore, rooms, sessions, statistics, users};
 use crate::Reloader;
 use crate::backup::file::PIECE_BYTES;
 use crate::backup::source::BackupSources;
+use crate::operations::sessions::{Announce, EndSessions, ListSessions};
+use crate::operations::users::{PurgePendingMessages, PutUser};
+use crate::operations::values::{Limit, Password};
 use crate::operations::{self, Caller, Operations};
 use crate::telemetry::LogFilter;
 
@@ -58,7 +59,7 @@ pub fn account_address(jid: &str, domains: &[String]) -> anyhow::Result<BareJid>
 /// The backend of a running node.
 pub struct NodeAdmin {
     context: Arc<NodeContext>,
-    operations: Operations,
+    pub(super) operations: Operations,
     reloader: Option<Arc<Reloader>>,
     backups: BackupSources,
     restored_file: FileRestore,
@@ -83,13 +84,15 @@ impl NodeAdmin {
         NodeAdmin { operations: Operations { members, ..self.operations }, ..self }
     }
 
-    async fn perform(&self, request: Request) -> anyhow::Result<Answer> {
+    pub(super) async fn perform(&self, request: Request) -> anyhow::Result<Answer> {
         Ok(match request {
             Request::ClusterStatus => Answer::ClusterStatus(Box::new((self.operations.status)())),
             Request::RemoveMember { id } => members::remove(&self.operations, id).await?,
             Request::SetReplicas { replicas } => members::set_replicas(&self.operations, replicas).await?,
             Request::Drain => members::drain(&self.operations).await?,
-            Request::ClusterRecover { confirmed } => Box::pin(self.operations.members.recover(confirmed)).await?,
+            Request::ClusterRecover { confirmed } => {
+                Box::pin(self.operations.members.recover(confirmed)).await?
+            }
             Request::ClusterInit => {
                 let single =
                     "this node runs as a single server: restart it with cluster.enabled = true first";
@@ -100,53 +103,33 @@ impl NodeAdmin {
             Request::DatabaseTakeOver { force } => {
                 self.operations.members.database()?.take_over(&self.context, force).await?
             }
-            Request::DatabaseCheck => Answer::Database(Box::new(self.operations.members.database()?.report().await?)),
+            Request::DatabaseCheck => {
+                Answer::Database(Box::new(self.operations.members.database()?.report().await?))
+            }
             Request::Reload => {
                 let reloader =
                     self.reloader.as_ref().context("nobody knows where the configuration came from")?;
                 Answer::Reloaded(reloader.reload()?)
             }
             Request::Route { jid } => Answer::Route(self.route(&jid)?),
-            Request::UserAdd { jid, password } => {
-                let user = self.account(&jid)?;
-                match create_account(&self.context, &user, password).await {
-                    Ok(()) => {
-                        tracing::info!(jid = %user, "account made by an operator");
-                        Answer::Done { changed: true }
-                    }
-                    Err(CreateError::Exists) => Answer::Done { changed: false },
-                    Err(error) => return Err(error.into()),
-                }
-            }
+            Request::UserAdd { jid, password } => users::add(&self.operations, jid, password).await?,
             Request::UserSetPassword { jid, password } => {
-                let user = self.account(&jid)?;
-                let changed = set_password(&self.context, &user, password, None).await?;
-                if changed {
-                    tracing::info!(jid = %user, "password changed by an operator");
-                }
-                Answer::Done { changed }
+                let put = PutUser { user: jid, password: Some(Password(password)), ..PutUser::default() };
+                users::change(&self.operations, put).await?
             }
-            Request::UserDelete { jid } => Answer::Done { changed: self.delete(&self.account(&jid)?).await? },
+            Request::UserDelete { jid } => {
+                let deleted = timeout(DELETION_TIMEOUT, users::delete(&self.operations, jid.clone())).await;
+                deleted.ok().with_context(|| {
+                    format!("the deletion of {jid} takes longer and goes on; `althing user show {jid}` shows what is left")
+                })??
+            }
             Request::UserSetDisabled { jid, disabled } => {
-                let user = self.account(&jid)?;
-                let changed = match disabled {
-                    true => disable_account(&self.context, &user).await?.is_some(),
-                    false => enable_account(&self.context, &user).await?,
-                };
-                match (changed, disabled) {
-                    (true, true) => tracing::info!(jid = %user, "account disabled by an operator"),
-                    (true, false) => tracing::info!(jid = %user, "account enabled by an operator"),
-                    (false, _) => {}
-                }
-                Answer::Done { changed }
+                let put = PutUser { user: jid, disabled: Some(disabled), ..PutUser::default() };
+                users::change(&self.operations, put).await?
             }
             Request::PurgeSender { sender, domain, after } => {
-                let PurgedSender { messages, accounts, next } =
-                    self.context.storage.purge_sender(&domain, &sender, after).await?;
-                if messages > 0 {
-                    tracing::info!(jid = %sender, "pending messages of a sender removed by an operator");
-                }
-                Answer::Purged { messages, accounts, next }
+                let (sender, after) = (sender.to_string(), after.map(|after| after.to_string()));
+                users::purge(&self.operations, PurgePendingMessages { domain, sender, after }).await?
             }
             Request::BackupBegin { id } => {
                 let head = self.backups.begin(&self.context, id).await?;
@@ -179,28 +162,20 @@ impl NodeAdmin {
                 self.restored_file.abandon();
                 restore::finish(&self.context, id).await?
             }
-            Request::UserList { after, disabled } => self.list(after.as_deref(), disabled).await?,
+            Request::UserList { after, disabled } => users::list(&self.operations, after, disabled).await?,
             Request::SessionList { user, domain, after } => {
-                sessions::list(
-                    &self.context,
-                    &(self.operations.status)(),
-                    sessions::SessionFilter { user, domain, after },
-                )
-                .await?
+                let list = ListSessions { domain, user, after, limit: Limit(SESSIONS_IN_PAGE) };
+                sessions::list(&self.operations, list).await?
             }
             Request::SessionKick { jid, reason } => {
-                sessions::kick(&self.context, &jid, reason.as_deref()).await?
+                sessions::reach(&self.operations, EndSessions::at(&jid, reason)).await?
             }
             Request::RoomList { after } => rooms::list(&self.operations, after).await?,
             Request::RoomShow { room } => rooms::show(&self.operations, room).await?,
             Request::RoomChange { room, change } => rooms::change(&self.operations, room, change).await?,
-            Request::UserUsage { jid } => {
-                let user = self.account(&jid)?;
-                let usage = self.context.storage.ask(MeasureAccount { user }).await?;
-                Answer::UserUsage { usage: usage.into_iter().map(DataUsage::from).collect() }
-            }
+            Request::UserUsage { jid } => users::usage(&self.operations, jid).await?,
             Request::Announce { text, user, domain } => {
-                sessions::announce(&self.context, &text, (user, domain)).await?
+                sessions::reach(&self.operations, Announce { text, domain, user }).await?
             }
             Request::Invitations { invitations } => {
                 let answer = Box::pin(super::invitations::perform(&self.operations, invitations)).await?;
@@ -216,12 +191,7 @@ impl NodeAdmin {
             Request::UserDevices { jid } => Answer::UserDevices {
                 list: Box::pin(devices::list(&self.context, &self.account(&jid)?)).await?,
             },
-            Request::RevokeDevices { jid, device } => {
-                let user = self.account(&jid)?;
-                let revoked = Box::pin(devices::revoke(&self.context, &user, device)).await?;
-                tracing::info!(jid = %user, sessions = revoked.sessions, "devices revoked by an operator");
-                Answer::RevokedDevices(revoked)
-            }
+            Request::RevokeDevices { jid, device } => users::revoke(&self.operations, jid, device).await?,
             Request::Group { action } => {
                 Answer::Group { result: Box::pin(super::groups::answer(&self.operations, action)).await? }
             }
@@ -295,45 +265,6 @@ impl NodeAdmin {
         account_address(jid, &self.context.config().xmpp.domains)
     }
 
-    /// Deletes an account and ends its sessions on all nodes.
-    async fn delete(&self, user: &BareJid) -> anyhow::Result<bool> {
-        let Ok(removed) = timeout(DELETION_TIMEOUT, remove_account(&self.context, user)).await else {
-            bail!(
-                "the deletion of {user} takes longer and goes on; `althing user show {user}` shows what is left"
-            );
-        };
-        let removed = removed?;
-        if removed {
-            tracing::info!(jid = %user, "account deleted by an operator");
-        }
-        Ok(removed)
-    }
-
-    async fn list(&self, after: Option<&str>, disabled: bool) -> anyhow::Result<Answer> {
-        let config = Arc::clone(&self.context.config());
-        let domains = &config.xmpp.domains;
-        let mut after = after.map(|jid| account_address(jid, domains)).transpose()?;
-        let first = after.as_ref().and_then(|jid| domains.iter().position(|d| d == jid.domain().as_str()));
-        let mut users: Vec<String> = Vec::new();
-        for domain in domains.iter().skip(first.unwrap_or(0)) {
-            let room = USERS - users.len();
-            let (storage, after) = (&self.context.storage, after.take());
-            let page = match disabled {
-                true => {
-                    storage
-                        .list(ListDisabled { list: ListAccounts::of(domain, after.as_ref(), room) })
-                        .await?
-                }
-                false => storage.list(ListAccounts::of(domain, after.as_ref(), room)).await?,
-            };
-            users.extend(page.iter().map(BareJid::to_string));
-            if users.len() >= USERS {
-                return Ok(Answer::Users { users, more: true });
-            }
-        }
-        Ok(Answer::Users { users, more: false })
-    }
-
     fn route(&self, jid: &str) -> anyhow::Result<RouteReport> {
         let parsed =
             althing_proto::jid::parse(jid).with_context(|| format!("\"{jid}\" is not an address"))?;
@@ -402,6 +333,7 @@ mod tests {
     use althing_storage::{CreateAccount, GetAccount};
 
     use super::*;
+    use crate::admin::protocol::USERS;
     use crate::admin::status;
 
     fn admin() -> (Arc<NodeContext>, NodeAdmin) {

@@ -12,6 +12,7 @@ pub mod invitations;
 pub mod line;
 pub mod members;
 pub mod moving;
+pub mod offline;
 mod operator;
 pub(crate) mod port;
 pub mod probe;

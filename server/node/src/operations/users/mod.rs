@@ -1,5 +1,44 @@
-//! Operations.
+//! Accounts, their passwords and their devices.
 
-use super::Entry;
+mod check_password;
+mod create_token;
+mod delete;
+mod get;
+mod get_usage;
+mod list;
+mod list_devices;
+mod purge_messages;
+mod put;
+mod revoke_devices;
 
-pub(super) const TABLE: &[Entry] = &[];
+use althing_proto::jid::BareJid;
+
+use super::{Entry, Error};
+
+pub use check_password::{CheckPassword, CheckedPassword};
+pub use create_token::{CreateLoginToken, LoginToken};
+pub use delete::{DeleteUser, UserDeletion};
+pub use get::{GetUser, User};
+pub use get_usage::{GetUsage, StoredData, UserUsage};
+pub use list::{ListUsers, ListedUser};
+pub use list_devices::{Device, DeviceConnection, ListDevices, UserDevices};
+pub use purge_messages::{PurgePendingMessages, PurgedMessages};
+pub use put::{PutUser, UserAction, UserChange};
+pub use revoke_devices::{RevokeDevices, RevokedDevices};
+
+pub(super) const TABLE: &[Entry] = &[
+    Entry::of::<PutUser>(),
+    Entry::of::<ListUsers>(),
+    Entry::of::<GetUser>(),
+    Entry::of::<DeleteUser>(),
+    Entry::of::<CreateLoginToken>(),
+    Entry::of::<CheckPassword>(),
+    Entry::of::<ListDevices>(),
+    Entry::of::<RevokeDevices>(),
+    Entry::of::<GetUsage>(),
+    Entry::of::<PurgePendingMessages>(),
+];
+
+fn no_account(user: &BareJid) -> Error {
+    Error::not_found(format!("{user} has no account"))
+}

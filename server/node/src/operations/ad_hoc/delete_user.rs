@@ -3,8 +3,8 @@
 use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
 use althing_proto::form::{Answers, Form};
 
-use super::{Call, Step, accounts, accounts_field, failed, form};
-use crate::remove_account;
+use super::{Call, Step, accounts, accounts_field, form, run};
+use crate::operations::users::DeleteUser;
 
 pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#delete-user",
@@ -22,9 +22,7 @@ fn act(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
         let mut step = Step::done();
         for user in accounts(&call, &answers, "accountjids")? {
-            if remove_account(&call.node, &user).await.map_err(|error| failed(&error))? {
-                tracing::info!(jid = %user, "account deleted by an administrator");
-            } else {
+            if !run(&call, DeleteUser { user: user.to_string() }).await?.changed {
                 step = step.note(NoteKind::Warn, format!("{user} had no account"));
             }
         }

@@ -2,9 +2,8 @@
 
 use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Form};
-use althing_storage::ListAccounts;
 
-use super::{Call, failed, form, listed, max_items, requested_list_length};
+use super::{Call, form, listed, max_items, requested_list_length, users};
 
 pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#get-registered-users-list",
@@ -24,9 +23,8 @@ fn ask() -> Form {
 fn act(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
         // Read one account more than is shown, to find out whether there are more.
-        let most = requested_list_length(&answers) + 1;
-        let users = call.node.storage.list(ListAccounts::of(call.domain.as_str(), None, most)).await;
-        let users = users.map_err(|error| failed(&error))?.iter().map(ToString::to_string).collect();
+        let page = users(&call, false, None, requested_list_length(&answers) + 1).await?;
+        let users = page.items.into_iter().map(|item| item.user).collect();
         Ok(listed(&call.node, &answers, "registereduserjids", "The list of all users", users))
     })
 }

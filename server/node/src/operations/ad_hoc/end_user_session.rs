@@ -1,11 +1,11 @@
 //! Ends one session by its full JID, or all sessions of an account by its bare JID, on any node (XEP-0133 §4.5).
 
 use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
-use althing_engine::session::ending;
-use althing_engine::session::ending::Ending;
 use althing_proto::form::{Answers, Form};
 
-use super::{Call, MAX_ADDRESSES, Step, accounts_field, form, not_acceptable};
+use super::{Call, MAX_ADDRESSES, Step, accounts_field, form, not_acceptable, run};
+use crate::operations::sessions::{EndSessions, ReachedSessions};
+use crate::operations::{Error, ErrorKind};
 
 pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#end-user-session",
@@ -27,11 +27,11 @@ fn act(call: Call, answers: Answers) -> NextStep {
         }
         let mut step = Step::done();
         for jid in jids {
-            let ended = match jid.try_as_full() {
-                Ok(full) => ending::end_session(&call.node, full, Ending::Administrator, None).await,
-                Err(bare) => ending::end_account(&call.node, bare, Ending::Administrator, None).await,
+            let ended = match run(&call, EndSessions::at(jid.as_str(), None)).await {
+                // It is not the address of a user of this server.
+                Err(Error { kind: ErrorKind::Invalid, .. }) => ReachedSessions::default(),
+                ended => ended?,
             };
-            tracing::info!(%jid, sessions = ended.sessions, "sessions ended by an administrator");
             if ended.unanswered > 0 {
                 let text = format!("{jid}: the nodes of {} sessions did not answer", ended.unanswered);
                 step = step.note(NoteKind::Warn, text);

@@ -1,12 +1,11 @@
 //! Sends a message once to each session of a domain, on all nodes (XEP-0133 §4.23; C10).
 
 use althing_engine::core::command::{NextStep, NoteKind, SimpleCommand};
-use althing_engine::routing::nodes::account_events;
-use althing_engine::routing::nodes::account_events::Announced;
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
-use super::{Call, Step, form};
+use super::{Call, Step, form, run};
+use crate::operations::sessions::{Announce, ReachedSessions};
 
 pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#announce",
@@ -25,12 +24,12 @@ fn ask() -> Form {
 
 fn act(call: Call, answers: Answers) -> NextStep {
     Box::pin(async move {
-        let text = answers.text("announcement");
-        let Announced { sessions, silent } = account_events::to_domain(&call.node, &call.domain, &text).await;
+        let (text, domain) = (answers.text("announcement"), Some(call.domain.as_str().to_owned()));
+        let ReachedSessions { sessions, unanswered: silent } =
+            run(&call, Announce { text, domain, user: None }).await?;
         if sessions == 0 && silent > 0 {
             return Err(StanzaError::new(StanzaCondition::InternalServerError, "no node has answered"));
         }
-        tracing::info!(sessions, "announcement sent by an administrator");
         let step = Step::done().note(NoteKind::Info, format!("sent to {sessions} sessions"));
         Ok(match silent {
             0 => step,

@@ -3,9 +3,8 @@
 use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Field};
 use althing_proto::stanza::StanzaError;
-use althing_storage::{ListAccounts, ListDisabled};
 
-use super::{Call, Step, failed, result};
+use super::{Call, Step, result, users};
 
 /// Number of accounts that are read from the store at a time.
 const ACCOUNTS_PER_PAGE: usize = 1_000;
@@ -35,21 +34,13 @@ fn disabled(call: Call, _: Answers) -> NextStep {
 }
 
 async fn count(call: Call, disabled: bool, field: Field) -> Result<Step, StanzaError> {
-    let (storage, domain) = (&call.node.storage, call.domain.as_str());
-    let (mut count, mut last) = (0, None);
+    let (mut count, mut after) = (0, None);
     loop {
-        let page = if disabled {
-            storage
-                .list(ListDisabled { list: ListAccounts::of(domain, last.as_ref(), ACCOUNTS_PER_PAGE) })
-                .await
-        } else {
-            storage.list(ListAccounts::of(domain, last.as_ref(), ACCOUNTS_PER_PAGE)).await
-        };
-        let page = page.map_err(|error| failed(&error))?;
-        count += page.len();
-        if page.len() < ACCOUNTS_PER_PAGE {
+        let page = users(&call, disabled, after, ACCOUNTS_PER_PAGE).await?;
+        count += page.items.len();
+        if page.next.is_none() {
             return Ok(Step::done_with(result().with(field.value(count.to_string()))));
         }
-        last = page.into_iter().next_back();
+        after = page.next;
     }
 }

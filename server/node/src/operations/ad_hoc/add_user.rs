@@ -1,13 +1,14 @@
 //! Adds an account (XEP-0133 §4.1). The form asks only for the address and the password. The other fields of XEP-0133
 //! are names, which belong to the vCard of the user.
 
-use althing_engine::auth::{CreateError, create_account};
 use althing_engine::core::command::{NextStep, SimpleCommand};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::sasl::Secret;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 
-use super::{Call, Step, account, account_field, form, not_acceptable};
+use super::{Call, Step, account, account_field, form, not_acceptable, run};
+use crate::operations::users::{PutUser, UserAction};
+use crate::operations::values::Password;
 
 pub(super) const COMMAND: SimpleCommand = SimpleCommand {
     node: "http://jabber.org/protocol/admin#add-user",
@@ -30,22 +31,11 @@ fn act(call: Call, answers: Answers) -> NextStep {
         if answers.get("password-verify") != Some(password) {
             return Err(not_acceptable("the two passwords differ"));
         }
-        match create_account(&call.node, &user, Secret::new(password)).await {
-            Ok(()) => {
-                tracing::info!(jid = %user, "account made by an administrator");
-                Ok(Step::done())
-            }
-            Err(CreateError::Exists) => {
-                Err(StanzaError::new(StanzaCondition::Conflict, format!("{user} has an account")))
-            }
-            Err(error @ CreateError::HasSource) => {
-                Err(StanzaError::new(StanzaCondition::NotAllowed, error.to_string()))
-            }
-            Err(error @ CreateError::Password(_)) => Err(not_acceptable(error.to_string())),
-            Err(error @ (CreateError::Storage(_) | CreateError::Unavailable)) => {
-                tracing::warn!(%error, "an account could not be made");
-                Err(StanzaError::new(StanzaCondition::InternalServerError, "try again later"))
-            }
+        let (password, only) = (Some(Password(Secret::new(password))), Some(UserAction::Create));
+        let put = PutUser { user: user.to_string(), password, only, ..PutUser::default() };
+        match run(&call, put).await?.created {
+            true => Ok(Step::done()),
+            false => Err(StanzaError::new(StanzaCondition::Conflict, format!("{user} has an account"))),
         }
     })
 }

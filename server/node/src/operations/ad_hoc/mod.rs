@@ -31,19 +31,28 @@ use std::time::Duration;
 use althing_cluster::task::{DescribeSession, SessionInfo, TaskReply};
 use althing_engine::core::command::{Call, Command, NoteKind, Step};
 use althing_engine::core::context::NodeContext;
+use althing_engine::core::module::{Module, Spec};
+use althing_modules::ADMIN_POSITION;
+use althing_modules::commands::{failed, is_account, max_answer_bytes, not_acceptable, size_of};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::jid::{BareJid, FullJid};
-use althing_proto::ns;
 use althing_proto::stanza::{StanzaCondition, StanzaError};
-use althing_proto::xml::Element;
-use althing_proto::xml::writer::write_element;
-use althing_storage::{Account, GetAccount, StorageError};
+use althing_storage::{Account, GetAccount};
 
-use super::commands::is_account;
-use super::{Module, Spec};
+use super::users::{ListUsers, ListedUser, PutUser, UserAction};
+use super::values::{Limit, Page};
+use super::{Caller, Error, ErrorKind, Operation, Operations};
 
-/// The module.
-pub(super) const MODULE: Admin = Admin;
+/// All modules of a node, in the order in which each stage of the pipeline calls them: those of the crate of modules, and this one.
+pub const REGISTRY: &[&dyn Module] = &{
+    const OTHERS: &[&dyn Module] = althing_modules::REGISTRY;
+    let (mut all, mut at) = ([&Admin as &dyn Module; OTHERS.len() + 1], 0);
+    while at < OTHERS.len() {
+        all[if at < ADMIN_POSITION { at } else { at + 1 }] = OTHERS[at];
+        at += 1;
+    }
+    all
+};
 
 const SPEC: Spec =
     Spec { name: "admin", document: "XEP-0133", version: "1.3.1", title: "Service Administration" };
@@ -87,7 +96,7 @@ const VALUE_BYTES: usize = 15;
 /// Timeout for the answer of another node.
 const NODE_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct Admin;
+struct Admin;
 
 impl Module for Admin {
     fn spec(&self) -> Spec {
@@ -117,10 +126,6 @@ fn accounts_field(label: &str) -> Field {
     Field::jids("accountjids").labelled(label).required()
 }
 
-pub(super) fn not_acceptable(text: impl Into<String>) -> StanzaError {
-    StanzaError::new(StanzaCondition::NotAcceptable, text)
-}
-
 /// Returns the accounts in a field. All must be bare JIDs on domains of this server.
 fn accounts(call: &Call, answers: &Answers, var: &str) -> Result<Vec<BareJid>, StanzaError> {
     let jids = answers.jids(var);
@@ -139,9 +144,35 @@ fn account(call: &Call, answers: &Answers, var: &str) -> Result<BareJid, StanzaE
     accounts(call, answers, var)?.pop().ok_or_else(|| not_acceptable("an account is needed"))
 }
 
-pub(super) fn failed(error: &StorageError) -> StanzaError {
-    tracing::warn!(%error, "an administrator's command met the store");
-    StanzaError::new(StanzaCondition::InternalServerError, "the store did not answer: try again")
+/// Performs an operation for the administrator.
+async fn run<O: Operation>(call: &Call, operation: O) -> Result<O::Output, Error> {
+    let operations = Operations::of(&call.node)?;
+    operations.run(&Caller::administrator(), operation).await
+}
+
+/// Disables or enables the accounts in the field `accountjids`.
+async fn set_disabled(call: Call, answers: Answers, is_disabled: bool) -> Result<Step, StanzaError> {
+    let mut step = Step::done();
+    for user in accounts(&call, &answers, "accountjids")? {
+        let (disabled, only) = (Some(is_disabled), Some(UserAction::Change));
+        match run(&call, PutUser { user: user.to_string(), disabled, only, ..PutUser::default() }).await {
+            Ok(_) => {}
+            Err(Error { kind: ErrorKind::NotFound, detail }) => step = step.note(NoteKind::Warn, detail),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(step)
+}
+
+/// Returns a page of the accounts of the command's domain, or of its disabled ones.
+async fn users(
+    call: &Call,
+    is_disabled: bool,
+    after: Option<String>,
+    most: usize,
+) -> Result<Page<ListedUser>, Error> {
+    let (domain, disabled) = (Some(call.domain.as_str().to_owned()), is_disabled.then_some(true));
+    run(call, ListUsers { domain, disabled, after, limit: Limit(most) }).await
 }
 
 /// Loads an account. If there is no such account, the error is `item-not-found`.
@@ -172,19 +203,6 @@ fn max_items() -> Field {
     let numbers = ["25", "50", "75", "100", "150", "200"];
     let field = numbers.into_iter().fold(field, |field, number| field.option(Some(number), number));
     field.option(Some("None"), "none")
-}
-
-/// Returns the maximum size of an answer, in bytes. It is half of `limits.outbox_bytes`, because other stanzas wait for
-/// the client too, and its stream is closed if the limit is exceeded.
-pub(super) fn max_answer_bytes(node: &NodeContext) -> usize {
-    node.config().limits.outbox_bytes / 2
-}
-
-/// Returns the size of a serialized element, in bytes.
-pub(super) fn size_of(element: &Element) -> usize {
-    let mut bytes = Vec::new();
-    write_element(element, ns::CLIENT, &mut bytes);
-    bytes.len()
 }
 
 /// Creates a result with a list of users. The list is shortened if it is longer than requested, or too large for an answer.
@@ -221,6 +239,8 @@ async fn online(call: &Call) -> Result<BTreeSet<String>, StanzaError> {
 
 #[cfg(test)]
 mod tests {
+    use althing_proto::xml::Element;
+
     use super::*;
 
     /// A long list is shortened, because it would otherwise close the stream of the administrator.

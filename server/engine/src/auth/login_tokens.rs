@@ -1,0 +1,74 @@
+//! Short-lived tokens that an application gets from the API, and that the user's client sends in place of a password.
+//!
+//! A token is `althing.CLAIMS.SIGNATURE`. Nothing is stored: the signature has a key that all nodes share, and also covers the
+//! account's address, creation and password. So a new password or a new owner of the name makes it void.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::hmac;
+use serde_json::Map;
+
+use althing_proto::jid::BareJid;
+use althing_proto::sasl::{Secret, oauth};
+use althing_proto::stream::PasswordVerdict;
+use althing_proto::time::Timestamp;
+use althing_storage::{Account, GetAccountStatus};
+
+use super::{PasswordCheck, login_bar};
+use crate::core::context::NodeContext;
+
+const PREFIX: &str = "althing.";
+/// The claim with the end of validity, in milliseconds since 1970.
+const EXPIRES: &str = "until_ms";
+
+/// Makes a token for `account`, which belongs to `user`. Returns `None` until the node has read the shared secret.
+#[must_use]
+pub fn issue(node: &NodeContext, user: &BareJid, account: &Account, expires: Timestamp) -> Option<Secret> {
+    let mut claims = Map::new();
+    // OAUTHBEARER takes the user from this claim.
+    if let Some(issuer) = node.config().sources.jwt.iter().find(|it| it.domain == user.domain().as_str()) {
+        claims.insert(issuer.user_claim.clone(), user.as_str().into());
+    }
+    claims.insert(EXPIRES.to_owned(), expires.as_millis().into());
+    let head = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(serde_json::to_vec(&claims).ok()?));
+    let signature = hmac::sign(&key(node)?, &signed_bytes(&head, user, account));
+    Some(Secret::new(format!("{head}.{}", URL_SAFE_NO_PAD.encode(signature))))
+}
+
+/// Checks a login with a token. Returns `None` if `secret` does not have the form of one.
+pub(super) async fn check(node: &NodeContext, user: &BareJid, secret: &Secret) -> Option<PasswordCheck> {
+    let token = Some(secret.expose()).filter(|token| token.starts_with(PREFIX))?;
+    let expires = Timestamp::from_millis(oauth::unverified_claims(token)?.get(EXPIRES)?.as_u64()?);
+    let (head, signature) = token.rsplit_once('.')?;
+    let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
+    let standing = node.storage.ask(GetAccountStatus { user: user.clone() }).await;
+    let is_known = matches!(standing, Ok(Some(_)));
+    let verdict = match (standing, key(node)) {
+        (Err(error), _) => {
+            tracing::warn!(%error, "storage could not answer: a login fails");
+            PasswordVerdict::Unavailable
+        }
+        (Ok(_), None) => PasswordVerdict::Unavailable,
+        (Ok(Some(standing)), Some(key))
+            if hmac::verify(&key, &signed_bytes(head, user, &standing.account), &signature).is_ok()
+                && node.now() < expires =>
+        {
+            login_bar(&standing).map_or(PasswordVerdict::Right, PasswordVerdict::Barred)
+        }
+        (Ok(_), Some(_)) => PasswordVerdict::Wrong,
+    };
+    // Without a stamp the client gets no token for its device (XEP-0484), which would outlive this one.
+    Some(PasswordCheck { verdict, is_known, stamp: None })
+}
+
+fn key(node: &NodeContext) -> Option<hmac::Key> {
+    let shared = hmac::Key::new(hmac::HMAC_SHA256, node.stream_secret.get()?);
+    Some(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&shared, b"login tokens").as_ref()))
+}
+
+/// The parts cannot run into each other: two have a fixed length, and an address has no NUL.
+fn signed_bytes(head: &str, user: &BareJid, account: &Account) -> Vec<u8> {
+    let stamp = account.credentials.stamp().map_or([0; 16], |stamp| stamp.0);
+    let created = account.created.as_millis().to_be_bytes();
+    [&stamp[..], &created, user.as_str().as_bytes(), b"\0", head.as_bytes()].concat()
+}

@@ -1,0 +1,78 @@
+//! Answers requests about accounts for a single server that is not running, with the operations of a running one.
+
+use std::sync::Arc;
+
+use prometheus::Registry as MetricsRegistry;
+
+use althing_base::config::Config;
+use althing_base::metrics::NodeMetrics;
+use althing_cluster::lease::Lease;
+use althing_cluster::link::Links;
+use althing_cluster::node_id::{Incarnation, NodeId};
+use althing_cluster::routes::LocalRoutes;
+use althing_engine::assembly::NodeParts;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::rooms::requests::LocalRooms;
+use althing_modules::REGISTRY;
+use althing_storage::Storage;
+
+use super::protocol::{Answer, Request};
+use super::{NodeAdmin, status, users};
+use crate::tasks::NodeExecutor;
+use crate::{parts, stop};
+
+/// A node around an open store, without sockets, sessions and periodic tasks.
+pub struct OfflineAdmin(NodeAdmin);
+
+impl OfflineAdmin {
+    /// Creates the node. It must be called in a runtime.
+    ///
+    /// # Errors
+    /// A file of a source of accounts cannot be used.
+    pub fn new(config: &Config, storage: Storage) -> anyhow::Result<Self> {
+        // Nothing leaves this process, and the secrets of other services need not be readable.
+        let config = Config {
+            components: Default::default(),
+            federation: Default::default(),
+            services: Default::default(),
+            upload: Default::default(),
+            ..config.clone()
+        };
+        let (node_id, executor) = (NodeId::new(1), NodeExecutor::new(None));
+        let mut context = NodeContext::new(NodeParts {
+            metrics: NodeMetrics::register(&MetricsRegistry::new(), &config.node.name)?,
+            config,
+            node_id,
+            storage,
+            routes: Arc::new(LocalRoutes::new(node_id, Incarnation(1))),
+            lease: Lease::always(),
+            links: Arc::new(Links::alone(node_id, Incarnation(1), Arc::clone(&executor) as Arc<_>)),
+            runtime: tokio::runtime::Handle::current(),
+            // Only logins use it.
+            decoy_secret: [0; 32],
+            tls: None,
+            modules: REGISTRY,
+        })?;
+        parts::add_state(&mut context)?;
+        // No room is started: each one reads its rows when the server runs it.
+        context.add_state(LocalRooms(|_, _| Box::pin(async { Some(Vec::new()) })));
+        let context = Arc::new(context);
+        executor.set_node(&context);
+        Ok(OfflineAdmin(NodeAdmin::new(Arc::clone(&context), status::single(&context), None)))
+    }
+
+    /// Answers a request. Afterwards the store can be closed.
+    ///
+    /// # Errors
+    /// The request has failed.
+    pub async fn ask(&self, request: Request) -> anyhow::Result<Answer> {
+        let operations = &self.0.operations;
+        let answer = match request {
+            // Without a timeout, because nothing would go on with it.
+            Request::UserDelete { jid } => users::delete(operations, jid).await.map_err(Into::into),
+            request => Box::pin(self.0.perform(request)).await,
+        };
+        stop::wait_for_background_jobs(&operations.node).await;
+        answer
+    }
+}

@@ -1,0 +1,64 @@
+//! Sends an announcement.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_engine::routing::nodes::account_events;
+
+use super::ReachedSessions;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Announce something to the users who are connected
+///
+/// Each session gets a headline from its domain. It is not stored, so nobody gets it later. A repeated request sends it again.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Announce {
+    /// The text.
+    pub text: String,
+    /// Only to the sessions of this domain. Without `domain` and `user`, it goes to all domains of the key.
+    pub domain: Option<String>,
+    /// Only to the sessions of this user.
+    pub user: Option<String>,
+}
+
+impl Operation for Announce {
+    type Output = ReachedSessions;
+
+    const SPEC: Spec = Spec {
+        name: "announce",
+        method: Method::Post,
+        path: "/v1/announcements",
+        scope: Scope::MessagesSend,
+        errors: &[],
+        is_long: false,
+        example: r#"{"domain": "example.org", "text": "The chat pauses at 18:00."}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<ReachedSessions, Error> {
+        let (domains, text) = (call.domains(self.domain.as_deref())?, self.text);
+        let user = self.user.map(|user| call.account(&user)).transpose()?;
+        if text.trim().is_empty() {
+            return Err(Error::invalid("the announcement is empty"));
+        }
+        // A longer message would end the streams of slow clients.
+        let (bytes, most) = (text.len(), call.node.config().limits.outbox_bytes / 4);
+        if bytes > most {
+            return Err(Error::invalid(format!(
+                "the announcement has {bytes} bytes; at most {most} are sent"
+            )));
+        }
+        let mut all = ReachedSessions::default();
+        for domain in domains {
+            let announced = match &user {
+                Some(user) if user.domain().as_str() != domain => continue,
+                Some(user) => account_events::to_account(call.node, user, &text).await,
+                None => account_events::to_domain(call.node, &call.domain(&domain)?, &text).await,
+            };
+            all.sessions += announced.sessions;
+            all.unanswered = all.unanswered.max(announced.silent);
+        }
+        tracing::info!(sessions = all.sessions, "announcement sent by {}", call.caller.role);
+        Ok(all)
+    }
+}

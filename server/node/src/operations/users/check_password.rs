@@ -1,0 +1,63 @@
+//! Checks a password.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_engine::auth::check_password;
+use althing_engine::auth::slowdown::Attempt;
+use althing_proto::stream::PasswordVerdict;
+
+use crate::operations::values::Password;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Check a password
+///
+/// Wrong passwords count towards the user's limit for logins. Beyond it, the error is `too-many-requests`, also for the right
+/// password. A login token is not a password.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CheckPassword {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// The password.
+    pub password: Password,
+}
+
+/// The result of a password check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CheckedPassword {
+    /// Whether the user can log in with it. False also if the user does not exist, or is disabled.
+    pub valid: bool,
+}
+
+impl Operation for CheckPassword {
+    type Output = CheckedPassword;
+
+    const SPEC: Spec = Spec {
+        name: "check_password",
+        method: Method::Post,
+        path: "/v1/users/{user}/password-checks",
+        scope: Scope::UsersLogin,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "password": "a long secret"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<CheckedPassword, Error> {
+        let user = call.account(&self.user)?;
+        let throttled =
+            || Error::new(ErrorKind::TooManyRequests, format!("too many wrong passwords for {user}"));
+        let attempt = Attempt::of_application(call.node, &user);
+        if !attempt.admit().await {
+            return Err(throttled());
+        }
+        let verdict = check_password(call.node, &user, self.password.0).await.verdict;
+        if !attempt.release(verdict == PasswordVerdict::Wrong).await {
+            return Err(throttled());
+        }
+        match verdict {
+            PasswordVerdict::Unavailable => Err(Error::unavailable("the password cannot be checked now")),
+            verdict => Ok(CheckedPassword { valid: verdict == PasswordVerdict::Right }),
+        }
+    }
+}

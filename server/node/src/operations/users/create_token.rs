@@ -1,0 +1,77 @@
+//! Issues a login token.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_engine::auth::login_tokens;
+use althing_storage::GetAccountStatus;
+
+use super::no_account;
+use crate::operations::values::Time;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+const DEFAULT_LIFETIME_S: u64 = 300;
+const MAX_LIFETIME_S: u64 = 86_400;
+
+/// Create a login token
+///
+/// The user's app sends it as the password of SASL PLAIN, to any node, as often as it needs to. SCRAM cannot use it. It is void
+/// when the password changes or the user is deleted, and is refused while the user is disabled. Sessions outlast it.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateLoginToken {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// For how many seconds it is valid; 300 if this is left out.
+    #[schemars(range(min = 1, max = MAX_LIFETIME_S))]
+    pub lifetime_s: Option<u64>,
+}
+
+/// A login token.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct LoginToken {
+    /// What the app sends in place of a password.
+    pub token: String,
+    /// From when it is refused.
+    pub expires: Time,
+}
+
+impl Operation for CreateLoginToken {
+    type Output = LoginToken;
+
+    const SPEC: Spec = Spec {
+        name: "create_login_token",
+        method: Method::Post,
+        path: "/v1/users/{user}/tokens",
+        scope: Scope::UsersLogin,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "lifetime_s": 60}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<LoginToken, Error> {
+        let (user, lifetime_s) = (call.account(&self.user)?, self.lifetime_s.unwrap_or(DEFAULT_LIFETIME_S));
+        if !(1..=MAX_LIFETIME_S).contains(&lifetime_s) {
+            return Err(Error::invalid(format!("lifetime_s must be from 1 to {MAX_LIFETIME_S}")));
+        }
+        let config = call.node.config();
+        let has_plain = config.auth.mechanisms.iter().any(|name| name == "PLAIN");
+        if !has_plain && !config.sources.has(user.domain().as_str()) {
+            return Err(Error::conflict("no client could use the token: add PLAIN to auth.mechanisms"));
+        }
+        drop(config);
+        let standing = call.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
+        let standing = standing.ok_or_else(|| no_account(&user))?;
+        if standing.disabled.is_some() {
+            return Err(Error::conflict(format!("{user} is disabled")));
+        }
+        let expires = call.node.now().after(Duration::from_secs(lifetime_s));
+        let token = login_tokens::issue(call.node, &user, &standing.account, expires);
+        let token =
+            token.ok_or_else(|| Error::unavailable("this node has not read the key of tokens yet"))?;
+        tracing::info!(jid = %user, "login token issued by {}", call.caller.role);
+        Ok(LoginToken { token: token.expose().to_owned(), expires: Time(expires) })
+    }
+}

@@ -1,0 +1,73 @@
+//! Deletes an account.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use tracing::Instrument;
+
+use althing_modules::remove_account;
+
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Role, Scope, Spec};
+
+/// How long a request of the API waits for the end of the deletion. Other callers wait until then.
+const API_WAIT: Duration = Duration::from_secs(10);
+
+/// Delete a user
+///
+/// The user's sessions end, the contacts are told, and all data is deleted. With much data this goes on after the answer: repeat
+/// the request until `waiting_for` is null. It is no error if the user does not exist.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeleteUser {
+    /// The address: `name@domain`.
+    pub user: String,
+}
+
+/// The state of the deletion of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserDeletion {
+    /// False if there was no such user.
+    pub changed: bool,
+    /// What is missing. Null if the user is gone, and the name can be used again.
+    pub waiting_for: Option<String>,
+}
+
+impl Operation for DeleteUser {
+    type Output = UserDeletion;
+
+    const SPEC: Spec = Spec {
+        name: "delete_user",
+        method: Method::Delete,
+        path: "/v1/users/{user}",
+        scope: Scope::UsersWrite,
+        errors: &[],
+        is_long: true,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<UserDeletion, Error> {
+        let (user, node, role) = (call.account(&self.user)?, Arc::clone(call.node), call.caller.role.clone());
+        let wait = if matches!(role, Role::Key { .. }) { API_WAIT } else { Duration::MAX };
+        let deletion = async move {
+            let removed = remove_account(&node, &user).await;
+            if matches!(removed, Ok(true)) {
+                tracing::info!(jid = %user, "account deleted by {role}");
+            }
+            removed
+        };
+        // A task, so that the log has the deletion even if nobody waits for it.
+        let Ok(removed) = timeout(wait, tokio::spawn(deletion.in_current_span())).await else {
+            let waiting_for = Some("the deletion of the user's data".to_owned());
+            return Ok(UserDeletion { changed: true, waiting_for });
+        };
+        let changed = removed.map_err(|error| Error::new(ErrorKind::Unknown, error))??;
+        Ok(UserDeletion { changed, waiting_for: None })
+    }
+
+    fn is_pending(output: &UserDeletion) -> bool {
+        output.waiting_for.is_some()
+    }
+}

@@ -1,0 +1,61 @@
+//! Measures the data of an account.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::{MeasureAccount, Usage};
+
+use super::no_account;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Measure the data of a user
+///
+/// This reads all of it, so it is not meant to be called often.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetUsage {
+    /// The address: `name@domain`.
+    pub user: String,
+}
+
+/// How much data a user has in the store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserUsage {
+    /// One item for each kind of data that the user has.
+    pub items: Vec<StoredData>,
+}
+
+/// The size of one kind of data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredData {
+    /// The kind, such as `accounts`. The names can differ between releases.
+    pub data: String,
+    /// The number of rows.
+    pub rows: u64,
+    /// Their size before compression.
+    pub bytes: u64,
+}
+
+impl Operation for GetUsage {
+    type Output = UserUsage;
+
+    const SPEC: Spec = Spec {
+        name: "get_usage",
+        method: Method::Get,
+        path: "/v1/users/{user}/usage",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<UserUsage, Error> {
+        let user = call.account(&self.user)?;
+        let usage = call.node.storage.ask(MeasureAccount { user: user.clone() }).await?;
+        if usage.is_empty() {
+            return Err(no_account(&user));
+        }
+        let item = |Usage { concern, rows, bytes }| StoredData { data: concern, rows, bytes };
+        Ok(UserUsage { items: usage.into_iter().map(item).collect() })
+    }
+}

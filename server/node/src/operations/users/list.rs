@@ -1,0 +1,88 @@
+//! Lists the accounts.
+
+use std::collections::HashSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_proto::jid::BareJid;
+use althing_storage::{ListAccounts, ListDisabled};
+
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the users
+///
+/// They come domain by domain, sorted by name.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListUsers {
+    /// Only the users of this domain.
+    pub domain: Option<String>,
+    /// Only the users who are disabled, or only those who are not.
+    pub disabled: Option<bool>,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+/// A user in a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ListedUser {
+    /// The address.
+    pub user: String,
+    /// Whether the user is kept from logging in.
+    pub disabled: bool,
+    /// The number of sessions on all nodes.
+    pub sessions: usize,
+}
+
+impl Operation for ListUsers {
+    type Output = Page<ListedUser>;
+
+    const SPEC: Spec = Spec {
+        name: "list_users",
+        method: Method::Get,
+        path: "/v1/users",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"domain": "example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<ListedUser>, Error> {
+        let (domains, storage) = (call.domains(self.domain.as_deref())?, &call.node.storage);
+        let mut after = self.after.map(|after| call.account(&after)).transpose()?;
+        let first = match &after {
+            Some(after) => domains.iter().position(|domain| domain == after.domain().as_str()),
+            None => Some(0),
+        };
+        let first = first.ok_or_else(|| Error::invalid("after belongs to the list of another domain"))?;
+        let (mut users, mut disabled) = (Vec::new(), HashSet::new());
+        for domain in domains.iter().skip(first) {
+            // One more than the page has shows whether another page follows.
+            let list = ListAccounts::of(domain, after.take().as_ref(), self.limit.0 + 1 - users.len());
+            // The disabled users of this page are among as many disabled ones from the same place.
+            let some_disabled = storage.list(ListDisabled { list: list.clone() }).await?;
+            users.extend(match self.disabled {
+                Some(true) => some_disabled.clone(),
+                _ => storage.list(list).await?,
+            });
+            disabled.extend(some_disabled);
+            if users.len() > self.limit.0 {
+                break;
+            }
+        }
+        let has_more = users.len() > self.limit.0;
+        users.truncate(self.limit.0);
+        let items = users.iter().map(|user| ListedUser {
+            user: user.to_string(),
+            disabled: disabled.contains(user),
+            sessions: call.node.routes.locate_account(user).len(),
+        });
+        let items = items.filter(|item| self.disabled.is_none_or(|wanted| item.disabled == wanted));
+        Ok(Page { items: items.collect(), next: users.last().filter(|_| has_more).map(BareJid::to_string) })
+    }
+}

@@ -1,0 +1,104 @@
+//! Lists the devices of an account.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_engine::auth::devices::{self, DeviceState, ListedDevice};
+use althing_proto::time::Timestamp;
+
+use super::no_account;
+use crate::operations::values::Time;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the devices of a user
+///
+/// A device is a client that has exchanged the password for a token of its own (XEP-0484). Other clients only have sessions.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListDevices {
+    /// The address: `name@domain`.
+    pub user: String,
+}
+
+/// All devices of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserDevices {
+    /// The devices, the one with the latest login first.
+    pub items: Vec<Device>,
+    /// The number of sessions whose node has not answered. Their devices may be shown as offline.
+    pub unanswered: usize,
+}
+
+/// A device.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Device {
+    /// The id by which it is revoked.
+    pub id: String,
+    /// Its name, as it has sent it.
+    pub name: Option<String>,
+    /// The name of its program, as it has sent it.
+    pub software: Option<String>,
+    /// Whether it is connected.
+    pub state: DeviceConnection,
+    /// The full addresses of its sessions.
+    pub sessions: Vec<String>,
+    /// When it got its first token.
+    pub first_login: Option<Time>,
+    /// Its last login, or one up to an hour before.
+    pub last_login: Option<Time>,
+    /// When its token expires. Null if it has no valid one.
+    pub expires: Option<Time>,
+}
+
+/// Whether a device is connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DeviceConnection {
+    /// It has a session with a connection.
+    Connected,
+    /// It has a session that waits to be resumed.
+    Detached,
+    /// It has no session.
+    Offline,
+}
+
+impl From<ListedDevice> for Device {
+    fn from(device: ListedDevice) -> Self {
+        let time = |text: Option<String>| Timestamp::from_xep0082(&text?).map(Time);
+        Device {
+            id: device.id,
+            name: device.device,
+            software: device.software,
+            state: match device.state {
+                DeviceState::Connected => DeviceConnection::Connected,
+                DeviceState::Detached => DeviceConnection::Detached,
+                DeviceState::Offline => DeviceConnection::Offline,
+            },
+            sessions: device.sessions,
+            first_login: time(device.first_login),
+            last_login: time(device.last_login),
+            expires: time(device.expires),
+        }
+    }
+}
+
+impl Operation for ListDevices {
+    type Output = UserDevices;
+
+    const SPEC: Spec = Spec {
+        name: "list_devices",
+        method: Method::Get,
+        path: "/v1/users/{user}/devices",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<UserDevices, Error> {
+        let user = call.account(&self.user)?;
+        let list = devices::list(call.node, &user).await?.ok_or_else(|| no_account(&user))?;
+        let items = list.devices.into_iter().map(Device::from).collect();
+        Ok(UserDevices { items, unanswered: list.unanswered })
+    }
+}

@@ -1,0 +1,68 @@
+//! Removes the pending messages of a sender.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::PurgedSender;
+
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec, parse_address};
+
+/// Remove the messages of a sender that wait for any user of a domain
+///
+/// This is meant for spam. Archives keep the messages. One request looks at some of the users: repeat it with `after` until
+/// `next` is null.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PurgePendingMessages {
+    /// The domain of the recipients.
+    pub domain: String,
+    /// The sender, of any server: `name@domain`, or a domain for all its addresses.
+    pub sender: String,
+    /// The value of `next` in the previous answer.
+    pub after: Option<String>,
+}
+
+/// What one request has removed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PurgedMessages {
+    /// The number of messages.
+    pub messages: u64,
+    /// The number of users for whom they were waiting.
+    pub users: u64,
+    /// The value of `after` for the next request. Null if the work is done.
+    pub next: Option<String>,
+}
+
+impl Operation for PurgePendingMessages {
+    type Output = PurgedMessages;
+
+    const SPEC: Spec = Spec {
+        name: "purge_pending_messages",
+        method: Method::Delete,
+        path: "/v1/pending-messages",
+        // The recipients include the administrators.
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: r#"{"domain": "example.org", "sender": "spam.example.com"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<PurgedMessages, Error> {
+        let (domain, sender) = (call.domain(&self.domain)?, parse_address(&self.sender)?);
+        if sender.resource().is_some() {
+            return Err(Error::invalid(format!(
+                "{sender} has a resource; a sender is name@domain, or a domain"
+            )));
+        }
+        let (sender, after) = (sender.into_bare(), self.after.map(|after| call.account(&after)).transpose()?);
+        if after.as_ref().is_some_and(|after| after.domain().as_str() != domain.as_str()) {
+            return Err(Error::invalid("after belongs to another domain"));
+        }
+        let PurgedSender { messages, accounts, next } =
+            call.node.storage.purge_sender(domain.as_str(), &sender, after).await?;
+        if messages > 0 {
+            tracing::info!(jid = %sender, "pending messages of a sender removed by {}", call.caller.role);
+        }
+        Ok(PurgedMessages { messages, users: accounts, next: next.map(|next| next.to_string()) })
+    }
+}

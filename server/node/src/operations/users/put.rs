@@ -1,0 +1,168 @@
+//! Creates or changes an account.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tracing::info;
+
+use althing_engine::auth::anonymous::is_anonymous;
+use althing_engine::auth::sources::source_of;
+use althing_engine::auth::{self, CreateError};
+use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::sasl::{Credentials, Secret};
+use althing_proto::stream::PasswordVerdict;
+use althing_storage::{Account, CreateAccount, GetAccountStatus, ListDeletions, Query};
+
+use super::no_account;
+use crate::operations::values::Password;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Role, Scope, Spec};
+
+/// Create or change a user
+///
+/// What the request leaves out stays as it is. Repeating a request changes nothing.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PutUser {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// The password. A user who is created without one can log in only with a login token. A different password makes the user's
+    /// tokens void, and ends the sessions of the user's devices.
+    pub password: Option<Password>,
+    /// Whether the user is kept from logging in. Disabling ends all sessions, and keeps all data.
+    pub disabled: Option<bool>,
+    /// With `create`, a user who exists stays unchanged, and `created` is false. With `change`, a missing user is an error.
+    pub only: Option<UserAction>,
+    /// The session that makes the request. A new password does not end it.
+    #[serde(skip)]
+    pub own_session: Option<FullJid>,
+}
+
+/// One of the two things that a request for a user can do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum UserAction {
+    /// Creates a user.
+    Create,
+    /// Changes a user who exists.
+    Change,
+}
+
+/// What has happened to a user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserChange {
+    /// Whether this request has created the user.
+    pub created: bool,
+    /// False if everything was as requested already.
+    pub changed: bool,
+}
+
+impl Operation for PutUser {
+    type Output = UserChange;
+
+    const SPEC: Spec = Spec {
+        name: "put_user",
+        method: Method::Put,
+        path: "/v1/users/{user}",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "password": "a long secret"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<UserChange, Error> {
+        let (user, password) = (call.account(&self.user)?, self.password.map(|Password(secret)| secret));
+        let standing = call.node.storage.ask(GetAccountStatus { user: user.clone() }).await?;
+        let is_new = standing.is_none() && self.only != Some(UserAction::Change);
+        if (is_new || password.is_some()) && source_of(call.node, &user).is_some() {
+            return Err(CreateError::HasSource.into());
+        }
+        if standing.is_none() && !is_new {
+            return Err(no_account(&user));
+        }
+        let created = is_new && create(call, &user, password.clone()).await?;
+        if !created && self.only == Some(UserAction::Create) {
+            return Ok(UserChange { created, changed: false });
+        }
+        let was_disabled = standing.is_some_and(|standing| standing.disabled.is_some());
+        if was_disabled && is_being_deleted(call, &user).await? {
+            return Err(Error::conflict(format!("{user} is being deleted: wait until this is done")));
+        }
+        let mut changed = created;
+        if let Some(password) = password.filter(|_| !created) {
+            changed |= set_password(call, &user, password, self.own_session.as_ref()).await?;
+        }
+        match self.disabled {
+            // Also if it is disabled: the first request may have failed before the sessions ended.
+            Some(true) => {
+                let sessions = auth::disable_account(call.node, &user).await?;
+                let sessions = sessions.ok_or_else(|| no_account(&user))?;
+                info!(jid = %user, sessions, "account disabled by {}", call.caller.role);
+                changed |= !was_disabled;
+            }
+            Some(false) if was_disabled => {
+                if !auth::enable_account(call.node, &user).await? {
+                    return Err(no_account(&user));
+                }
+                info!(jid = %user, "account enabled by {}", call.caller.role);
+                changed = true;
+            }
+            Some(false) | None => {}
+        }
+        Ok(UserChange { created, changed })
+    }
+}
+
+/// Returns `false` if another request was faster.
+async fn create(call: &Call<'_>, user: &BareJid, password: Option<Secret>) -> Result<bool, Error> {
+    if is_anonymous(user) {
+        return Err(Error::invalid(format!("the name of {user} is reserved for logins without an account")));
+    }
+    let credentials = match password {
+        Some(password) => auth::derive(call.node, password).await?,
+        None => Credentials::default(),
+    };
+    let account = Account { credentials, created: call.node.now() };
+    let is_created = call.node.storage.run(CreateAccount { user: user.clone(), account }).await?;
+    if is_created {
+        info!(jid = %user, "account made by {}", call.caller.role);
+    }
+    Ok(is_created)
+}
+
+async fn is_being_deleted(call: &Call<'_>, user: &BareJid) -> Result<bool, Error> {
+    let storage = &call.node.storage;
+    let is_known = storage.engine.has_version(Query::from(ListDeletions).since());
+    Ok(is_known && storage.ask(ListDeletions).await?.contains(user))
+}
+
+/// Returns `false` if the account keeps its keys.
+async fn set_password(
+    call: &Call<'_>,
+    user: &BareJid,
+    password: Secret,
+    own_session: Option<&FullJid>,
+) -> Result<bool, Error> {
+    // Applications repeat their requests. A person who sets the same password again wants the devices to be revoked.
+    if matches!(call.caller.role, Role::Key { .. }) {
+        match auth::check_password(call.node, user, password.clone()).await.verdict {
+            PasswordVerdict::Right | PasswordVerdict::Barred(_) => return Ok(false),
+            PasswordVerdict::Unavailable => return Err(CreateError::Unavailable.into()),
+            PasswordVerdict::Wrong => {}
+        }
+    }
+    if !auth::set_password(call.node, user, password, own_session).await? {
+        return Err(no_account(user));
+    }
+    info!(jid = %user, "password changed by {}", call.caller.role);
+    Ok(true)
+}
+
+impl From<CreateError> for Error {
+    fn from(error: CreateError) -> Self {
+        match error {
+            CreateError::Exists | CreateError::HasSource => Error::conflict(error),
+            CreateError::Password(_) => Error::invalid(error),
+            CreateError::Storage(error) => error.into(),
+            CreateError::Unavailable => Error::unavailable(error),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Revokes devices of an account.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_engine::auth::devices::{self, Revoked};
+use althing_proto::sasl::DeviceId;
+
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Revoke one device of a user, or all
+///
+/// Their tokens become void, and their sessions end. A device that has stored the password can log in again.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeDevices {
+    /// The address: `name@domain`.
+    pub user: String,
+    /// Only the device with this id.
+    pub device: Option<String>,
+}
+
+/// The result of a revocation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RevokedDevices {
+    /// The number of devices that had a valid token.
+    pub devices: u32,
+    /// The number of sessions that have ended.
+    pub sessions: usize,
+    /// The number of sessions whose node has not answered. Repeat the request unless it is 0.
+    pub unanswered: usize,
+}
+
+impl Operation for RevokeDevices {
+    type Output = RevokedDevices;
+
+    const SPEC: Spec = Spec {
+        name: "revoke_devices",
+        method: Method::Delete,
+        path: "/v1/users/{user}/devices",
+        scope: Scope::UsersWrite,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "device": "0123456789abcdef"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<RevokedDevices, Error> {
+        let user = call.account(&self.user)?;
+        let malformed = || Error::invalid("the id of a device has 16 hexadecimal digits");
+        let device = self.device.map(|id| DeviceId::parse(&id).ok_or_else(malformed)).transpose()?;
+        let Revoked { devices, sessions, unanswered } = devices::revoke(call.node, &user, device).await?;
+        tracing::info!(jid = %user, sessions, "devices revoked by {}", call.caller.role);
+        Ok(RevokedDevices { devices, sessions, unanswered })
+    }
+}

@@ -91,5 +91,14 @@ def test_the_cluster_is_shown_and_a_node_is_drained(cluster, api):
     assert api.request("PUT", "/v1/cluster/replicas", {"replicas": 4}).error == "conflict"
     assert api.request("DELETE", "/v1/cluster/members/node-2").error == "invalid"
     last = Api(cluster.nodes[2], api.key)
-    until(lambda: last.request("POST", "/v1/node/drain").status == 200, "the node is drained")
+
+    def has_closed_its_port():
+        try:
+            assert last.request("POST", "/v1/node/drain").status in (200, 202)
+        except ConnectionError:
+            return True
+        return False
+
+    until(has_closed_its_port, "the drain begins")
     assert not last.node.is_ready()
+    until(lambda: "drain begun by an API key" in last.node.log, "the drain is logged")

@@ -15,7 +15,8 @@ use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 /// Drain the node that gets this request
 ///
 /// As soon as the cluster can spare the node, its sessions, rooms and leadership move to the others. It serves no clients until
-/// it is started again. Send the request to the node itself, not to a load balancer, and repeat it until it is done.
+/// it is started again. Send the request to the node itself, not to a load balancer, and repeat it while it waits. When the
+/// drain begins, the node closes the port of the API too, so its end cannot be watched here.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainNode {}

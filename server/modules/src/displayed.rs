@@ -1,10 +1,14 @@
 //! XEP-0490: Message Displayed Synchronization. Clients publish how far the user has read each chat. Instead of a request, a client
 //! can add this to a message for the chat, such as a displayed marker (XEP-0333), and the server publishes it ("server assist").
 
+use althing_base::rules::own_xml;
 use althing_engine::core::effect::{Effect, Later, Resumed};
 use althing_engine::core::pipeline::{At, Packet, Pass, Verdict, View};
+use althing_proto::jid::BareJid;
+use althing_proto::ns;
 use althing_proto::stanza::{Kind, Stanza};
 use althing_proto::xml::Element;
+use althing_storage::{ItemChoice, ReadItems, Storage, StorageError};
 
 use super::pubsub::{Request, publish};
 use super::{Feature, Module, Spec, Stage};
@@ -58,6 +62,19 @@ impl Module for Displayed {
         }
         Verdict::Block(effects)
     }
+}
+
+/// §4.1: the stanza id of the last message that `user` has read in a chat, if a client has published it.
+pub(crate) async fn position(
+    storage: &Storage,
+    user: &BareJid,
+    chat: &BareJid,
+) -> Result<Option<String>, StorageError> {
+    let choice = ItemChoice::Ids(vec![chat.to_string()]);
+    let items = storage.ask(ReadItems { owner: user.clone(), node: DISPLAYED.to_owned(), choice }).await?;
+    let item = items.first().filter(|item| !item.payload.is_empty());
+    let displayed = item.and_then(|item| own_xml::read_element(&item.payload).ok());
+    Ok(displayed.and_then(|it| Some(it.get_child("stanza-id", ns::STANZA_ID)?.attr("id")?.to_owned())))
 }
 
 /// PURE: the displayed state in a message, and the message without it.

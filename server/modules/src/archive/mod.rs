@@ -16,6 +16,7 @@ use futures_util::future::join;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::Effect;
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Verdict, View, refusal};
+use althing_engine::session::handle::SessionHandle;
 use althing_engine::session::state::SessionState;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
@@ -27,6 +28,7 @@ use althing_storage::{ArchiveEnds, GetArchiveEnds, ReadArchive, Storage, Storage
 use super::roster::storage_failed;
 use super::{Feature, Module, Spec, Stage};
 use query::Query;
+pub use results::json_payload;
 
 /// The module.
 pub(super) const MODULE: Archive = Archive;
@@ -110,14 +112,8 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
     let (node, packet) = (Arc::clone(node), packet.clone());
     let (jid, own) = (session.jid().clone(), node.sessions.get(session.index()));
     Outcome::background(async move {
-        if let Some(own) = own {
-            // A client that asks for page after page gets them only as fast as it reads.
-            let pressure = own.pressure();
-            pressure.brake().await;
-            if pressure.is_congested() {
-                let text = "earlier pages are not read yet";
-                return refusal(&packet, StanzaError::new(StanzaCondition::ResourceConstraint, text));
-            }
+        if let Err(error) = wait_for_reader(own).await {
+            return refusal(&packet, error);
         }
         let (storage, account) = (&node.storage, jid.to_bare());
         let (page, counted) = join(
@@ -141,6 +137,17 @@ fn page(packet: &Packet, query: Query, session: &SessionState, node: &Arc<NodeCo
             Err(error) => failed(&packet, &error),
         }
     })
+}
+
+/// A client that asks for page after page gets them only as fast as it reads.
+pub(super) async fn wait_for_reader(session: Option<Arc<SessionHandle>>) -> Result<(), StanzaError> {
+    let Some(session) = session else { return Ok(()) };
+    let pressure = session.pressure();
+    pressure.brake().await;
+    match pressure.is_congested() {
+        true => Err(StanzaError::new(StanzaCondition::ResourceConstraint, "earlier pages are not read yet")),
+        false => Ok(()),
+    }
 }
 
 /// XEP-0059 §2.6: returns how many messages match the filter of a query. Without a filter, the page contains this number.

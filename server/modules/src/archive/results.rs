@@ -13,7 +13,7 @@ use althing_storage::{ArchivePage, ArchivedMessage};
 use super::query::Query;
 
 /// Maximum size of the elements around an archived message, in bytes.
-const WRAPPER_MAX_BYTES: usize = 1_024;
+pub(crate) const WRAPPER_MAX_BYTES: usize = 1_024;
 
 /// Returns the maximum size of a page, in bytes. Only a page with a single message can be larger. Up to half of the
 /// outbox can be in use already when the page is sent.
@@ -45,8 +45,9 @@ pub(crate) fn of(mut page: ArchivePage, query: &Query, to: &Jid, most: usize) ->
         fin.set(name!("complete"), "true");
     }
     let results = page.messages.iter().zip(stanzas).zip(&ids);
-    let mut results: Vec<Stanza> =
-        results.map(|((message, stanza), id)| result(message, stanza, id, query.id.as_deref(), to)).collect();
+    let results =
+        results.map(|((message, stanza), id)| result_element(message, stanza, id, query.id.as_deref()));
+    let mut results: Vec<Stanza> = results.map(|result| message_to(to, [result])).collect();
     if query.flipped {
         results.reverse();
     }
@@ -87,22 +88,33 @@ fn truncate_page(messages: &mut Vec<ArchivedMessage>, backwards: bool, most: usi
     dropped > 0
 }
 
-fn result(
+/// §4.2: the `<result/>` with one message.
+pub(crate) fn result_element(
     message: &ArchivedMessage,
     stanza: Option<Element>,
     id: &str,
     query: Option<&str>,
-    to: &Jid,
-) -> Stanza {
+) -> Element {
     let delay = Element::builder("delay", ns::DELAY).set(name!("stamp"), message.stamp.to_xep0082()).build();
     let forwarded = Element::builder("forwarded", ns::FORWARD).append(delay).append_all(stanza).build();
     let mut result = Element::builder("result", ns::MAM).set(name!("id"), id).append(forwarded).build();
     if let Some(query) = query {
         result.set(name!("queryid"), query);
     }
-    let element = Element::builder("message", ns::CLIENT).append(result).build();
+    result
+}
+
+/// A message from the archive of `to` to this resource.
+pub(crate) fn message_to(to: &Jid, children: impl IntoIterator<Item = Element>) -> Stanza {
+    let element = Element::builder("message", ns::CLIENT).append_all(children).build();
     let kind = Kind::Message(MessageType::Normal);
     Stanza::from_parts(kind, Some(to.to_bare().into()), Some(to.clone()), element)
+}
+
+/// The JSON container of a message (XEP-0335).
+#[must_use]
+pub fn json_payload(message: &Element) -> Option<&Element> {
+    message.get_child("json", "urn:xmpp:json:0")
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub(crate) const MAILBOXES: Keyspace = Keyspace::of_users(b'u');
 /// `e` user number: an [`ArchiveRow`].
 pub(crate) const ARCHIVES: Keyspace = Keyspace::of_users_with_more(b'e').cold();
 /// `f` user contact number: empty. The index of an archive by contact.
-const ARCHIVES_WITH: Keyspace = Keyspace::of_users_with_more(b'f').cold();
+pub(crate) const ARCHIVES_WITH: Keyspace = Keyspace::of_users_with_more(b'f').cold();
 /// `n` user [`MessageName`] number: empty. The index of an archive by the `id` that the client chose.
 const ARCHIVES_BY_NAME: Keyspace = Keyspace::of_users_with_more(b'n').cold();
 /// `g` user: the [`ArchivePreferences`].

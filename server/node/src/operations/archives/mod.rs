@@ -1,5 +1,137 @@
-//! Operations.
+//! The archives of users and rooms, and the conversations in them.
 
-use super::Entry;
+mod conversations;
+mod room_messages;
+mod user_messages;
 
-pub(super) const TABLE: &[Entry] = &[];
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use althing_base::rules::own_xml;
+use althing_modules::archive::json_payload;
+use althing_modules::archived_id;
+use althing_proto::jid::{BareJid, Jid};
+use althing_proto::ns;
+use althing_proto::stanza::Stanza;
+use althing_proto::stanza_id::StanzaId;
+use althing_proto::xml::Element;
+use althing_storage::{ArchiveQuery, ConversationMessage, GetAccount, UnknownStanzaId};
+
+use super::values::{Limit, Page, Time};
+use super::{Call, Entry, Error, parse_address};
+
+pub use conversations::{Conversation, ConversationPage, ListConversations};
+pub use room_messages::ListRoomMessages;
+pub use user_messages::ListUserMessages;
+
+pub(super) const TABLE: &[Entry] =
+    &[Entry::of::<ListUserMessages>(), Entry::of::<ListRoomMessages>(), Entry::of::<ListConversations>()];
+
+/// The order of messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MessageOrder {
+    /// The oldest message is the first.
+    #[default]
+    OldestFirst,
+    /// The newest message is the first.
+    NewestFirst,
+}
+
+/// A message in an archive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct ArchivedMessage {
+    /// Its id in the archive, which clients know as its stanza id.
+    pub id: String,
+    /// When it was archived.
+    pub time: Time,
+    /// The sender. In a room it is the address of the room, followed by a slash and the nickname if an occupant has sent it.
+    pub from: Option<String>,
+    /// The receiver. Null in a room, and if a client has written to its own account without naming it.
+    pub to: Option<String>,
+    /// The account of the sender in a room. Null if the room itself has sent the message, and outside of rooms.
+    pub author: Option<String>,
+    /// The XMPP type: `chat`, `groupchat`, `normal` or `headline`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The text. Null if it has none, as a receipt or a retracted message.
+    pub body: Option<String>,
+    /// The JSON payload (XEP-0335). Null if it has none, or none that is valid.
+    pub json: Option<Value>,
+    /// Whether it was retracted. Then its content is deleted.
+    pub retracted: bool,
+    /// The whole stanza.
+    pub xml: String,
+}
+
+impl From<ConversationMessage> for ArchivedMessage {
+    fn from(ConversationMessage { archived, author }: ConversationMessage) -> Self {
+        let stanza = own_xml::read_stanza(&archived.xml);
+        let element = stanza.as_ref().map(Stanza::element);
+        ArchivedMessage {
+            id: archived_id(archived.id, element),
+            time: Time(archived.stamp),
+            from: stanza.as_ref().and_then(Stanza::from).map(Jid::to_string),
+            to: stanza.as_ref().and_then(Stanza::to).map(Jid::to_string),
+            author: author.map(|author| author.to_string()),
+            kind: element.and_then(|element| element.attr("type")).unwrap_or("normal").to_owned(),
+            body: element.and_then(|element| element.get_child("body", ns::CLIENT)).map(Element::text),
+            json: element.and_then(json_payload).and_then(|json| serde_json::from_str(&json.text()).ok()),
+            retracted: archived.retracted,
+            xml: String::from_utf8_lossy(&archived.xml).into_owned(),
+        }
+    }
+}
+
+/// The conditions that both kinds of archives understand.
+struct Filter {
+    with: Option<String>,
+    start: Option<Time>,
+    end: Option<Time>,
+    order: MessageOrder,
+    after: Option<String>,
+    limit: Limit,
+}
+
+impl Filter {
+    fn into_query(self) -> Result<ArchiveQuery, Error> {
+        let backwards = self.order == MessageOrder::NewestFirst;
+        let cursor = Vec::from_iter(self.after.as_deref().map(StanzaId::named));
+        let (before, after) = if backwards { (cursor, Vec::new()) } else { (Vec::new(), cursor) };
+        Ok(ArchiveQuery {
+            with: self.with.as_deref().map(parse_address).transpose()?,
+            start: self.start.map(|time| time.0),
+            end: self.end.map(|time| time.0),
+            limit: self.limit.0 as u32,
+            before,
+            after,
+            backwards,
+            ..ArchiveQuery::default()
+        })
+    }
+}
+
+/// Converts a page of the store, whose fields `ArchivePage` describes.
+fn page_of(
+    messages: Vec<impl Into<ConversationMessage>>,
+    order: MessageOrder,
+    is_complete: bool,
+    looked: Option<StanzaId>,
+) -> Page<ArchivedMessage> {
+    let mut messages: Vec<ConversationMessage> = messages.into_iter().map(Into::into).collect();
+    if order == MessageOrder::NewestFirst {
+        messages.reverse();
+    }
+    let next = looked.or(messages.last().map(|message| message.archived.id)).filter(|_| !is_complete);
+    Page { items: messages.into_iter().map(Into::into).collect(), next: next.map(|id| id.to_string()) }
+}
+
+fn unknown_cursor(_: UnknownStanzaId) -> Error {
+    Error::not_found("the archive has no message with the id in \"after\"; if it has expired, ask by time")
+}
+
+async fn need_existing(call: &Call<'_>, user: &BareJid) -> Result<(), Error> {
+    let account = call.node.storage.ask(GetAccount { user: user.clone() }).await?;
+    account.map(drop).ok_or_else(|| Error::not_found(format!("there is no account {user}")))
+}

@@ -1,0 +1,94 @@
+//! Lists the conversations of a user.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_modules::inbox::conversations::{self, Selection};
+use althing_storage::{ConversationKind, MAX_PAGE_BYTES};
+
+use super::{ArchivedMessage, need_existing};
+use crate::operations::values::Limit;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the conversations of a user
+///
+/// These are the chats in the user's archive, and the rooms of this server of which the user is a member. The one with the newest
+/// message is the first. A message is read if the user's clients have marked it or a later one as displayed (XEP-0490, XEP-0333), or
+/// if the user has written in the conversation since. Receipts, markers, reactions, corrections and retracted messages do not count.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListConversations {
+    /// The address of the user.
+    pub user: String,
+    /// Whether to list only conversations with unread messages.
+    #[serde(default)]
+    pub unread_only: bool,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+/// A chat with a contact, or a room.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Conversation {
+    /// The address of the contact or the room.
+    pub with: String,
+    /// Whether it is a room.
+    pub is_room: bool,
+    /// The last message, of either side.
+    pub last_message: ArchivedMessage,
+    /// The number of unread messages.
+    pub unread: u64,
+    /// False if counting has stopped at a limit, usually after 10,000 messages. Then more may be unread.
+    pub unread_is_exact: bool,
+}
+
+/// A part of the conversations of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct ConversationPage {
+    /// The items. A page can have fewer than were asked for, although more follow.
+    pub items: Vec<Conversation>,
+    /// The value of `after` for the next page. Null on the last page.
+    pub next: Option<String>,
+    /// True if conversations may be missing because the search has stopped at a limit, such as 5,000 contacts.
+    pub truncated: bool,
+}
+
+impl Operation for ListConversations {
+    type Output = ConversationPage;
+
+    const SPEC: Spec = Spec {
+        name: "list_conversations",
+        method: Method::Get,
+        path: "/v1/users/{user}/conversations",
+        scope: Scope::MessagesRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "limit": 20}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<ConversationPage, Error> {
+        let user = call.account(&self.user)?;
+        let selection = Selection {
+            after: self.after.map(|after| after.parse()).transpose().map_err(Error::invalid)?,
+            limit: self.limit.0,
+            max_bytes: MAX_PAGE_BYTES,
+            is_unread_only: self.unread_only,
+            has_totals: false,
+        };
+        need_existing(call, &user).await?;
+        let found =
+            conversations::list(call.node, &user, &selection, |host| call.caller.has_domain(host)).await?;
+        let (next, truncated) = (found.next().map(|position| position.to_string()), !found.is_complete);
+        let items = found.page.into_iter().map(|conversation| Conversation {
+            with: conversation.with.to_string(),
+            is_room: conversation.kind == ConversationKind::Room,
+            last_message: conversation.last.into(),
+            unread: conversation.unread,
+            unread_is_exact: conversation.is_exact,
+        });
+        Ok(ConversationPage { items: items.collect(), next, truncated })
+    }
+}

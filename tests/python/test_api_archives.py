@@ -1,0 +1,266 @@
+"""Archives and conversations through the HTTP API, with messages that real clients have sent."""
+
+import contextlib
+import secrets
+
+import pytest
+
+from harness.api import API, Api, create_key
+from harness.client import Client, register
+from harness.node import Node, free_address
+from harness.postgres import Postgres, is_installed
+from harness.wait import until
+from harness.xmpp import outcome
+
+CONFIG = API + 'xmpp.domains = ["localhost", "other.localhost"]\nrooms.messages_per_minute = 0\n'
+INBOX = "urn:xmpp:inbox:1"
+MUC = "http://jabber.org/protocol/muc"
+STORE = "<store xmlns='urn:xmpp:hints'/>"
+
+
+@pytest.fixture(scope="module", params=["embedded", "postgres"])
+def api(request, tmp_path_factory):
+    with contextlib.ExitStack() as stack:
+        config = CONFIG
+        if request.param == "postgres":
+            if not is_installed():
+                pytest.skip("PostgreSQL is not installed: apt install postgresql")
+            postgres = stack.enter_context(Postgres(free_address(), "fsync = off"))
+            config += f'storage = {{ backend = "postgres", url = "{postgres.url("postgres")}" }}\n'
+        yield Api(stack.enter_context(Node(tmp_path_factory.mktemp("archives"), config)))
+
+
+class User:
+    """A new account with one client. It sends no presence, so it gets only messages of rooms."""
+
+    def __init__(self, api):
+        self.api, self.client = api, Client(api.node).open()
+        account = register(self.client)
+        self.client.log_in(account)
+        self.jid, self.path = account.jid, f"/v1/users/{account.jid}"
+
+    def send(self, to, *contents, kind="chat"):
+        """Sends messages, and waits until the last is archived. Returns the ids that the client has chosen."""
+        ids = [secrets.token_hex(8) for _ in contents]
+        for id, content in zip(ids, contents):
+            content = content if content.startswith("<") else f"<body>{content}</body>"
+            self.client.send(f"<message to='{to}' type='{kind}' id='{id}'>{content}</message>")
+        path = f"/v1/rooms/{to}" if kind == "groupchat" else self.path
+
+        def is_archived():
+            newest = self.api.get(f"{path}/messages", order="newest_first", limit=1)["items"]
+            return newest and ids[-1] in newest[0]["xml"]
+
+        until(is_archived, "the message in the archive")
+        return ids
+
+    def messages(self, **query):
+        return self.api.items(f"{self.path}/messages", **query)
+
+    def conversations(self, **query):
+        items = self.api.items(f"{self.path}/conversations", **query)
+        assert all(item["unread_is_exact"] for item in items)
+        return [(item["with"], item["last_message"]["body"], item["unread"]) for item in items]
+
+    def publish_position(self, chat, stanza_id):
+        node = "urn:xmpp:mds:displayed:0"
+        position = f"<stanza-id xmlns='urn:xmpp:sid:0' by='{self.jid}' id='{stanza_id}'/>"
+        payload = f"<displayed xmlns='{node}'>{position}</displayed>"
+        publish = f"<publish node='{node}'><item id='{chat}'>{payload}</item></publish>"
+        request = f"<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}</pubsub>"
+        assert outcome(self.client.ask("set", request)) == "result"
+
+    def create_room(self, *members):
+        room = f"{secrets.token_hex(6)}@conference.localhost"
+        self.enter(room, "owner")
+        self.configure(room, persistentroom=1)
+        for member in members:
+            self.affiliate(room, member, "member")
+        return room
+
+    def enter(self, room, nick):
+        self.client.send(f"<presence to='{room}/{nick}'><x xmlns='{MUC}'/></presence>")
+        self.client.wait_for("{jabber:client}subject")
+
+    def configure(self, room, **options):
+        values = {"FORM_TYPE": f"{MUC}#roomconfig"} | {f"muc#roomconfig_{k}": v for k, v in options.items()}
+        fields = "".join(f"<field var='{name}'><value>{value}</value></field>" for name, value in values.items())
+        query = f"<query xmlns='{MUC}#owner'><x xmlns='jabber:x:data' type='submit'>{fields}</x></query>"
+        assert outcome(self.client.ask("set", query, room)) == "result"
+
+    def affiliate(self, room, member, affiliation):
+        query = f"<query xmlns='{MUC}#admin'><item jid='{member.jid}' affiliation='{affiliation}'/></query>"
+        assert outcome(self.client.ask("set", query, room)) == "result"
+
+
+@pytest.fixture
+def ann(api):
+    return User(api)
+
+
+@pytest.fixture
+def ben(api):
+    return User(api)
+
+
+def marker(id, name="displayed"):
+    return f"<{name} xmlns='urn:xmpp:chat-markers:0' id='{id}'/>"
+
+
+def retraction(id):
+    return f"<retract xmlns='urn:xmpp:message-retract:1' id='{id}'/><body>retracted</body>"
+
+
+def bodies(messages):
+    return [message["body"] for message in messages]
+
+
+def test_an_archive_is_paged_in_both_orders_by_contact_and_time(api, ann, ben):
+    cat = User(api)
+    ben.send(ann.jid, "1", "2")
+    cat.send(ann.jid, "3")
+    ann.send(ben.jid, "4", "5")
+    messages = ann.messages(limit=2)
+    assert bodies(messages) == list("12345")
+    assert ann.messages(limit=2, order="newest_first") == messages[::-1]
+    assert bodies(ann.messages(limit=1, **{"with": ben.jid})) == list("1245")
+    assert bodies(ann.messages(after=messages[2]["id"])) == list("45")
+    assert bodies(ann.messages(after=messages[2]["id"], order="newest_first")) == list("21")
+    time = messages[2]["time"]
+    assert ann.messages(start=time, limit=1) == [message for message in messages if message["time"] >= time]
+    assert ann.messages(end=time, limit=1) == [message for message in messages if message["time"] <= time]
+    assert ann.messages(start="9999-01-01T00:00:00Z", end="0001-01-01T00:00:00Z") == []
+    assert [messages[0][name] for name in ("from", "to", "type")] == [ben.client.jid, ann.jid, "chat"]
+
+
+def test_a_message_has_its_text_its_payload_or_its_retraction(ann, ben):
+    payload = "<json xmlns='urn:xmpp:json:0'>{}</json>" + STORE
+    ids = ben.send(ann.jid, "a &lt;b&gt; 😀", payload.format('{"n": [1]}'), payload.format("{"), "secret")
+    ben.send(ann.jid, retraction(ids[-1]))
+    text, data, broken, retracted, _ = ann.messages()
+    assert (text["body"], text["json"], text["retracted"]) == ("a <b> 😀", None, False)
+    assert (data["body"], data["json"], broken["json"]) == (None, {"n": [1]}, None)
+    assert retracted["retracted"] and "secret" not in str(retracted)
+    assert ann.conversations() == [(ben.jid, None, 3)]
+
+
+def test_wrong_requests_are_named(api, ann):
+    for path, error in {
+        "/v1/users/nobody@localhost/messages": "not-found",
+        "/v1/users/nobody@localhost/conversations": "not-found",
+        "/v1/rooms/nothing@conference.localhost/messages": "not-found",
+        f"{ann.path}/messages?after=%00": "not-found",
+        f"{ann.path}/messages?with=@": "invalid",
+        f"{ann.path}/messages?start=yesterday": "malformed",
+        f"{ann.path}/conversations?after=x": "invalid",
+    }.items():
+        assert api.request("GET", path).error == error, path
+
+
+def test_markers_positions_and_answers_read_a_part_of_a_chat(ann, ben):
+    ids = ben.send(ann.jid, *map(str, range(1, 31)))
+    assert ann.conversations() == [(ben.jid, "30", 30)]
+    assert ben.conversations() == [(ann.jid, "30", 0)]
+    ann.send(ben.jid, marker(ids[29], "received"), marker("unknown"))
+    ben.send(ann.jid, marker(ids[29]))
+    assert ann.conversations() == [(ben.jid, "30", 30)]
+    # A marker for an older message does not make newer ones unread again.
+    ann.send(ben.jid, marker(ids[9]), marker(ids[2]))
+    assert ann.conversations() == [(ben.jid, "30", 20)]
+    ann.publish_position(ben.jid, ann.messages()[24]["id"])
+    assert ann.conversations() == [(ben.jid, "30", 5)]
+    ann.send(ben.jid, "answer")
+    assert ann.conversations() == [(ben.jid, "answer", 0)]
+    assert ann.conversations(unread_only=True) == []
+
+
+def test_only_messages_with_content_count(ann, ben):
+    omemo = "<encrypted xmlns='eu.siacs.conversations.axolotl'><header sid='1'/>{}</encrypted>" + STORE
+    _, text, last = ben.send(ann.jid, omemo.format("<payload>AA==</payload>"), "text", "mistake")
+    *_, correction = ben.send(
+        ann.jid,
+        retraction(last),
+        omemo.format(""),
+        "<received xmlns='urn:xmpp:receipts' id='x'/>",
+        "<composing xmlns='http://jabber.org/protocol/chatstates'/>" + STORE,
+        "<reactions xmlns='urn:xmpp:reactions:0' id='x'><reaction>👍</reaction></reactions>" + STORE,
+        f"<body>Text</body><replace xmlns='urn:xmpp:message-correct:0' id='{text}'/>",
+    )
+    assert ann.conversations() == [(ben.jid, "text", 2)]
+    ann.send(ben.jid, marker(correction))
+    assert ann.conversations() == [(ben.jid, "text", 0)]
+
+
+def test_conversations_are_paged_by_their_last_messages_and_not_by_markers(api, ann):
+    contacts = [User(api) for _ in range(12)]
+    for contact in contacts[1:]:
+        contact.send(ann.jid, "hello")
+    times = {message["from"].partition("/")[0]: message["time"] for message in ann.messages()}
+    expected = [(jid, "hello", 1) for jid in sorted(times, key=lambda jid: (times[jid], jid), reverse=True)]
+    for contact in reversed(contacts[:10]):
+        contact.send(ann.jid, marker("x"))
+    for limit in (1, 5, 11, 100):
+        assert ann.conversations(limit=limit) == expected
+
+    listed, after = [], ""
+    for _ in range(3):
+        page = f"<set xmlns='http://jabber.org/protocol/rsm'><max>5</max>{after}</set>"
+        fin = ann.client.ask("get", f"<inbox xmlns='{INBOX}'>{page}</inbox>")[0]
+        assert fin.attrib == {"total": "11", "unread": "11", "all-unread": "11"}
+        for message in ann.client.skipped:
+            entry = message.find(f"{{{INBOX}}}entry")
+            listed.append((entry.get("jid"), message.findtext(".//{*}body"), int(entry.get("unread"))))
+        after = f"<after>{fin.findtext('.//{*}last')}</after>"
+    assert listed == expected
+
+
+def test_a_room_has_an_archive_and_is_a_conversation_of_its_members(api, ann, ben):
+    room = ben.create_room(ann)
+    ben.send(room, "1", "2", "3", "4", kind="groupchat")
+    messages = api.items(f"/v1/rooms/{room}/messages", limit=3)
+    assert bodies(messages) == list("1234")
+    assert [messages[0][name] for name in ("from", "author", "type")] == [f"{room}/owner", ben.jid, "groupchat"]
+    assert api.items(f"/v1/rooms/{room}/messages", limit=1, order="newest_first") == messages[::-1]
+    assert api.items(f"/v1/rooms/{room}/messages", **{"with": ann.jid}) == []
+    assert (ann.conversations(), ben.conversations()) == ([(room, "4", 4)], [(room, "4", 0)])
+
+    ann.publish_position(room, messages[0]["id"])
+    assert ann.conversations() == [(room, "4", 3)]
+    ann.enter(room, "ann")
+    ann.send(room, marker(messages[2]["id"]), kind="groupchat")
+    ben.send(f"{room}/ann", "private")
+    assert (ann.conversations(), ben.conversations()) == ([(room, "4", 1)], [(room, "4", 0)])
+
+    ben.configure(room, passwordprotectedroom=1, roomsecret="secret")
+    assert ann.conversations() == []
+    ben.configure(room, passwordprotectedroom=0, roomsecret="")
+    assert ann.conversations() == [(room, "4", 1)]
+    ben.affiliate(room, ann, "outcast")
+    assert ann.conversations() == []
+
+
+def test_a_key_of_one_domain_sees_no_room_of_another(api, ann):
+    room = "team@conference.other.localhost"
+    api.node.run("room", "create", room, "--owner", ann.jid)
+    ann.enter(room, "ann")
+    ann.send(room, "hello", kind="groupchat")
+    assert ann.conversations() == [(room, "hello", 0)]
+    limited = Api(api.node, create_key(api.node, "--scope", "messages:read", "--domain", "localhost"))
+    assert limited.items(f"{ann.path}/conversations") == []
+    assert limited.request("GET", f"/v1/rooms/{room}/messages").error == "forbidden"
+
+
+@pytest.mark.parametrize("api", ["embedded"], indirect=True)
+def test_a_count_that_ends_at_its_limit_says_so(api, ann, ben):
+    room = ben.create_room(ann)
+    # Large messages reach the limit sooner.
+    for _ in range(86):
+        ben.client.send(*[f"<message to='{room}' type='groupchat'><body>{'x' * 62_000}</body></message>"] * 8)
+        for _ in range(8):
+            ben.client.message()
+    (item,) = api.items(f"{ann.path}/conversations")
+    assert not item["unread_is_exact"] and 600 < item["unread"] < 86 * 8
+    fin = ann.client.ask("get", f"<inbox xmlns='{INBOX}' messages='false'/>")[0]
+    assert fin.find("{*}at-least") is not None and ann.client.skipped[0].find("*/{*}at-least") is not None
+    ann.publish_position(room, item["last_message"]["id"])
+    assert [unread for *_, unread in ann.conversations()] == [0]

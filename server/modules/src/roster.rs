@@ -1,5 +1,6 @@
 //! RFC 6121 §2: the roster. Answers requests for it, changes it, and creates roster pushes.
 
+pub mod contacts;
 pub mod groups;
 
 use std::collections::HashSet;
@@ -124,23 +125,35 @@ fn set(packet: &Packet, owner: &BareJid, contact: BareJid, change: RosterChange,
     }
     let (node, owner, packet) = (Arc::clone(view.node), owner.clone(), packet.clone());
     Outcome::later(async move {
-        let limits = node.roster_limits();
-        match node
-            .storage
-            .run(ChangeRoster { owner: owner.clone(), contact: contact.clone(), change, limits })
-            .await
-        {
-            Ok(Ok(changed)) => {
-                let mut effects = vec![Effect::Route(packet.stanza.result(None))];
-                let cancel = changed.outcome.cancel.iter();
-                let cancel = cancel.map(|kind| Effect::Route(subscription_stanza(*kind, &owner, &contact)));
-                effects.extend(notify_then(&node, &owner, &contact, &changed, cancel.collect()));
+        match change_item(&node, &owner, &contact, change).await {
+            Ok(Ok(mut effects)) => {
+                effects.insert(0, Effect::Route(packet.stanza.result(None)));
                 effects
             }
             Ok(Err(error)) => refusal(&packet, roster_error(error)),
             Err(error) => storage_failed(&packet, &error),
         }
     })
+}
+
+/// Makes the change of a roster set. The effects notify the owner's sessions, and end the subscriptions of a removed contact.
+async fn change_item(
+    node: &Arc<NodeContext>,
+    owner: &BareJid,
+    contact: &BareJid,
+    change: RosterChange,
+) -> Result<Result<Effects, RosterError>, StorageError> {
+    let limits = node.roster_limits();
+    let change = ChangeRoster { owner: owner.clone(), contact: contact.clone(), change, limits };
+    Ok(node.storage.run(change).await?.map(|changed| {
+        let cancel = changed.outcome.cancel.iter();
+        let cancel = cancel.map(|kind| Effect::Route(subscription_stanza(*kind, owner, contact)));
+        notify_then(node, owner, contact, &changed, cancel.collect())
+    }))
+}
+
+fn is_too_long(name: Option<&String>, groups: &[String]) -> bool {
+    groups.iter().chain(name).map(String::len).sum::<usize>() > MAX_ITEM_TEXT_BYTES
 }
 
 /// Reads a roster set. It has exactly one item (§2.1.3).
@@ -165,8 +178,7 @@ fn requested(query: &Element) -> Result<(BareJid, RosterChange), StanzaError> {
     if distinct.len() != groups.len() {
         return Err(bad("a group is given twice"));
     }
-    let length = groups.iter().chain(&name).map(String::len).sum::<usize>();
-    if length > MAX_ITEM_TEXT_BYTES {
+    if is_too_long(name.as_ref(), &groups) {
         let text = format!("a contact's name and groups have at most {MAX_ITEM_TEXT_BYTES} bytes");
         return Err(StanzaError::new(StanzaCondition::NotAcceptable, text));
     }

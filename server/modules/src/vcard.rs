@@ -7,6 +7,7 @@ use althing_base::rules::published_presence::Avatar;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, UserEvent};
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
+use althing_engine::routing;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
@@ -23,6 +24,9 @@ use super::{Feature, Module, Spec, search};
 pub(super) const MODULE: Vcard = Vcard;
 
 const SPEC: Spec = Spec { name: "vcard", document: "XEP-0054", version: "1.3.0", title: "vcard-temp" };
+
+/// How often [`edit`] tries a change if others change the vCard at the same time.
+const EDIT_ATTEMPTS: usize = 10;
 
 pub(super) struct Vcard;
 
@@ -74,7 +78,7 @@ fn get(packet: &Packet, owner: &BareJid, own: bool, view: &View<'_>) -> Outcome 
 }
 
 /// The vCard of an account.
-pub(super) async fn load(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
+pub async fn load(storage: &Storage, owner: &BareJid) -> Result<Option<Element>, StorageError> {
     let document = storage.ask(LoadDocument { user: owner.clone(), document: ns::VCARD.to_owned() }).await?;
     document.map(|document| own_xml::read_element(&document.content)).transpose()
 }
@@ -140,10 +144,51 @@ pub(super) async fn store(
     vcard: &Element,
 ) -> Result<Effects, StorageError> {
     let new = document(owner, vcard);
-    let hash = (!new.note.is_empty()).then(|| String::from_utf8_lossy(&new.note).into_owned());
+    let note = new.note.clone();
     let revision = node.storage.store_document(owner, ns::VCARD, new).await?;
-    let event = UserEvent::Avatar(Avatar { revision, hash });
-    Ok(vec![Effect::Notify { account: owner.clone(), event }])
+    Ok(stored_effects(owner, revision, &note))
+}
+
+fn stored_effects(owner: &BareJid, revision: u64, note: &[u8]) -> Effects {
+    let hash = (!note.is_empty()).then(|| String::from_utf8_lossy(note).into_owned());
+    vec![Effect::Notify { account: owner.clone(), event: UserEvent::Avatar(Avatar { revision, hash }) }]
+}
+
+/// Changes a part of the vCard of an account, also if others change it at the same time, and notifies the sessions. Returns whether
+/// the vCard is different afterwards.
+///
+/// # Errors
+/// [`StorageError::TooLarge`] if it would grow beyond `limits.vcard_bytes`; [`StorageError::Busy`] if it changes too often.
+pub async fn edit(
+    node: &Arc<NodeContext>,
+    owner: &BareJid,
+    change: impl Fn(&mut Element),
+) -> Result<bool, StorageError> {
+    for _ in 0..EDIT_ATTEMPTS {
+        let old =
+            node.storage.ask(LoadDocument { user: owner.clone(), document: ns::VCARD.to_owned() }).await?;
+        // Damage is reported, and it must be possible to replace such a vCard.
+        let vcard = old.as_ref().and_then(|old| own_xml::read_element(&old.content).ok());
+        let mut vcard = vcard.unwrap_or_else(|| Element::bare("vCard", ns::VCARD));
+        let before = writer::to_string(&vcard, ns::CLIENT);
+        change(&mut vcard);
+        let new = document(owner, &vcard);
+        if new.content == before.as_bytes() {
+            return Ok(false);
+        }
+        let (size, limit) = (new.content.len(), node.config().limits.vcard_bytes);
+        if size > limit.max(before.len()) {
+            return Err(StorageError::TooLarge { what: "vCard", size, limit });
+        }
+        let (note, seen) = (new.note.clone(), old.map_or(0, |old| old.head.revision));
+        if let Some(revision) = node.storage.replace_document(owner, ns::VCARD, new, seen).await? {
+            // After the barrier, the route table has each session that may have loaded the old photo.
+            let _ = node.routes.barrier().await;
+            Box::pin(routing::drive(node, stored_effects(owner, revision, &note))).await;
+            return Ok(true);
+        }
+    }
+    Err(StorageError::Busy)
 }
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::embedded::fault::Fault;
 use crate::error::StorageError;
 use crate::outcomes::{
-    Changed, DrainedRows, GroupMemberOutcome, GroupRostersUpdated, Imported, InvitationRefusal, ItemsChanged,
-    OwnerOutcome, Purged, RestoreRefusal, RoomCopiesStored, Swept, Withdrawal,
+    Changed, ContactChanged, DrainedRows, GroupMemberOutcome, GroupRostersUpdated, Imported,
+    InvitationRefusal, ItemsChanged, OwnerOutcome, Purged, RestoreRefusal, RoomCopiesStored, Swept,
+    Withdrawal,
 };
 use crate::tagged::tagged;
 
@@ -94,6 +95,8 @@ tagged! {
         340 Imported(Vec<Imported>), since 4;
         /// The change of the inviter's roster, or the reason why an invitation was not created or used.
         310 Invitation(Result<Box<Option<Changed>>, InvitationRefusal>), since 4;
+        /// The changes of the rosters of two contacts, or the reason why they are not allowed.
+        440 Contact(Result<Box<ContactChanged>, RosterError>), since 5;
     }
 }
 
@@ -163,6 +166,7 @@ macro_rules! boxed_outcomes {
 
 boxed_outcomes! {
     Roster(Changed, RosterError),
+    Contact(ContactChanged, RosterError),
     Privacy(PrivacyChanged, PrivacyError),
     Invitation(Option<Changed>, InvitationRefusal),
 }

@@ -76,6 +76,41 @@ impl Storage {
         name: &str,
         new: NewDocument,
     ) -> Result<u64, StorageError> {
+        for _ in 0..DOCUMENT_ATTEMPTS {
+            if let Some(seal) = self.upload_document(user, name, new.clone()).await?
+                && let Some(revision) = self.run(seal).await?
+            {
+                return Ok(revision);
+            }
+        }
+        Err(StorageError::Busy)
+    }
+
+    /// Stores a document if the old one has the revision `seen`, which is 0 for none. Returns the new revision; `None` if the
+    /// document was or is being changed by somebody else.
+    ///
+    /// # Errors
+    /// [`StorageError::TooLarge`] beyond the limits of [`NewDocument`].
+    pub async fn replace_document(
+        &self,
+        user: &BareJid,
+        name: &str,
+        new: NewDocument,
+        seen: u64,
+    ) -> Result<Option<u64>, StorageError> {
+        match self.upload_document(user, name, new).await? {
+            Some(seal) => self.run(ReplaceDocument { seal, seen }).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Begins an upload, and returns the change that completes it; `None` if another upload has cancelled this one.
+    async fn upload_document(
+        &self,
+        user: &BareJid,
+        name: &str,
+        new: NewDocument,
+    ) -> Result<Option<SealDocument>, StorageError> {
         let NewDocument { content, note, words, shown } = new;
         within("document", content.len(), MAX_DOCUMENT_BYTES)?;
         let (user, document) = (user.clone(), name.to_owned());
@@ -83,16 +118,7 @@ impl Storage {
         let upload = new_upload();
         let mut seal = SealDocument { user, document, upload, parts: 0, last, note, words, shown };
         seal.check()?;
-        for _ in 0..DOCUMENT_ATTEMPTS {
-            if let Some(last) = self.put_parts(&mut seal, &content).await? {
-                seal.last = last;
-                if let Some(revision) = self.run(seal.clone()).await? {
-                    return Ok(revision);
-                }
-            }
-            (seal.upload, seal.parts) = (new_upload(), 0);
-        }
-        Err(StorageError::Busy)
+        Ok(self.put_parts(&mut seal, &content).await?.map(|last| SealDocument { last, ..seal }))
     }
 
     /// Writes all parts except the last one, which is returned; `None` if another upload has cancelled this one.

@@ -9,7 +9,7 @@
 
 mod directed;
 mod probe;
-mod subscription;
+pub(crate) mod subscription;
 mod update;
 
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, Pass, View};

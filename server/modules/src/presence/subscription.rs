@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Audience, Effect, UserEvent};
-use althing_engine::core::pipeline::{Outcome, Packet, View, refusal};
+use althing_engine::core::pipeline::{Effects, Outcome, Packet, View, refusal};
 use althing_engine::routing::new_accounts;
 use althing_engine::routing::new_accounts::Lookup;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{
-    Direction, MAX_REQUEST_BYTES, RosterChange, SubscriptionEvent, SubscriptionKind,
+    Direction, MAX_REQUEST_BYTES, RosterChange, RosterError, SubscriptionEvent, SubscriptionKind,
 };
 use althing_proto::stanza::{PresenceType, Stanza, StanzaCondition, StanzaError};
-use althing_storage::{ChangeRoster, GetAccount, GetRosterItem};
+use althing_storage::{ChangeRoster, GetAccount, GetRosterItem, StorageError};
 
 use crate::invitations;
 use crate::pubsub::last_items_for;
@@ -37,47 +38,48 @@ pub(super) fn outbound(packet: &Packet, kind: PresenceType, view: &View<'_>) -> 
     }
     let (node, packet) = (Arc::clone(view.node), packet.clone());
     Outcome::later(async move {
-        let change = RosterChange::Subscription(SubscriptionEvent {
-            direction: Direction::Outbound,
-            kind,
-            request: None,
-        });
-        match node
-            .storage
-            .run(ChangeRoster {
-                owner: owner.clone(),
-                contact: contact.clone(),
-                change,
-                limits: node.roster_limits(),
-            })
-            .await
-        {
-            Ok(Ok(changed)) => {
-                if !changed.outcome.route {
-                    return changed_effects(&owner, &contact, &changed);
-                }
-                let stanza = vec![Effect::Route(stanza)];
-                match kind {
-                    // The contact may approve the request at once (§3.4). So the push for the request is sent before
-                    // the request itself.
-                    SubscriptionKind::Subscribe | SubscriptionKind::Unsubscribed => {
-                        notify_then(&node, &owner, &contact, &changed, stanza)
-                    }
-                    // The change can cause presence to the contact, which must arrive after the stanza.
-                    SubscriptionKind::Subscribed | SubscriptionKind::Unsubscribe => {
-                        let changed = changed_effects(&owner, &contact, &changed);
-                        let last_items = match kind {
-                            SubscriptionKind::Subscribed => last_items_for(&node, &owner, &contact).await,
-                            _ => Vec::new(),
-                        };
-                        stanza.into_iter().chain(changed).chain(last_items).collect()
-                    }
-                }
-            }
+        match send(&node, &owner, &contact, kind, stanza).await {
+            Ok(Ok(effects)) => effects,
             Ok(Err(error)) => refusal(&packet, roster_error(error)),
             Err(error) => storage_failed(&packet, &error),
         }
     })
+}
+
+/// Changes the roster of `owner`, who sends `stanza`. The effects route the stanza and notify the owner's sessions.
+pub(crate) async fn send(
+    node: &Arc<NodeContext>,
+    owner: &BareJid,
+    contact: &BareJid,
+    kind: SubscriptionKind,
+    stanza: Stanza,
+) -> Result<Result<Effects, RosterError>, StorageError> {
+    let event = SubscriptionEvent { direction: Direction::Outbound, kind, request: None };
+    let (change, limits) = (RosterChange::Subscription(event), node.roster_limits());
+    let change = ChangeRoster { owner: owner.clone(), contact: contact.clone(), change, limits };
+    let changed = match node.storage.run(change).await? {
+        Ok(changed) => changed,
+        Err(error) => return Ok(Err(error)),
+    };
+    if !changed.outcome.route {
+        return Ok(Ok(changed_effects(owner, contact, &changed)));
+    }
+    let stanza = vec![Effect::Route(stanza)];
+    Ok(Ok(match kind {
+        // The contact may approve the request at once (§3.4). So the push for the request is sent before the request itself.
+        SubscriptionKind::Subscribe | SubscriptionKind::Unsubscribed => {
+            notify_then(node, owner, contact, &changed, stanza)
+        }
+        // The change can cause presence to the contact, which must arrive after the stanza.
+        SubscriptionKind::Subscribed | SubscriptionKind::Unsubscribe => {
+            let changed = changed_effects(owner, contact, &changed);
+            let last_items = match kind {
+                SubscriptionKind::Subscribed => last_items_for(node, owner, contact).await,
+                _ => Vec::new(),
+            };
+            stanza.into_iter().chain(changed).chain(last_items).collect()
+        }
+    }))
 }
 
 /// Processes a subscription stanza for its receiver. First the roster of the receiver changes, and then its sessions

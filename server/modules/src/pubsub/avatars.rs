@@ -29,11 +29,11 @@ const NO_AVATAR: &str = "current";
 
 /// The avatar that an account has published.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Avatar {
+pub(super) struct Avatar {
     /// The id of the picture, which should be its hash. `None` if there is no avatar.
-    id: Option<String>,
+    pub(super) id: Option<String>,
     /// The picture, if it is stored here.
-    photo: Option<Photo>,
+    pub(super) photo: Option<Photo>,
     /// Whether everybody may read the picture.
     is_open: bool,
     /// Whether the user has published that there is no avatar (XEP-0084 §3.5).
@@ -41,7 +41,7 @@ struct Avatar {
 }
 
 /// The payload of the one item that `choice` selects.
-async fn read_payload(
+pub(super) async fn read_payload(
     request: &Request,
     node: &str,
     choice: ItemChoice,
@@ -54,7 +54,7 @@ async fn read_payload(
 }
 
 impl Avatar {
-    async fn read(request: &Request) -> Result<Avatar, StorageError> {
+    pub(super) async fn read(request: &Request) -> Result<Avatar, StorageError> {
         let metadata = read_payload(request, METADATA, ItemChoice::Last { before: None, limit: 1 }).await?;
         let Some(metadata) = metadata.filter(|metadata| metadata.is("metadata", METADATA)) else {
             return Ok(Avatar::default());
@@ -187,18 +187,27 @@ async fn publish_photo(request: &Request, photo: &Photo) -> Result<Effects, Refu
     if avatar.photo.is_some() && avatar.is_same_as(photo) {
         return Ok(Effects::new());
     }
+    publish_avatar(request, photo).await
+}
+
+/// XEP-0084 §3.1, §3.2: publishes the picture, and then its metadata.
+pub(super) async fn publish_avatar(request: &Request, photo: &Photo) -> Result<Effects, Refused> {
     let (hash, [data, metadata]) = (photo.hash(), payloads_of(photo));
     let mut effects = publish(request, DATA, &hash, &data).await?;
     effects.extend(publish(request, METADATA, &hash, &metadata).await?);
     Ok(effects)
 }
 
-/// Disables the avatar (XEP-0084 §3.5) and deletes its picture, unless it is another one than `photo`.
+/// Disables the avatar, unless it is another one than `photo`.
 async fn withdraw_photo(request: &Request, photo: &Photo) -> Result<Effects, Refused> {
     let avatar = Avatar::read(request).await?;
-    let Some(id) = avatar.id.clone().filter(|_| avatar.is_same_as(photo)) else { return Ok(Effects::new()) };
+    if avatar.is_same_as(photo) { disable_avatar(request, avatar.id).await } else { Ok(Effects::new()) }
+}
+
+/// Disables the avatar (XEP-0084 §3.5), and deletes the picture with this id.
+pub(super) async fn disable_avatar(request: &Request, id: Option<String>) -> Result<Effects, Refused> {
     let mut effects = publish(request, METADATA, NO_AVATAR, &Element::bare("metadata", METADATA)).await?;
-    if let Some(state) = request.stored(DATA).find().await? {
+    if let Some((id, state)) = id.zip(request.stored(DATA).find().await?) {
         let how = Retraction { publisher: None, notifies: state.config.notifies_retract };
         effects.extend(retract_items(request, (DATA, &state), &[id], how).await?.unwrap_or_default());
     }

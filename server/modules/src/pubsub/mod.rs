@@ -16,6 +16,7 @@
 //! | `notify`         | whom changes are announced to                                        |
 //! | `interests`      | which nodes a client wants to hear of                                |
 //! | `order`          | keeps notifications in the order of the store                        |
+//! | `profile`        | the nickname and the avatar, as an application sets them             |
 //! | `publish`        | publish items                                                        |
 //! | `remote_clients` | the clients of contacts on other servers, and what they want         |
 //! | `remote_presence` | learns these from their presence, and sends them the last items     |
@@ -37,6 +38,7 @@ mod last_items;
 mod nodes;
 mod notify;
 mod order;
+pub mod profile;
 pub(super) mod publish;
 mod remote_clients;
 mod remote_presence;

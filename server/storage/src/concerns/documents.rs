@@ -257,6 +257,33 @@ impl Apply for SealDocument {
     }
 }
 
+/// As [`SealDocument`], but also returns `None` if the document has changed since the caller has read it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceDocument {
+    /// The new document.
+    pub seal: SealDocument,
+    /// The revision that the caller has read; 0 if there was no document.
+    pub seen: u64,
+}
+
+impl Apply for ReplaceDocument {
+    type Outcome = Option<u64>;
+
+    fn check(&self) -> Result<(), StorageError> {
+        Apply::check(&self.seal)
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Option<u64>, Refusal> {
+        let SealDocument { user, document, upload, .. } = &self.seal;
+        let head: Option<DocumentRow> = rows.read(&document_key(user, document))?;
+        if head.map_or(0, |head| head.revision) != self.seen {
+            cancel_upload(rows, (user, document), *upload)?;
+            return Ok(None);
+        }
+        Apply::apply(self.seal, rows)
+    }
+}
+
 /// See [`SealDocument`].
 pub(crate) fn seal(rows: &mut Tx<'_, '_>, document: SealDocument) -> Result<Option<u64>, Fault> {
     let SealDocument { user, document, upload, parts, last, note, words, shown } = document;

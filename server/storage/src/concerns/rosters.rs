@@ -7,7 +7,8 @@ use althing_cluster::disk::SpaceLevel;
 use althing_cluster::wire;
 use althing_proto::jid::BareJid;
 use althing_proto::roster::{
-    Direction, PresenceChange, RosterChange, RosterError, RosterItem, RosterOutcome, SubscriptionEvent, apply,
+    Direction, PresenceChange, RosterChange, RosterError, RosterItem, RosterOutcome, Subscription,
+    SubscriptionEvent, apply,
 };
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ use super::accounts::{ACCOUNTS, Account};
 use super::groups;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, number_in, push_user, user};
-use crate::outcomes::Changed;
+use crate::outcomes::{Changed, ContactChanged};
 
 /// `r` user: the [`RosterHead`]. `r` user contact: the [`RosterItem`] of a contact.
 pub(crate) const ROSTERS: Keyspace = Keyspace::of_users(b'r').restored(restored);
@@ -138,6 +139,108 @@ impl Apply for ChangeRoster {
         put_item(rows, &owner, &contact, old, new)?;
         groups::note_roster_change(rows, &owner, &contact, &outcome)?;
         Ok(Ok(Changed { version: new_head.version, outcome }))
+    }
+}
+
+/// The parts of a roster item that [`SetContact`] sets. Those that are `None` stay as they are.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ContactFields {
+    /// The owner's name for the contact; empty for none.
+    pub name: Option<String>,
+    /// The owner's groups.
+    pub groups: Option<Vec<String>>,
+    /// The subscription. It ends the requests that it grants.
+    pub subscription: Option<Subscription>,
+}
+
+impl ContactFields {
+    /// The listed item that results from these fields and the item `before`.
+    fn item(self, before: Option<RosterItem>, contact: &BareJid) -> Result<Option<RosterItem>, RosterError> {
+        let mut item = before.unwrap_or_else(|| RosterItem::new(contact.clone()));
+        if let Some(subscription) = self.subscription {
+            item.subscription = subscription;
+            item.ask &= !subscription.is_to();
+            item.approved &= !subscription.is_from();
+            item.pending_in.take_if(|_| subscription.is_from());
+        }
+        let name = self.name.or(item.name.take()).filter(|name| !name.is_empty());
+        let groups = self.groups.unwrap_or_else(|| item.groups.clone());
+        Ok(apply(Some(item), contact, RosterChange::Set { name, groups })?.item)
+    }
+}
+
+/// Writes or removes the item for a contact, with a subscription that nobody has to approve. If the contact's item changes too,
+/// either both change or none. The inner error is the reason why the change is not allowed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetContact {
+    /// The owner of the roster.
+    pub owner: BareJid,
+    /// The contact, who is not the owner.
+    pub contact: BareJid,
+    /// The new parts of the item. `None` removes it.
+    pub fields: Option<ContactFields>,
+    /// Whether the contact's item for the owner gets the matching subscription, or is removed too.
+    pub is_mutual: bool,
+    /// As in [`ChangeRoster`].
+    pub limits: RosterLimits,
+}
+
+impl SetContact {
+    /// The item of `owner` for `contact` with these fields. Changes nothing.
+    fn prepare(
+        &self,
+        rows: &Tx<'_, '_>,
+        (owner, contact): (&BareJid, &BareJid),
+        fields: Option<ContactFields>,
+    ) -> Result<Result<Option<RosterItem>, RosterError>, Refusal> {
+        let Some(fields) = fields else { return Ok(Ok(None)) };
+        rows.need_account(owner)?;
+        if !can_add_item(rows, owner, contact, self.limits)? {
+            return Ok(Err(RosterError::RosterFull));
+        }
+        Ok(fields.item(rows.read(&item_key(owner, contact))?, contact))
+    }
+
+    fn write(
+        &self,
+        rows: &mut Tx<'_, '_>,
+        (owner, contact): (&BareJid, &BareJid),
+        item: Option<RosterItem>,
+    ) -> Result<Option<Changed>, Fault> {
+        if self.fields.as_ref().is_none_or(|fields| fields.subscription.is_some()) {
+            // The subscription that a shared group gave ends here, so the new one outlasts the group.
+            let presence =
+                PresenceChange { owner_lost: true, contact_lost: true, ..PresenceChange::default() };
+            let (item, cancel) = (item.clone(), Vec::new());
+            let ended = RosterOutcome { item, push: true, route: false, reply: None, cancel, presence };
+            groups::note_roster_change(rows, owner, contact, &ended)?;
+        }
+        replace_item(rows, owner, contact, |_| item)
+    }
+}
+
+impl Apply for SetContact {
+    type Outcome = Result<ContactChanged, RosterError>;
+
+    fn needed_space(&self) -> SpaceLevel {
+        if self.fields.is_none() { SpaceLevel::Routes } else { SpaceLevel::Enough }
+    }
+
+    fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Self::Outcome, Refusal> {
+        rows.need_account(&self.owner)?;
+        let (forth, back) = ((&self.owner, &self.contact), (&self.contact, &self.owner));
+        let mirrored = self.fields.as_ref().filter(|_| self.is_mutual).map(|fields| ContactFields {
+            subscription: fields.subscription.map(|own| Subscription::new(own.is_from(), own.is_to())),
+            ..ContactFields::default()
+        });
+        let items = (self.prepare(rows, forth, self.fields.clone())?, self.prepare(rows, back, mirrored)?);
+        let (own, other) = match items {
+            (Ok(own), Ok(other)) => (own, other),
+            (Err(error), _) | (_, Err(error)) => return Ok(Err(error)),
+        };
+        let own = self.write(rows, forth, own)?;
+        let other = if self.is_mutual { self.write(rows, back, other)? } else { None };
+        Ok(Ok(ContactChanged { own, other }))
     }
 }
 
@@ -290,6 +393,31 @@ impl Lookup for LoadRoster {
 fn new_head(rows: &Tree, owner: &BareJid) -> Result<RosterHead, Fault> {
     let account: Option<Account> = rows.read(&ACCOUNTS.of(owner))?;
     Ok(account.map(|account| RosterHead::of_new(account.created)).unwrap_or_default())
+}
+
+/// Some items of a roster, listed or not, in the order of [`Roster::items`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListRosterItems {
+    /// The owner of the roster.
+    pub owner: BareJid,
+    /// The last contact of the previous page.
+    pub after: Option<BareJid>,
+    /// Maximum number of items.
+    pub limit: u16,
+}
+
+impl Lookup for ListRosterItems {
+    type Answer = Vec<RosterItem>;
+
+    fn read(&self, rows: &Rows) -> Result<Vec<RosterItem>, Fault> {
+        let prefix = ROSTERS.of(&self.owner);
+        let after = match &self.after {
+            Some(after) => item_key(&self.owner, after),
+            // After the head, and before each domain.
+            None => [prefix.as_slice(), &[0]].concat(),
+        };
+        rows.scan(&prefix, Some(&after), self.limit.into(), |key, value| decode(&key, &value))
+    }
 }
 
 /// The item for a contact, listed or not.
@@ -457,4 +585,52 @@ pub(crate) fn ended_with(item: &RosterItem) -> impl Iterator<Item = RosterChange
 /// The number of listed items (0 or 1), and of items that only represent a subscription request.
 fn count(item: Option<&RosterItem>) -> (u32, u32) {
     item.map_or((0, 0), |item| (u32::from(item.listed), u32::from(!item.listed)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::{account, jid, on_every_backend};
+    use crate::tagged::assert_golden;
+    use crate::{Command, CreateAccount, Query, Reply, Storage};
+
+    on_every_backend!(both_rosters_change_or_none);
+
+    async fn both_rosters_change_or_none(storage: Storage) {
+        let [a, b, c] = ["a@d", "b@d", "c@d"].map(jid);
+        for user in [&a, &b, &c] {
+            storage.run(CreateAccount { user: user.clone(), account: account(1) }).await.unwrap();
+        }
+        let fields = ContactFields { subscription: Some(Subscription::To), ..ContactFields::default() };
+        let limits = RosterLimits { items: 1, requests: 1 };
+        let set = SetContact {
+            owner: a.clone(),
+            contact: b.clone(),
+            fields: Some(fields),
+            is_mutual: true,
+            limits,
+        };
+        storage.run(set.clone()).await.unwrap().unwrap();
+        assert_eq!(storage.run(set.clone()).await, Ok(Ok(ContactChanged::default())));
+        assert_eq!(
+            storage.run(SetContact { owner: c.clone(), ..set }).await,
+            Ok(Err(RosterError::RosterFull))
+        );
+        for (owner, expected) in [(a, vec![Subscription::To]), (b, vec![Subscription::From]), (c, vec![])] {
+            let items = storage.ask(ListRosterItems { owner, after: None, limit: 9 }).await.unwrap();
+            assert_eq!(items.iter().map(|item| item.subscription).collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[test]
+    fn golden_bytes() {
+        let (user, limits) = (|| jid("j@d"), RosterLimits { items: 9, requests: 8 });
+        let (name, subscription) = (Some("n".to_owned()), Some(Subscription::Both));
+        let fields = Some(ContactFields { name, groups: None, subscription });
+        let set = SetContact { owner: user(), contact: user(), fields, is_mutual: true, limits };
+        assert_golden!(Command, [("01b8036a4064036a40640101016e000103010908", Command::from(set))]);
+        let list = ListRosterItems { owner: user(), after: None, limit: 9 };
+        assert_golden!(Query, [("01b8036a40640009", Query::from(list))]);
+        assert_golden!(Reply, [("01b8000000", Reply::Contact(Ok(Box::default())))]);
+    }
 }

@@ -1,0 +1,46 @@
+//! Blocks an address for a user.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_proto::privacy::PrivacyChange;
+
+use super::change_blocks;
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec, parse_address};
+
+/// Block an address for a user
+///
+/// No stanzas pass between them from then on, and each sees the other as offline. They stay contacts.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BlockAddress {
+    /// The address of the account.
+    pub user: String,
+    /// A user, a single resource, or a whole domain.
+    pub address: String,
+}
+
+impl Operation for BlockAddress {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "block_address",
+        method: Method::Put,
+        path: "/v1/users/{user}/blocks/{address}",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Full],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "address": "ben@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let user = call.account(&self.user)?;
+        let address = parse_address(&self.address)?;
+        let changed = change_blocks(call, &user, PrivacyChange::Block(vec![address.clone()])).await?;
+        if changed {
+            tracing::info!(jid = %user, to = %address, "address blocked by {}", call.caller.role);
+        }
+        Ok(Changed { changed })
+    }
+}

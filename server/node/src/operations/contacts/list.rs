@@ -1,0 +1,82 @@
+//! Lists the contacts of a user.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_proto::roster::RosterItem;
+use althing_storage::ListRosterItems;
+
+use super::{ContactSubscription, need_existing, parse_contact};
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// A contact of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Contact {
+    /// Its address.
+    pub contact: String,
+    /// The user's name for it. Null if there is none.
+    pub name: Option<String>,
+    /// The groups in which the user's clients show it.
+    pub groups: Vec<String>,
+    /// Who sees whose presence.
+    pub subscription: ContactSubscription,
+    /// Whether the user has asked to see its presence, and waits for the answer.
+    pub pending_out: bool,
+    /// Whether it has asked to see the user's presence, and waits for the answer.
+    pub pending_in: bool,
+}
+
+impl From<RosterItem> for Contact {
+    fn from(item: RosterItem) -> Self {
+        Contact {
+            contact: item.jid.to_string(),
+            name: item.name,
+            groups: item.groups,
+            subscription: item.subscription.into(),
+            pending_out: item.ask,
+            pending_in: item.pending_in.is_some(),
+        }
+    }
+}
+
+/// List the contacts of a user
+///
+/// They are sorted by domain and name, and include those from shared groups.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListContacts {
+    /// The address of the account.
+    pub user: String,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+impl Operation for ListContacts {
+    type Output = Page<Contact>;
+
+    const SPEC: Spec = Spec {
+        name: "list_contacts",
+        method: Method::Get,
+        path: "/v1/users/{user}/contacts",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<Contact>, Error> {
+        let user = call.account(&self.user)?;
+        let after = self.after.as_deref().map(parse_contact).transpose()?;
+        need_existing(call, &user).await?;
+        let limit = u16::try_from(self.limit.0 + 1).unwrap_or(u16::MAX);
+        let mut items = call.node.storage.ask(ListRosterItems { owner: user, after, limit }).await?;
+        let has_more = items.len() > self.limit.0;
+        items.truncate(self.limit.0);
+        let next = items.last().filter(|_| has_more).map(|item| item.jid.to_string());
+        Ok(Page { items: items.into_iter().filter(|item| item.listed).map(Contact::from).collect(), next })
+    }
+}

@@ -1,0 +1,65 @@
+//! Adds or changes a contact.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::roster::contacts;
+use althing_proto::roster::Subscription;
+use althing_storage::ContactFields;
+
+use super::{ContactSubscription, check_text, is_local, parse_contact, sides};
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Add or change a contact
+///
+/// If the contact is a user of this server, it gets the user as a contact too, in the same commit. Neither has to approve.
+///
+/// A contact on another server decides for itself: the call can end subscriptions and approve a request that waits, and is
+/// refused with `conflict` if it asks for more.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PutContact {
+    /// The address of the account.
+    pub user: String,
+    /// The address of the contact.
+    pub contact: String,
+    /// The user's name for the contact. An empty one removes it. Without this field, it stays.
+    pub name: Option<String>,
+    /// All groups in which the user's clients show the contact. Without this field, they stay.
+    pub groups: Option<Vec<String>>,
+    /// Who sees whose presence. Without this field, it becomes `both` for a user of this server, and stays for others.
+    pub subscription: Option<ContactSubscription>,
+    /// Changes only the list of the user, and writes the subscription as it is given. The caller keeps the other side in agreement.
+    #[serde(default)]
+    pub one_sided: bool,
+}
+
+impl Operation for PutContact {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "put_contact",
+        method: Method::Put,
+        path: "/v1/users/{user}/contacts/{contact}",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Conflict, ErrorKind::Full],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "contact": "ben@example.org", "name": "Ben", "groups": ["Friends"]}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let user = call.account(&self.user)?;
+        let PutContact { name, groups, subscription, .. } = self;
+        let contact = parse_contact(&self.contact)?;
+        let sides = sides(call, &contact, self.one_sided)?;
+        groups.iter().flatten().chain(&name).try_for_each(|text| check_text(text))?;
+        let usual = is_local(call, &contact).then_some(Subscription::Both);
+        let fields = ContactFields { name, groups, subscription: subscription.map(Into::into).or(usual) };
+        let changed = contacts::put(call.node, &user, &contact, fields, sides).await?;
+        if changed {
+            tracing::info!(jid = %user, to = %contact, "contact set by {}", call.caller.role);
+        }
+        Ok(Changed { changed })
+    }
+}

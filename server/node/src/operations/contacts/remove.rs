@@ -1,0 +1,48 @@
+//! Removes a contact.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::roster::contacts;
+
+use super::{parse_contact, sides};
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Remove a contact
+///
+/// If the contact is a user of this server, it loses the user as a contact too. A contact on another server is told that the
+/// subscriptions have ended.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveContact {
+    /// The address of the account.
+    pub user: String,
+    /// The address of the contact.
+    pub contact: String,
+    /// Changes only the list of the user. The caller keeps the other side in agreement.
+    #[serde(default)]
+    pub one_sided: bool,
+}
+
+impl Operation for RemoveContact {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "remove_contact",
+        method: Method::Delete,
+        path: "/v1/users/{user}/contacts/{contact}",
+        scope: Scope::UsersWrite,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org", "contact": "ben@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let user = call.account(&self.user)?;
+        let contact = parse_contact(&self.contact)?;
+        contacts::remove(call.node, &user, &contact, sides(call, &contact, self.one_sided)?).await?;
+        tracing::info!(jid = %user, to = %contact, "contact removed by {}", call.caller.role);
+        Ok(Changed { changed: true })
+    }
+}

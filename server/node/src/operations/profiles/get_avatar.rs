@@ -1,0 +1,52 @@
+//! Reads the avatar of a user.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_modules::pubsub::profile::PublishedProfile;
+
+use crate::operations::contacts::need_existing;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// The avatar of a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Avatar {
+    /// The media type that its publisher has named. The server does not compare it with the picture.
+    pub media_type: String,
+    /// The picture in Base64.
+    pub data: String,
+    /// The SHA-1 hash of the picture in hexadecimal, by which clients know it.
+    pub hash: String,
+}
+
+/// Read the avatar of a user
+///
+/// It is the published picture (XEP-0084), or else the photo of the vCard.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetAvatar {
+    /// The address of the account.
+    pub user: String,
+}
+
+impl Operation for GetAvatar {
+    type Output = Avatar;
+
+    const SPEC: Spec = Spec {
+        name: "get_avatar",
+        method: Method::Get,
+        path: "/v1/users/{user}/avatar",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Avatar, Error> {
+        let user = call.account(&self.user)?;
+        need_existing(call, &user).await?;
+        let photo = PublishedProfile::of(call.node, &user).avatar().await?;
+        let photo = photo.ok_or_else(|| Error::not_found(format!("{user} has no avatar")))?;
+        Ok(Avatar { media_type: photo.kind().to_owned(), data: photo.to_base64(), hash: photo.hash() })
+    }
+}

@@ -1,0 +1,44 @@
+//! Removes the avatar of a user.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_modules::pubsub::profile::PublishedProfile;
+
+use crate::operations::contacts::need_existing;
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Remove the avatar of a user
+///
+/// The published picture and the photo of the vCard are removed. Contacts are notified.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveAvatar {
+    /// The address of the account.
+    pub user: String,
+}
+
+impl Operation for RemoveAvatar {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "remove_avatar",
+        method: Method::Delete,
+        path: "/v1/users/{user}/avatar",
+        scope: Scope::UsersWrite,
+        errors: &[ErrorKind::Conflict, ErrorKind::Full],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let user = call.account(&self.user)?;
+        need_existing(call, &user).await?;
+        if !PublishedProfile::of(call.node, &user).set_avatar(None).await? {
+            return Err(Error::not_found(format!("{user} has no avatar")));
+        }
+        tracing::info!(jid = %user, "avatar removed by {}", call.caller.role);
+        Ok(Changed { changed: true })
+    }
+}

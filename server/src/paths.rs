@@ -30,6 +30,7 @@ pub mod modules {
     pub use althing_engine::core::capabilities::Capabilities;
     pub use althing_engine::core::offer::{Offered, info};
     pub use althing_modules::*;
+    pub use althing_node::operations::ad_hoc::REGISTRY;
 }
 
 /// The sockets for clients, components, browsers and other servers.

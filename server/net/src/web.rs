@@ -340,6 +340,7 @@ mod tests {
             proxied: false,
             is_tls: false,
             is_http2: false,
+            is_api: false,
             elapsed: Duration::ZERO,
         };
         let progress = Progress::new(Duration::ZERO);

@@ -45,7 +45,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::routing::servers::senders;
 use althing_engine::session::stream_management::stream_records;
 use althing_engine::session::{bans, handoff, last_logins, node_loss};
-use althing_modules::{REGISTRY, anonymous, proxy65, rooms, upload};
+use althing_modules::{anonymous, proxy65, rooms, upload};
 use althing_net::listener;
 use althing_storage::StorageError;
 
@@ -57,6 +57,7 @@ use database::Database;
 use drain::{Drain, DrainStage};
 use identity::Identity;
 use operations::Operations;
+use operations::ad_hoc::REGISTRY;
 use parts::{CoreServices, load_tls, warn_about_settings};
 pub use reload::{Reloader, Source};
 

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "only tests use this")]
 
 use althing_engine::core::context::NodeContext;
-use althing_modules::REGISTRY;
 
+use crate::operations::ad_hoc::REGISTRY;
 use crate::tasks::NodeExecutor;
 
 /// Creates a node with storage in memory, the domain `localhost` and no sockets. Tests can replace its fields before they share it.

@@ -6,8 +6,8 @@ use clap::ValueEnum;
 
 use althing_base::config::reference;
 use althing_base::metrics;
-use althing_modules::REGISTRY;
 use althing_node::api::openapi;
+use althing_node::operations::ad_hoc::REGISTRY;
 use althing_node::telemetry;
 
 use super::{api_reference, queues};
@@ -146,7 +146,11 @@ const CORE: &[(&str, &str, &str)] = &[
 fn specifications() -> String {
     let modules = REGISTRY.iter().map(|module| {
         let spec = module.spec();
-        (spec.document, spec.version, spec.title, format!("server/modules/src/{}", spec.name))
+        let place = match spec.name {
+            "admin" => "server/node/src/operations/ad_hoc".to_owned(),
+            name => format!("server/modules/src/{name}"),
+        };
+        (spec.document, spec.version, spec.title, place)
     });
     let core = CORE.iter().map(|(document, title, place)| (*document, "", *title, (*place).to_owned()));
     let mut rows: Vec<_> = modules.chain(core).collect();

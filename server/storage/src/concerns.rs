@@ -44,7 +44,6 @@ pub(crate) mod usage;
 use althing_cluster::disk::SpaceLevel;
 
 use crate::StorageError;
-pub use crate::concern::Paginate;
 use crate::concern::{Apply, Fault, Lookup, Rows};
 use crate::embedded::backup;
 use crate::embedded::view::View;

@@ -54,7 +54,7 @@ use althing_proto::ns;
 use althing_proto::rsm::{self, PageRequest};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
-use althing_storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms};
+use althing_storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms, ReadRoomRows, RoomPart, StorageError};
 
 use super::roster::storage_failed;
 use super::{Module, Spec};
@@ -78,6 +78,15 @@ const SERVICE_NAME: &str = "Chat rooms";
 const CONCURRENT_REFRESHES: usize = 32;
 
 pub(super) struct Rooms;
+
+/// Whether a room has an archive that each of its members can read, even without being in the room.
+pub(crate) async fn is_readable_by_members(node: &NodeContext, room: &BareJid) -> Result<bool, StorageError> {
+    let rows = node.storage.list(ReadRoomRows::new(room, RoomPart::Settings)).await?;
+    let Some(row) = rows.first() else { return Ok(false) };
+    let settings: room::Settings = serde_json::from_slice(&row.value)
+        .map_err(|error| StorageError::Corrupt { path: room.as_str().into(), what: error.to_string() })?;
+    Ok(settings.is_in_use() && settings.options.is_archived && settings.options.password.is_none())
+}
 
 impl Module for Rooms {
     fn spec(&self) -> Spec {

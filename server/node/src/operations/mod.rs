@@ -3,6 +3,7 @@
 //! Each operation is a type that implements [`Operation`]. The admin socket, the HTTP API and the ad-hoc commands only
 //! translate their requests to these types, so rights, checks and effects are the same for all of them.
 
+pub mod ad_hoc;
 mod addresses;
 pub mod archives;
 mod call;

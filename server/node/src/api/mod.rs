@@ -1,6 +1,7 @@
 //! The HTTP API: translates requests at `listen.api` to [operations](crate::operations).
 
 mod admission;
+mod ejabberd;
 pub mod openapi;
 mod responses;
 mod routes;
@@ -42,6 +43,9 @@ fn answer(node: Arc<NodeContext>, client: IpAddr, request: Request<Incoming>) ->
     Box::pin(async move {
         if request.uri().path() == openapi::PATH && request.method() == hyper::Method::GET {
             return responses::json(StatusCode::OK, Bytes::from_static(openapi::text().as_bytes()));
+        }
+        if let Some(target) = ejabberd::Target::of(request.uri().path()) {
+            return ejabberd::answer(&node, client, target, request).await;
         }
         match routes::find(request.method(), request.uri().path()) {
             Ok(found) => {

@@ -1,0 +1,121 @@
+//! The commands for rosters and shared groups.
+
+use serde_json::{Value, json};
+
+use super::arguments::{Arguments, address, word};
+use super::{Answer, Context, PAGE, YES, if_found, unfinished};
+use crate::operations::contacts::{Contact, ListContacts, PutContact, RemoveContact};
+use crate::operations::groups::{AddGroupMember, CreateGroup, DeleteGroup, RemoveGroupMember};
+use crate::operations::{Error, parse_address, parse_domain};
+
+/// How often one request continues the deletion of a group.
+const MAX_DELETION_STEPS: usize = 10;
+
+pub(super) async fn get_roster(context: &Context, arguments: Arguments) -> Answer {
+    let user = arguments.user()?;
+    let page = |after| ListContacts { user: user.clone(), after, limit: PAGE };
+    let mut contacts = if_found(context.list(page, |contact| contact).await)?.unwrap_or_default();
+    contacts.sort_unstable_by(|one, other| one.contact.cmp(&other.contact));
+    Ok(match context.version {
+        0 => contacts.iter().flat_map(item_of_each_group).collect(),
+        _ => contacts.iter().map(item).collect(),
+    })
+}
+
+fn item(Contact { contact, name, groups, subscription, pending_out, pending_in }: &Contact) -> Value {
+    let pending = match (pending_out, pending_in) {
+        (true, true) => "both",
+        (true, false) => "out",
+        (false, true) => "in",
+        (false, false) => "none",
+    };
+    let nick = name.as_deref().unwrap_or_default();
+    json!({ "jid": contact, "nick": nick, "subscription": subscription, "pending": pending, "groups": groups })
+}
+
+/// The form of ejabberd before 23.10.
+fn item_of_each_group(contact: &Contact) -> impl Iterator<Item = Value> {
+    let Contact { contact: jid, name, groups, subscription, pending_out, .. } = contact;
+    let (nick, ask) =
+        (name.as_deref().unwrap_or_default(), if *pending_out { "subscribe" } else { "undefined" });
+    let groups = groups.iter().map(String::as_str).chain(groups.is_empty().then_some(""));
+    groups.map(move |group| json!({ "jid": jid, "nick": nick, "subscription": subscription, "ask": ask, "group": group }))
+}
+
+fn with_current_names(arguments: Arguments) -> Arguments {
+    arguments.alias("localserver", "localhost").alias("server", "host")
+}
+
+pub(super) async fn add_rosteritem(context: &Context, mut arguments: Arguments) -> Answer {
+    let groups = match arguments.has("group") {
+        true => arguments.list("group", &[';'])?,
+        false => arguments.list("groups", &[])?,
+    };
+    let [owner, domain, user, host, nick, subscription] =
+        with_current_names(arguments).texts(["localuser", "localhost", "user", "host", "nick", "subs"])?;
+    let contact = PutContact {
+        user: address(&owner, &domain)?,
+        contact: address(&user, &host)?,
+        name: Some(nick),
+        groups: Some(groups),
+        subscription: Some(word("subs", &subscription)?),
+        one_sided: true,
+    };
+    context.change(contact).await
+}
+
+pub(super) async fn delete_rosteritem(context: &Context, arguments: Arguments) -> Answer {
+    let [owner, domain, user, host] =
+        with_current_names(arguments).texts(["localuser", "localhost", "user", "host"])?;
+    let (user, contact) = (address(&owner, &domain)?, address(&user, &host)?);
+    // In ejabberd, this ends the subscriptions on both sides.
+    if_found(context.run(RemoveContact { user, contact, one_sided: false }).await)?;
+    Ok(YES.into())
+}
+
+/// Checks the domain of a group. Groups belong to all domains of the server.
+fn check_host(context: &Context, host: &str) -> Result<(), Error> {
+    context.caller.need_domain(parse_address(host)?.domain().as_str())?;
+    parse_domain(host, &context.operations.node.config().xmpp.domains).map(drop)
+}
+
+pub(super) async fn srg_create(context: &Context, mut arguments: Arguments) -> Answer {
+    let shown = arguments.list("display", &['\n'])?;
+    let [group, host, label, description] =
+        arguments.alias("name", "label").texts(["group", "host", "label", "description"])?;
+    check_host(context, &host)?;
+    let refusal = if shown != [group.as_str()] && shown != [format!("{group}@{host}")] {
+        "the members of a group see each other, and no other group: display must name only the group itself"
+    } else if !label.is_empty() && label != group {
+        "users see the name of a group: label must be empty, or the same as group"
+    } else if !description.is_empty() {
+        "groups have no description: it must be empty"
+    } else {
+        return context.change(CreateGroup { group }).await;
+    };
+    Err(Error::invalid(refusal).into())
+}
+
+pub(super) async fn srg_delete(context: &Context, arguments: Arguments) -> Answer {
+    let [group, host] = arguments.texts(["group", "host"])?;
+    check_host(context, &host)?;
+    for _ in 0..MAX_DELETION_STEPS {
+        let progress = if_found(context.run(DeleteGroup { group: group.clone() }).await)?;
+        if progress.is_none_or(|progress| progress.waiting_for.is_none()) {
+            return Ok(YES.into());
+        }
+    }
+    Err(unfinished("the removal of members"))
+}
+
+pub(super) async fn srg_user_add(context: &Context, arguments: Arguments) -> Answer {
+    let [user, host, group, group_host] = arguments.texts(["user", "host", "group", "grouphost"])?;
+    check_host(context, &group_host)?;
+    context.change(AddGroupMember { group, user: address(&user, &host)? }).await
+}
+
+pub(super) async fn srg_user_del(context: &Context, arguments: Arguments) -> Answer {
+    let [user, host, group, group_host] = arguments.texts(["user", "host", "group", "grouphost"])?;
+    check_host(context, &group_host)?;
+    context.change(RemoveGroupMember { group, user: address(&user, &host)? }).await
+}

@@ -1,0 +1,272 @@
+//! ejabberd's `/api/COMMAND`: translates its commands to operations, and their results to its answers.
+
+mod arguments;
+mod contacts;
+mod messages;
+mod room_options;
+mod rooms;
+mod sessions;
+mod users;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use serde_json::{Value, json};
+
+use althing_base::metrics::OperationMetrics;
+use althing_engine::core::context::NodeContext;
+
+use super::admission::{self, Cost};
+use super::routes::malformed;
+use super::{perform, read_body, responses};
+use crate::operations::values::{Limit, Page};
+use crate::operations::{Caller, Error, ErrorKind, Operation, Operations, parse_address};
+use arguments::Arguments;
+
+/// The version of a request that names none.
+const NEWEST_VERSION: u32 = 3;
+/// The maximum number of items of a list. ejabberd's lists have no pages.
+const MAX_ITEMS: usize = 250_000;
+/// The limit with which lists are read.
+const PAGE: Limit = Limit(Limit::MAX);
+
+/// The answers for success or yes, and for no.
+const YES: u8 = 0;
+const NO: u8 = 1;
+
+/// The field `code` of ejabberd's errors.
+const CODE_UNAUTHORIZED: u16 = 10;
+const CODE_FORBIDDEN: u16 = 32;
+const CODE_NO_COMMAND: u16 = 40;
+const CODE_OTHER: u16 = 0;
+
+/// What a command does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Reads,
+    Changes,
+    Sends,
+}
+
+struct Command {
+    name: &'static str,
+    effect: Effect,
+    run: for<'a> fn(&'a Context, Arguments) -> BoxFuture<'a, Answer>,
+}
+
+macro_rules! commands {
+    ($($module:ident { $($effect:ident: $($name:ident),+;)+ })+) => {
+        const COMMANDS: &[Command] = &[$($($(Command {
+            name: stringify!($name),
+            effect: Effect::$effect,
+            run: |context, arguments| Box::pin($module::$name(context, arguments)),
+        },)+)+)+];
+    };
+}
+
+commands! {
+    users {
+        Reads: registered_users, registered_vhosts, check_account, check_password;
+        Changes: register, unregister, change_password, ban_account, unban_account, set_nickname, set_vcard;
+    }
+    sessions {
+        Reads: connected_users, connected_users_number, user_resources, user_sessions_info, get_last, stats, status;
+        Changes: kick_user;
+    }
+    contacts {
+        Reads: get_roster;
+        Changes: add_rosteritem, delete_rosteritem, srg_create, srg_delete, srg_user_add, srg_user_del;
+    }
+    messages {
+        Sends: send_message, send_stanza, send_direct_invitation;
+    }
+    rooms {
+        Reads: muc_online_rooms, get_room_options, get_room_affiliations, get_room_occupants;
+        Changes: create_room, create_room_with_opts, destroy_room, change_room_option, set_room_affiliation;
+    }
+}
+
+/// The result of a command.
+type Answer = Result<Value, Refusal>;
+
+/// Why a command has failed.
+enum Refusal {
+    /// Its kind decides the form of the response.
+    Error(Error),
+    /// A response by which ejabberd's clients recognise this case.
+    Exactly(StatusCode, Value),
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Refusal::Error(error)
+    }
+}
+
+/// Who calls a command, and in which version.
+struct Context {
+    operations: Arc<Operations>,
+    caller: Caller,
+    version: u32,
+}
+
+impl Context {
+    async fn run<O: Operation>(&self, operation: O) -> Result<O::Output, Error> {
+        self.operations.run(&self.caller, operation).await
+    }
+
+    /// Performs an operation whose result is not a part of the answer.
+    async fn change<O: Operation>(&self, operation: O) -> Answer {
+        self.run(operation).await?;
+        Ok(YES.into())
+    }
+
+    /// What `convert` makes of each item of a list. `page` returns the operation for a value of `after`.
+    async fn list<T, U, O: Operation<Output = Page<T>>>(
+        &self,
+        page: impl Fn(Option<String>) -> O,
+        convert: impl Fn(T) -> U,
+    ) -> Result<Vec<U>, Error> {
+        let (mut items, mut after) = (Vec::new(), None);
+        loop {
+            let read = self.run(page(after)).await?;
+            items.extend(read.items.into_iter().map(&convert));
+            if items.len() > MAX_ITEMS {
+                let detail = format!("the list has more than {MAX_ITEMS} items; {} has pages", O::SPEC.path);
+                return Err(Error::new(ErrorKind::Full, detail));
+            }
+            after = read.next;
+            if after.is_none() {
+                return Ok(items);
+            }
+        }
+    }
+
+    /// The domain to which a service for rooms belongs.
+    fn host_of(&self, service: &str) -> Result<String, Error> {
+        let prepared = parse_address(service)?;
+        let host = self.operations.node.config().rooms_host(prepared.as_str()).map(str::to_owned);
+        host.ok_or_else(|| Error::invalid(format!("{service} has no rooms; they are at conference.DOMAIN")))
+    }
+
+    /// An answer that is one number. Version 0 gives it a name.
+    fn number(&self, name: &str, number: impl Into<Value>) -> Value {
+        if self.version == 0 { json!({ name: number.into() }) } else { number.into() }
+    }
+}
+
+/// `None` in place of the error [`ErrorKind::NotFound`].
+fn if_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error { kind: ErrorKind::NotFound, .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The refusal of a command whose work still waits for `missing`.
+fn unfinished(missing: &str) -> Refusal {
+    Error::new(ErrorKind::Unknown, format!("this still waits for {missing}: repeat the request")).into()
+}
+
+/// What the path of a request names.
+pub(super) struct Target {
+    command: Option<&'static Command>,
+    version: u32,
+}
+
+impl Target {
+    /// `None` if the path is not below `/api`. A segment `vN` can be at any place, so it can be a part of a base URL.
+    pub(super) fn of(path: &str) -> Option<Target> {
+        let version_of = |segment: &str| segment.strip_prefix('v')?.parse::<u32>().ok();
+        let mut words =
+            path.split('/').filter(|segment| !segment.is_empty() && version_of(segment).is_none());
+        if words.next() != Some("api") {
+            return None;
+        }
+        let name = words.next().filter(|_| words.next().is_none());
+        let command = COMMANDS.iter().find(|command| Some(command.name) == name);
+        Some(Target { command, version: path.rsplit('/').find_map(version_of).unwrap_or(NEWEST_VERSION) })
+    }
+}
+
+/// Answers a request below `/api`.
+pub(super) async fn answer(
+    node: &Arc<NodeContext>,
+    client: IpAddr,
+    Target { command, version }: Target,
+    request: Request<Incoming>,
+) -> Response<Bytes> {
+    let count = |kind: ErrorKind| node.metrics.operations.refuse(OperationMetrics::NO_OPERATION, kind.name());
+    let Some(command) = command else {
+        count(ErrorKind::NotFound);
+        let body = coded(CODE_NO_COMMAND, "Althing does not have this command of ejabberd");
+        return responses::json(StatusCode::NOT_FOUND, body.to_string().into());
+    };
+    let (head, body) = request.into_parts();
+    let read = async {
+        if !matches!(head.method, Method::GET | Method::POST) {
+            return Err(malformed("a command is called by POST or GET"));
+        }
+        let cost = if command.effect == Effect::Sends { Cost::Message } else { Cost::Other };
+        let admitted = admission::admit(node, client, &key(&head.headers)?, cost).await?;
+        Ok((admitted, Arguments::parse(head.uri.query(), &read_body(body).await?)?))
+    };
+    let (admitted, arguments) = match read.await {
+        Ok(read) => read,
+        Err(error) => {
+            count(error.kind);
+            return refuse(&error);
+        }
+    };
+    let work = move |operations, caller| async move {
+        let (status, body) = match (command.run)(&Context { operations, caller, version }, arguments).await {
+            Ok(body) => (StatusCode::OK, body),
+            Err(Refusal::Exactly(status, body)) => (status, body),
+            Err(Refusal::Error(error)) => return Err(error),
+        };
+        Ok(responses::json(status, body.to_string().into()))
+    };
+    perform(node, admitted, command.effect != Effect::Reads, work)
+        .await
+        .unwrap_or_else(|error| refuse(&error))
+}
+
+/// The key of a request: its bearer token, or its password (RFC 7617).
+fn key(headers: &HeaderMap) -> Result<String, Error> {
+    let password = || {
+        let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        let login = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("Basic"))?;
+        Some(String::from_utf8_lossy(&login).rsplit_once(':')?.1.to_owned())
+    };
+    password().map_or_else(|| admission::bearer(headers).map(str::to_owned), Ok)
+}
+
+/// The body of an error that has a code.
+fn coded(code: u16, message: &str) -> Value {
+    json!({ "status": "error", "code": code, "message": message })
+}
+
+fn refuse(error: &Error) -> Response<Bytes> {
+    // It has the status, and the headers that belong to it.
+    let mut response = responses::problem(error);
+    let body = match error.kind {
+        ErrorKind::Malformed | ErrorKind::Invalid => {
+            *response.status_mut() = StatusCode::BAD_REQUEST;
+            json!(error.detail)
+        }
+        ErrorKind::NotFound => json!(error.detail),
+        ErrorKind::Unauthorized => coded(CODE_UNAUTHORIZED, &error.detail),
+        ErrorKind::Forbidden => coded(CODE_FORBIDDEN, &error.detail),
+        _ => coded(CODE_OTHER, &error.detail),
+    };
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    *response.body_mut() = body.to_string().into();
+    response
+}

@@ -1,0 +1,120 @@
+//! The commands for sessions and statistics.
+
+use serde_json::{Value, json};
+
+use althing_proto::time::Timestamp;
+
+use super::arguments::Arguments;
+use super::{Answer, Context, PAGE, if_found, unfinished};
+use crate::operations::Error;
+use crate::operations::server::{GetCluster, GetStatistics};
+use crate::operations::sessions::{EndSessions, ListSessions, Session, SessionTransport};
+use crate::operations::users::{GetUser, ListUsers, User};
+use crate::operations::values::Time;
+
+/// What `convert` makes of each session of a user, or of all users.
+async fn sessions<T>(
+    context: &Context,
+    user: Option<String>,
+    convert: impl Fn(Session) -> T,
+) -> Result<Vec<T>, Error> {
+    context.list(|after| ListSessions { domain: None, user: user.clone(), after, limit: PAGE }, convert).await
+}
+
+pub(super) async fn connected_users(context: &Context, arguments: Arguments) -> Answer {
+    let [] = arguments.texts([])?;
+    Ok(sessions(context, None, |session| format!("{}/{}", session.user, session.resource)).await?.into())
+}
+
+pub(super) async fn connected_users_number(context: &Context, arguments: Arguments) -> Answer {
+    let [] = arguments.texts([])?;
+    Ok(context.number("num_sessions", context.run(GetCluster {}).await?.sessions))
+}
+
+pub(super) async fn user_resources(context: &Context, arguments: Arguments) -> Answer {
+    Ok(sessions(context, Some(arguments.user()?), |session| session.resource).await?.into())
+}
+
+pub(super) async fn user_sessions_info(context: &Context, arguments: Arguments) -> Answer {
+    let now = context.operations.node.now();
+    Ok(sessions(context, Some(arguments.user()?), |session| describe(session, now)).await?.into())
+}
+
+fn describe(session: Session, now: Timestamp) -> Value {
+    let connection = match (session.transport, session.tls) {
+        (Some(SessionTransport::Websocket), _) => "websocket",
+        (Some(SessionTransport::Bosh), _) => "http_bind",
+        (_, Some(true)) => "c2s_tls",
+        _ => "c2s",
+    };
+    json!({
+        "connection": connection,
+        "ip": session.ip.unwrap_or_default(),
+        "port": 0,
+        "priority": session.priority.unwrap_or(-1),
+        "node": session.node,
+        "uptime": session.since.map_or(0, |Time(since)| now.since(since).as_secs()),
+        "status": session.show,
+        "resource": session.resource,
+        "statustext": session.status.unwrap_or_default(),
+    })
+}
+
+pub(super) async fn get_last(context: &Context, arguments: Arguments) -> Answer {
+    let now = Time(context.operations.node.now());
+    let (time, status) = match if_found(context.run(GetUser { user: arguments.user()? }).await)? {
+        None => (now, "NOT FOUND".to_owned()),
+        Some(User { sessions: 1.., .. }) => (now, "ONLINE".to_owned()),
+        Some(user) => match user.last_seen.or(user.last_login) {
+            Some(time) => (time, user.last_status.unwrap_or_default()),
+            None => (user.created, "Registered but didn't login".to_owned()),
+        },
+    };
+    Ok(json!({ "timestamp": time, "status": status }))
+}
+
+pub(super) async fn kick_user(context: &Context, arguments: Arguments) -> Answer {
+    let ended = context.run(EndSessions { user: arguments.user()?, resource: None, reason: None }).await?;
+    match context.version {
+        _ if ended.unanswered > 0 => Err(unfinished("the answer of another node")),
+        0 | 1 => Ok(context.number("num_resources", ended.sessions)),
+        _ => Ok(ended.sessions.to_string().into()),
+    }
+}
+
+pub(super) async fn status(context: &Context, arguments: Arguments) -> Answer {
+    let [] = arguments.texts([])?;
+    let (name, version) = (context.run(GetCluster {}).await?.node.name, env!("CARGO_PKG_VERSION"));
+    Ok(format!("The node {name} is started. Status: started. Althing {version} is running in that node")
+        .into())
+}
+
+pub(super) async fn stats(context: &Context, arguments: Arguments) -> Answer {
+    let [name] = arguments.texts(["name"])?;
+    let number = match name.as_str() {
+        "registeredusers" => count_users(context).await?,
+        "onlineusers" => context.run(GetCluster {}).await?.sessions as u64,
+        "onlineusersnode" => own_figure(context, "sessions").await?,
+        "uptimeseconds" => own_figure(context, "uptime").await?,
+        // Clients ask for it together with the others. A node is one process.
+        "processes" => context.run(GetCluster {}).await.map(|_| 1)?,
+        _ => {
+            let names = "registeredusers, onlineusers, onlineusersnode, uptimeseconds and processes";
+            return Err(Error::invalid(format!("\"{name}\" is no statistic; there are {names}")).into());
+        }
+    };
+    Ok(context.number("stat", number))
+}
+
+async fn count_users(context: &Context) -> Result<u64, Error> {
+    let page = |after| ListUsers { after, limit: PAGE, ..ListUsers::default() };
+    Ok(context.list(page, drop).await?.len() as u64)
+}
+
+/// A value of the node that answers.
+async fn own_figure(context: &Context, name: &str) -> Result<u64, Error> {
+    let own = context.run(GetCluster {}).await?.node.name;
+    let node = context.run(GetStatistics {}).await?.nodes.into_iter().find(|node| node.node == own);
+    let figure = node.and_then(|node| node.figures?.remove(name));
+    figure.ok_or_else(|| Error::unavailable("this node has no statistics yet"))
+}

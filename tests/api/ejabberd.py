@@ -1,0 +1,329 @@
+"""Sends the same requests to `/api/` of Debian's ejabberd and of Althing, and compares the answers. Needs root.
+
+It fails on a difference that `STEPS` does not name, on a named one that is gone, and on a name that the manual lacks.
+Debian's ejabberd has only version 0 of the commands.
+"""
+
+import base64
+import contextlib
+import dataclasses
+import http.client
+import json
+import sys
+import urllib.parse
+from collections.abc import Callable
+from typing import Any
+
+from harness.api import API, PORT, create_key
+from harness.client import Client
+from harness.endpoint import DOMAIN, Account, Endpoint
+from harness.node import ROOT, Node
+from harness.wait import TIMEOUT_S
+from lab import enter_namespaces
+from servers import BenchLab
+
+MANUAL = ROOT / "docs/api-ejabberd.md"
+EJABBERD_ADDRESS = "127.0.0.20"
+ADMIN = Account(f"admin@{DOMAIN}", "password of the administrator")
+PASSWORD = "password of the tests"
+SERVICE = f"conference.{DOMAIN}"
+
+
+@dataclasses.dataclass
+class Answer:
+    status: int
+    json: Any
+
+    def comparable(self) -> "Answer":
+        """Without the wording of an error."""
+        if self.status == 400 and isinstance(self.json, str):
+            return Answer(400, "")
+        if self.status >= 400 and isinstance(self.json, dict):
+            return Answer(self.status, self.json | {"message": type(self.json.get("message"))})
+        return self
+
+
+@dataclasses.dataclass
+class Server:
+    """A server and the clients that the steps have logged in."""
+
+    endpoint: Endpoint
+    secret: str
+    clients: dict[str, Client] = dataclasses.field(default_factory=dict)
+
+    def call(self, command: str, arguments: dict[str, Any], method: str = "POST", secret: str = "") -> Answer:
+        login = base64.b64encode(f"{ADMIN.jid}:{secret or self.secret}".encode()).decode()
+        query, body = ("", json.dumps(arguments)) if method == "POST" else (urllib.parse.urlencode(arguments), None)
+        connection = http.client.HTTPConnection(self.endpoint.address, PORT, timeout=TIMEOUT_S)
+        with contextlib.closing(connection):
+            connection.request(method, f"/api/v0/{command}?{query}", body, {"Authorization": f"Basic {login}"})
+            response = connection.getresponse()
+            return Answer(response.status, json.loads(response.read()))
+
+
+@dataclasses.dataclass
+class Step:
+    title: str
+    run: Callable[[Server], Answer]
+    # The name of the difference in the manual, if the answers differ.
+    difference: str = ""
+
+    def differs(self, name: str) -> "Step":
+        return dataclasses.replace(self, difference=name)
+
+    def only(self, part: Callable[[Any], Any]) -> "Step":
+        """Compares only this part of a success, because the rest depends on the time or the connection."""
+
+        def run(server: Server) -> Answer:
+            answer = self.run(server)
+            return Answer(200, part(answer.json)) if answer.status == 200 else answer
+
+        return dataclasses.replace(self, run=run)
+
+
+def post(command: str, /, **arguments: Any) -> Step:
+    return Step(f"{command} {json.dumps(arguments)}", lambda server: server.call(command, arguments))
+
+
+def get(command: str, /, **arguments: str) -> Step:
+    return Step(f"GET {command} {json.dumps(arguments)}", lambda server: server.call(command, arguments, "GET"))
+
+
+def log_in(name: str) -> Step:
+    def run(server: Server) -> Answer:
+        client = Client(server.endpoint).open().log_in(Account(f"{name}@{DOMAIN}", PASSWORD), resource="phone")
+        client.send("<presence><show>away</show><status>busy</status><priority>5</priority></presence>")
+        client.wait_for("{*}priority")
+        server.clients[name] = client
+        return Answer(200, client.jid)
+
+    return Step(f"{name} logs in", run)
+
+
+def enter(name: str) -> Step:
+    def run(server: Server) -> Answer:
+        join = "<x xmlns='http://jabber.org/protocol/muc'/>"
+        server.clients[name].send(f"<presence to='team@{SERVICE}/{name}'>{join}</presence>")
+        return Answer(200, server.clients[name].wait_for(".//{*}status[@code='110']").get("from"))
+
+    return Step(f"{name} enters the room", run)
+
+
+def receive(name: str, path: str = "{*}body") -> Step:
+    def run(server: Server) -> Answer:
+        message = server.clients[name].wait_for(path)
+        parts = [(part.attrib, part.text) for part in (*message.iterfind(path), *message.iterfind("{*}subject"))]
+        return Answer(200, [message.get("from"), message.get("type", "normal"), parts])
+
+    return Step(f"{name} receives {path}", run)
+
+
+def user(name: str) -> dict[str, str]:
+    return {"user": name, "host": DOMAIN}
+
+
+def message(to: str, kind: str = "chat", subject: str = "", sender: str = f"ann@{DOMAIN}") -> Step:
+    return post("send_message", **{"type": kind, "from": sender, "to": to, "subject": subject, "body": "a < b & ü"})
+
+
+def contact(owner: str, other: str, subs: str, group: str = "Work") -> Step:
+    return post("add_rosteritem", localuser=owner, localhost=DOMAIN, **user(other), nick="N", group=group, subs=subs)
+
+
+def options(**values: str) -> list[dict[str, str]]:
+    return [{"name": name, "value": value} for name, value in values.items()]
+
+
+def fields(*names: str) -> Callable[[Any], Any]:
+    return lambda found: {name: found.get(name) for name in names}
+
+
+def types(found: Any) -> Any:
+    return {name: type(value) for name, value in found.items()}
+
+
+ANN, BEN, NOBODY = user("ann"), user("ben"), user("nobody")
+TEAM, NO_ROOM = {"name": "team", "service": SERVICE}, {"name": "none", "service": SERVICE}
+STAFF = {"group": "staff", "host": DOMAIN}
+FROM_ANN = {"from": f"ann@{DOMAIN}", "to": f"ben@{DOMAIN}"}
+
+STEPS = [
+    Step("a wrong secret", lambda server: server.call("registered_vhosts", {}, secret="wrong")),
+    post("no_such_command"),
+    post("check_account", user="ann"),
+    post("check_account", **ANN, password="x"),
+    post("check_account", user=5, host=DOMAIN),
+    post("registered_vhosts"),
+    post("status").only(type),
+    # Accounts.
+    *(post("register", **user(name), password=PASSWORD) for name in ("ben", "ann", "ann.b", "cat")),
+    post("register", **ANN, password="another password"),
+    post("register", user="ann", host="other.test", password=PASSWORD),
+    post("register", **user("a b"), password=PASSWORD),
+    post("register", **user("empty"), password=""),
+    post("unregister", **user("empty")),
+    post("unregister", user="ann", host="other.test"),
+    post("registered_users", host=DOMAIN),
+    get("registered_users", host=DOMAIN),
+    post("registered_users", host="other.test"),
+    post("check_account", **ANN),
+    get("check_account", **user("ANN")),
+    post("check_account", **NOBODY),
+    post("check_account", user="ann", host="other.test"),
+    post("check_account", **user("a b")),
+    post("check_password", **ANN, password=PASSWORD),
+    post("check_password", **ANN, password="wrong"),
+    post("check_password", **NOBODY, password="wrong"),
+    post("change_password", **user("ann.b"), newpass="a new password"),
+    post("check_password", **user("ann.b"), password="a new password"),
+    post("change_password", **NOBODY, newpass="a new password"),
+    post("ban_account", **user("ann.b"), reason=""),
+    post("check_password", **user("ann.b"), password="a new password"),
+    post("ban_account", **user("ann.b"), reason="spam"),
+    post("ban_account", **NOBODY, reason=""),
+    post("unregister", **user("ann.b")),
+    post("unregister", **NOBODY),
+    # Sessions.
+    post("get_last", **BEN).only(fields("status")),
+    post("get_last", **NOBODY).only(fields("status")),
+    log_in("ben"),
+    post("connected_users"),
+    post("connected_users_number"),
+    post("user_resources", **BEN),
+    post("user_resources", **NOBODY),
+    post("user_sessions_info", **BEN).only(lambda found: [types(one) for one in found]),
+    post("user_sessions_info", **BEN).only(lambda found: fields("priority", "status", "statustext")(found[0])),
+    post("user_sessions_info", **BEN).only(lambda found: fields("connection", "ip", "resource")(found[0])),
+    post("user_sessions_info", **NOBODY),
+    post("get_last", **BEN).only(fields("status")),
+    post("get_last", **BEN).only(types),
+    *(post("stats", name=name) for name in ("registeredusers", "onlineusers", "onlineusersnode", "other")),
+    *(post("stats", name=name).only(types) for name in ("uptimeseconds", "processes")),
+    # Messages.
+    message(f"ben@{DOMAIN}"),
+    receive("ben"),
+    message(f"ben@{DOMAIN}", "normal", "News"),
+    receive("ben"),
+    message(f"ben@{DOMAIN}", "headline"),
+    receive("ben"),
+    message(f"ben@{DOMAIN}", sender=DOMAIN),
+    post("send_stanza", **FROM_ANN, stanza="<message type='chat'><n xmlns='urn:example' a='1'/></message>"),
+    receive("ben", "{urn:example}n"),
+    post("send_stanza", **FROM_ANN, stanza="<message"),
+    post("send_stanza", **FROM_ANN, stanza="<presence/>"),
+    message(f"nobody@{DOMAIN}"),
+    message(f"none@{SERVICE}", "groupchat"),
+    message(f"ben@{DOMAIN}", sender=f"nobody@{DOMAIN}"),
+    # Contacts and profiles.
+    contact("ann", "ben", "both"),
+    post("get_roster", **ANN),
+    post("get_roster", **BEN),
+    contact("ben", "ann", "both", ""),
+    post("get_roster", **BEN),
+    contact("ann", "cat", "to"),
+    contact("nobody", "ann", "both"),
+    post("delete_rosteritem", localuser="ann", localhost=DOMAIN, **user("cat")),
+    post("delete_rosteritem", localuser="ann", localhost=DOMAIN, **BEN),
+    post("get_roster", **ANN),
+    post("get_roster", **BEN),
+    post("get_roster", **NOBODY),
+    post("set_nickname", **ANN, nickname="Annie"),
+    post("set_vcard", **ANN, name="FN", content="Ann A."),
+    post("set_vcard", **ANN, name="TITLE", content="Dr"),
+    # Rooms.
+    post("create_room", **TEAM, host=DOMAIN),
+    post("create_room", **TEAM, host=DOMAIN),
+    post("get_room_affiliations", **TEAM),
+    post("get_room_options", **TEAM),
+    post("create_room_with_opts", name="club", service=SERVICE, host=DOMAIN, options=options(title="Club")),
+    post("muc_online_rooms", service=SERVICE),
+    post("muc_online_rooms", service="global"),
+    post("change_room_option", **TEAM, option="title", value="The team"),
+    post("change_room_option", **TEAM, option="captcha_protected", value="true"),
+    post("change_room_option", **NO_ROOM, option="title", value="None"),
+    post("set_room_affiliation", **TEAM, jid=f"ann@{DOMAIN}", affiliation="owner"),
+    post("set_room_affiliation", **TEAM, jid=f"ben@{DOMAIN}", affiliation="member"),
+    post("set_room_affiliation", **TEAM, jid=f"ben@{DOMAIN}", affiliation="king"),
+    post("set_room_affiliation", **NO_ROOM, jid=f"ben@{DOMAIN}", affiliation="member"),
+    post("get_room_affiliations", **TEAM),
+    post("get_room_affiliations", **NO_ROOM),
+    post("get_room_options", **NO_ROOM),
+    post("send_direct_invitation", **TEAM, password="none", reason="Come", users=f"ben@{DOMAIN}"),
+    receive("ben", "{jabber:x:conference}x"),
+    enter("ben"),
+    post("get_room_occupants", **TEAM),
+    post("get_room_occupants", **NO_ROOM),
+    message(f"team@{SERVICE}", "groupchat", sender=f"ben@{DOMAIN}/phone"),
+    post("destroy_room", **TEAM),
+    post("destroy_room", **NO_ROOM),
+    # Shared groups.
+    post("srg_create", **STAFF, label="Staff", description="", display="staff"),
+    post("srg_create", group="hidden", host=DOMAIN, label="Hidden", description="", display=""),
+    *(post("srg_user_add", **one, group="staff", grouphost=DOMAIN) for one in (ANN, user("cat"))),
+    post("srg_user_add", **ANN, group="none", grouphost=DOMAIN),
+    post("get_roster", **user("cat")),
+    post("srg_user_del", **ANN, group="staff", grouphost=DOMAIN),
+    post("get_roster", **user("cat")),
+    post("srg_delete", **STAFF),
+    post("srg_delete", **STAFF),
+    post("kick_user", **BEN),
+    post("kick_user", **NOBODY),
+]
+
+
+def start_ejabberd(lab: BenchLab, node: Node) -> Server:
+    """ejabberd with the domain and the certificate of `node`."""
+    certificate = lab.directory / "ejabberd.pem"
+    certificate.write_bytes(b"".join((node.ca.directory / name).read_bytes() for name in ("server.pem", "server.key")))
+    config = lab.directory / "ejabberd.yml"
+    modules = "admin_extra disco last mam muc muc_admin offline ping private register roster shared_roster vcard"
+    settings = {
+        "hosts": [DOMAIN],
+        "loglevel": "warning",
+        "acme": {"auto": False},
+        "certfiles": [str(certificate)],
+        "auth_password_format": "scram",
+        "api_permissions": {"admin": {"who": {"user": ADMIN.jid}, "what": "*"}},
+        "listen": [
+            {"ip": EJABBERD_ADDRESS, "port": PORT, "module": "ejabberd_http"}
+            | {"request_handlers": {"/api/v0": "mod_http_api"}},
+            {"ip": EJABBERD_ADDRESS, "port": 5223, "module": "ejabberd_c2s", "tls": True},
+            {"ip": EJABBERD_ADDRESS, "port": 5222, "module": "ejabberd_c2s"},
+        ],
+        "modules": {f"mod_{module}": {} for module in modules.split()},
+    }
+    # JSON is YAML.
+    config.write_text(json.dumps(settings))
+    lab.start_ejabberd_with(config, DOMAIN, EJABBERD_ADDRESS)
+    return Server(Endpoint(EJABBERD_ADDRESS, node.authority), ADMIN.password)
+
+
+def problem_of(step: Step, theirs: Answer, ours: Answer, manual: str) -> str | None:
+    if not step.difference:
+        return None if theirs.comparable() == ours.comparable() else "the answers differ"
+    if theirs.comparable() == ours.comparable():
+        return f'the difference "{step.difference}" is gone'
+    return None if f"| {step.difference} |" in manual else f'{MANUAL.name} does not list "{step.difference}"'
+
+
+def main() -> int:
+    enter_namespaces()
+    manual, failures = MANUAL.read_text(), 0
+    with BenchLab.open("certs") as lab, Node(lab.directory / "althing", API) as node:
+        servers = [start_ejabberd(lab, node), Server(node, create_key(node))]
+        for server in servers:
+            assert Client(server.endpoint).open().register(ADMIN) == "result"
+        for step in STEPS:
+            theirs, ours = (step.run(server) for server in servers)
+            problem = problem_of(step, theirs, ours, manual)
+            failures += problem is not None
+            if problem or step.difference:
+                print(f"FAILED: {problem}" if problem else f"listed: {step.difference}", step.title, sep=": ")
+                print(f"  ejabberd: {theirs.status} {theirs.json!r}\n  Althing:  {ours.status} {ours.json!r}")
+    listed = sum(bool(step.difference) for step in STEPS)
+    print(f"ejabberd's API: {len(STEPS)} steps, {listed} with a listed difference, {failures} failed")
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

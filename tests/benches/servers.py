@@ -13,6 +13,7 @@ import time
 import typing
 from collections.abc import Callable, Iterable, Iterator
 
+from harness.api import PORT as API_PORT
 from harness.endpoint import Endpoint
 from harness.node import binary
 from harness.postgres import SUPERUSER, Postgres
@@ -204,9 +205,13 @@ class BenchLab(Lab):
         endpoints = [Endpoint(address, str(self.issuer), domain)]
         return self._start(BenchServer(domain, endpoints, [], [launch], lambda: is_answering(address)))
 
-    def start_ejabberd(self, database: Database) -> BenchServer:
-        """ejabberd with its archive in this database. All other data stays in Mnesia, where it costs least."""
+    def start_ejabberd(self, database: Database, has_api: bool = False) -> BenchServer:
+        """ejabberd with its archive in this database. All other data stays in Mnesia, where it costs least.
+
+        Its API needs no login, which would cost the hash of a password in each request.
+        """
         domain, address = "ejabberd.test", next(_addresses)
+        api = f"{{ip: {address}, port: {API_PORT}, module: ejabberd_http, request_handlers: {{/api: mod_http_api}}}}"
         database.sql(EJABBERD_SCHEMA.read_text())
         config = f"""
             hosts: [{domain}]
@@ -219,11 +224,15 @@ class BenchLab(Lab):
             sql_server: {DATABASE_ADDRESS}
             sql_database: {database.name}
             sql_username: {SUPERUSER}
-            listen: [{{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128}}]
+            listen:
+              - {{ip: {address}, port: 5222, module: ejabberd_c2s, backlog: 128}}
+              {f"- {api}" if has_api else ""}
+            api_permissions: {{loopback: {{who: {{ip: 127.0.0.0/8}}, what: "*"}}}}
             modules:
               mod_mam: {{db_type: sql, default: always}}
             """
         modules = "blocking carboncopy disco offline ping privacy register roster stream_mgmt".split()
+        modules += ["admin_extra"] if has_api else []
         config += "".join(f"  mod_{module}: {{}}\n            " for module in modules)
         return self.start_ejabberd_with(self._write(f"ejabberd-{address}.yml", config), domain, address)
 
@@ -243,12 +252,13 @@ class BenchLab(Lab):
         return self._start_peer(domain, address, launch)
 
 
-def administer(server: Server, command: str, *arguments: str) -> None:
-    """Runs a command of `althing` with the program and the configuration of the first node."""
+def administer(server: Server, command: str, *arguments: str) -> str:
+    """Runs a command of `althing` with the program and the configuration of the first node. Returns its output."""
     program, _, *config = typing.cast(list[str], server.processes[0].args)
     done = subprocess.run([program, *command.split(), *config, *arguments], capture_output=True, text=True)
     if done.returncode != 0:
         raise RuntimeError(f"{program} {command} has failed: {done.stderr}")
+    return done.stdout
 
 
 def stop(server: Server) -> None:

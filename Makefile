@@ -91,6 +91,7 @@ references: $(ALTHING)
 	@for pair in $(REFERENCES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} || exit 1; \
 	done
+	@$(PYTHON) tests/python/test_api_promises.py
 	@for pair in $(TABLES); do \
 		$(ALTHING) reference $${pair%%:*} > $${pair#*:}.table && \
 		awk -v name=$${pair%%:*} -v table=$${pair#*:}.table '\

@@ -1,7 +1,7 @@
 # `make help` lists the commands. They need a Rust toolchain, and `make test` also python3 with venv.
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-day bench-age bench-floods bench-sleepers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-api bench-postgres bench-peers bench-day bench-age bench-floods bench-sleepers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -77,6 +77,7 @@ scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and she
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/package
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/moving
 	MYPYPATH=tests/python:tests/interop $(VENV)/bin/mypy tests/benches
+	MYPYPATH=tests/python:tests/interop:tests/benches $(VENV)/bin/mypy tests/api/ejabberd.py
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/kubernetes
 	MYPYPATH=tests/python $(VENV)/bin/mypy --disallow-untyped-defs tests/desktop
 	shellcheck $(SHELL_SCRIPTS)
@@ -174,6 +175,10 @@ bench-postgres: $(VENV)/.installed ## compare the CPU time of a stored message w
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/postgres.py $(ONLY)
 
+bench-api: $(VENV)/.installed ## compare the CPU time of requests to the HTTP API with that of ejabberd (root)
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/api.py $(OPTIONS)
+
 # The flag $(1) with the variable $(2), if the user has set it. The defaults are in the scripts.
 option = $(if $(and $(filter command environment,$(origin $(2))),$($(2))),--$(1) $($(2)))
 
@@ -213,6 +218,11 @@ clients: $(ALTHING) $(VENV)/.installed ## test with real clients, a gateway, Pro
 .PHONY: desktop-test
 desktop-test: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed ## test with Gajim and Dino under Xvfb (root; installs them below target/)
 	PYTHONPATH=tests/python $(VENV)/bin/python tests/desktop/run.py
+
+.PHONY: test-api
+test-api: $(if $(ALTHING_BIN),,$(ALTHING)) $(VENV)/.installed $(VENV)/api/.installed ## test the HTTP API with schemathesis, generated clients and ejabberd (root)
+	PYTHONPATH=tests/python $(VENV)/api/bin/python -m pytest tests/api -q
+	PYTHONPATH=tests/python:tests/interop:tests/benches $(VENV)/bin/python tests/api/ejabberd.py
 
 .PHONY: test-acme
 test-acme: $(ALTHING) $(VENV)/.installed ## test certificates by ACME against pebble (apt-get install pebble)
@@ -263,6 +273,11 @@ $(VENV)/.installed: tests/python/requirements.txt
 		echo "python3 with venv is needed: apt-get install python3-venv"; exit 1; }
 	$(PYTHON) -m venv $(VENV)
 	$(VENV)/bin/python -m pip install --quiet --disable-pip-version-check -r tests/python/requirements.txt
+	@touch $@
+
+$(VENV)/api/.installed: tests/api/requirements.txt $(VENV)/.installed
+	$(PYTHON) -m venv $(VENV)/api
+	$(VENV)/api/bin/python -m pip install --quiet --disable-pip-version-check -r tests/api/requirements.txt
 	@touch $@
 
 $(VENV)/.lint: tests/lint.txt $(VENV)/.installed

@@ -26,6 +26,7 @@ def api(tmp_path):
 def test_schemathesis_finds_no_fault(api, tmp_path):
     for user in ("ann", "ben"):
         api.put(f"/v1/users/{user}@example.org", {"password": "a password"})
+    api.put("/v1/rooms/team@conference.example.org", {"members": [{"user": "ann@example.org"}]})
     command = [TOOLS / "schemathesis", "--config-file", pathlib.Path(__file__).with_name("schemathesis.toml"), "run"]
     options = ["--url", api.url, "--header", f"Authorization: Bearer {api.key}", "--checks", "all", "--seed", "1"]
     options += ["--max-examples", os.environ.get("ALTHING_API_EXAMPLES", "25"), "--generation-database", "none"]
@@ -38,7 +39,15 @@ def test_schemathesis_finds_no_fault(api, tmp_path):
 
 def test_a_generated_client_runs_the_example_of_the_manual(api, tmp_path, monkeypatch):
     (tmp_path / "config.json").write_text('{"post_hooks": []}')
-    command = [TOOLS / "openapi-python-client", "generate", "--path", DESCRIPTION, "--meta", "none", "--fail-on-warning"]
+    command = [
+        TOOLS / "openapi-python-client",
+        "generate",
+        "--path",
+        DESCRIPTION,
+        "--meta",
+        "none",
+        "--fail-on-warning",
+    ]
     subprocess.run([*command, "--config", "config.json", "--output-path", "althing_client"], cwd=tmp_path, check=True)
     monkeypatch.syspath_prepend(tmp_path)
     importlib.invalidate_caches()

@@ -3,12 +3,16 @@
 import concurrent.futures
 import http.client
 import json
+import os
+import shutil
+import subprocess
 import time
 
 import pytest
 
 from harness.api import API, PORT, Api, create_key
 from harness.client import Client
+from harness.endpoint import Account
 from harness.node import ROOT, Cluster, Node
 from harness.wait import TIMEOUT_S, until
 
@@ -42,6 +46,19 @@ def test_a_key_works_on_all_nodes_until_it_is_revoked(cluster):
     second.run("api-key", "revoke", "shop")
     assert [api.request("GET", "/v1/users").error for api in apis] == ["unauthorized"] * 3
     assert not any(key in node.log for node in cluster.nodes)
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed: apt install curl")
+def test_the_first_lines_of_the_manual_deliver_a_message(tmp_path):
+    lines = (ROOT / "docs/api.md").read_text().split("```sh\n")[1].split("```")[0]
+    with Node(tmp_path, API + "components.external = []", domain="example.org") as node:
+        api = Api(node)
+        variables = {"PATH": os.environ["PATH"], "API": api.url, "KEY": api.key}
+        done = subprocess.run(["sh", "-ec", lines], env=variables, capture_output=True, text=True, check=True)
+        assert '"unread":1' in done.stdout
+        ben = Client(node).open().log_in(Account("ben@example.org", "a secret of Ben"))
+        ben.send("<presence/>")
+        assert ben.body() == "Hello, Ben"
 
 
 def test_a_key_expires(cluster):

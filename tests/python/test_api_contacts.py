@@ -120,8 +120,9 @@ def test_two_calls_for_one_side_each_equal_one_for_both(api, ann, ben):
 
 def test_a_call_grants_a_waiting_request(api, ann, ben):
     ben.send(f"<presence type='subscribe' to='{ann.bare}'/>")
-    ann.next("presence")
-    until(lambda: api.items(f"{ben.path}/contacts")[0]["pending_out"], "the request is listed")
+    while ann.next("presence").get("type") != "subscribe":
+        pass
+    assert [item["pending_out"] for item in api.items(f"{ben.path}/contacts")] == [True]
     assert subscriptions(api, ann) == {}
     befriend(api, ann, ben)
     for user in (ann, ben):

@@ -142,7 +142,11 @@ impl Connection {
             | Listener::Server
             | Listener::Acme
             | Listener::Proxy65 => (Socket::Plain(tcp), None),
-            Listener::C2sTls | Listener::WebTls | Listener::ApiTls | Listener::ComponentTls | Listener::ServerTls => {
+            Listener::C2sTls
+            | Listener::WebTls
+            | Listener::ApiTls
+            | Listener::ComponentTls
+            | Listener::ServerTls => {
                 let accepted = login::accept_tls(&node, tcp, listener, time_limit);
                 let (stream, info) = BurstThrottle::here(&node.metrics.turns).each(accepted).await?;
                 (Socket::Tls(stream), Some(info))

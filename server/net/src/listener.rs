@@ -161,7 +161,11 @@ fn admit(node: &NodeContext, peer: IpAddr, kind: Listener) -> Result<Admitted, R
         Listener::Api | Listener::ApiTls => {
             let most = config.api.connections;
             let is_proxy = kind == Listener::Api && config.web.trusts(peer);
-            return node.state::<web::ApiConnections>().0.admit(peer, most, if is_proxy { most } else { most / 2 });
+            return node.state::<web::ApiConnections>().0.admit(
+                peer,
+                most,
+                if is_proxy { most } else { most / 2 },
+            );
         }
     };
     match has_proxy_header(&config, peer, kind) {

@@ -36,7 +36,12 @@ pub async fn accept_tls(
         | Listener::ComponentTls
         | Listener::Server
         | Listener::ServerTls => &context.starttls,
-        Listener::Web | Listener::WebTls | Listener::Api | Listener::ApiTls | Listener::Acme | Listener::Proxy65 => &context.web,
+        Listener::Web
+        | Listener::WebTls
+        | Listener::Api
+        | Listener::ApiTls
+        | Listener::Acme
+        | Listener::Proxy65 => &context.web,
     };
     let began = Instant::now();
     let accepted = timeout(time_limit, TlsAcceptor::from(Arc::clone(config)).accept(tcp)).await;

@@ -57,7 +57,8 @@ fn text(value: &Value) -> &str {
 }
 
 fn field_rows(object: &Value) -> String {
-    let is_required = |name: &str| object["required"].as_array().is_some_and(|all| all.contains(&name.into()));
+    let is_required =
+        |name: &str| object["required"].as_array().is_some_and(|all| all.contains(&name.into()));
     let fields = object["properties"].as_object().into_iter().flatten();
     fields.map(|(name, schema)| row(name, &kind(schema), is_required(name), schema)).collect()
 }

@@ -96,7 +96,12 @@ pub const METRICS: &[Metric] = &[
         &["operation", "outcome"],
         "Calls by the HTTP API, the command line and ad-hoc commands. The outcome is `ok` or the kind of the error.",
     ),
-    histogram("althing_operation_duration_seconds", WAITING, &["operation"], "Time that these calls have taken."),
+    histogram(
+        "althing_operation_duration_seconds",
+        WAITING,
+        &["operation"],
+        "Time that these calls have taken.",
+    ),
     gauge("althing_bosh_sessions", &[], "BOSH sessions that this node owns, also before their login."),
     counter(
         "althing_bosh_sessions_failed_total",

@@ -11,7 +11,9 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::line;
-use super::protocol::{ANSWER_BYTES, Answer, OperationInput, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
+use super::protocol::{
+    ANSWER_BYTES, Answer, OperationInput, ROOM_ANSWER_BYTES, Request, SOCKET, UNKNOWN_REQUEST,
+};
 use crate::operations::Operation;
 
 /// Timeout for an answer. It is longer than the node's own timeout for a request.

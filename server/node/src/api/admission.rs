@@ -105,7 +105,8 @@ impl Usage {
         let Some(delay) = delay else {
             // A client that repeats its request at once would keep a core busy.
             sleep(RATE_WINDOW).await;
-            let detail = format!("api.requests_per_second permits {per_second} requests of a key on each node");
+            let detail =
+                format!("api.requests_per_second permits {per_second} requests of a key on each node");
             return Err(Error::new(ErrorKind::TooManyRequests, detail));
         };
         if !delay.is_zero() {

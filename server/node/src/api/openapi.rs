@@ -100,11 +100,11 @@ fn operation(entry: &Entry, subject: &str, generator: &mut SchemaGenerator) -> V
     }
     if !body.is_empty() {
         let is_in_body = |field: &str| body.contains_key(field);
-        let required: Vec<_> = required.iter().filter_map(Value::as_str).filter(|field| is_in_body(field)).collect();
+        let required: Vec<_> =
+            required.iter().filter_map(Value::as_str).filter(|field| is_in_body(field)).collect();
         let example: BTreeMap<_, _> =
             example.as_object().into_iter().flatten().filter(|(field, _)| is_in_body(field)).collect();
-        let schema =
-            json!({ "type": "object", "properties": body, "required": required, "additionalProperties": false });
+        let schema = json!({ "type": "object", "properties": body, "required": required, "additionalProperties": false });
         operation["requestBody"] = json!({
             "required": !required.is_empty(),
             "content": { "application/json": { "schema": schema, "example": example } },

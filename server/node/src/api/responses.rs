@@ -28,8 +28,7 @@ pub(super) fn json(status: StatusCode, body: Bytes) -> Response<Bytes> {
 }
 
 pub(super) fn problem(Error { kind, detail }: &Error) -> Response<Bytes> {
-    let body =
-        json!({ "type": problem_type(*kind), "title": kind.title(), "status": kind.status(), "detail": detail });
+    let body = json!({ "type": problem_type(*kind), "title": kind.title(), "status": kind.status(), "detail": detail });
     let status = StatusCode::from_u16(kind.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = json(status, body.to_string().into());
     let headers = response.headers_mut();

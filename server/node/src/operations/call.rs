@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::{BareJid, DomainPart, Jid};
+use althing_storage::{GetAccount, StorageError};
 
 use super::{Caller, Error, Method, Operations, Scope, parse_account, parse_address, parse_domain};
 
@@ -42,6 +43,17 @@ impl Call<'_> {
             self.caller.need(Scope::All).map_err(explain)?;
         }
         Ok(())
+    }
+
+    /// Checks that an account exists, for queries that would find nothing otherwise.
+    ///
+    /// # Errors
+    /// It does not, or the store has failed.
+    pub async fn need_existing(&self, user: &BareJid) -> Result<(), Error> {
+        match self.node.storage.ask(GetAccount { user: user.clone() }).await? {
+            Some(_) => Ok(()),
+            None => Err(StorageError::UnknownUser { user: user.clone() }.into()),
+        }
     }
 
     /// Parses one of `xmpp.domains`.

@@ -57,7 +57,8 @@ async fn only_the_scope_all_changes_an_administrator_or_acts_as_one() {
     let others: Vec<_> = Scope::ALL.iter().copied().filter(|scope| *scope != Scope::All).collect();
     let acts_on_ann = |entry: &&Entry| {
         let example: Value = serde_json::from_str(entry.spec.example).unwrap();
-        entry.spec.method != Method::Get && [&example["user"], &example["from"]].contains(&&"ann@example.org".into())
+        entry.spec.method != Method::Get
+            && [&example["user"], &example["from"]].contains(&&"ann@example.org".into())
     };
     let mut tested = 0;
     for entry in entries().filter(acts_on_ann) {

@@ -9,6 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use althing_proto::sasl::Secret;
 use althing_proto::time::Timestamp;
 
+use super::Error;
+
 /// Gives a type a schema that stands in place of a reference.
 macro_rules! inline_schema {
     ($type:ident, $schema:tt) => {
@@ -44,6 +46,15 @@ impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let time = Timestamp::from_xep0082(&String::deserialize(deserializer)?);
         time.map(Time).ok_or_else(|| D::Error::custom("expected a time such as 2030-01-31T12:00:00Z"))
+    }
+}
+
+/// Refuses a text that clients could not get as it is (XML 1.0 §2.2).
+pub(crate) fn check_text(text: &str) -> Result<(), Error> {
+    let is_forbidden = |c: &char| *c < ' ' && !"\t\n\r".contains(*c) || matches!(c, '\u{fffe}' | '\u{ffff}');
+    match text.chars().find(is_forbidden) {
+        Some(c) => Err(Error::invalid(format!("XML cannot carry the character U+{:04X}", u32::from(c)))),
+        None => Ok(()),
     }
 }
 

@@ -127,6 +127,11 @@ fn prepare_node(
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     let mut table = configuration(args, index, &name, certificates)?;
     table.extend(cluster_section(members, index)?);
+    // An overlay that moves this port does so because another server runs, which may have the port of the API too.
+    if overlay.get("listen").and_then(|listen| listen.get("http")).is_none() {
+        let api = section(vec![("api", vec![address(index, 5285)?].into())]);
+        merge_overlay(&mut table, &Table::from_iter([("listen".to_owned(), api)]));
+    }
     merge_overlay(&mut table, overlay);
     let from = args.overlay.as_ref().map(|file| format!(" with {} laid over it", file.display()));
     let head = format!("# Written by `althing dev`{} at each start.\n\n", from.unwrap_or_default());
@@ -155,7 +160,6 @@ fn configuration(
                 ("c2s", Value::Array(vec![address(5222)?])),
                 ("c2s_tls", Value::Array(vec![address(5223)?])),
                 ("http", address(5280)?),
-                ("api", Value::Array(vec![address(5285)?])),
                 ("web_tls", Value::Array(vec![address(5281)?])),
                 ("web", Value::Array(if args.plaintext { vec![address(5282)?] } else { Vec::new() })),
             ]),

@@ -96,7 +96,8 @@ pub(super) fn dev(args: &DevArgs) -> anyhow::Result<ExitCode> {
 fn check_ports(node: &NodeFiles) -> anyhow::Result<()> {
     let (listen, cluster) = (&node.config.listen, &node.config.cluster);
     let links = cluster.enabled.then_some(&cluster.listen);
-    let web = listen.web.iter().chain(&listen.web_tls).chain(&listen.api).chain(&node.config.components.listen);
+    let web =
+        listen.web.iter().chain(&listen.web_tls).chain(&listen.api).chain(&node.config.components.listen);
     let federation = &node.config.federation;
     let servers = federation.listen.iter().chain(&federation.listen_tls).filter(|_| federation.enabled);
     let web = web.chain(servers);

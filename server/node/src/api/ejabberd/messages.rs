@@ -10,7 +10,7 @@ use super::arguments::{Arguments, address, word};
 use super::{Answer, Context, YES};
 use crate::operations::messages::{SendMessage, SendType};
 use crate::operations::rooms::ListRoomMembers;
-use crate::operations::values::Limit;
+use crate::operations::values::{Limit, check_text};
 use crate::operations::{Error, parse_address};
 
 /// The maximum number of receivers of one invitation.
@@ -79,6 +79,7 @@ pub(super) async fn send_direct_invitation(context: &Context, mut arguments: Arg
     invitation.set(name!("jid"), room);
     for (name, value) in [(name!("password"), password), (name!("reason"), reason)] {
         if !matches!(value.as_str(), "" | "none") {
+            check_text(&value)?;
             invitation.set(name, value);
         }
     }

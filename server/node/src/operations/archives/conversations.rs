@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_modules::inbox::conversations::{self, Selection};
 use althing_storage::{ConversationKind, MAX_PAGE_BYTES};
 
-use super::{ArchivedMessage, need_existing};
+use super::ArchivedMessage;
 use crate::operations::values::Limit;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
@@ -78,7 +78,7 @@ impl Operation for ListConversations {
             is_unread_only: self.unread_only,
             has_totals: false,
         };
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         let found =
             conversations::list(call.node, &user, &selection, |host| call.caller.has_domain(host)).await?;
         let (next, truncated) = (found.next().map(|position| position.to_string()), !found.is_complete);

@@ -16,7 +16,7 @@ use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::Element;
-use althing_storage::{ArchiveQuery, ConversationMessage, GetAccount, UnknownStanzaId};
+use althing_storage::{ArchiveQuery, ConversationMessage, UnknownStanzaId};
 
 use super::values::{Limit, Page, Time};
 use super::{Call, Entry, Error, parse_address};
@@ -129,9 +129,4 @@ fn page_of(
 
 fn unknown_cursor(_: UnknownStanzaId) -> Error {
     Error::not_found("the archive has no message with the id in \"after\"; if it has expired, ask by time")
-}
-
-async fn need_existing(call: &Call<'_>, user: &BareJid) -> Result<(), Error> {
-    let account = call.node.storage.ask(GetAccount { user: user.clone() }).await?;
-    account.map(drop).ok_or_else(|| Error::not_found(format!("there is no account {user}")))
 }

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use althing_storage::ReadArchive;
 
-use super::{ArchivedMessage, Filter, MessageOrder, need_existing, page_of, unknown_cursor};
+use super::{ArchivedMessage, Filter, MessageOrder, page_of, unknown_cursor};
 use crate::operations::values::{Limit, Page, Time};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
@@ -50,7 +50,7 @@ impl Operation for ListUserMessages {
         let ListUserMessages { user, with, start, end, order, after, limit } = self;
         let user = call.account(&user)?;
         let query = Filter { with, start, end, order, after, limit }.into_query()?;
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         let page = call.node.storage.ask(ReadArchive { user, query }).await?.map_err(unknown_cursor)?;
         Ok(page_of(page.messages, order, page.complete, page.looked))
     }

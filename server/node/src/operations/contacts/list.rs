@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use althing_proto::roster::RosterItem;
 use althing_storage::ListRosterItems;
 
-use super::{ContactSubscription, need_existing, parse_contact};
+use super::{ContactSubscription, parse_contact};
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
@@ -71,7 +71,7 @@ impl Operation for ListContacts {
     async fn run(self, call: &Call<'_>) -> Result<Page<Contact>, Error> {
         let user = call.account(&self.user)?;
         let after = self.after.as_deref().map(parse_contact).transpose()?;
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         let limit = u16::try_from(self.limit.0 + 1).unwrap_or(u16::MAX);
         let mut items = call.node.storage.ask(ListRosterItems { owner: user, after, limit }).await?;
         let has_more = items.len() > self.limit.0;

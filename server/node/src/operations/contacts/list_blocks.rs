@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use althing_storage::{LoadPrivacy, WhichList};
 
-use super::need_existing;
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
@@ -46,7 +45,7 @@ impl Operation for ListBlocks {
 
     async fn run(self, call: &Call<'_>) -> Result<Page<BlockedAddress>, Error> {
         let user = call.account(&self.user)?;
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         let lists = call.node.storage.ask(LoadPrivacy { owner: user, which: WhichList::Default }).await?;
         let list = lists.list.unwrap_or_default();
         let is_later = |address: &&str| self.after.as_deref().is_none_or(|after| *address > after);

@@ -16,7 +16,7 @@ use althing_modules::roster::contacts::{ContactError, Sides};
 use althing_proto::jid::BareJid;
 use althing_proto::privacy::PrivacyChange;
 use althing_proto::roster::{RosterError, Subscription};
-use althing_storage::{ChangePrivacy, GetAccount, StorageError};
+use althing_storage::ChangePrivacy;
 
 use super::{Call, Entry, Error, ErrorKind, parse_address};
 
@@ -125,21 +125,4 @@ async fn change_blocks(call: &Call<'_>, user: &BareJid, change: PrivacyChange) -
     let _ = node.routes.barrier().await;
     account_events::notify_and_wait(node, user, &UserEvent::Privacy(changed.into())).await;
     Ok(true)
-}
-
-/// Fails if the account does not exist, for which queries would find nothing.
-pub(super) async fn need_existing(call: &Call<'_>, user: &BareJid) -> Result<(), Error> {
-    match call.node.storage.ask(GetAccount { user: user.clone() }).await? {
-        Some(_) => Ok(()),
-        None => Err(StorageError::UnknownUser { user: user.clone() }.into()),
-    }
-}
-
-/// Refuses a text that clients could not get as it is (XML 1.0 §2.2).
-pub(super) fn check_text(text: &str) -> Result<(), Error> {
-    let is_forbidden = |c: &char| *c < ' ' && !"\t\n\r".contains(*c) || matches!(c, '\u{fffe}' | '\u{ffff}');
-    match text.chars().find(is_forbidden) {
-        Some(c) => Err(Error::invalid(format!("XML cannot carry the character U+{:04X}", u32::from(c)))),
-        None => Ok(()),
-    }
 }

@@ -7,8 +7,8 @@ use althing_modules::roster::contacts;
 use althing_proto::roster::Subscription;
 use althing_storage::ContactFields;
 
-use super::{ContactSubscription, check_text, is_local, parse_contact, sides};
-use crate::operations::values::Changed;
+use super::{ContactSubscription, is_local, parse_contact, sides};
+use crate::operations::values::{Changed, check_text};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Add or change a contact

@@ -13,7 +13,7 @@ use althing_proto::xml::{Element, name};
 use althing_storage::MAX_MESSAGE_BYTES;
 
 use super::{ERRORS, Parties, SentMessage, new_id, send_key, submit};
-use crate::operations::contacts::check_text;
+use crate::operations::values::check_text;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// XEP-0335.

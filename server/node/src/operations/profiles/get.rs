@@ -7,7 +7,6 @@ use althing_modules::pubsub::profile::PublishedProfile;
 use althing_modules::vcard;
 
 use super::fields::{self, Field};
-use crate::operations::contacts::need_existing;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// The profile of a user. Fields without a value are null.
@@ -60,7 +59,7 @@ impl Operation for GetProfile {
 
     async fn run(self, call: &Call<'_>) -> Result<Profile, Error> {
         let user = call.account(&self.user)?;
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         let vcard = vcard::load(&call.node.storage, &user).await?;
         let published = PublishedProfile::of(call.node, &user).nickname().await?;
         let read = |field: Field| field.read(vcard.as_ref()?);

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use althing_modules::pubsub::profile::PublishedProfile;
 
-use crate::operations::contacts::need_existing;
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 
 /// The avatar of a user.
@@ -44,7 +43,7 @@ impl Operation for GetAvatar {
 
     async fn run(self, call: &Call<'_>) -> Result<Avatar, Error> {
         let user = call.account(&self.user)?;
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         let photo = PublishedProfile::of(call.node, &user).avatar().await?;
         let photo = photo.ok_or_else(|| Error::not_found(format!("{user} has no avatar")))?;
         Ok(Avatar { media_type: photo.kind().to_owned(), data: photo.to_base64(), hash: photo.hash() })

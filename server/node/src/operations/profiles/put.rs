@@ -9,8 +9,7 @@ use althing_proto::roster::MAX_TEXT_BYTES;
 use althing_proto::xml::Element;
 
 use super::fields;
-use crate::operations::contacts::{check_text, need_existing};
-use crate::operations::values::Changed;
+use crate::operations::values::{Changed, check_text};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
 /// Change the profile of a user
@@ -77,7 +76,7 @@ impl Operation for PutProfile {
         if self.nickname.as_ref().is_some_and(|nickname| nickname.len() > MAX_TEXT_BYTES) {
             return Err(Error::invalid(format!("a nickname has at most {MAX_TEXT_BYTES} bytes")));
         }
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         let write = |vcard: &mut Element| {
             for (field, text) in &texts {
                 field.write(vcard, text);

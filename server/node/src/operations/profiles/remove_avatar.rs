@@ -5,7 +5,6 @@ use serde::Deserialize;
 
 use althing_modules::pubsub::profile::PublishedProfile;
 
-use crate::operations::contacts::need_existing;
 use crate::operations::values::Changed;
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
 
@@ -34,7 +33,7 @@ impl Operation for RemoveAvatar {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;
-        need_existing(call, &user).await?;
+        call.need_existing(&user).await?;
         if !PublishedProfile::of(call.node, &user).set_avatar(None).await? {
             return Err(Error::not_found(format!("{user} has no avatar")));
         }

@@ -38,7 +38,7 @@ pub fn document() -> Value {
     let mut schemas = generator.take_definitions(true);
     schemas.insert("Problem".to_owned(), problem());
     let responses: Map<_, _> = titles(ErrorKind::ALL).into_iter().map(error_response).collect();
-    json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "Althing",
@@ -56,7 +56,25 @@ pub fn document() -> Value {
                 "key": { "type": "http", "scheme": "bearer", "description": "A key of `althing api-key create`." },
             },
         },
-    })
+    });
+    bound_integers(&mut document);
+    document
+}
+
+/// States the maximum of each integer, which its format only implies.
+fn bound_integers(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            let maximum = match fields.get("format").and_then(Value::as_str) {
+                Some("uint32") => u32::MAX.into(),
+                Some("uint" | "uint64") => u64::MAX,
+                _ => return fields.values_mut().for_each(bound_integers),
+            };
+            fields.entry("maximum").or_insert(maximum.into());
+        }
+        Value::Array(items) => items.iter_mut().for_each(bound_integers),
+        _ => {}
+    }
 }
 
 fn operation(entry: &Entry, subject: &str, generator: &mut SchemaGenerator) -> Value {

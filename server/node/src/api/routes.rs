@@ -13,6 +13,9 @@ use crate::operations::{Entry, Error, ErrorKind, Method, entries};
 const IDEMPOTENCY_FIELD: &str = "idempotency_key";
 pub(super) const IDEMPOTENCY_HEADER: &str = "Idempotency-Key";
 
+/// The field that takes any JSON, which is passed on as it is.
+const PAYLOAD_FIELD: &str = "json";
+
 /// Where a request has a field of the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
@@ -69,7 +72,7 @@ impl Route {
         let kind = kind.get(0).unwrap_or(kind);
         // What is neither stays a text, and the error then says what was expected.
         let typed = match kind.as_str() {
-            Some("integer") => text.parse::<i64>().ok().map(Value::from),
+            Some("integer") => text.parse::<u64>().ok().map(Value::from),
             Some("boolean") => text.parse::<bool>().ok().map(Value::from),
             _ => None,
         };
@@ -136,6 +139,22 @@ pub(super) fn body_fields(body: &[u8]) -> Result<Map<String, Value>, Error> {
     serde_json::from_slice(body).map_err(|error| malformed(format!("the body is no JSON object: {error}")))
 }
 
+/// JSON Schema counts `5.0` as an integer, and some languages write it so.
+fn make_integers(value: &mut Value) {
+    match value {
+        Value::Number(number) if number.is_f64() => {
+            // A whole number is shown without a fraction.
+            if let Some(whole) =
+                number.as_f64().and_then(|float| (float + 0.0).to_string().parse::<u64>().ok())
+            {
+                *number = whole.into();
+            }
+        }
+        Value::Object(fields) => fields.values_mut().for_each(make_integers),
+        _ => {}
+    }
+}
+
 impl Found {
     /// The input of the operation.
     pub(super) fn input(self, query: Option<&str>, headers: &HeaderMap, body: &[u8]) -> Result<Value, Error> {
@@ -145,7 +164,12 @@ impl Found {
             _ => Err(malformed(format!("the {part} of this operation has no field `{field}`"))),
         };
         let mut input = body_fields(body)?;
-        input.keys().try_for_each(|field| check(field, Place::Body, "body"))?;
+        for (field, value) in &mut input {
+            check(field, Place::Body, "body")?;
+            if field != PAYLOAD_FIELD {
+                make_integers(value);
+            }
+        }
         for (field, text) in query_pairs(query)? {
             check(&field, Place::Query, "query")?;
             if input.insert(field.clone(), route.value(&field, text)).is_some() {
@@ -195,6 +219,13 @@ mod tests {
         ] {
             assert_eq!(input(method, url, body).unwrap_err().kind, ErrorKind::Malformed, "{url} {body}");
         }
+    }
+
+    #[test]
+    fn a_whole_number_is_an_integer_except_in_a_payload() {
+        let body = r#"{"a": 5.0, "b": {"c": 1e3}, "d": 0.5, "json": 5.0}"#;
+        let expected = json!({ "a": 5, "b": { "c": 1000 }, "d": 0.5, "json": 5.0 });
+        assert_eq!(input("POST", "/v1/messages", body), Ok(expected));
     }
 
     #[test]

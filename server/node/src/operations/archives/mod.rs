@@ -11,7 +11,7 @@ use serde_json::Value;
 use althing_base::rules::own_xml;
 use althing_modules::archive::json_payload;
 use althing_modules::archived_id;
-use althing_proto::jid::{BareJid, Jid};
+use althing_proto::jid::Jid;
 use althing_proto::ns;
 use althing_proto::stanza::Stanza;
 use althing_proto::stanza_id::StanzaId;
@@ -19,7 +19,7 @@ use althing_proto::xml::Element;
 use althing_storage::{ArchiveQuery, ConversationMessage, UnknownStanzaId};
 
 use super::values::{Limit, Page, Time};
-use super::{Call, Entry, Error, parse_address};
+use super::{Entry, Error, parse_address};
 
 pub use conversations::{Conversation, ConversationPage, ListConversations};
 pub use room_messages::ListRoomMessages;

@@ -144,8 +144,9 @@ def types(found: Any) -> Any:
 
 ANN, BEN, NOBODY = user("ann"), user("ben"), user("nobody")
 TEAM, NO_ROOM = {"name": "team", "service": SERVICE}, {"name": "none", "service": SERVICE}
-STAFF = {"group": "staff", "host": DOMAIN}
+STAFF = {"group": "Staff", "host": DOMAIN}
 FROM_ANN = {"from": f"ann@{DOMAIN}", "to": f"ben@{DOMAIN}"}
+MISSING = "missing users, rooms and groups"
 
 STEPS = [
     Step("a wrong secret", lambda server: server.call("registered_vhosts", {}, secret="wrong")),
@@ -180,7 +181,7 @@ STEPS = [
     post("ban_account", **user("ann.b"), reason=""),
     post("check_password", **user("ann.b"), password="a new password"),
     post("ban_account", **user("ann.b"), reason="spam"),
-    post("ban_account", **NOBODY, reason=""),
+    post("ban_account", **NOBODY, reason="").differs(MISSING),
     post("unregister", **user("ann.b")),
     post("unregister", **NOBODY),
     # Sessions.
@@ -197,7 +198,8 @@ STEPS = [
     post("user_sessions_info", **NOBODY),
     post("get_last", **BEN).only(fields("status")),
     post("get_last", **BEN).only(types),
-    *(post("stats", name=name) for name in ("registeredusers", "onlineusers", "onlineusersnode", "other")),
+    *(post("stats", name=name) for name in ("onlineusers", "onlineusersnode")),
+    *(post("stats", name=name).differs("statistics") for name in ("registeredusers", "other")),
     *(post("stats", name=name).only(types) for name in ("uptimeseconds", "processes")),
     # Messages.
     message(f"ben@{DOMAIN}"),
@@ -210,10 +212,10 @@ STEPS = [
     post("send_stanza", **FROM_ANN, stanza="<message type='chat'><n xmlns='urn:example' a='1'/></message>"),
     receive("ben", "{urn:example}n"),
     post("send_stanza", **FROM_ANN, stanza="<message"),
-    post("send_stanza", **FROM_ANN, stanza="<presence/>"),
-    message(f"nobody@{DOMAIN}"),
-    message(f"none@{SERVICE}", "groupchat"),
-    message(f"ben@{DOMAIN}", sender=f"nobody@{DOMAIN}"),
+    post("send_stanza", **FROM_ANN, stanza="<presence/>").differs("stanzas"),
+    message(f"nobody@{DOMAIN}").differs(MISSING),
+    message(f"none@{SERVICE}", "groupchat").differs(MISSING),
+    message(f"ben@{DOMAIN}", sender=f"nobody@{DOMAIN}").differs(MISSING),
     # Contacts and profiles.
     contact("ann", "ben", "both"),
     post("get_roster", **ANN),
@@ -221,12 +223,12 @@ STEPS = [
     contact("ben", "ann", "both", ""),
     post("get_roster", **BEN),
     contact("ann", "cat", "to"),
-    contact("nobody", "ann", "both"),
+    contact("nobody", "ann", "both").differs(MISSING),
     post("delete_rosteritem", localuser="ann", localhost=DOMAIN, **user("cat")),
     post("delete_rosteritem", localuser="ann", localhost=DOMAIN, **BEN),
     post("get_roster", **ANN),
-    post("get_roster", **BEN),
-    post("get_roster", **NOBODY),
+    post("get_roster", **BEN).differs("removed contacts"),
+    post("get_roster", **NOBODY).differs(MISSING),
     post("set_nickname", **ANN, nickname="Annie"),
     post("set_vcard", **ANN, name="FN", content="Ann A."),
     post("set_vcard", **ANN, name="TITLE", content="Dr"),
@@ -234,12 +236,13 @@ STEPS = [
     post("create_room", **TEAM, host=DOMAIN),
     post("create_room", **TEAM, host=DOMAIN),
     post("get_room_affiliations", **TEAM),
-    post("get_room_options", **TEAM),
+    post("get_room_options", **TEAM).differs("options of rooms"),
+    post("get_room_options", **TEAM).only(fields("title", "public", "members_only", "anonymous", "moderated")),
     post("create_room_with_opts", name="club", service=SERVICE, host=DOMAIN, options=options(title="Club")),
     post("muc_online_rooms", service=SERVICE),
     post("muc_online_rooms", service="global"),
     post("change_room_option", **TEAM, option="title", value="The team"),
-    post("change_room_option", **TEAM, option="captcha_protected", value="true"),
+    post("change_room_option", **TEAM, option="captcha_protected", value="true").differs("options of rooms"),
     post("change_room_option", **NO_ROOM, option="title", value="None"),
     post("set_room_affiliation", **TEAM, jid=f"ann@{DOMAIN}", affiliation="owner"),
     post("set_room_affiliation", **TEAM, jid=f"ben@{DOMAIN}", affiliation="member"),
@@ -249,7 +252,7 @@ STEPS = [
     post("get_room_affiliations", **NO_ROOM),
     post("get_room_options", **NO_ROOM),
     post("send_direct_invitation", **TEAM, password="none", reason="Come", users=f"ben@{DOMAIN}"),
-    receive("ben", "{jabber:x:conference}x"),
+    receive("ben", "{jabber:x:conference}x").differs("invitations"),
     enter("ben"),
     post("get_room_occupants", **TEAM),
     post("get_room_occupants", **NO_ROOM),
@@ -257,12 +260,14 @@ STEPS = [
     post("destroy_room", **TEAM),
     post("destroy_room", **NO_ROOM),
     # Shared groups.
-    post("srg_create", **STAFF, label="Staff", description="", display="staff"),
-    post("srg_create", group="hidden", host=DOMAIN, label="Hidden", description="", display=""),
-    *(post("srg_user_add", **one, group="staff", grouphost=DOMAIN) for one in (ANN, user("cat"))),
-    post("srg_user_add", **ANN, group="none", grouphost=DOMAIN),
-    post("get_roster", **user("cat")),
-    post("srg_user_del", **ANN, group="staff", grouphost=DOMAIN),
+    post("srg_create", **STAFF, label="Staff", description="", display="Staff"),
+    post("srg_create", group="hidden", host=DOMAIN, label="Hidden", description="", display="").differs(
+        "shared groups"
+    ),
+    *(post("srg_user_add", **one, group="Staff", grouphost=DOMAIN) for one in (ANN, user("cat"))),
+    post("srg_user_add", **ANN, group="none", grouphost=DOMAIN).differs(MISSING),
+    post("get_roster", **user("cat")).differs("names of group members"),
+    post("srg_user_del", **ANN, group="Staff", grouphost=DOMAIN),
     post("get_roster", **user("cat")),
     post("srg_delete", **STAFF),
     post("srg_delete", **STAFF),

@@ -188,6 +188,7 @@ def test_sessions_show_their_presence_and_are_ended(nodes, api):
         ("node-2", "unavailable", None, True),
     ]
 
+    assert api.request("POST", "/v1/announcements", {"text": "&" * 200_000}).error == "invalid"
     assert api.post("/v1/announcements", {"user": account.jid, "text": "<b>\0"}) == {"sessions": 3, "unanswered": 0}
     assert [client.body() for client in (desk, phone, quiet)] == ["<b>\ufffd"] * 3
     assert api.delete(path(account, "/sessions"), resource="p/1", reason="a < \0")["sessions"] == 1

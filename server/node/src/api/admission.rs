@@ -22,7 +22,8 @@ use althing_storage::{ApiKey, GetApiKey, MAX_API_KEYS, NoteApiKeyUse};
 
 use crate::operations::keys::scopes_of;
 use crate::operations::keys::secret::Fingerprint;
-use crate::operations::{Caller, Error, ErrorKind, Role, Scope};
+use crate::operations::messages::SendMessage;
+use crate::operations::{Caller, Error, ErrorKind, Operation as _, Role, Spec};
 
 /// The permits of each key. See [`Cost`].
 const PERMITS: usize = 64;
@@ -47,8 +48,8 @@ pub(super) enum Cost {
 }
 
 impl Cost {
-    pub(super) fn of(scope: Scope) -> Self {
-        if scope == Scope::MessagesSend { Cost::Message } else { Cost::Other }
+    pub(super) fn of(spec: &Spec) -> Self {
+        if spec.name == SendMessage::SPEC.name { Cost::Message } else { Cost::Other }
     }
 }
 

@@ -80,7 +80,7 @@ async fn answer_operation(
     let (entry, (head, body)) = (found.route.entry, request.into_parts());
     let read = async {
         let key = admission::bearer(&head.headers)?;
-        let admitted = admission::admit(node, client, key, Cost::of(entry.spec.scope)).await?;
+        let admitted = admission::admit(node, client, key, Cost::of(&entry.spec)).await?;
         let input = found.input(head.uri.query(), &head.headers, &read_body(body).await?)?;
         Ok((admitted, input))
     };

@@ -37,10 +37,13 @@ fn envelope(kind: &str, mut from: String, to: String) -> Result<SendMessage, Err
     let kind = if kind.is_empty() { SendType::Normal } else { word("type", kind)? };
     // ejabberd needs the resource to find an occupant. The others in the room do not get it.
     if kind == SendType::Groupchat {
-        let sender = parse_address(&from)?.into_bare();
-        if sender != parse_address(&to)?.into_bare() {
-            from = sender.into_inner();
+        let sender = parse_address(&from)?;
+        if sender.resource().is_some() && sender.to_bare() == parse_address(&to)?.into_bare() {
+            return Err(Error::invalid(
+                "a room cannot write under a nickname: send from a user, or from the room",
+            ));
         }
+        from = sender.into_bare().into_inner();
     }
     Ok(SendMessage { from, to, kind: Some(kind), ..SendMessage::default() })
 }

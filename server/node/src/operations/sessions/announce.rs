@@ -41,8 +41,9 @@ impl Operation for Announce {
         if text.trim().is_empty() {
             return Err(Error::invalid("the announcement is empty"));
         }
-        // A longer message would end the streams of slow clients.
-        let (bytes, most) = (text.len(), call.node.config().limits.outbox_bytes / 4);
+        // A longer message would end the streams of slow clients. In XML, an escape has up to four more bytes.
+        let escapes = text.bytes().filter(|byte| b"&<>\r".contains(byte)).count();
+        let (bytes, most) = (text.len() + 4 * escapes, call.node.config().limits.outbox_bytes / 4);
         if bytes > most {
             return Err(Error::invalid(format!(
                 "the announcement has {bytes} bytes; at most {most} are sent"

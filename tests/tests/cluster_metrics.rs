@@ -88,5 +88,12 @@ async fn metrics_of_a_cluster_are_those_of_the_reference_and_move() {
     let alone = cluster.others(leader)[1];
     cluster.node_mut(leader).kill().unwrap();
     until(&cluster, alone, "althing_cluster_suspensions_total", 1.0).await;
-    assert_eq!(cluster.metric(alone, "althing_cluster_serving").await.unwrap(), 0.0);
+    // On a busy machine, the counter may show an earlier suspension.
+    let suspended = within("the last node stops serving", async {
+        while cluster.metric(alone, "althing_cluster_serving").await? != 0.0 {
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(())
+    });
+    suspended.await.unwrap();
 }

@@ -25,6 +25,8 @@ const MACROS: &[&str] = &[
     "warn_span!(",
     "error_span!(",
 ];
+/// The only value in a message, which is otherwise constant: the words after "by".
+const ROLE: &str = "call.caller.role";
 /// The suffixes that Prometheus adds to the name of a histogram.
 const SUFFIXES: &[&str] = &["_bucket", "_sum", "_count"];
 
@@ -35,7 +37,7 @@ pub fn log_fields(tree: &Tree, findings: &mut Vec<Finding>) {
     let (mut used_fields, mut used_stops) = (BTreeSet::new(), BTreeSet::new());
     for (path, text) in tree.rust().filter(|(path, _)| is_checked(path)) {
         for (line, argument) in arguments(text) {
-            let Some((field, value)) = field(argument) else { continue };
+            let Some((field, value)) = field(argument).filter(|_| argument != ROLE) else { continue };
             if !fields.contains(field) {
                 let what = format!("the log field `{field}` is not in {LOG_PAGE}");
                 findings.push(Finding::new(format!("{path}:{line}"), what));

@@ -69,7 +69,7 @@ impl FounderStore for OwnStore {
     }
 
     async fn purge_log(&self) -> Result<(), GroupError> {
-        self.group.purge_start().await.map_err(GroupError::Failed)
+        self.group.purge_start().await
     }
 }
 

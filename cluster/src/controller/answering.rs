@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::Controller;
 use super::request::{MemberReply, MemberRequest};
+use super::{Controller, ControllerError};
 use crate::lease::boot_time;
 use crate::members::quorum::{Quorum, all_leave, can_spare};
 use crate::members::seats;
@@ -30,7 +30,7 @@ impl Controller {
                 }
             }
         };
-        reply.await.unwrap_or_else(MemberReply::NoLeader)
+        reply.await.unwrap_or_else(|error| MemberReply::NoLeader(error.to_string()))
     }
 
     fn too_old(&self, state: &ClusterState) -> MemberReply {
@@ -41,7 +41,7 @@ impl Controller {
         MemberReply::TooOld(state.names(&older))
     }
 
-    async fn remove(&self, state: &ClusterState, node: NodeId) -> Result<MemberReply, String> {
+    async fn remove(&self, state: &ClusterState, node: NodeId) -> Result<MemberReply, ControllerError> {
         if !state.members.contains_key(&node) {
             return Ok(MemberReply::Done);
         }
@@ -78,7 +78,7 @@ impl Controller {
         }))
     }
 
-    async fn set_replicas(&self, state: &ClusterState, replicas: u8) -> Result<MemberReply, String> {
+    async fn set_replicas(&self, state: &ClusterState, replicas: u8) -> Result<MemberReply, ControllerError> {
         if !seats::REPLICAS.contains(&replicas) {
             return Ok(MemberReply::Refused(format!("a cluster has 3 or 5 replicas, not {replicas}")));
         }
@@ -112,7 +112,7 @@ impl Controller {
         mut state: ClusterState,
         node: NodeId,
         incarnation: Incarnation,
-    ) -> Result<MemberReply, String> {
+    ) -> Result<MemberReply, ControllerError> {
         // A node that is not up counts for no majority, so it needs no entry.
         let is_up = state.states.get(&node) == Some(&NodeState::Up(incarnation));
         let amend = |permitted| Amend::Leave(node, Leave { incarnation, permitted }).into();

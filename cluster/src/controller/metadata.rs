@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{CHECK_INTERVAL, Controller};
+use super::{CHECK_INTERVAL, Controller, ControllerError};
 use crate::lease::boot_time;
 use crate::link::hello::VERSION_MAX;
 use crate::members::absence::Absences;
@@ -48,7 +48,7 @@ impl Controller {
         &self,
         asked: &mut BTreeMap<NodeId, Duration>,
         (absences, gone): (&mut Absences, &mut BTreeMap<NodeId, Duration>),
-    ) -> Result<(), String> {
+    ) -> Result<(), ControllerError> {
         let (state, now) = (self.current_state().await?, boot_time());
         let (metadata, routes) = (state.metadata(), self.route_members.view());
         let version = self.versions(&state).map(|(_, version)| version).min().unwrap_or(VERSION_MAX);
@@ -107,22 +107,22 @@ impl Controller {
     }
 
     /// The members after all committed entries. An entry of an earlier leader may be a permission or a removal.
-    pub(super) async fn current_state(&self) -> Result<ClusterState, String> {
-        let commit = self.parts.routes.read_index().await?;
+    pub(super) async fn current_state(&self) -> Result<ClusterState, ControllerError> {
+        let commit = self.parts.routes.read_index().await.map_err(ControllerError::Routes)?;
         match tokio::time::timeout(WRITE_TIMEOUT, self.parts.table.wait_for(commit)).await {
             Ok(true) => Ok(self.state()),
-            _ => Err("the leader has not applied its log yet".to_owned()),
+            _ => Err(ControllerError::NotApplied),
         }
     }
 
-    pub(super) async fn mark_removed(&self, node: NodeId) -> Result<(), String> {
+    pub(super) async fn mark_removed(&self, node: NodeId) -> Result<(), ControllerError> {
         self.write(NodeDown { node, incarnation: LAST_INCARNATION }.into()).await
     }
 
     /// Writes an entry once, in this term. Repeated under another leader, the decision could be outdated.
-    pub(super) async fn write(&self, command: RouteCommand) -> Result<(), String> {
-        let batch = RouteBatch::new(vec![command]).map_err(|error| error.to_string())?;
+    pub(super) async fn write(&self, command: RouteCommand) -> Result<(), ControllerError> {
+        let batch = RouteBatch::new(vec![command])?;
         let written = tokio::time::timeout(WRITE_TIMEOUT, self.parts.routes.write_once(batch)).await;
-        written.map_err(|_| "no majority confirms the entry".to_owned())?
+        written.map_err(|_| ControllerError::NotConfirmed)?.map_err(ControllerError::Routes)
     }
 }

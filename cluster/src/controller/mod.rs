@@ -16,14 +16,15 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::lease::{Lease, boot_time};
-use crate::link::Links;
+use crate::link::{LinkError, Links};
 use crate::members::state::{ClusterState, LAST_INCARNATION};
 use crate::members::{Group, GroupName, quorum, seats};
 use crate::node_id::NodeId;
 use crate::raft::{
     AppliedRoutes, GroupHandle, RaftGroup, RouteGroup, RouteStateMachine, StoreGroup, StoreMachine,
 };
-use crate::routes::command::NodeDown;
+use crate::routes::command::{BatchError, NodeDown};
+use crate::wire::WireError;
 pub use request::{MemberReply, MemberRequest};
 
 /// Interval between two checks.
@@ -34,6 +35,27 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A replica that has lost its lease, as after a stall, is down for a moment and comes up again within this time.
 const RETURN_GRACE: Duration = Duration::from_secs(5);
+
+/// Why a controller cannot decide a request, or gets no answer from another one. Operators see the texts.
+#[derive(Debug, thiserror::Error)]
+enum ControllerError {
+    /// The group `routes` refuses a read or a write, and gives its reason as text.
+    #[error("{0}")]
+    Routes(String),
+    #[error("the leader has not applied its log yet")]
+    NotApplied,
+    #[error("no majority confirms the entry")]
+    NotConfirmed,
+    /// This node leads, and has not decided its own request in time.
+    #[error("it cannot write its log")]
+    NotDecided,
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Wire(#[from] WireError),
+}
 
 /// The limits that an operator sets for members. Those of the leader of `routes` apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

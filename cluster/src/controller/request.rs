@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::Controller;
+use super::{Controller, ControllerError};
 use crate::executor::{LaneService, TaskRefusal};
 use crate::link::frame::Lane;
 use crate::members::quorum::Quorum;
@@ -79,7 +79,7 @@ impl Controller {
 
         let reply = if leader == self.own() {
             let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.decide(leader, request)).await;
-            reply.map_err(|_| "it cannot write its log".to_owned())
+            reply.map_err(|_| ControllerError::NotDecided)
         } else if links.is_connected(leader) && links.spoken_by(leader) < METADATA_SINCE {
             Ok(MemberReply::TooOld(name.clone()))
         } else {
@@ -106,7 +106,9 @@ impl Controller {
         if node == self.own() {
             return self.own_lacks().await;
         }
-        self.ask(node, Question::Lacks, QUESTION_TIMEOUT).await.unwrap_or_else(Some)
+        self.ask(node, Question::Lacks, QUESTION_TIMEOUT)
+            .await
+            .unwrap_or_else(|error| Some(error.to_string()))
     }
 
     fn own_store_report(&self) -> Option<StoreReport> {
@@ -127,10 +129,10 @@ impl Controller {
         node: NodeId,
         question: Question,
         deadline: Duration,
-    ) -> Result<T, String> {
-        let question = wire::encode(&question).map_err(|error| error.to_string())?;
-        let answer = ask_member::<StoreGroup>(&self.parts.links, node, question.into(), deadline).await;
-        wire::decode(&answer.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+    ) -> Result<T, ControllerError> {
+        let question = wire::encode(&question)?;
+        let answer = ask_member::<StoreGroup>(&self.parts.links, node, question.into(), deadline).await?;
+        Ok(wire::decode(&answer)?)
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, mpsc, oneshot};
 
 use super::connection::{BEGIN_SNAPSHOT, COMMIT, Call, Connection, spawn};
-use super::error::Failure;
+use super::error::{DatabaseError, Failure};
 use super::layout::KeyRange;
 use super::schema::roll_back;
 use super::store::Shared;
@@ -29,7 +29,7 @@ const MIN_PAGE_ROWS: usize = 16;
 const MAX_PAGE_ROWS: usize = 4_096;
 
 /// The next chunk; `None` after the last.
-type Part = Result<Option<Bytes>, String>;
+type Part = Result<Option<Bytes>, DatabaseError>;
 
 struct Backup {
     parts: mpsc::Receiver<Part>,
@@ -48,7 +48,7 @@ impl RowReader for Backup {
         if self.is_complete {
             return Ok(None);
         }
-        let part = self.parts.recv().await.unwrap_or_else(|| Err("the backup has broken off".to_owned()));
+        let part = self.parts.recv().await.ok_or_else(|| io::Error::other("the backup has broken off"))?;
         self.is_complete = part == Ok(None);
         part.map_err(io::Error::other)
     }
@@ -74,7 +74,7 @@ pub(super) async fn begin(
                     .and_then(|()| connection.execute(COMMIT)),
             };
             let end = end.map(|()| None);
-            let _gone = chunks.blocking_send(end.map_err(|failure| failure.error.to_string()));
+            let _gone = chunks.blocking_send(end.map_err(|failure| failure.error));
         }
         Err(error) => drop(reply.send(Err(error))),
     };

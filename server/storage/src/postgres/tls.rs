@@ -1,5 +1,6 @@
 //! TLS to the database, with the checks that libpq makes for each `sslmode`.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,6 +11,38 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::error::DatabaseError;
 use crate::x509::{self, Authorities, SUPPORTED_KEYS, Verifier};
+
+/// Why TLS cannot be set up with the files that the options name.
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error("the system knows no certificate authority: set storage.ca")]
+    NoSystemAuthority,
+    #[error("{} has no certificate of an authority", .0.display())]
+    NoAuthority(PathBuf),
+    #[error("cannot read the certificate {}: {source}", .path.display())]
+    Certificate { path: PathBuf, source: FileError },
+    #[error("cannot use the key {}: {source}", .path.display())]
+    Key { path: PathBuf, source: FileError },
+    #[error(transparent)]
+    Rustls(#[from] rustls::Error),
+}
+
+/// What is wrong with the file of a certificate or a key.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error(transparent)]
+    Unreadable(io::Error),
+    #[error("it is not in PEM; convert it with `openssl x509`")]
+    NotPem,
+    #[error("it is neither PEM nor DER")]
+    NotPemOrDer,
+    #[error("it has a passphrase; write it without one, with `openssl pkey -in OLD -out NEW`")]
+    Encrypted,
+    #[error("{SUPPORTED_KEYS}")]
+    UnsupportedKey,
+    #[error("it is not that of the first certificate in {}", .0.display())]
+    Mismatch(PathBuf),
+}
 
 /// libpq's `sslmode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,16 +81,16 @@ pub(super) struct Handshake {
 impl Tls {
     /// Reads the files. Each connection does so, because certificates are renewed.
     pub(super) fn handshake(&self) -> Result<Handshake, DatabaseError> {
-        self.read().map_err(DatabaseError::Settings)
+        self.read().map_err(|error| DatabaseError::Settings(error.to_string()))
     }
 
-    fn read(&self) -> Result<Handshake, String> {
+    fn read(&self) -> Result<Handshake, SetupError> {
         let is_verified = matches!(self.mode, TlsMode::VerifyCa | TlsMode::VerifyFull);
         let authorities = is_verified.then(|| self.authorities().map(Arc::new)).transpose()?;
         let verifier = Verifier::new(authorities, self.mode == TlsMode::VerifyFull);
         let versions =
             if self.needs_tls13 { &[&rustls::version::TLS13][..] } else { rustls::DEFAULT_VERSIONS };
-        let builder = verifier.client(versions).map_err(|error| error.to_string())?;
+        let builder = verifier.client(versions)?;
         let mut config = match (&self.certificate, &self.key) {
             (Some(certificate), Some(key)) => builder
                 .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own_pair(certificate, key)?))),
@@ -68,53 +101,43 @@ impl Tls {
         Ok(Handshake { connector: MakeRustlsConnect::new(config), verifier })
     }
 
-    fn authorities(&self) -> Result<Authorities, String> {
+    fn authorities(&self) -> Result<Authorities, SetupError> {
         let Some(path) = &self.ca else {
             let known = Some(Authorities::of_system()).filter(|known| !known.roots().is_empty());
-            return known
-                .ok_or_else(|| "the system knows no certificate authority: set storage.ca".to_owned());
+            return known.ok_or(SetupError::NoSystemAuthority);
         };
         let mut authorities = Authorities::new(Vec::new());
         // The bundle of a system can have certificates that rustls cannot read.
         match certificates(path)?.into_iter().filter_map(|der| authorities.add(der).ok()).count() {
-            0 => Err(format!("{} has no certificate of an authority", path.display())),
+            0 => Err(SetupError::NoAuthority(path.clone())),
             _ => Ok(authorities),
         }
     }
 }
 
 /// The certificate with which the node logs in. rustls would refuse one of version 1, which only the server has to accept.
-fn own_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
-    let unusable = |why: &str| format!("cannot use the key {}: {why}", key.display());
-    let content = std::fs::read(key).map_err(|error| unusable(&error.to_string()))?;
+fn own_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, SetupError> {
+    let unusable = |source| SetupError::Key { path: key.to_owned(), source };
+    let content = std::fs::read(key).map_err(|error| unusable(FileError::Unreadable(error)))?;
     if content.windows(b"ENCRYPTED".len()).any(|word| word == b"ENCRYPTED") {
-        return Err(unusable(
-            "it has a passphrase; write it without one, with `openssl pkey -in OLD -out NEW`",
-        ));
+        return Err(unusable(FileError::Encrypted));
     }
     // As libpq. The texts of these errors could quote the key.
     let private = PrivateKeyDer::from_pem_slice(&content).or_else(|_| PrivateKeyDer::try_from(content));
-    let private = private.map_err(|_| unusable("it is neither PEM nor DER"))?;
-    let signing =
-        rustls::crypto::ring::sign::any_supported_type(&private).map_err(|_| unusable(SUPPORTED_KEYS))?;
+    let private = private.map_err(|_| unusable(FileError::NotPemOrDer))?;
+    let signing = rustls::crypto::ring::sign::any_supported_type(&private)
+        .map_err(|_| unusable(FileError::UnsupportedKey))?;
     let chain = certificates(certificate)?;
     if chain.first().and_then(|leaf| x509::public_key(leaf).ok()) != signing.public_key() {
-        return Err(unusable(&format!(
-            "it is not that of the first certificate in {}",
-            certificate.display()
-        )));
+        return Err(unusable(FileError::Mismatch(certificate.to_owned())));
     }
     Ok(CertifiedKey::new(chain, signing))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let unreadable = |why: &str| format!("cannot read the certificate {}: {why}", path.display());
-    let content = std::fs::read(path).map_err(|error| unreadable(&error.to_string()))?;
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SetupError> {
+    let unreadable = |source| SetupError::Certificate { path: path.to_owned(), source };
+    let content = std::fs::read(path).map_err(|error| unreadable(FileError::Unreadable(error)))?;
     // The text of the error would quote a line, and the file may have the key too.
     let found = CertificateDer::pem_slice_iter(&content).collect::<Result<Vec<_>, _>>().unwrap_or_default();
-    if found.is_empty() {
-        Err(unreadable("it is not in PEM; convert it with `openssl x509`"))
-    } else {
-        Ok(found)
-    }
+    if found.is_empty() { Err(unreadable(FileError::NotPem)) } else { Ok(found) }
 }

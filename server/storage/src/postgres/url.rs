@@ -23,6 +23,48 @@ const DEFAULT_HOST: &str = "/var/run/postgresql";
 
 type Pairs = BTreeMap<String, String>;
 
+/// Why a connection string cannot be used. The texts follow `storage.url: `.
+#[derive(Debug, thiserror::Error)]
+enum UrlError {
+    #[error("write it as postgresql://USER@HOST/DATABASE, or as `host=HOST user=USER dbname=DATABASE`")]
+    UnknownSyntax,
+    #[error("it is not a valid URL; encode @, /, ? and % in a password as %40, %2F, %3F and %25")]
+    InvalidUrl,
+    #[error("the name of an option is not valid")]
+    OptionName,
+    #[error("{0} contains a URL or a password: write the URL alone, and no empty value")]
+    SecretInValue(&'static str),
+    #[error("it has a password, and storage.password_file is set too: remove one")]
+    TwoPasswords,
+    #[error("target_session_attrs must be read-write: all requests go to the primary")]
+    NotPrimary,
+    #[error("the option {key} is not supported{advice}")]
+    Unsupported { key: String, advice: &'static str },
+    #[error("the lists of hosts, addresses and ports differ in length")]
+    UnequalLists,
+    #[error("abstract Unix sockets are not supported: name the directory of the socket")]
+    AbstractSocket,
+    #[error("hostaddr is not an IP address")]
+    HostAddress,
+    #[error("a port is not a number")]
+    Port,
+    #[error("it has sslrootcert, and storage.ca is set too: remove one")]
+    TwoRoots,
+    #[error("this sslmode needs a file in storage.ca; for the system's authorities use verify-full")]
+    MissingRoot,
+    #[error("this sslmode does not use the root certificate: set sslmode=verify-full")]
+    UnusedRoot,
+    #[error("sslmode must be disable, prefer, require, verify-ca or verify-full")]
+    TlsMode,
+    #[error("ssl_min_protocol_version must be TLSv1.2 or TLSv1.3")]
+    TlsVersion,
+    #[error("sslcert and sslkey belong together")]
+    IncompletePair,
+    /// tokio-postgres refuses an option. Only the source of its error names the option.
+    #[error("{}", .error.source().unwrap_or(.error))]
+    Refused { error: tokio_postgres::Error },
+}
+
 /// A server of the URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Host {
@@ -68,39 +110,34 @@ impl Target {
         Self::read(options).map_err(|why| DatabaseError::Settings(format!("storage.url: {why}")))
     }
 
-    fn read(options: &PostgresOptions) -> Result<Self, String> {
+    fn read(options: &PostgresOptions) -> Result<Self, UrlError> {
         let text = options.url.trim();
         let mut pairs = match text.split_once("://") {
             Some(("postgres" | "postgresql", rest)) => pairs_of_url(rest)?,
-            _ => pairs_of_text(text).filter(|pairs| !pairs.is_empty()).ok_or(
-                "write it as postgresql://USER@HOST/DATABASE, or as `host=HOST user=USER dbname=DATABASE`",
-            )?,
+            _ => pairs_of_text(text).filter(|pairs| !pairs.is_empty()).ok_or(UrlError::UnknownSyntax)?,
         };
         pairs.retain(|_, value| !value.is_empty());
         if !pairs.keys().all(|key| key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')) {
-            return Err("the name of an option is not valid".to_owned());
+            return Err(UrlError::OptionName);
         }
         // These values are logged. psql takes a URL as the name of a database, and `dbname= password=…` is one value.
         for key in ["dbname", "user", "host"] {
             if pairs.get(key).is_some_and(|value| value.contains("://") || value.contains("password=")) {
-                return Err(format!(
-                    "{key} contains a URL or a password: write the URL alone, and no empty value"
-                ));
+                return Err(UrlError::SecretInValue(key));
             }
         }
         if pairs.contains_key("password") && options.password_file.is_some() {
-            return Err("it has a password, and storage.password_file is set too: remove one".to_owned());
+            return Err(UrlError::TwoPasswords);
         }
         let wanted = pairs.remove("target_session_attrs");
         if !matches!(wanted.as_deref(), None | Some("any" | "read-write" | "primary")) {
-            return Err("target_session_attrs must be read-write: all requests go to the primary".to_owned());
+            return Err(UrlError::NotPrimary);
         }
         translate(&mut pairs)?;
         let (hosts, tls) = (take_hosts(&mut pairs)?, take_tls(&mut pairs, options.ca.clone())?);
         let quoted = |value: &str| value.replace('\\', "\\\\").replace('\'', "\\'");
         let rest: Vec<_> = pairs.iter().map(|(key, value)| format!("{key}='{}'", quoted(value))).collect();
-        let config = rest.join(" ").parse::<Config>();
-        let config = config.map_err(|error| error.source().map_or(error.to_string(), ToString::to_string))?;
+        let config = rest.join(" ").parse::<Config>().map_err(|error| UrlError::Refused { error })?;
         Ok(Target { hosts, config, tls, password_file: options.password_file.clone() })
     }
 }
@@ -114,26 +151,29 @@ impl fmt::Display for Target {
 }
 
 /// Reads `user:password@host:port,host:port/database?key=value&key=value`.
-fn pairs_of_url(url: &str) -> Result<Pairs, String> {
-    let invalid =
-        || "it is not a valid URL; encode @, /, ? and % in a password as %40, %2F, %3F and %25".to_owned();
-    let decoded =
-        |text: &str| percent_decode_str(text).decode_utf8().map(String::from).map_err(|_| invalid());
+fn pairs_of_url(url: &str) -> Result<Pairs, UrlError> {
+    let decoded = |text: &str| {
+        percent_decode_str(text).decode_utf8().map(String::from).map_err(|_| UrlError::InvalidUrl)
+    };
     let (url, query) = url.split_once('?').unwrap_or((url, ""));
     let (authority, database) = url.split_once('/').unwrap_or((url, ""));
     if database.contains('@') {
-        return Err(invalid());
+        return Err(UrlError::InvalidUrl);
     }
     let (login, servers) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let (mut hosts, mut ports) = (Vec::new(), Vec::new());
     for server in servers.split(',') {
         let (host, port) = match server.strip_prefix('[') {
-            Some(rest) => rest.split_once(']').ok_or_else(invalid)?,
+            Some(rest) => rest.split_once(']').ok_or(UrlError::InvalidUrl)?,
             None => server.split_at(server.find(':').unwrap_or(server.len())),
         };
         hosts.push(host);
-        ports.push(if port.is_empty() { port } else { port.strip_prefix(':').ok_or_else(invalid)? });
+        ports.push(if port.is_empty() {
+            port
+        } else {
+            port.strip_prefix(':').ok_or(UrlError::InvalidUrl)?
+        });
     }
     let (hosts, ports) = (hosts.join(","), ports.join(","));
     let mut pairs = Pairs::new();
@@ -147,7 +187,7 @@ fn pairs_of_url(url: &str) -> Result<Pairs, String> {
         pairs.insert(key.to_owned(), decoded(value)?);
     }
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (key, value) = pair.split_once('=').ok_or_else(invalid)?;
+        let (key, value) = pair.split_once('=').ok_or(UrlError::InvalidUrl)?;
         pairs.insert(decoded(key)?, decoded(value)?);
     }
     Ok(pairs)
@@ -178,9 +218,9 @@ fn pairs_of_text(mut text: &str) -> Option<Pairs> {
 }
 
 /// Handles the options of libpq that tokio-postgres does not know. One that would make a connection safer is never ignored.
-fn translate(pairs: &mut Pairs) -> Result<(), String> {
+fn translate(pairs: &mut Pairs) -> Result<(), UrlError> {
     for (key, value) in std::mem::take(pairs) {
-        let refused = |advice: &str| Err(format!("the option {key} is not supported{advice}"));
+        let refused = |advice| Err(UrlError::Unsupported { key: key.clone(), advice });
         match (key.as_str(), value.as_str()) {
             // These are the defaults, or have no effect: the node sends no text, and never uses GSSAPI.
             ("client_encoding" | "sslcompression" | "krbsrvname" | "gsslib" | "gssdelegation", _)
@@ -221,7 +261,7 @@ fn translate(pairs: &mut Pairs) -> Result<(), String> {
     Ok(())
 }
 
-fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, String> {
+fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, UrlError> {
     let mut list = |key: &str| -> Vec<String> {
         pairs.remove(key).map_or_else(Vec::new, |list| list.split(',').map(str::to_owned).collect())
     };
@@ -230,33 +270,28 @@ fn take_hosts(pairs: &mut Pairs) -> Result<Vec<Host>, String> {
     if [&names, &addresses].iter().any(|list| !list.is_empty() && list.len() != count)
         || (ports.len() > 1 && ports.len() != count)
     {
-        return Err("the lists of hosts, addresses and ports differ in length".to_owned());
+        return Err(UrlError::UnequalLists);
     }
-    let host = |index: usize| -> Result<Host, String> {
+    let host = |index: usize| -> Result<Host, UrlError> {
         let [name, address, port] =
             [names.get(index), addresses.get(index), ports.get(index).or(ports.first())]
                 .map(|text| text.map(String::as_str).filter(|text| !text.is_empty()));
         if name.is_some_and(|name| name.starts_with('@')) {
-            return Err(
-                "abstract Unix sockets are not supported: name the directory of the socket".to_owned()
-            );
+            return Err(UrlError::AbstractSocket);
         }
         Ok(Host {
             name: name.or(address).unwrap_or(DEFAULT_HOST).to_owned(),
-            address: address
-                .map(str::parse::<IpAddr>)
-                .transpose()
-                .map_err(|_| "hostaddr is not an IP address")?,
-            port: port.map_or(Ok(DEFAULT_PORT), str::parse::<u16>).map_err(|_| "a port is not a number")?,
+            address: address.map(str::parse::<IpAddr>).transpose().map_err(|_| UrlError::HostAddress)?,
+            port: port.map_or(Ok(DEFAULT_PORT), str::parse::<u16>).map_err(|_| UrlError::Port)?,
         })
     };
     (0..count).map(host).collect()
 }
 
-fn take_tls(pairs: &mut Pairs, ca: Option<PathBuf>) -> Result<Tls, String> {
+fn take_tls(pairs: &mut Pairs, ca: Option<PathBuf>) -> Result<Tls, UrlError> {
     let root = pairs.remove("sslrootcert");
     if root.is_some() && ca.is_some() {
-        return Err("it has sslrootcert, and storage.ca is set too: remove one".to_owned());
+        return Err(UrlError::TwoRoots);
     }
     let has_roots = root.is_some() || ca.is_some();
     let ca = ca.or(root.filter(|root| root != "system").map(PathBuf::from));
@@ -267,28 +302,19 @@ fn take_tls(pairs: &mut Pairs, ca: Option<PathBuf>) -> Result<Tls, String> {
         (Some("require"), false) => TlsMode::Require,
         // As in libpq, `require` with a root certificate verifies the chain.
         (Some("require" | "verify-ca"), _) if ca.is_some() => TlsMode::VerifyCa,
-        (Some("require" | "verify-ca"), _) => {
-            return Err(
-                "this sslmode needs a file in storage.ca; for the system's authorities use verify-full"
-                    .to_owned(),
-            );
-        }
-        (Some("disable" | "prefer" | "allow"), true) => {
-            return Err("this sslmode does not use the root certificate: set sslmode=verify-full".to_owned());
-        }
-        (Some(_), _) => {
-            return Err("sslmode must be disable, prefer, require, verify-ca or verify-full".to_owned());
-        }
+        (Some("require" | "verify-ca"), _) => return Err(UrlError::MissingRoot),
+        (Some("disable" | "prefer" | "allow"), true) => return Err(UrlError::UnusedRoot),
+        (Some(_), _) => return Err(UrlError::TlsMode),
     };
     let needs_tls13 =
         match pairs.remove("ssl_min_protocol_version").map(|name| name.to_lowercase()).as_deref() {
             None | Some("tlsv1" | "tlsv1.1" | "tlsv1.2") => false,
             Some("tlsv1.3") => true,
-            Some(_) => return Err("ssl_min_protocol_version must be TLSv1.2 or TLSv1.3".to_owned()),
+            Some(_) => return Err(UrlError::TlsVersion),
         };
     let [certificate, key] = ["sslcert", "sslkey"].map(|name| pairs.remove(name).map(PathBuf::from));
     if certificate.is_some() != key.is_some() {
-        return Err("sslcert and sslkey belong together".to_owned());
+        return Err(UrlError::IncompletePair);
     }
     Ok(Tls { mode, needs_tls13, ca, certificate, key })
 }

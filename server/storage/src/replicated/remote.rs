@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use althing_cluster::node_id::NodeId;
+use althing_cluster::wire::WireError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -33,6 +34,17 @@ pub trait RemoteStore: Send + Sync {
     /// # Errors
     /// The reason why there is no answer, as text.
     async fn read(&self, node: NodeId, query: Bytes) -> Result<Bytes, String>;
+}
+
+/// Why a replica has not answered a query.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error("node {0} did not answer in time")]
+    Timeout(NodeId),
+    #[error("node {node}: {why}")]
+    Refused { node: NodeId, why: String },
+    #[error("the answer of node {node} cannot be read: {source}")]
+    Unreadable { node: NodeId, source: WireError },
 }
 
 /// The state of the reads at other nodes.
@@ -92,23 +104,25 @@ impl Replicated {
             match timeout(self.deadlines.lag, asked.next()).await {
                 Ok(Some(Ok(answer))) => return Ok(answer),
                 // A refusal is only a text. All replicas would give this one.
-                Ok(Some(Err(refusal))) if refusal.contains(&StorageError::Restoring.to_string()) => {
+                Ok(Some(Err(ReadError::Refused { why, .. })))
+                    if why.contains(&StorageError::Restoring.to_string()) =>
+                {
                     return Err(StorageError::Restoring);
                 }
-                Ok(Some(Err(refusal))) => why = refusal,
+                Ok(Some(Err(error))) => why = error.to_string(),
                 Ok(None) => return Err(StorageError::Unavailable { why }),
                 Err(_) => newest.into_iter().for_each(|node| remote.slow.lock().insert(node, Instant::now())),
             }
         }
     }
 
-    async fn read_from(&self, node: NodeId, query: Bytes, deadline: Instant) -> Result<Answer, String> {
+    async fn read_from(&self, node: NodeId, query: Bytes, deadline: Instant) -> Result<Answer, ReadError> {
         let deadline = deadline.min(Instant::now() + self.deadlines.read);
         let answer = timeout_at(deadline, self.remote.store.read(node, query)).await;
-        let answer = answer.map_err(|_| format!("node {node} did not answer in time"))?;
-        let answer = answer.map_err(|error| format!("node {node}: {error}"))?;
+        let answer = answer.map_err(|_| ReadError::Timeout(node))?;
+        let answer = answer.map_err(|why| ReadError::Refused { node, why })?;
         self.remote.slow.lock().remove(node);
-        Answer::decode(&answer).map_err(|error| format!("the answer of node {node} cannot be read: {error}"))
+        Answer::decode(&answer).map_err(|source| ReadError::Unreadable { node, source })
     }
 }
 

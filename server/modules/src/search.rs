@@ -17,7 +17,7 @@ use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
 use althing_engine::core::module::Apply;
 use althing_engine::core::pipeline::{At, Interest, Outcome, Packet, View};
-use althing_proto::form::{Field, Form, FormKind};
+use althing_proto::form::{Field, Form, FormError, FormKind};
 use althing_proto::jid::{BareJid, Jid, NodePart, escaping};
 use althing_proto::stanza::{IqType, Kind, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
@@ -101,7 +101,12 @@ impl Module for Search {
         }
         let wanted = match SearchRequest::read(query) {
             Ok(wanted) => wanted,
-            Err(text) => return Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text)),
+            Err(error) => {
+                return Outcome::refuse(
+                    packet,
+                    StanzaError::new(StanzaCondition::BadRequest, error.to_string()),
+                );
+            }
         };
         if !view.node.state::<Searches>().admit(view.node, from) {
             let text = "too many searches: wait";
@@ -152,6 +157,19 @@ struct SearchRequest {
     form: bool,
 }
 
+/// Why a search is a bad request. The user sees the text.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error(transparent)]
+    Form(#[from] FormError),
+    #[error("a form is submitted")]
+    NotSubmitted,
+    #[error("{field}: an asterisk alone finds nobody")]
+    OnlyAsterisk { field: &'static str },
+    #[error("nothing is searched for")]
+    Empty,
+}
+
 /// What a field of a user has to contain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Condition {
@@ -164,10 +182,10 @@ struct Condition {
 }
 
 impl SearchRequest {
-    fn read(query: &Element) -> Result<SearchRequest, String> {
-        let form = Form::find(query).map_err(|error| error.to_string())?;
+    fn read(query: &Element) -> Result<SearchRequest, RequestError> {
+        let form = Form::find(query)?;
         if form.as_ref().is_some_and(|form| form.kind != FormKind::Submit) {
-            return Err("a form is submitted".to_owned());
+            return Err(RequestError::NotSubmitted);
         }
         let value = |name: &str| match &form {
             Some(form) => form.value(name).map(str::to_owned),
@@ -184,11 +202,11 @@ impl SearchRequest {
             if !text.is_empty() {
                 conditions.push(Condition { field: *number, text, is_prefix });
             } else if is_prefix {
-                return Err(format!("{name}: an asterisk alone finds nobody"));
+                return Err(RequestError::OnlyAsterisk { field: name });
             }
         }
         if conditions.is_empty() {
-            return Err("nothing is searched for".to_owned());
+            return Err(RequestError::Empty);
         }
         Ok(SearchRequest { conditions, form: form.is_some() })
     }
@@ -330,7 +348,7 @@ mod tests {
         Condition { field, text: text.to_owned(), is_prefix }
     }
 
-    fn wanted(xml: &str) -> Result<Vec<Condition>, String> {
+    fn wanted(xml: &str) -> Result<Vec<Condition>, RequestError> {
         let query = format!("<query xmlns='jabber:iq:search'>{xml}</query>").parse().unwrap();
         SearchRequest::read(&query).map(|wanted| wanted.conditions)
     }

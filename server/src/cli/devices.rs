@@ -43,8 +43,8 @@ pub(super) struct RevokeArgs {
     format: Format,
 }
 
-fn device_id(text: &str) -> Result<DeviceId, &'static str> {
-    DeviceId::parse(text).ok_or("an id has 16 hexadecimal digits; `althing user devices` shows it")
+fn device_id(text: &str) -> anyhow::Result<DeviceId> {
+    DeviceId::parse(text).context("an id has 16 hexadecimal digits; `althing user devices` shows it")
 }
 
 /// The output of `user revoke --json`.

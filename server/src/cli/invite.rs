@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
@@ -205,9 +205,9 @@ fn minute(time: &str) -> String {
     time.get(.."2000-01-01T00:00".len()).unwrap_or(time).replace('T', " ")
 }
 
-pub(super) fn parse_seconds(text: &str) -> Result<u64, &'static str> {
+pub(super) fn parse_seconds(text: &str) -> anyhow::Result<u64> {
     let in_unit =
         |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
     let units = [('s', 1), ('m', 60), ('h', 60 * 60), ('d', 24 * 60 * 60)];
-    units.into_iter().find_map(in_unit).ok_or("write a number with s, m, h or d, such as 12h")
+    units.into_iter().find_map(in_unit).context("write a number with s, m, h or d, such as 12h")
 }

@@ -1,6 +1,6 @@
 //! `althing room`: lists, inspects and changes the chat rooms of all nodes.
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -132,27 +132,27 @@ impl OptionArgs {
     }
 }
 
-fn parse_address(text: &str) -> Result<BareJid, String> {
-    let address = jid::parse(text).map_err(|error| format!("it is not an address: {error}"))?;
+fn parse_address(text: &str) -> anyhow::Result<BareJid> {
+    let address = jid::parse(text).map_err(|error| anyhow!("it is not an address: {error}"))?;
     match address.resource() {
-        Some(_) => Err(format!("it has a resource: use {}", address.to_bare())),
+        Some(_) => bail!("it has a resource: use {}", address.to_bare()),
         None => Ok(address.into_bare()),
     }
 }
 
-fn parse_affiliation(text: &str) -> Result<Affiliation, &'static str> {
-    Affiliation::from_name(text).ok_or("use owner, admin, member, none or outcast")
+fn parse_affiliation(text: &str) -> anyhow::Result<Affiliation> {
+    Affiliation::from_name(text).context("use owner, admin, member, none or outcast")
 }
 
-fn parse_option(text: &str) -> Result<RoomOption, &'static str> {
-    let (name, value) = text.split_once('=').ok_or("write OPTION=VALUE, such as roomname=Lobby")?;
+fn parse_option(text: &str) -> anyhow::Result<RoomOption> {
+    let (name, value) = text.split_once('=').context("write OPTION=VALUE, such as roomname=Lobby")?;
     Ok(RoomOption { name: name.to_owned(), value: value.to_owned() })
 }
 
 /// The last `=` separates the parts, because a URI can have a query.
-fn parse_hat(text: &str) -> Result<Hat, &'static str> {
+fn parse_hat(text: &str) -> anyhow::Result<Hat> {
     let parts = text.rsplit_once('=').filter(|(uri, title)| uri.contains(':') && !title.is_empty());
-    let (uri, title) = parts.ok_or("write URI=TITLE, such as urn:example:teacher=Teacher")?;
+    let (uri, title) = parts.context("write URI=TITLE, such as urn:example:teacher=Teacher")?;
     Ok(Hat { uri: uri.to_owned(), title: title.to_owned() })
 }
 

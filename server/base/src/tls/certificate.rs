@@ -9,7 +9,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::asn1_rs::Any;
-use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Version};
+use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Error, X509Version};
 
 use althing_proto::time::Timestamp;
 use althing_storage::x509::SUPPORTED_KEYS;
@@ -154,7 +154,7 @@ fn parse_chain(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let content = |what: String| TlsError::Content { path: path.to_owned(), what };
     let chain = parse_certificates(pem, path)?;
     let leaf = chain.first().map(AsRef::as_ref).unwrap_or_default();
-    let parsed = parse(leaf).map_err(content)?;
+    let parsed = parse(leaf).map_err(|error| content(error.to_string()))?;
     if parsed.version() != X509Version::V3 {
         return Err(content(format!(
             "is an X.509 v{} certificate, which has no domain names: make one of version 3, with subjectAltName",
@@ -200,13 +200,17 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     Ok(pem)
 }
 
+/// The bytes are not an X.509 certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("the first certificate cannot be read: {0}")]
+pub struct InvalidCertificate(x509_parser::nom::Err<X509Error>);
+
 /// Parses a certificate.
 ///
 /// # Errors
 /// The certificate cannot be parsed.
-pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
-    let parsed = X509Certificate::from_der(der);
-    parsed.map(|(_, parsed)| parsed).map_err(|error| format!("the first certificate cannot be read: {error}"))
+pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, InvalidCertificate> {
+    X509Certificate::from_der(der).map(|(_, parsed)| parsed).map_err(InvalidCertificate)
 }
 
 /// The first and the last moment at which a certificate is valid.

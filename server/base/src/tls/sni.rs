@@ -81,7 +81,8 @@ impl Certificate {
 
     fn new(key: &Arc<CertifiedKey>, path: &Path, source: Source) -> Result<Self, TlsError> {
         let leaf = key.end_entity_cert()?;
-        let parsed = parse(leaf).map_err(|what| TlsError::Content { path: path.to_owned(), what })?;
+        let parsed = parse(leaf)
+            .map_err(|error| TlsError::Content { path: path.to_owned(), what: error.to_string() })?;
         let (not_before, not_after) = validity(&parsed);
         Ok(Certificate {
             key: Arc::clone(key),

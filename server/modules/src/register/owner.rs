@@ -38,6 +38,23 @@ enum AccountRequest {
     },
 }
 
+/// Why a request of type `set` is a bad request. The user sees the text.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum RequestError {
+    #[error("a request has a query")]
+    NoQuery,
+    #[error("the form cannot be read")]
+    InvalidForm,
+    #[error("a form is submitted")]
+    NotSubmitted,
+    #[error("the form is no such form")]
+    UnknownForm,
+    #[error("<remove/> stands alone")]
+    RemoveWithFields,
+    #[error("username and password are needed")]
+    Incomplete,
+}
+
 /// Answers a request of the owner of `account`.
 pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext>) -> Outcome {
     if is_anonymous(account) {
@@ -52,13 +69,15 @@ pub(super) fn process(packet: &Packet, account: &BareJid, node: &Arc<NodeContext
     }
     let settings = &node.config().registration;
     // §3.2, §3.3: refuse what the operator has disabled before checking the user name and the password.
-    match packet.stanza.payload().map_or(Err("a request has a query"), wish) {
+    match packet.stanza.payload().map_or(Err(RequestError::NoQuery), wish) {
         Ok(AccountRequest::Remove) if settings.removal => cancel(packet, account, node),
         Ok(AccountRequest::Password { username, password }) if settings.password_change => {
             change(packet, account, &username, password, node)
         }
         Ok(_) => Outcome::refuse(packet, StanzaCondition::NotAllowed),
-        Err(text) => Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, text)),
+        Err(error) => {
+            Outcome::refuse(packet, StanzaError::new(StanzaCondition::BadRequest, error.to_string()))
+        }
     }
 }
 
@@ -74,12 +93,12 @@ fn registration(account: &BareJid) -> Element {
         .build()
 }
 
-fn wish(query: &Element) -> Result<AccountRequest, &'static str> {
-    let form = Form::find(query).map_err(|_| "the form cannot be read")?;
+fn wish(query: &Element) -> Result<AccountRequest, RequestError> {
+    let form = Form::find(query).map_err(|_| RequestError::InvalidForm)?;
     // §4: a form takes precedence over the plain fields.
     if let Some(form) = form {
         if form.kind != FormKind::Submit {
-            return Err("a form is submitted");
+            return Err(RequestError::NotSubmitted);
         }
         let value = |var| form.value(var).unwrap_or_default().to_owned();
         return match form.form_type() {
@@ -87,12 +106,12 @@ fn wish(query: &Element) -> Result<AccountRequest, &'static str> {
             Some(ns::REGISTER | "jabber:iq:register:changepassword") => {
                 complete(value("username"), value("password"))
             }
-            _ => Err("the form is no such form"),
+            _ => Err(RequestError::UnknownForm),
         };
     }
     if query.has_child("remove", ns::REGISTER) {
         if query.children().count() > 1 {
-            return Err("<remove/> stands alone");
+            return Err(RequestError::RemoveWithFields);
         }
         return Ok(AccountRequest::Remove);
     }
@@ -101,9 +120,9 @@ fn wish(query: &Element) -> Result<AccountRequest, &'static str> {
 }
 
 /// §3.3: a password change needs both fields.
-fn complete(username: String, password: String) -> Result<AccountRequest, &'static str> {
+fn complete(username: String, password: String) -> Result<AccountRequest, RequestError> {
     if username.is_empty() || password.is_empty() {
-        return Err("username and password are needed");
+        return Err(RequestError::Incomplete);
     }
     Ok(AccountRequest::Password { username, password: Secret::new(password) })
 }
@@ -180,11 +199,11 @@ mod tests {
 
     use super::*;
 
-    fn asked(xml: &str) -> Result<AccountRequest, &'static str> {
+    fn asked(xml: &str) -> Result<AccountRequest, RequestError> {
         wish(&format!("<query xmlns='jabber:iq:register'>{xml}</query>").parse().unwrap())
     }
 
-    fn password(username: &str) -> Result<AccountRequest, &'static str> {
+    fn password(username: &str) -> Result<AccountRequest, RequestError> {
         Ok(AccountRequest::Password { username: username.to_owned(), password: Secret::new("new") })
     }
 

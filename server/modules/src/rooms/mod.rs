@@ -60,7 +60,7 @@ use super::roster::storage_failed;
 use super::{Module, Spec};
 
 pub use host::{submit, supervise};
-pub use room::ImportedRoom;
+pub use room::{ImportedRoom, RoomImportError};
 
 /// The module.
 pub(super) const MODULE: Rooms = Rooms;

@@ -62,7 +62,7 @@ use althing_storage::{CommitRoom, RoomChange, RoomHead, RoomMessage, RoomRequest
 use super::stored::Interruption;
 pub(super) use corrections::{Version, versions_of};
 pub(super) use followers::Text;
-pub use import::ImportedRoom;
+pub use import::{ImportedRoom, RoomImportError};
 pub(super) use invitations::invitees;
 use journal::Journal;
 use lifecycle::Phase;

@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::ResolveHosts;
 use hickory_resolver::lookup::Lookup;
+use hickory_resolver::net::NetError;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -34,6 +35,20 @@ const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(30);
 /// Maximum number of answers in the cache.
 const CACHED_ANSWERS: u64 = 1024;
 
+/// Why a question to DNS has no answer. The absence of a record is no error.
+#[derive(Debug, thiserror::Error)]
+pub enum DnsError {
+    /// The settings of the system cannot be read.
+    #[error("/etc/resolv.conf cannot be used: {0}")]
+    Settings(NetError),
+    /// The resolver or a name server reports an error.
+    #[error(transparent)]
+    Resolver(#[from] NetError),
+    /// The time for the question is over.
+    #[error("no name server answers")]
+    Timeout,
+}
+
 /// The resolver of a node. It is created at its first use, from `/etc/resolv.conf`.
 #[derive(Default)]
 pub struct Dns {
@@ -52,13 +67,12 @@ impl Dns {
         *self.resolver.lock() = None;
     }
 
-    fn resolver(&self) -> Result<TokioResolver, String> {
+    fn resolver(&self) -> Result<TokioResolver, DnsError> {
         let mut slot = self.resolver.lock();
         if let Some(resolver) = &*slot {
             return Ok(resolver.clone());
         }
-        let mut builder = TokioResolver::builder_tokio()
-            .map_err(|error| format!("/etc/resolv.conf cannot be used: {error}"))?;
+        let mut builder = TokioResolver::builder_tokio().map_err(DnsError::Settings)?;
         let options = builder.options_mut();
         options.timeout = options.timeout.min(ATTEMPT_TIMEOUT);
         options.negative_max_ttl = Some(MAX_NEGATIVE_TTL);
@@ -66,29 +80,29 @@ impl Dns {
         if self.skips_hosts_file {
             options.use_hosts_file = ResolveHosts::Never;
         }
-        Ok(slot.insert(builder.build().map_err(|error| error.to_string())?).clone())
+        Ok(slot.insert(builder.build()?).clone())
     }
 
     /// `None` if there is no such record.
-    async fn ask(&self, name: &str, kind: RecordType) -> Result<Option<Lookup>, String> {
+    async fn ask(&self, name: &str, kind: RecordType) -> Result<Option<Lookup>, DnsError> {
         // With the last dot, the search domains of the system are not appended.
         let Ok(name) = Name::from_ascii(format!("{name}.")) else { return Ok(None) };
         let resolver = self.resolver()?;
         match timeout(QUERY_TIMEOUT, Box::pin(resolver.lookup(name, kind))).await {
             Ok(Ok(lookup)) => Ok(Some(lookup)),
             Ok(Err(error)) if error.is_no_records_found() => Ok(None),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("no name server answers".to_owned()),
+            Ok(Err(error)) => Err(error.into()),
+            Err(_) => Err(DnsError::Timeout),
         }
     }
 
-    async fn services(&self, domain: &str, is_direct_tls: bool) -> Result<Vec<Service>, String> {
+    async fn services(&self, domain: &str, is_direct_tls: bool) -> Result<Vec<Service>, DnsError> {
         let service = if is_direct_tls { "_xmpps-server" } else { "_xmpp-server" };
         self.service_records(&format!("{service}._tcp.{domain}"), is_direct_tls).await
     }
 
     /// The SRV records of `name`, such as `_xmpp-client._tcp.example.org`.
-    pub async fn service_records(&self, name: &str, is_direct_tls: bool) -> Result<Vec<Service>, String> {
+    pub async fn service_records(&self, name: &str, is_direct_tls: bool) -> Result<Vec<Service>, DnsError> {
         let lookup = self.ask(name, RecordType::SRV).await?;
         let services = lookup.iter().flat_map(Lookup::answers).filter_map(|record| match &record.data {
             RData::SRV(srv) => Some(Service {
@@ -110,16 +124,16 @@ impl Dns {
     }
 
     /// Fails only if there is no address, and one of the two questions has failed.
-    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
         self.addresses_within(host, &Patience::default()).await
     }
 
-    async fn addresses_of_kind(&self, host: &str, kind: RecordType) -> Result<Vec<IpAddr>, String> {
+    async fn addresses_of_kind(&self, host: &str, kind: RecordType) -> Result<Vec<IpAddr>, DnsError> {
         let lookup = self.ask(host, kind).await?;
         Ok(lookup.iter().flat_map(Lookup::answers).filter_map(|record| record.data.ip_addr()).collect())
     }
 
-    async fn addresses_within(&self, host: &str, patience: &Patience) -> Result<Vec<IpAddr>, String> {
+    async fn addresses_within(&self, host: &str, patience: &Patience) -> Result<Vec<IpAddr>, DnsError> {
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
             return Ok(vec![address]);
         }
@@ -240,7 +254,7 @@ async fn find_within(
     }
     let (dns, name) = (node.state::<Dns>(), a_label(domain.as_str()));
     // Without records for STARTTLS, the domain itself can be tried. The reverse does not hold: few domains have those for direct TLS.
-    let is_usable = |index: usize, answer: &Result<Vec<Service>, String>| {
+    let is_usable = |index: usize, answer: &Result<Vec<Service>, DnsError>| {
         answer.as_ref().is_ok_and(|all| all.iter().any(Service::is_offered) || (all.is_empty() && index == 0))
     };
     let answers = match name.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -287,7 +301,7 @@ async fn resolve(node: &NodeContext, service: &Service, patience: &Patience) -> 
     Host { name: format!("{host}:{port}"), is_direct_tls: *is_direct_tls, addresses, failure }
 }
 
-fn dns_failure(name: &str, error: &str) -> ConnectFailure {
+fn dns_failure(name: &str, error: &DnsError) -> ConnectFailure {
     ConnectFailure { kind: FailureKind::Unreachable, text: format!("{name} cannot be looked up: {error}") }
 }
 

@@ -181,7 +181,8 @@ pub(super) async fn admit(
     };
     let key = match read_valid(node, fingerprint).await? {
         Ok(key) => key,
-        Err(reason) => {
+        Err(refusal) => {
+            let reason = refusal.to_string();
             if let Some(fingerprint) = fingerprint {
                 keys.known.lock().remove(&fingerprint.hash);
             }
@@ -202,18 +203,26 @@ pub(super) async fn admit(
     Ok(Admitted { caller, name: key.name, permits })
 }
 
+/// Why a key is not valid.
+#[derive(Debug, thiserror::Error)]
+enum KeyRefusal {
+    #[error("the key is wrong or revoked")]
+    Wrong,
+    #[error("the key has expired")]
+    Expired,
+}
+
 /// The key, or why it is not valid.
 async fn read_valid(
     node: &NodeContext,
     fingerprint: Option<Fingerprint>,
-) -> Result<Result<ApiKey, &'static str>, Error> {
-    const WRONG: &str = "the key is wrong or revoked";
-    let Some(Fingerprint { id, hash }) = fingerprint else { return Ok(Err(WRONG)) };
+) -> Result<Result<ApiKey, KeyRefusal>, Error> {
+    let Some(Fingerprint { id, hash }) = fingerprint else { return Ok(Err(KeyRefusal::Wrong)) };
     // Nothing was done yet, whatever the store says.
     let key = node.storage.ask(GetApiKey { id }).await.map_err(Error::unavailable)?;
     Ok(match key.filter(|key| key.hash.ct_eq(&hash).into()) {
-        None => Err(WRONG),
-        Some(key) if key.expires.is_some_and(|expires| expires <= node.now()) => Err("the key has expired"),
+        None => Err(KeyRefusal::Wrong),
+        Some(key) if key.expires.is_some_and(|expires| expires <= node.now()) => Err(KeyRefusal::Expired),
         Some(key) => Ok(key),
     })
 }

@@ -123,7 +123,7 @@ fn refusal(
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
         ) => {
-            let leaf = parse(leaf).map_err(anyhow::Error::msg)?;
+            let leaf = parse(leaf)?;
             let (from, until) = validity(&leaf);
             format!(
                 "cluster.certificate is valid from {} to {}, not now: `althing cert cluster` makes another one",

@@ -99,7 +99,7 @@ fn load(bundle: &[u8], key_file: &Path) -> anyhow::Result<Issuer<'static, CaKey>
     let usable =
         schemes.into_iter().find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm)));
     let (signer, algorithm) = usable.with_context(unsupported)?;
-    let public = parse(&ca).map_err(anyhow::Error::msg)?.public_key().subject_public_key.data.to_vec();
+    let public = parse(&ca)?.public_key().subject_public_key.data.to_vec();
     Issuer::from_ca_cert_der(&ca, CaKey { signer, algorithm, public }).context(
         "its certificate in cluster.ca cannot be used to sign: make a CA with `althing cert cluster`",
     )

@@ -87,7 +87,7 @@ fn judge(
     };
     let parsed = match parse(leaf) {
         Ok(parsed) => parsed,
-        Err(error) => return Verdict::Failed.of(step, error),
+        Err(error) => return Verdict::Failed.of(step, error.to_string()),
     };
     let is_ordered = context.certificates.as_ref().is_some_and(|report| report.directory.is_some());
     let renewal = match is_ordered {

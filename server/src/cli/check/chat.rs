@@ -271,7 +271,7 @@ fn connector(config: &Config, domain: &str) -> anyhow::Result<Option<TlsConnecto
         .into_iter()
         .next()
         .context("tls.certificate is empty")?;
-    let parsed = parse(&leaf).map_err(anyhow::Error::msg)?;
+    let parsed = parse(&leaf)?;
     let (from, until) = validity(&parsed);
     ensure!(
         (from..=until).contains(&clock::now()),

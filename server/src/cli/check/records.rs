@@ -7,7 +7,7 @@ use hyper::Uri;
 
 use althing_base::tls::a_label;
 use althing_base::tls::trust::fingerprint;
-use althing_net::servers::resolve::Dns;
+use althing_net::servers::resolve::{Dns, DnsError};
 use althing_net::servers::targets::{Service, is_public, order};
 use althing_node::admin::setup::{DomainSetup, Setup};
 
@@ -112,7 +112,7 @@ async fn addresses(context: &Context, step: &'static str, host: &str) -> Result<
     Err(finding.with_cure(format!("Add to DNS:{}", address_records(&context.setup, host))))
 }
 
-fn lookup_failure(step: &'static str, name: &str, error: &str) -> Finding {
+fn lookup_failure(step: &'static str, name: &str, error: &DnsError) -> Finding {
     let finding = Verdict::Unconfirmed.of(step, format!("{name} cannot be looked up: {error}"));
     finding.with_cure("Check the name servers in /etc/resolv.conf, and those of the domain.")
 }
@@ -198,7 +198,7 @@ impl Search<'_> {
         Some(Verdict::Off.of(self.step(), text))
     }
 
-    async fn records(&self) -> Result<Vec<Service>, String> {
+    async fn records(&self) -> Result<Vec<Service>, DnsError> {
         let (dns, direct, starttls) = (&self.context.dns, self.owner(true), self.owner(false));
         let (direct, starttls) =
             tokio::join!(dns.service_records(&direct, true), dns.service_records(&starttls, false));

@@ -59,8 +59,8 @@ struct Waiting {
     timeout: Option<u64>,
 }
 
-fn replica_count(text: &str) -> Result<u8, &'static str> {
-    text.parse().ok().filter(|number| REPLICAS.contains(number)).ok_or("a cluster has 3 or 5 replicas")
+fn replica_count(text: &str) -> anyhow::Result<u8> {
+    text.parse().ok().filter(|number| REPLICAS.contains(number)).context("a cluster has 3 or 5 replicas")
 }
 
 impl Waiting {

@@ -79,8 +79,11 @@ pub(super) struct DevArgs {
     overlay: Option<PathBuf>,
 }
 
-fn nodes(text: &str) -> Result<usize, String> {
-    text.parse().ok().filter(|nodes| (1..=MAX_NODES).contains(nodes)).ok_or(format!("1 to {MAX_NODES}"))
+fn nodes(text: &str) -> anyhow::Result<usize> {
+    text.parse()
+        .ok()
+        .filter(|nodes| (1..=MAX_NODES).contains(nodes))
+        .with_context(|| format!("1 to {MAX_NODES}"))
 }
 
 /// Runs the nodes as child processes until a signal arrives.

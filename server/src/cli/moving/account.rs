@@ -217,14 +217,14 @@ impl Account {
     pub(super) fn finish(
         mut self,
         context: &mut Context<'_>,
-        derive: impl FnOnce(&Secret) -> Result<Credentials, String>,
+        derive: impl FnOnce(&Secret) -> anyhow::Result<Credentials>,
     ) -> Vec<ImportData> {
         self.nodes.convert_bookmarks(&mut self.private);
         self.nodes.convert_avatar(&mut self.vcard);
         match self.password.as_ref().map(derive) {
             Some(Ok(credentials)) => self.credentials = credentials,
-            Some(Err(problem)) if self.credentials.is_empty() => {
-                context.report.broken(context.origin, &problem)
+            Some(Err(error)) if self.credentials.is_empty() => {
+                context.report.broken(context.origin, &error.to_string())
             }
             _ => {}
         }

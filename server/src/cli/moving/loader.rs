@@ -44,6 +44,21 @@ struct Owner {
     draft: Draft,
 }
 
+/// Why an account or a room is not imported.
+#[derive(Debug, thiserror::Error)]
+enum SkipReason {
+    #[error("{0} is not in xmpp.domains")]
+    Domain(String),
+    #[error("this server has no rooms at {0}, only at conference.DOMAIN for each of xmpp.domains")]
+    RoomDomain(String),
+    #[error("an account with this name exists here: if it is the same person, import again with --merge")]
+    AccountExists,
+    #[error("a room with this address exists here: to replace it, destroy it and import again")]
+    RoomExists,
+    #[error("it was deleted here after an earlier import: --only JID imports it again")]
+    Deleted,
+}
+
 enum Draft {
     Account(Box<Account>),
     Room(Box<Room>),
@@ -179,7 +194,7 @@ impl<'a> Loader<'a> {
         let state = match self.select(&jid, config.is_some(), is_named)? {
             Ok(state) => state,
             Err(reason) => {
-                self.report.skip(origin, &reason);
+                self.report.skip(origin, &reason.to_string());
                 return Ok(());
             }
         };
@@ -210,29 +225,19 @@ impl<'a> Loader<'a> {
         jid: &BareJid,
         is_room: bool,
         is_named: bool,
-    ) -> anyhow::Result<Result<ImportState, String>> {
+    ) -> anyhow::Result<Result<ImportState, SkipReason>> {
         let (settings, host) = (&self.store.settings, jid.domain().as_str());
         let served = if is_room { &settings.room_domains } else { &settings.domains };
         if !served.iter().any(|domain| domain == host) {
             return Ok(Err(match is_room {
-                true => format!(
-                    "this server has no rooms at {host}, only at conference.DOMAIN for each of xmpp.domains"
-                ),
-                false => format!("{host} is not in xmpp.domains"),
+                true => SkipReason::RoomDomain(host.to_owned()),
+                false => SkipReason::Domain(host.to_owned()),
             }));
         }
         Ok(match self.store.ask(GetImportState { owner: jid.clone(), is_room })? {
-            ImportState::Other if is_room => {
-                Err("a room with this address exists here: to replace it, destroy it and import again"
-                    .to_owned())
-            }
-            ImportState::Other if !self.args.merge => Err(
-                "an account with this name exists here: if it is the same person, import again with --merge"
-                    .to_owned(),
-            ),
-            ImportState::Deleted if !is_named => {
-                Err("it was deleted here after an earlier import: --only JID imports it again".to_owned())
-            }
+            ImportState::Other if is_room => Err(SkipReason::RoomExists),
+            ImportState::Other if !self.args.merge => Err(SkipReason::AccountExists),
+            ImportState::Deleted if !is_named => Err(SkipReason::Deleted),
             state => Ok(state),
         })
     }
@@ -304,8 +309,7 @@ impl<'a> Loader<'a> {
             let (now, settings, salt) = (clock::now(), &self.store.settings, random()?);
             let account = std::mem::replace(&mut **account, Account::new(owner.jid.clone(), now));
             let derive = |password: &Secret| {
-                Credentials::derive(password.expose(), settings.scram_iterations, salt)
-                    .map_err(|error| error.to_string())
+                anyhow::Ok(Credentials::derive(password.expose(), settings.scram_iterations, salt)?)
             };
             let context = &mut Context { settings, now, origin: &owner.origin, report: &mut self.report };
             for data in account.finish(context, derive) {

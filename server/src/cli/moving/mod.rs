@@ -50,7 +50,7 @@ pub(super) struct ImportArgs {
     #[arg(long)]
     merge: bool,
     /// Only this account or room, even if it was deleted after an earlier import; can be repeated
-    #[arg(long, value_name = "JID", value_parser = bare_address)]
+    #[arg(long, value_name = "JID", value_parser = BareJid::new)]
     only: Vec<BareJid>,
     /// Leave out messages that are older than archive.retention_days, instead of stopping at the first one
     #[arg(long)]
@@ -63,10 +63,6 @@ pub(super) struct ImportArgs {
     /// Prosody's data directory or SQLite file, or a file or directory in the format of XEP-0227
     #[arg(value_name = "PATH")]
     source: PathBuf,
-}
-
-fn bare_address(text: &str) -> Result<BareJid, String> {
-    BareJid::new(text).map_err(|error| error.to_string())
 }
 
 /// Imports a source. What was imported before an error stays, and the report is printed in any case.

@@ -1,6 +1,6 @@
 //! PURE: checks the records of a room, and converts them for the store.
 
-use althing_modules::rooms::ImportedRoom;
+use althing_modules::rooms::{ImportedRoom, RoomImportError};
 use althing_moving::model::{Record, Setting};
 use althing_proto::jid::BareJid;
 use althing_proto::muc::Affiliation;
@@ -25,6 +25,12 @@ pub(super) struct Room {
     messages: u64,
     last_stamp: Timestamp,
     same_time: SameTime,
+}
+
+impl From<RoomImportError> for Unusable {
+    fn from(error: RoomImportError) -> Self {
+        Unusable::Broken(error.to_string())
+    }
 }
 
 impl Room {

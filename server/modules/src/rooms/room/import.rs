@@ -25,7 +25,24 @@ use crate::rooms::options::PREFIX;
 /// Number of affiliations in one entry of an import.
 const MEMBERS_PER_ENTRY: usize = 50;
 
-/// A persistent room. Errors are texts for the operator.
+/// Why a part of a room is not imported. The texts are for the operator.
+#[derive(Debug, thiserror::Error)]
+pub enum RoomImportError {
+    /// The nickname of an affiliation is no resourcepart. The affiliation is added without it.
+    #[error("the reserved nickname is not valid, and is left out")]
+    ReservedNick,
+    /// The subject exceeds the limit of rooms.
+    #[error("the subject is too long")]
+    LongSubject,
+    /// Neither the nickname of the author nor the name of the room is a resourcepart.
+    #[error("the author of the subject has no valid nickname")]
+    SubjectAuthor,
+    /// The vCard exceeds the limit of documents.
+    #[error("the vCard is larger than 1 MiB")]
+    LargeVcard,
+}
+
+/// A persistent room.
 pub struct ImportedRoom {
     jid: BareJid,
     settings: Settings,
@@ -72,7 +89,7 @@ impl ImportedRoom {
         user: BareJid,
         affiliation: Affiliation,
         nick: Option<&str>,
-    ) -> Result<usize, &'static str> {
+    ) -> Result<usize, RoomImportError> {
         let address =
             nick.filter(|nick| !nick.is_empty()).map(|nick| self.jid.with_resource_str(nick)).transpose();
         let nick =
@@ -80,7 +97,7 @@ impl ImportedRoom {
         if affiliation != Affiliation::None {
             self.members.insert(user.clone(), Member { nick, ..Member::new(user, affiliation) });
         }
-        address.map(|_| self.members.len()).map_err(|_| "the reserved nickname is not valid, and is left out")
+        address.map(|_| self.members.len()).map_err(|_| RoomImportError::ReservedNick)
     }
 
     /// Sets the subject. Without a valid nickname, its author has the name of the room.
@@ -89,27 +106,27 @@ impl ImportedRoom {
         text: String,
         nick: Option<&str>,
         stamp: Timestamp,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), RoomImportError> {
         if text.len() > MAX_SUBJECT_BYTES {
-            return Err("the subject is too long");
+            return Err(RoomImportError::LongSubject);
         }
         let mut nicks = nick.into_iter().chain(self.jid.node().map(|node| node.as_str()));
         let address = nicks.find_map(|nick| self.jid.with_resource_str(nick).ok());
-        let address = address.ok_or("the author of the subject has no valid nickname")?;
+        let address = address.ok_or(RoomImportError::SubjectAuthor)?;
         let subject = Subject { text, address, user: self.jid.clone(), stamp };
         self.settings.subject = Some(subject).filter(|subject| !subject.text.is_empty());
         Ok(())
     }
 
-    /// Sets the vCard of the room. The error says why it is refused.
-    pub fn set_vcard(&mut self, vcard: Element) -> Result<(), &'static str> {
+    /// Sets the vCard of the room.
+    pub fn set_vcard(&mut self, vcard: Element) -> Result<(), RoomImportError> {
         let avatar = Photo::find(&vcard).map(|photo| photo.hash());
         // The row has the request by which an owner has set the vCard.
         let request = Element::builder("iq", ns::CLIENT).set(name!("type"), "set").set(name!("id"), "import");
         let xml = Stanza::from_parts(Kind::Iq(IqType::Set), None, None, request.append(vcard).build())
             .to_standalone();
         if xml.len() > MAX_DOCUMENT_BYTES {
-            return Err("the vCard is larger than 1 MiB");
+            return Err(RoomImportError::LargeVcard);
         }
         (self.vcard, self.settings.avatar) = (Some(xml), avatar);
         Ok(())

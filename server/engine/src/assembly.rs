@@ -34,7 +34,9 @@ use crate::core::own_requests::Requests;
 use crate::core::pipeline::Registry;
 use crate::core::statistics::Statistics;
 use crate::routing::RoutingState;
+use crate::routing::block_lists::BlockLists;
 use crate::routing::components::ComponentRegistry;
+use crate::routing::filters::{ActiveRules, Rules};
 use crate::routing::new_accounts::NewAccounts;
 use crate::routing::servers::incoming::IncomingStreams;
 use crate::routing::servers::senders::Senders;
@@ -110,6 +112,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     let mut state = State::default();
     // State that each message needs comes first, because the list is searched from the start.
     state.add(RoutingState::default());
+    state.add(ActiveRules::new(Rules::load(config)?, metrics));
     state.add(HeavyShare::new(workers(config), tokio::time::Instant::now()));
     state.add(ComponentRegistry::new(component_config(config)?));
     state.add(Logouts::default());
@@ -120,6 +123,7 @@ fn initial_state(parts: &NodeParts) -> anyhow::Result<State> {
     state.add(Admission::new(limits.binds_at_once, limits.binds_waiting, metrics.turns.binds_waiting()));
     state.add(AccountRates::default());
     state.add(Bans::default());
+    state.add(BlockLists::default());
     state.add(LastLogins::default());
     state.add(AnonymousLogins::default());
     state.add(AccountSources::load(config)?);

@@ -1,10 +1,10 @@
 //! XEP-0377: Blocking Command Reports. A user who blocks somebody can report the reason. The `blocking` module passes
 //! these reports to this module.
 //!
-//! The *readers* of the reports are the accounts of this server in `contact.abuse`, or those in `xmpp.admins` if there
-//! are none. Each reader gets a message, which clients show at once. The report is also stored in the private data of
-//! the reader, and a command shows it. Nobody else gets reports, neither the server of the reported user nor third
-//! parties. So the options of §5 have no effect.
+//! Reports wait in a stored queue until they are closed, together with those of filter rules. The *readers* are the accounts of
+//! this server in `contact.abuse`, or those in `xmpp.admins` if there are none. Each reader gets a message for the report of a
+//! user, and a command shows the queue. Neither the server of the reported user nor third parties get reports, so the options of
+//! §5 have no effect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use althing_cluster::wire;
 use althing_engine::core::command::{Call, Command, NextStep, NoteKind, Step};
 use althing_engine::core::context::{NodeContext, State};
 use althing_engine::core::effect::Effect;
+use althing_engine::core::module::RuleReport;
 use althing_engine::core::pipeline::{At, Effects, View};
 use althing_proto::form::{Answers, Field, Form};
 use althing_proto::jid::{BareJid, Jid};
@@ -28,7 +29,9 @@ use althing_proto::time::Timestamp;
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::name;
 use althing_proto::{jid, ns};
-use althing_storage::{DeletePrivate, ListPrivate, PutPrivate, PutPrivateWithQuota, RowQuota, StorageError};
+use althing_storage::{
+    AbuseReport, DeletePrivate, FileReport, ListPrivate, ReadReports, RemoveReport, Reporter, StorageError,
+};
 
 use super::{Feature, Module, Spec, truncate_to_bytes};
 
@@ -45,14 +48,21 @@ const ABUSE: &str = "urn:xmpp:reporting:abuse";
 /// not delivered.
 const REPORT_RATE: (u32, u32) = (20, 60);
 
+/// The same for the reports of filter rules about one sender, and for all of them on a node.
+const RULE_RATE: (u32, u32) = (5, 10);
+const NODE_RULE_RATE: (u32, u32) = (100, 600);
+
 /// Maximum length of the text and of the reason, in bytes. The rest is cut off.
 const MAX_TEXT: usize = 2_000;
 
 /// Maximum number of stanzas in a report. Further ones are ignored.
 const MAX_STANZAS: usize = 20;
 
-/// Limit for the stored reports of one reader. When it is reached, the reader gets only the messages.
-const STORED_REPORTS_LIMIT: RowQuota = RowQuota { rows: 1_000, bytes: 4 * 1024 * 1024 };
+/// Maximum length of `by` and of `id` of a reported stanza, in bytes.
+const MAX_ID_BYTES: usize = 256;
+
+/// Maximum number of open reports. Rules can fill only half of the queue, so that the reports of users still fit.
+const MAX_OPEN_REPORTS: u32 = 10_000;
 
 /// Maximum number of reports that the command shows at once.
 const SHOWN: usize = 50;
@@ -79,19 +89,56 @@ impl Module for Reporting {
     fn commands(&self) -> &'static [&'static dyn Command] {
         &[&ListReports]
     }
-}
 
-/// Rate limit for reports, by account.
-pub(super) struct Reports(Mutex<RateLimit<BareJid>>);
-
-impl Default for Reports {
-    fn default() -> Self {
-        Reports(Mutex::new(RateLimit::new(REPORT_RATE.0, REPORT_RATE.1)))
+    fn on_rule_report(&self, node: &Arc<NodeContext>, RuleReport { rule, from, to, text }: &RuleReport) {
+        let (at, mut rates) = (node.now(), node.state::<Reports>().0.lock());
+        if !rates.reported_senders.admit_as(from.to_bare(), at) || !rates.rules.admit_as((), at) {
+            return node.metrics.report(metrics::Report::RateLimited);
+        }
+        drop(rates);
+        node.metrics.report(metrics::Report::Rule);
+        let report = AbuseReport {
+            at,
+            domain: host_of(node, to)
+                .or_else(|| host_of(node, from))
+                .unwrap_or_else(|| to.domain().to_string()),
+            reporter: Reporter::Rule { name: rule.clone(), to: to.clone() },
+            about: from.clone(),
+            reason: "rule".to_owned(),
+            text: truncate_to_bytes(text, MAX_TEXT).to_owned(),
+            stanzas: Vec::new(),
+        };
+        let context = Arc::clone(node);
+        node.runtime.spawn(async move { file(&context, report, MAX_OPEN_REPORTS / 2).await });
     }
 }
 
-/// A report. The fields must not change, because later releases read stored reports. A new format needs another type,
-/// and another namespace of private data.
+/// The rate limits for reports.
+pub(super) struct Reports(Mutex<Rates>);
+
+struct Rates {
+    reporters: RateLimit<BareJid>,
+    reported_senders: RateLimit<BareJid>,
+    rules: RateLimit<()>,
+}
+
+impl Default for Reports {
+    fn default() -> Self {
+        Reports(Mutex::new(Rates {
+            reporters: RateLimit::new(REPORT_RATE.0, REPORT_RATE.1),
+            reported_senders: RateLimit::new(RULE_RATE.0, RULE_RATE.1),
+            rules: RateLimit::new(NODE_RULE_RATE.0, NODE_RULE_RATE.1),
+        }))
+    }
+}
+
+/// The one of `xmpp.domains` to which a user or a room belongs.
+fn host_of(node: &NodeContext, jid: &Jid) -> Option<String> {
+    let domain = jid.domain().as_str();
+    node.config().rooms_host(domain).or(node.serves(domain).then_some(domain)).map(str::to_owned)
+}
+
+/// The report of a user. The fields must not change, because they are part of an [`EarlierReport`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     /// The reported address.
@@ -104,9 +151,9 @@ pub(super) struct Report {
     stanzas: Vec<(String, String)>,
 }
 
-/// A stored report.
+/// A report as releases before 0.4.0 have stored it, in the private data of each reader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct StoredReport {
+struct EarlierReport {
     at: Timestamp,
     from: String,
     report: Report,
@@ -121,7 +168,8 @@ pub(super) fn read(item: &Element, about: &Jid) -> Option<Result<Report, ()>> {
     };
     let stanzas = report.children().filter(|child| child.is("stanza-id", ns::STANZA_ID));
     let short = |text: &str| truncate_to_bytes(text, MAX_TEXT).to_owned();
-    let named = stanzas.filter_map(|stanza| Some((short(stanza.attr("by")?), short(stanza.attr("id")?))));
+    let id = |text: &str| truncate_to_bytes(text, MAX_ID_BYTES).to_owned();
+    let named = stanzas.filter_map(|stanza| Some((id(stanza.attr("by")?), id(stanza.attr("id")?))));
     let text = report.get_child("text", ns::REPORTING).map(Element::text).unwrap_or_default();
     Some(Ok(Report {
         about: about.to_string(),
@@ -140,12 +188,12 @@ pub(super) async fn take(
     let readers = readers(node);
     let mut effects = Vec::new();
     for report in reports {
-        let own = |report: &Report| jid::parse(&report.about).is_ok_and(|about| about.to_bare() == *from);
-        let Some(report) = report.ok().filter(|report| !own(report)) else {
+        let report = report.ok().and_then(|report| Some((jid::parse(&report.about).ok()?, report)));
+        let Some((about, report)) = report.filter(|(about, _)| about.to_bare() != *from) else {
             node.metrics.report(metrics::Report::Malformed);
             continue;
         };
-        if !node.state::<Reports>().0.lock().admit_as(from.clone(), node.now()) {
+        if !node.state::<Reports>().0.lock().reporters.admit_as(from.clone(), node.now()) {
             node.metrics.report(metrics::Report::RateLimited);
             continue;
         }
@@ -155,11 +203,17 @@ pub(super) async fn take(
             _ => metrics::Report::Other,
         });
         tracing::info!(%from, jid = %report.about, reason = %report.reason, "abuse reported");
-        let kept = StoredReport { at: node.now(), from: from.to_string(), report };
-        for reader in &readers {
-            store(node, reader, &kept).await;
-            effects.push(Effect::Route(message(&kept, from, reader)));
-        }
+        effects.extend(readers.iter().map(|reader| Effect::Route(message(&report, from, reader))));
+        let report = AbuseReport {
+            at: node.now(),
+            domain: from.domain().to_string(),
+            reporter: Reporter::User(from.clone()),
+            about,
+            reason: short(&report.reason).to_owned(),
+            text: report.text,
+            stanzas: report.stanzas,
+        };
+        file(node, report, MAX_OPEN_REPORTS).await;
     }
     effects
 }
@@ -178,37 +232,19 @@ fn readers(node: &NodeContext) -> BTreeSet<BareJid> {
     admins.map(Jid::into_bare).take(MOST_READERS).collect()
 }
 
-async fn store(node: &NodeContext, reader: &BareJid, report: &StoredReport) {
-    let Some(random) = node.random::<4>().map(u32::from_be_bytes) else { return };
-    // The keys are in the order of time. The random part distinguishes reports of the same millisecond.
-    let key = format!("{:015}-{random:08x}", report.at.as_millis());
-    // Encoding cannot fail for this type.
-    let value = wire::encode(report).unwrap_or_default();
-    match node
-        .storage
-        .run(PutPrivateWithQuota {
-            row: PutPrivate {
-                user: reader.clone(),
-                namespace: ns::REPORTING.to_owned(),
-                key: key.clone(),
-                value,
-            },
-            bound: STORED_REPORTS_LIMIT,
-        })
-        .await
-    {
-        Ok(()) | Err(StorageError::UnknownUser { .. }) => {}
-        Err(error) => {
-            node.metrics.report(metrics::Report::NotKept);
-            tracing::warn!(jid = %reader, %error, "a report of abuse was not kept");
-        }
+/// Adds a report to the queue, unless it has `limit` reports.
+async fn file(node: &NodeContext, report: AbuseReport, limit: u32) {
+    match node.storage.run(FileReport { report, limit }).await {
+        Ok(Some(_)) => return,
+        Ok(None) => tracing::warn!("a report of abuse was not kept: close some with `althing report close`"),
+        Err(error) => tracing::warn!(%error, "a report of abuse was not kept"),
     }
+    node.metrics.report(metrics::Report::NotKept);
 }
 
 /// Creates the message to a reader. It contains the report as text, and as an element of the blocking command.
-fn message(kept: &StoredReport, from: &BareJid, reader: &BareJid) -> Stanza {
-    let report = &kept.report;
-    let mut words = format!("{} reports {}: {}", kept.from, report.about, short(&report.reason));
+fn message(report: &Report, from: &BareJid, reader: &BareJid) -> Stanza {
+    let mut words = format!("{from} reports {}: {}", report.about, short(&report.reason));
     if !report.text.is_empty() {
         words.push_str("\n\n");
         words.push_str(&report.text);
@@ -241,7 +277,7 @@ fn short(reason: &str) -> &str {
     }
 }
 
-/// The command that shows the stored reports to a reader, oldest first.
+/// The command that shows the open reports to a reader, oldest first.
 struct ListReports;
 
 impl Command for ListReports {
@@ -259,12 +295,9 @@ impl Command for ListReports {
 
     fn next(&self, mut call: Call) -> NextStep {
         let Some(answers) = call.answers.pop() else {
-            let form = Form::ask("Reports of Abuse")
-                .instruct("What users have reported while they blocked somebody.");
+            let form = Form::ask("Reports of Abuse").instruct("What users and filter rules have reported.");
             return Step::ask(
-                form.with(
-                    Field::flag("forget", false).labelled("Forget those that are shown, once they were"),
-                ),
+                form.with(Field::flag("forget", false).labelled("Close the reports that are shown")),
             )
             .ready();
         };
@@ -275,9 +308,12 @@ impl Command for ListReports {
 async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanza::StanzaError> {
     let (storage, reader) = (&call.node.storage, call.asker.to_bare());
     let failed = |error: StorageError| crate::commands::failed(&error);
-    let mut rows = storage.list(ListPrivate::of(&reader, ns::REPORTING, SHOWN + 1)).await.map_err(failed)?;
-    let more = rows.len() > SHOWN;
-    rows.truncate(SHOWN);
+    let mut earlier =
+        storage.list(ListPrivate::of(&reader, ns::REPORTING, SHOWN + 1)).await.map_err(failed)?;
+    let mut open = storage.ask(ReadReports { after: 0 }).await.map_err(failed)?;
+    let more = open.more || earlier.len() + open.rows.len() > SHOWN;
+    earlier.truncate(SHOWN);
+    open.rows.truncate(SHOWN - earlier.len());
     let column = |var: &str, label: &str| Field::text(var).labelled(label);
     let mut table = Form::result()
         .titled("Reports of Abuse")
@@ -286,8 +322,8 @@ async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanz
         .column(column("about", "About"))
         .column(column("reason", "Reason"))
         .column(column("text", "Text"));
-    for (key, value) in rows {
-        if let Ok(StoredReport { at, from, report }) = wire::decode::<StoredReport>(&value) {
+    for (key, value) in earlier {
+        if let Ok(EarlierReport { at, from, report }) = wire::decode(&value) {
             let reason = short(&report.reason).to_owned();
             table = table.row([at.to_xep0082(), from, report.about, reason, report.text]);
         }
@@ -300,6 +336,18 @@ async fn list(call: Call, answers: Answers) -> Result<Step, althing_proto::stanz
                 })
                 .await
                 .map_err(failed)?;
+        }
+    }
+    for (number, AbuseReport { at, reporter, about, reason, text, .. }) in open.rows {
+        let from = match reporter {
+            Reporter::User(user) => user.to_string(),
+            Reporter::Rule { name, .. } => name,
+        };
+        table = table.row([at.to_xep0082(), from, about.to_string(), reason, text]);
+        if answers.flag("forget")
+            && storage.run(RemoveReport { number, domains: None }).await.map_err(failed)?
+        {
+            tracing::info!(report = number.to_string(), jid = %reader, "report closed by a reader");
         }
     }
     let step = Step::done_with(table);
@@ -366,26 +414,14 @@ mod tests {
         }
         assert_eq!(told(&node, &alice, "m@x.example").await, 0, "too often");
         assert_eq!(told(&node, &jid("bob@localhost"), "m@x.example").await, 1);
-        let rows = node
-            .storage
-            .list(ListPrivate {
-                user: jid("abuse@localhost"),
-                namespace: ns::REPORTING.to_owned(),
-                after: None,
-                limit: 100,
-            })
-            .await
-            .unwrap();
+        let rows = node.storage.ask(ReadReports { after: 0 }).await.unwrap().rows;
         assert_eq!(rows.len(), 21);
-        let kept = rows.iter().map(|(_, row)| wire::decode::<StoredReport>(row).unwrap());
-        let of_bob: Vec<_> = kept.filter(|kept| kept.from == "bob@localhost").collect();
-        assert_eq!(of_bob.len(), 1);
-        assert_eq!(of_bob[0].report.about, "m@x.example");
+        assert_eq!(rows[20].1.reporter, Reporter::User(jid("bob@localhost")));
         node.configure(|config| config.contact.abuse.clear());
         assert_eq!(readers(&node), BTreeSet::from([jid("root@localhost")]));
     }
 
-    /// Later releases read stored reports, so their format must not change.
+    /// Stores still have the reports of earlier releases.
     #[test]
     fn golden_bytes() {
         let report = Report {
@@ -394,9 +430,9 @@ mod tests {
             text: "d".into(),
             stanzas: vec![("e".into(), "f".into())],
         };
-        let kept = StoredReport { at: Timestamp::from_millis(7), from: "a".into(), report };
+        let kept = EarlierReport { at: Timestamp::from_millis(7), from: "a".into(), report };
         let bytes = wire::encode(&kept).unwrap();
         assert_eq!(bytes, b"\x07\x01a\x01b\x01c\x01d\x01\x01e\x01f");
-        assert_eq!(wire::decode::<StoredReport>(&bytes).unwrap(), kept);
+        assert_eq!(wire::decode::<EarlierReport>(&bytes).unwrap(), kept);
     }
 }

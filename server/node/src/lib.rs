@@ -8,10 +8,12 @@ pub mod backup;
 pub mod cluster;
 pub mod database;
 pub mod drain;
+pub mod events;
 pub mod identity;
 pub mod missing_keys;
 pub mod operations;
 mod parts;
+mod privileges;
 mod recovery;
 mod rejoin;
 mod reload;
@@ -23,6 +25,7 @@ pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod ticks;
+mod webhooks;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -264,10 +267,13 @@ impl Node {
             tasks.push(actix_rt::spawn(acme::run(Arc::clone(&context), Arc::clone(&health), copies)));
         }
         tasks.push(actix_rt::spawn(retention::run(Arc::clone(&context), althing_base::runtime::clock::now)));
+        tasks.push(actix_rt::spawn(events::run(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(webhooks::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(senders::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_engine::routing::servers::checks::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(rooms::supervise(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_modules::push::supervise(Arc::clone(&context))));
+        tasks.push(actix_rt::spawn(althing_modules::block_lists::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_modules::pubsub::expiry::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_engine::session::announcements::run(Arc::clone(&context))));
         tasks.push(actix_rt::spawn(althing_engine::session::sleepers::keep_budget(Arc::clone(&context))));

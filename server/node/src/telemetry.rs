@@ -188,6 +188,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
         "Purpose of a connection between nodes: `routes`, `store`, `snapshot`, `tasks` or `discovery`.",
     ),
     ("left", "number", "Number of actions that were discarded."),
+    ("list", "text", "Entry of `moderation.block_lists`."),
     ("listener", "text", "`c2s`, `c2s_tls`, `component` or `component_tls`."),
     ("mechanism", "text", "SASL mechanism."),
     ("member", "text", "Name of another node of the cluster, or its id if the name is unknown."),
@@ -215,13 +216,14 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
         "number",
         "Number of accounts to which presence is broadcast, or whose presence is requested.",
     ),
+    ("report", "text", "Id of a report of abuse."),
     ("restart", "list", "Configuration keys whose new value is used after a restart."),
     ("retry", "time", "Time of the next attempt."),
     ("roster_group", "text", "Name of a shared roster group."),
     (
         "rule",
         "text",
-        "Action that RFC 6121 §8.5 demands, as a row of `server/base/src/rules/delivery_rules.rs`.",
+        "Name of a filter rule; or the action that RFC 6121 §8.5 demands, as a row of `server/base/src/rules/delivery_rules.rs`.",
     ),
     ("sessions", "number", "Number of sessions."),
     ("stop", "text", "Step of a stanza on its way through the server, see below."),
@@ -236,6 +238,7 @@ pub const FIELDS: &[(&str, &str, &str)] = &[
     ("via", "text", "Name of the node through which this node joins the cluster."),
     ("voters", "number", "Number of members with a vote."),
     ("wanted", "number", "Configured number, if the operating system permits less."),
+    ("webhook", "text", "Name of a webhook."),
 ];
 
 /// The stops of a stanza on its way through the server, in order: name, what happens there.

@@ -15,6 +15,8 @@ mod console;
 mod database;
 mod dev;
 mod devices;
+mod filter;
+mod events;
 mod group;
 mod init;
 mod invite;
@@ -25,6 +27,7 @@ mod node_user;
 pub mod queues;
 mod reference;
 mod reload;
+mod report;
 mod restore;
 mod room;
 mod route;
@@ -35,6 +38,7 @@ mod signals;
 mod stats;
 mod table;
 mod user;
+mod webhook;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -87,9 +91,17 @@ enum Command {
     /// Refuse clients by their IP address, on all nodes
     #[command(subcommand)]
     Ban(ban::BanCommand),
+    /// Try the rules that filter messages
+    #[command(subcommand)]
+    Filter(filter::FilterCommand),
     /// Create, list and revoke the keys of the HTTP API
     #[command(subcommand)]
     ApiKey(api_key::ApiKeyCommand),
+    /// Print the event log, or turn kinds of events on and off
+    Events(events::EventsArgs),
+    /// Post events to the URL of an application
+    #[command(subcommand)]
+    Webhook(webhook::WebhookCommand),
     /// Show the cluster or change its members, through a running node
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -106,6 +118,9 @@ enum Command {
     /// List, inspect, create, change and destroy chat rooms
     #[command(subcommand)]
     Room(room::RoomCommand),
+    /// List and close the reports of abuse that users and filter rules have filed
+    #[command(subcommand)]
+    Report(report::ReportCommand),
     /// Send a message to users who are online, on all nodes
     Announce(announce::AnnounceArgs),
     /// Show how many users, sessions and stanzas each node has
@@ -231,13 +246,17 @@ impl Cli {
             Command::Invite(args) => invite::invite(args)?,
             Command::Group(command) => group::group(command)?,
             Command::Ban(command) => ban::ban(command)?,
+            Command::Filter(command) => filter::filter(&command)?,
             Command::ApiKey(command) => api_key::api_key(command)?,
+            Command::Events(args) => events::events(args)?,
+            Command::Webhook(command) => webhook::webhook(command)?,
             Command::Cluster(command) => return cluster::cluster(&command),
             Command::Database(command) => database::database(&command)?,
             Command::Drain(args) => cluster::drain(&args)?,
             Command::Route(args) => return route::route(&args),
             Command::Session(command) => return session::session(command),
             Command::Room(command) => room::room(command)?,
+            Command::Report(command) => report::report(command)?,
             Command::Announce(args) => announce::announce(args)?,
             Command::Stats(args) => stats::stats(&args)?,
             Command::Servers(args) => servers::servers(&args)?,

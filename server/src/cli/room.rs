@@ -3,9 +3,11 @@
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 
 use althing_modules::rooms::operator::{Change, Hat, PASSWORD_OPTION, RoomDetails, RoomOption, RoomSummary};
 use althing_node::admin::protocol::{Answer, Request};
+use althing_node::operations::rooms::{PurgeRoomMessages, PurgedRoomMessages};
 use althing_proto::jid::{self, BareJid};
 use althing_proto::muc::Affiliation;
 
@@ -76,6 +78,17 @@ pub(super) enum RoomCommand {
         target: Target,
         /// The nickname of the occupant
         nick: String,
+        /// The reason, which the occupants see
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+    },
+    /// Remove all that a user has written in a room, from its archive and from the clients (XEP-0425)
+    Purge {
+        #[command(flatten)]
+        target: Target,
+        /// The real address of the author: user@domain
+        #[arg(value_parser = parse_address)]
+        user: BareJid,
         /// The reason, which the occupants see
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
@@ -161,6 +174,7 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
         let (target, change) = match command {
             RoomCommand::List { node_options, format } => return list(&node_options, format).await,
             RoomCommand::Show(target) => return show(target).await,
+            RoomCommand::Purge { target, user, reason } => return purge(target, user, reason).await,
             RoomCommand::Create { target, owner, options } => {
                 (target, Change::Create { owner, options: options.read()? })
             }
@@ -180,6 +194,24 @@ pub(super) fn room(command: RoomCommand) -> anyhow::Result<()> {
         };
         apply(target, change).await
     })
+}
+
+async fn purge(target: Target, user: BareJid, reason: Option<String>) -> anyhow::Result<()> {
+    let (mut node, mut removed, mut after) = (target.node_options.connect().await?, 0, None);
+    loop {
+        let input =
+            json!({ "room": target.room.as_str(), "user": user.as_str(), "reason": reason, "after": after });
+        let step = node.run::<PurgeRoomMessages>(input).await?;
+        removed += step.removed;
+        after = step.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    match target.format.json {
+        true => print_json(&PurgedRoomMessages { removed, next: None }),
+        false => print_next(format!("{}: {removed} messages of {user} removed", target.room)),
+    }
 }
 
 /// Prints one page after the other, so neither side needs memory for more than one.
@@ -255,7 +287,7 @@ fn row(cells: &[&str]) -> Vec<String> {
     cells.iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { escape_controls(cell) }).collect()
 }
 
-fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
+pub(super) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     print_next(escape_controls(&serde_json::to_string(value)?))
 }
 

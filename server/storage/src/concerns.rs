@@ -14,8 +14,10 @@ pub(crate) mod announcements;
 pub(crate) mod api_keys;
 pub(crate) mod archive;
 pub(crate) mod bans;
+pub(crate) mod block_lists;
 pub(crate) mod conversations;
 pub(crate) mod documents;
+pub(crate) mod events;
 pub(crate) mod groups;
 pub(crate) mod imports;
 pub(crate) mod inbox;
@@ -29,6 +31,7 @@ pub(crate) mod privacy;
 pub(crate) mod private;
 pub(crate) mod pubsub;
 pub(crate) mod push;
+pub(crate) mod reports;
 pub(crate) mod retention;
 pub(crate) mod rooms;
 pub(crate) mod rosters;
@@ -40,11 +43,12 @@ pub(crate) mod together;
 pub(crate) mod tokens;
 pub(crate) mod uploads;
 pub(crate) mod usage;
+pub(crate) mod webhooks;
 
 use althing_cluster::disk::SpaceLevel;
 
 use crate::StorageError;
-use crate::concern::{Apply, Fault, Lookup, Rows};
+use crate::concern::{Apply, Fault, Lookup, Refusal, Rows, Tx};
 use crate::embedded::backup;
 use crate::embedded::view::View;
 use crate::keyspace::Keyspace;
@@ -120,9 +124,12 @@ macro_rules! concerns {
             pub(crate) fn apply(self, view: &mut View<'_>) -> Result<Reply, Fault> {
                 let is_restore =
                     matches!(self, Command::BeginRestore(_) | Command::RestoreRows(_) | Command::FinishRestore(_));
-                view.apply(is_restore, |rows| match self {
-                    $($(Command::$change(change) => change.apply(rows).map(Outcome::into_reply),)*)*
-                })
+                view.apply(is_restore, |rows| self.apply_to(rows))
+            }
+
+            /// See [`Change::apply`](crate::Change::apply).
+            pub(crate) fn apply_to(self, rows: &mut Tx<'_, '_>) -> Result<Reply, Refusal> {
+                match self { $($(Command::$change(change) => change.apply(rows).map(Outcome::into_reply),)*)* }
             }
         }
 
@@ -220,6 +227,7 @@ concerns! {
     rooms since 3 { 200 CommitRoom, 206 CreateOrEndRoom since 4, 270 CommitRoomAndSend since 4, 410 RecordRoomNotified since 5 } {
         200 GetRoomHead, 201 ReadRoomRows, 202 ReadRoomArchive, 203 ListRooms, 204 ListPublicRooms, 205 ListRoomsOfUser,
         206 GetRoomTombstone since 4, 270 GetRoomOverflows since 4, 410 GetUnnotified since 5, 411 ListRoomFollowers since 5,
+        495 DescribePublicRooms since 5,
     }
     outbox since 4 { 230 StoreOutbound, 231 ClaimOutbox, 232 SettleOutbox } { 230 GetOutbox, 231 ListOutboxes, 232 ReadOutbox }
     announcements since 4 { 250 RecordAnnouncement, 251 WithdrawAnnouncement } { 250 ListAnnouncements }
@@ -235,6 +243,13 @@ concerns! {
     api_keys since 5 { 420 CreateApiKey, 421 RemoveApiKey, 422 NoteApiKeyUse } { 420 GetApiKey, 421 ListApiKeys }
     conversations since 5 {} { 425 ListConversations, 426 CountUnread }
     sends since 5 { 430 StoreMessageOnce, 431 ForgetSends } { 430 GetSend, 431 FindOldSends }
+    events since 5 {
+        450 SwitchEvents, 451 RecordAction, 452 NumberEvents, 453 ExpireEvents, 454 RecordUndelivered, 455 CausedChange,
+    } { 450 GetEventSwitch, 451 GetEventLog, 452 FindNewEvents, 453 ReadEvents, 454 ReadEventTexts, 455 FindWaitingMessages }
+    webhooks since 5 { 470 AddWebhook, 471 RemoveWebhook, 472 ChangeWebhook, 473 ClaimWebhook, 474 RecordWebhookProgress }
+        { 470 ListWebhooks, 471 GetWebhookSecrets }
+    reports since 5 { 485 FileReport, 486 RemoveReport } { 485 ReadReports }
+    block_lists since 5 { 490 ChangeBlockList, 491 DeleteBlockList } { 490 GetBlockLists, 491 ReadBlockList }
     backup since 1 { 130 BeginRestore, 131 RestoreRows, 132 FinishRestore } {}
 }
 

@@ -14,13 +14,16 @@ mod components;
 mod contact;
 mod database;
 mod error;
+mod events;
 mod federation;
+mod filters;
 mod hidden;
 mod invitations;
 mod limits;
 mod listen;
 mod log_filter;
 mod messages;
+mod moderation;
 mod network;
 mod node;
 mod proxy65;
@@ -48,16 +51,21 @@ pub use api::Api;
 pub use change::{Change, needs_restart};
 pub use cluster::check_address;
 pub use cluster::{Cluster, InitialNode, is_cluster_name};
-pub use components::{Components, External, LEAST_SECRET};
+pub use components::{Components, External, LEAST_SECRET, Privileges};
 pub use contact::Contact;
 pub use error::{ConfigError, Problem};
+pub use events::Events;
 pub use federation::{Federation, HostEntry};
+pub use filters::{
+    AddressPattern, FilterAction, FilterKind, FilterOutage, FilterRelation, FilterRule, Filters,
+};
 pub use hidden::Hidden;
 pub use invitations::Invitations;
 pub use limits::Limits;
 pub use listen::{CertificateFiles, Http, Listen, Tls, TlsVersion};
 pub use log_filter::directives as log_directives;
 pub use messages::{Archive, ArchiveWhat, Durability, HostMessages, Messages, Offline, Push, Receipts};
+pub use moderation::{BlockListAddress, Moderation};
 pub use network::Network;
 pub use node::{Backend, Log, LogFormat, Node, Runtime, Storage, StorageEngine, Xmpp};
 pub use proxy65::Proxy65;
@@ -94,6 +102,8 @@ pub struct Config {
     pub web: Web,
     /// Section `[api]`.
     pub api: Api,
+    /// Section `[events]`.
+    pub events: Events,
     /// Section `[upload]`.
     pub upload: Upload,
     /// Section `[proxy65]`.
@@ -118,6 +128,8 @@ pub struct Config {
     pub pubsub: Pubsub,
     /// Section `[rooms]`.
     pub rooms: Rooms,
+    /// Section `[moderation]`.
+    pub moderation: Moderation,
     /// Section `[federation]`.
     pub federation: Federation,
     /// Section `[messages]`.
@@ -130,6 +142,8 @@ pub struct Config {
     pub receipts: Receipts,
     /// Section `[push]`.
     pub push: Push,
+    /// Section `[filters]`.
+    pub filters: Filters,
     /// Section `[limits]`.
     pub limits: Limits,
     /// Section `[storage]`.
@@ -167,6 +181,7 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Acme>(),
     info::<Web>(),
     info::<Api>(),
+    info::<Events>(),
     info::<Upload>(),
     info::<Proxy65>(),
     info::<Cluster>(),
@@ -179,12 +194,14 @@ pub const SECTIONS: &[SectionInfo] = &[
     info::<Search>(),
     info::<Pubsub>(),
     info::<Rooms>(),
+    info::<Moderation>(),
     info::<Federation>(),
     info::<Messages>(),
     info::<Archive>(),
     info::<Offline>(),
     info::<Receipts>(),
     info::<Push>(),
+    info::<Filters>(),
     info::<Limits>(),
     info::<Storage>(),
     info::<Log>(),
@@ -285,7 +302,9 @@ impl Config {
         let xmpp =
             self.xmpp.domains.iter_mut().chain(&mut self.xmpp.admins).chain(&mut self.auth.anonymous_hosts);
         let hosts = self.messages.hosts.iter_mut().map(|host| &mut host.domain);
-        let components = self.components.external.iter_mut().map(|component| &mut component.domain);
+        let components = self.components.external.iter_mut().flat_map(|component| {
+            std::iter::once(&mut component.domain).chain(&mut component.privileges.domains)
+        });
         for address in xmpp.chain(hosts).chain(components).chain(self.sources.domains_mut()) {
             if let Ok(jid) = jid::parse(address) {
                 *address = jid.into_inner();
@@ -295,7 +314,7 @@ impl Config {
 
     fn resolve_paths(&mut self, base: &Path) {
         self.node.data_dir = base.join(&self.node.data_dir);
-        for path in self.sources.paths_mut() {
+        for path in self.sources.paths_mut().chain(self.filters.paths_mut()) {
             *path = base.join(&*path);
         }
         let (tls, cluster) = (&mut self.tls, &mut self.cluster);

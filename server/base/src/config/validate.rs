@@ -69,6 +69,8 @@ impl Config {
         self.check_database(&mut found);
         self.check_components(&mut found);
         self.federation.check(&mut found);
+        self.filters.check(&mut found);
+        self.check_moderation(&mut found);
         self.check_services(&mut found);
         self.check_hosts(&mut found);
         if let Err(error) = log_directives(&self.log.filter) {

@@ -258,11 +258,13 @@ Refused = "refused",
         Abuse = "abuse",
         /// A report with a reason that this server does not know was accepted.
         Other = "other",
+        /// The report of a filter rule was accepted.
+        Rule = "rule",
         /// The report was refused, because it had no reason or was about the reporter's own account.
         Malformed = "malformed",
-        /// The report was refused, because the account has sent too many.
+        /// The report was refused, because the account or the rules have filed too many.
         RateLimited = "rate_limited",
-        /// An accepted report, also counted above, could not be stored for one of its readers.
+        /// An accepted report, also counted above, was not stored: the queue is full, or the store has failed.
         NotKept = "not_kept",
     }
     /// The kinds of stanzas (RFC 6120 §8.2).

@@ -4,9 +4,12 @@
 //! lookup. A new metric needs a row in [`METRICS`] and a field here.
 
 mod acme;
+mod block_lists;
 mod cluster;
 mod database;
+mod events;
 mod files;
+mod filters;
 mod incoming;
 mod labels;
 mod module;
@@ -21,6 +24,7 @@ mod streams;
 mod table;
 mod turns;
 mod unreadable;
+mod webhooks;
 
 use prometheus::core::Collector;
 use prometheus::{
@@ -34,9 +38,12 @@ use althing_proto::stream::error::StreamCondition;
 use althing_proto::time::Timestamp;
 
 pub use acme::AcmeMetrics;
+pub use block_lists::BlockListMetrics;
 pub use cluster::{ClusterCollector, ClusterMetrics};
 pub use database::DatabaseCollector;
+pub use events::EventMetrics;
 pub use files::FileMetrics;
+pub use filters::FilterMetrics;
 pub use incoming::IncomingMetrics;
 pub use labels::{
     AcmeOrder, Attachment, BindRefused, Delivery, Direction, Dropped, FileRequest, Handshake, IncomingEvent,
@@ -56,6 +63,7 @@ pub use streams::StreamMetrics;
 pub use table::{CLUSTER_METRICS, DATABASE_METRICS, METRICS, Metric, MetricKind, PROCESS_METRICS, markdown};
 pub use turns::ThrottleMetrics;
 pub use unreadable::count_unreadable_xml;
+pub use webhooks::WebhookMetrics;
 
 /// The label of logins with an unknown mechanism. With the name that the client has sent, each name would create a series.
 const NO_MECHANISM: &str = "other";
@@ -100,12 +108,20 @@ pub struct NodeMetrics {
     pub files: FileMetrics,
     /// Metrics of the proxy for file transfers.
     pub proxy65: ProxyMetrics,
+    /// Metrics of real-time block lists.
+    pub block_lists: BlockListMetrics,
     /// Metrics of certificates that the server orders itself.
     pub acme: AcmeMetrics,
     /// Metrics of sources of accounts.
     pub sources: SourceMetrics,
+    /// Metrics of filters.
+    pub filters: FilterMetrics,
     /// Operations of the API, the command line and ad-hoc commands.
     pub operations: OperationMetrics,
+    /// Metrics of the event log.
+    pub events: EventMetrics,
+    /// Metrics of webhooks.
+    pub webhooks: WebhookMetrics,
     /// Metrics of chat rooms.
     pub rooms: RoomMetrics,
     /// Metrics of streams to and from other servers.
@@ -193,10 +209,14 @@ impl NodeMetrics {
             turns: ThrottleMetrics::new(&make)?,
             files: FileMetrics::new(&make)?,
             proxy65: ProxyMetrics::new(&make)?,
+            block_lists: BlockListMetrics::new(&make)?,
             logins_slowed: make.by_label("althing_logins_slowed_total")?,
             acme: AcmeMetrics::new(&make)?,
             sources: SourceMetrics::new(&make)?,
+            filters: FilterMetrics::new(&make)?,
             operations: OperationMetrics::new(&make)?,
+            events: EventMetrics::new(&make)?,
+            webhooks: WebhookMetrics::new(&make)?,
             rooms: RoomMetrics::new(&make)?,
             servers: ServerMetrics::new(&make)?,
             incoming: IncomingMetrics::new(&make)?,

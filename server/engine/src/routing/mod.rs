@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `router.rs` | finds the receivers of a stanza |
 //! | `deliver.rs`, `bounce.rs` | hands a stanza that is not stored to sessions, or answers it with an error |
+//! | `filters/` | applies the operator's rules to a message that enters the server |
 //! | `messages/` | stores a message, and notifies the sessions |
 //! | `new_accounts.rs` | holds a message back until its recipient has an account |
+//! | `block_lists.rs` | the senders that real-time block lists name |
 //! | `presence/` | broadcasts and probes |
 //! | `nodes/` | takes stanzas to other nodes, in order |
 //! | `components/` | components, which have a domain of their own |
@@ -15,9 +17,11 @@
 //! This file performs the effects that need no session.
 
 pub mod background;
+pub mod block_lists;
 pub mod bounce;
 pub mod components;
 pub mod deliver;
+pub mod filters;
 pub mod messages;
 pub mod new_accounts;
 pub mod nodes;

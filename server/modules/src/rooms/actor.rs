@@ -30,11 +30,12 @@ use althing_proto::stanza::{Kind, PresenceType, Stanza};
 use althing_storage::{GetRoomHead, GetSend, RoomRequestId, SendKey, StorageError};
 
 use super::foreign::Delivery;
+use super::operator::{Change, with_condition};
 use super::other_servers::Outboxes;
 use super::publisher::Publisher;
 use super::room::{Facts, Found, Incoming, Room, Sender, Step};
 use super::stored::{self, Interruption};
-use super::{followers, mentions, private_copies, search};
+use super::{followers, mentions, private_copies, purge, search};
 
 /// The first version of the protocol between nodes whose rooms commit private messages.
 const PRIVATE_EVENTS_VERSION: u16 = 4;
@@ -240,6 +241,7 @@ impl Actor<'_> {
         Facts {
             now: self.node.now(),
             random: self.node.random(),
+            blocked: self.node.blocked(),
             is_node_full: self.node.metrics.rooms.occupied.get() >= config.rooms.per_node as i64,
             is_node_half_full: self.node.metrics.rooms.occupied.get()
                 >= config.rooms.per_node.div_ceil(2) as i64,
@@ -269,20 +271,22 @@ impl Actor<'_> {
         self.envelopes.retain(|envelope| envelope.is_wanted(self.node));
         self.envelopes.iter_mut().for_each(|envelope| envelope.decided = envelope.completed);
         room.continue_work();
+        room.log_facts(None);
         for at in 0..self.envelopes.len() {
             while let Envelope { batch, decided, .. } = &self.envelopes[at]
                 && let Some((number, request)) = batch.requests.get(*decided)
             {
-                let needs_commit = matches!(request, Request::Stanza { stanza, .. } | Request::Post { stanza, .. } if stanza.stanza().is_some_and(|it| room.needs_commit_before(it)));
+                let needs_commit = matches!(request.content(), Request::Stanza { stanza, .. } | Request::Post { stanza, .. } if stanza.stanza().is_some_and(|it| room.needs_commit_before(it)));
                 if room.is_step_full() || needs_commit {
                     return Ok(());
                 }
                 let id = RoomRequestId { node: batch.node, started: batch.started, number: *number };
-                let refusal = self.handle(room, id, request).await?;
+                let refusal = self.handle(room, id, request.content()).await?;
+                room.continue_work();
+                room.log_facts(request.cause());
                 let envelope = &mut self.envelopes[at];
                 envelope.decided += 1;
                 envelope.refusals.extend(refusal.map(|reason| (id.number, reason)));
-                room.continue_work();
             }
         }
         Ok(())
@@ -335,14 +339,19 @@ impl Actor<'_> {
                         "the node of the room runs a release that does not know this change".to_owned(),
                     ));
                 };
-                return Ok(room
-                    .apply_change(change)
-                    .err()
-                    .map(|error| error.text.clone().unwrap_or(error.to_string())));
+                let result = match change {
+                    Change::Moderate { ids, reason } => {
+                        let messages = purge::read_unretracted(self.node, self.jid, &ids).await?;
+                        let sender = self.sender(self.jid, None);
+                        room.moderate_all(sender, id, messages, reason.as_deref()).map_err(with_condition)
+                    }
+                    change => room.apply_change(change),
+                };
+                return Ok(result.err().map(|error| error.text.clone().unwrap_or(error.to_string())));
             }
             Request::DomainLost(domain) if !is_repeated => room.remove_domain(domain),
             Request::Left(user) if !is_repeated => room.end_follower(user),
-            Request::DomainLost(_) | Request::Left(_) => {}
+            Request::DomainLost(_) | Request::Left(_) | Request::Caused(..) => {}
             Request::Refresh => {
                 self.check_revision(room).await?;
                 if let Some(expiry) = room.overdue_expiry() {
@@ -404,7 +413,11 @@ impl Actor<'_> {
         let (config, user, is_operator) = (self.node.config(), jid.to_bare(), self.node.is_admin(jid));
         let is_of_host = config.rooms_host(self.jid.domain().as_str()) == Some(jid.domain().as_str());
         let may_create = config.rooms.creators == Creators::Users && is_of_host && !is_anonymous(&user);
-        Sender { jid: jid.clone(), user, session, is_operator, may_create: may_create || is_operator }
+        let is_privileged = config.privileges_of(jid.domain().as_str()).is_some_and(|privileges| {
+            config.rooms_host(self.jid.domain().as_str()).is_some_and(|host| privileges.has_domain(host))
+        });
+        let may_create = may_create || is_operator || is_privileged;
+        Sender { jid: jid.clone(), user, session, is_operator, may_create }
     }
 
     /// Commits the step, sends its results, and answers the batches that are complete.

@@ -16,6 +16,7 @@
 //! | `room.rs`, `room/` | PURE: the state and all decisions of a room |
 //! | `options.rs` | PURE: the configuration of a room, and its form |
 //! | `operator.rs` | lists, inspects and changes rooms for operators |
+//! | `purge.rs` | removes all messages of one user |
 //! | `commands.rs` | the same as ad-hoc commands |
 
 mod actor;
@@ -29,6 +30,7 @@ mod options;
 mod other_servers;
 mod private_copies;
 mod publisher;
+pub mod purge;
 mod room;
 mod search;
 mod stored;
@@ -56,6 +58,7 @@ use althing_proto::stanza::{StanzaCondition, StanzaError};
 use althing_proto::xml::Element;
 use althing_storage::{ListPublicRooms, ListRoomsOfUser, PublicRooms, ReadRoomRows, RoomPart, StorageError};
 
+use super::room_search::{OLDER_SEARCH, SEARCH};
 use super::roster::storage_failed;
 use super::{Module, Spec};
 
@@ -86,6 +89,11 @@ pub(crate) async fn is_readable_by_members(node: &NodeContext, room: &BareJid) -
     let settings: room::Settings = serde_json::from_slice(&row.value)
         .map_err(|error| StorageError::Corrupt { path: room.as_str().into(), what: error.to_string() })?;
     Ok(settings.is_in_use() && settings.options.is_archived && settings.options.password.is_none())
+}
+
+/// The configuration in the stored settings of a room; `None` if they cannot be read.
+pub(super) fn options_in(settings: &[u8]) -> Option<options::Options> {
+    serde_json::from_slice::<room::Settings>(settings).ok().map(|settings| settings.options)
 }
 
 impl Module for Rooms {
@@ -156,6 +164,8 @@ fn describe_service() -> Element {
         ns::MUC_STABLE_ID,
         ns::OCCUPANT_ID,
         ns::VCARD,
+        SEARCH,
+        OLDER_SEARCH,
     ];
     let identities = vec![Identity::new("conference", "text").named(SERVICE_NAME)];
     Info { identities, features: features.map(str::to_owned).into(), forms: Vec::new() }.to_element(None)

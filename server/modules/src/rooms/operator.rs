@@ -17,6 +17,7 @@ use althing_proto::form::FieldKind;
 use althing_proto::jid::BareJid;
 use althing_proto::muc::{Affiliation, Role};
 use althing_proto::stanza::{StanzaCondition, StanzaError};
+use althing_proto::stanza_id::StanzaId;
 use althing_storage::{
     GetAccount, GetRoomHead, ListRooms, ListRoomsOfUser, Paged, ReadRoomRows, RoomHead, RoomPart, RoomRow,
     StorageError,
@@ -141,6 +142,13 @@ pub enum Change {
     },
     /// Changes options and affiliations together. Since version 5.
     Update(Update),
+    /// Retracts messages in the name of the room, as many as fit into one of its steps. Since version 5.
+    Moderate {
+        /// Their ids.
+        ids: Vec<StanzaId>,
+        /// The reason, which the occupants see.
+        reason: Option<String>,
+    },
 }
 
 /// Changes that a room makes completely or not at all.
@@ -171,6 +179,7 @@ impl Change {
             Change::SetHats { .. } => "hats set",
             Change::Kick { .. } => "occupant kicked",
             Change::Destroy { .. } => "destroyed",
+            Change::Moderate { .. } => "messages removed",
         }
     }
 
@@ -189,6 +198,7 @@ impl Change {
                 check_reason(reason.as_deref())
             }
             Change::Kick { reason, .. } | Change::Destroy { reason, .. } => check_reason(reason.as_deref()),
+            Change::Moderate { reason, .. } => check_reason(reason.as_deref()),
             Change::Update(Update { options, affiliations, reason, .. }) => {
                 if affiliations.len() > MAX_UPDATED_AFFILIATIONS {
                     let text = format!("one request changes at most {MAX_UPDATED_AFFILIATIONS} members");
@@ -529,7 +539,7 @@ pub async fn change(
     check_address(node, room)?;
     change.check()?;
     let has_older_node = node.links.spoken() < UPDATE_VERSION;
-    if has_older_node && matches!(change, Change::Update(_)) {
+    if has_older_node && matches!(change, Change::Update(_) | Change::Moderate { .. }) {
         return Err(RoomError::OlderNode);
     }
     try_join_all(change.needed_accounts(node).into_iter().map(|user| check_account(node, user))).await?;
@@ -544,7 +554,9 @@ pub async fn change(
         Change::Create { owner: user, .. } | Change::SetHats { user, .. } => (Some(user.as_str()), None),
         Change::Affiliate { user, affiliation, .. } => (Some(user.as_str()), Some(affiliation.name())),
         Change::Kick { nick, .. } => (Some(nick.as_str()), None),
-        Change::Configure(_) | Change::Destroy { .. } | Change::Update(_) => (None, None),
+        Change::Configure(_) | Change::Destroy { .. } | Change::Update(_) | Change::Moderate { .. } => {
+            (None, None)
+        }
     };
     let log = |change: &str, user: Option<&str>, affiliation: Option<&str>| {
         tracing::info!(jid = %room, change, user, affiliation, "room changed by {role}");

@@ -8,11 +8,13 @@
 //! | `messages.rs` | messages to all, the subject, the history and the archive (§7.4, §8.1) |
 //! | `posts.rs` | messages of applications, whose senders need not be in the room |
 //! | `retraction.rs` | retraction by the author or a moderator (XEP-0424, XEP-0425) |
+//! | `purge.rs` | the moderation of several messages by an operator |
 //! | `corrections.rs` | which messages are versions of the same one (XEP-0308) |
 //! | `private.rs` | private messages (§7.5) |
 //! | `invitations.rs` | invitations and their refusals (§7.8.2) |
 //! | `forwarding.rs` | requests to occupants, their answers, and errors (§17.4) |
 //! | `rights.rs` | roles and affiliations (§8 to §10) |
+//! | `staff.rs` | the owners and admins in the configuration form (§10.2) |
 //! | `applications.rs` | requests for voice and registration (§7.10, §7.13) |
 //! | `lifecycle.rs` | creation, configuration and destruction (§10) |
 //! | `queries.rs` | requests to the room: service discovery, archive, vCard |
@@ -21,9 +23,11 @@
 //! | `followers.rs` | the members that a members-only room notifies of each text (XEP-0357) |
 //! | `import.rs` | the rows of a room from another server |
 //! | `journal.rs` | the stored events of the last minutes |
+//! | `event_log.rs` | the facts for the event log of applications |
 
 mod applications;
 mod corrections;
+mod event_log;
 mod followers;
 mod forwarding;
 mod import;
@@ -36,10 +40,12 @@ mod occupants;
 mod posts;
 mod presence;
 mod private;
+mod purge;
 mod queries;
 mod remote;
 mod retraction;
 mod rights;
+mod staff;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -49,6 +55,7 @@ use althing_base::rules::room_events::{Event, Notice, Publication, StoredEvents}
 use althing_base::rules::shared_stanza::SharedStanza;
 use althing_cluster::routes::BindIndex;
 use althing_cluster::wire;
+use althing_engine::routing::block_lists::Blocked;
 use althing_engine::routing::rooms::rates::{Cost, Rates};
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::ns;
@@ -98,6 +105,7 @@ type Handled<T = ()> = Result<T, StanzaError>;
 pub(super) struct Facts {
     pub(super) now: Timestamp,
     pub(super) config: Arc<Config>,
+    pub(super) blocked: Arc<Blocked>,
     /// The secret for a new room; `None` if the system provides no random numbers.
     pub(super) random: Option<[u8; 32]>,
     /// Whether `rooms.per_node` is reached.
@@ -207,6 +215,7 @@ struct Draft {
     followers: BTreeMap<BareJid, Option<String>>,
     texts: Vec<Text>,
     outbox_load: OutboxLoad,
+    log: event_log::LogDraft,
 }
 
 /// A room. It may not exist yet, or not any more.
@@ -217,6 +226,8 @@ pub(super) struct Room {
     /// Whether the store has the head.
     is_stored: bool,
     settings: Settings,
+    /// Whether the room exists for the event log.
+    was_in_use: bool,
     /// The name that the store has in its list of public rooms.
     listing: Option<String>,
     /// The tombstone of the destroyed room with this address.
@@ -257,6 +268,7 @@ impl Room {
             jid,
             facts,
             is_stored,
+            was_in_use: rows.settings.as_ref().is_some_and(Settings::is_in_use),
             settings: rows.settings.unwrap_or_default(),
             listing: None,
             tombstone: rows.tombstone,
@@ -312,7 +324,11 @@ impl Room {
             // The upgrade of the cluster is complete, so the occupants become followers.
             self.review_all();
         }
+        let has_new_entries = !Arc::ptr_eq(&facts.blocked, &self.facts.blocked);
         self.facts = facts;
+        if has_new_entries {
+            self.review_outcasts();
+        }
         self.tombstone.take_if(|tombstone| tombstone.until <= self.facts.now);
         self.unlock_if_overdue();
     }
@@ -505,6 +521,7 @@ impl Room {
 
     /// Ends the step. From here on, the state is valid only if the commit succeeds.
     pub(super) fn finish_step(&mut self) -> Result<Step, Interruption> {
+        self.log_facts(None);
         let mut draft = std::mem::take(&mut self.draft);
         let mut changes = self.encode_changes(&mut draft)?;
         let mut publication = self.unnumbered(draft.events);
@@ -541,7 +558,7 @@ impl Room {
     }
 
     fn encode_changes(&mut self, draft: &mut Draft) -> Result<Vec<RoomChange>, Interruption> {
-        let mut changes = std::mem::take(&mut draft.changes);
+        let mut changes = std::mem::take(&mut draft.log).merge(std::mem::take(&mut draft.changes));
         if draft.has_new_settings {
             let settings = (self.settings.phase != Phase::Absent).then(|| serde_json::to_vec(&self.settings));
             changes.push(RoomChange::Settings(settings.transpose()?.map(Into::into)));

@@ -42,7 +42,10 @@ scopes! {
     MessagesSend = "messages:send", "send and retract messages in the name of users and rooms";
     RoomsRead = "rooms:read", "read rooms, their members and occupants";
     RoomsWrite = "rooms:write", "create, change and destroy rooms, and change their members";
-    ServerRead = "server:read", "read the cluster, other servers, bans and statistics";
+    ReportsRead = "reports:read", "read the reports of abuse, with their texts";
+    ReportsWrite = "reports:write", "close reports of abuse";
+    EventsRead = "events:read", "read events, without the texts of messages";
+    ServerRead = "server:read", "read the cluster, other servers, bans, statistics, and with `events:read` the audit log";
     ServerWrite = "server:write", "change the cluster and bans";
 }
 
@@ -72,6 +75,11 @@ pub enum Role {
         /// The id of the key. Unlike a name, it is never used again.
         id: u64,
     },
+    /// By a stanza of a privileged component (XEP-0356).
+    Component {
+        /// The domain of the component.
+        domain: String,
+    },
 }
 
 impl fmt::Display for Role {
@@ -80,15 +88,23 @@ impl fmt::Display for Role {
             Role::Operator => "an operator",
             Role::Administrator => "an administrator",
             Role::Key { .. } => "an API key",
+            Role::Component { .. } => "a component",
         })
     }
 }
 
-/// Who calls an operation. The name is the field `by` of the tracing span around the call.
+tokio::task_local! {
+    /// The name of the operator whose requests the task serves.
+    pub(crate) static OPERATOR_NAME: String;
+}
+
+/// Who calls an operation.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// How it has reached the node.
     pub role: Role,
+    /// The user of the system, the IP address at the admin port, the address of an administrator, or the name of a key.
+    pub name: String,
     /// What it may do.
     pub scopes: Vec<Scope>,
     /// The domains for which it may do that; empty for all.
@@ -99,13 +115,19 @@ impl Caller {
     /// An operator at the command line, who may do everything.
     #[must_use]
     pub fn operator() -> Self {
-        Caller { role: Role::Operator, scopes: vec![Scope::All], domains: Vec::new() }
+        let name = OPERATOR_NAME.try_with(String::clone).unwrap_or_else(|_| "unknown".to_owned());
+        Caller { role: Role::Operator, name, scopes: vec![Scope::All], domains: Vec::new() }
     }
 
     /// One of `xmpp.admins`, who may do everything.
     #[must_use]
-    pub fn administrator() -> Self {
-        Caller { role: Role::Administrator, ..Caller::operator() }
+    pub fn administrator(name: String) -> Self {
+        Caller { role: Role::Administrator, name, ..Caller::operator() }
+    }
+
+    /// The name that events have for the changes of the caller: that of its API key, if it is one.
+    pub(crate) fn cause(&self) -> Option<String> {
+        matches!(self.role, Role::Key { .. }).then(|| self.name.clone())
     }
 
     /// Checks that the caller has `scope`.

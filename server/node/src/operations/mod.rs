@@ -6,21 +6,25 @@
 pub mod ad_hoc;
 mod addresses;
 pub mod archives;
+pub(crate) mod audit;
 mod call;
 mod caller;
 pub mod contacts;
 mod definition;
 mod error;
+pub mod events;
 pub mod groups;
 pub mod invitations;
 pub mod keys;
 pub mod messages;
 pub mod profiles;
+pub mod reports;
 pub mod rooms;
 pub mod server;
 pub mod sessions;
 pub mod users;
 pub mod values;
+pub mod webhooks;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -29,12 +33,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use althing_engine::core::context::NodeContext;
+use althing_storage::with_cause;
 
 use crate::admin::members::Members;
 use crate::admin::status::StatusSource;
 
 pub use addresses::{parse_account, parse_address, parse_domain};
 pub use call::Call;
+pub(crate) use caller::OPERATOR_NAME;
 pub use caller::{Caller, Role, Scope};
 pub use definition::{Entry, Method, Operation, Performed, Spec};
 pub use error::{Error, ErrorKind};
@@ -57,8 +63,11 @@ pub const SUBJECTS: &[Subject] = &[
     Subject { name: "messages", entries: messages::TABLE },
     Subject { name: "archives", entries: archives::TABLE },
     Subject { name: "rooms", entries: rooms::TABLE },
+    Subject { name: "reports", entries: reports::TABLE },
     Subject { name: "groups", entries: groups::TABLE },
     Subject { name: "invitations", entries: invitations::TABLE },
+    Subject { name: "events", entries: events::TABLE },
+    Subject { name: "webhooks", entries: webhooks::TABLE },
     Subject { name: "server", entries: server::TABLE },
     Subject { name: "keys", entries: keys::TABLE },
 ];
@@ -107,14 +116,19 @@ impl Operations {
     /// The caller lacks the scope, or the operation has failed.
     pub async fn run<O: Operation>(&self, caller: &Caller, operation: O) -> Result<O::Output, Error> {
         let began = Instant::now();
-        let call = Call { node: &self.node, operations: self, caller, method: O::SPEC.method };
+        let call = Call { node: &self.node, operations: self, caller, method: O::SPEC.method, audit: Default::default() };
         let result = match caller.need(O::SPEC.scope) {
             // Boxed, so that adapters which call many operations have small futures.
-            Ok(()) => Box::pin(operation.run(&call)).await,
+            Ok(()) => with_cause(caller.cause(), Box::pin(operation.run(&call))).await,
             Err(error) => Err(error),
         };
         let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
         self.node.metrics.operations.record(O::SPEC.name, outcome, began.elapsed());
+        if let Some(is_pending) = result.as_ref().ok().filter(|_| O::IS_AUDITED).map(O::is_pending) {
+            let call::AuditNotes { targets, is_forced } = call.audit.into_inner();
+            let action = audit::Action { operation: O::SPEC.name, targets, is_pending, is_forced };
+            Box::pin(audit::record(&self.node, caller, action)).await;
+        }
         result
     }
 }

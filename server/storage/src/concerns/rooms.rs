@@ -5,6 +5,7 @@
 //! they are in the server's own encoding.
 
 mod archive;
+mod directory;
 mod followers;
 mod lifecycle;
 mod sending;
@@ -15,16 +16,20 @@ use std::ops::Range;
 use althing_cluster::disk::SpaceLevel;
 use althing_cluster::node_id::NodeId;
 use althing_proto::jid::BareJid;
+use althing_proto::muc::Affiliation;
 use althing_proto::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::events::{self, Fact};
 use super::sends::SendRecord;
 use crate::StorageError;
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, push_user};
 
+pub(crate) use archive::room_text_of;
 pub use archive::{ReadRoomArchive, RoomMessage, RoomMessages};
+pub use directory::{DescribePublicRooms, DescribedRoom};
 pub use followers::{GetUnnotified, ListRoomFollowers, RecordRoomNotified, RoomFollower};
 pub use lifecycle::{CreateOrEndRoom, GetRoomTombstone, RoomTombstone};
 pub use sending::{CommitRoomAndSend, GetRoomOverflows, RoomCopies, RoomCopy};
@@ -179,6 +184,10 @@ pub enum RoomChange {
     /// The record of a message that an application has sent. If its request has one, the commit fails as with another revision.
     /// Since version 5.
     Send(SendRecord),
+    /// An event that the store cannot derive from the other changes. Since version 5.
+    Fact(Fact),
+    /// The name of the API key that causes the changes after this one. Since version 5.
+    Cause(Option<String>),
 }
 
 /// Changes a room. Returns `false` and changes nothing if the room has another revision, also if the commit is repeated.
@@ -269,8 +278,11 @@ impl RoomChange {
             }
             RoomChange::Occupant(nick, value) => ([OCCUPANTS.of(room), nick.into_bytes()].concat(), value),
             RoomChange::Events(number, value) => (numbered_key(&EVENTS, room, number), value),
-            RoomChange::Message(message) => {
-                return Ok(rows.put(numbered_key(&MESSAGES, room, message.number()), &message)?);
+            RoomChange::Message(message) => return Ok(archive::put_message(rows, room, message)?),
+            RoomChange::Fact(fact) => return Ok(events::record(rows, || fact)?),
+            RoomChange::Cause(cause) => {
+                rows.cause = cause;
+                return Ok(());
             }
             RoomChange::Follower(user, Some(nick)) => {
                 return Ok(rows.put(pair_key(&FOLLOWERS, room, &user), &RoomFollower { user, nick })?);
@@ -305,6 +317,7 @@ pub(crate) fn end_membership(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) 
         rows.take(pair_key(&FOLLOWERS, &room, user))?;
         // The next commit of the room's node fails, so it reads the rows again.
         rows.put(HEADS.of(&room), &RoomHead { revision: head.revision + 1, is_active: true, ..head })?;
+        events::record(rows, || Fact::RoomAffiliation { room, user: user.clone(), affiliation: Affiliation::None })?;
     }
     Ok(true)
 }

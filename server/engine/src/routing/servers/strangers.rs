@@ -24,7 +24,7 @@ use althing_storage::{GetRosterItem, LoadRoster};
 use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later};
 use crate::core::pipeline::Effects;
-use crate::routing::{Next, rooms};
+use crate::routing::{Next, block_lists, rooms};
 
 /// A domain can use the first contacts of this many minutes at once, as when its users join our rooms after a restart.
 const BURST_MINUTES: u32 = 5;
@@ -104,6 +104,13 @@ pub(super) struct StrangerFilter {
 impl StrangerFilter {
     /// Returns the effects that route the stanza, or those that refuse it.
     pub(super) fn check(&self, node: &Arc<NodeContext>, stanza: Stanza) -> Next {
+        if block_lists::is_from_listed_sender(node, &stanza) {
+            let node = Arc::clone(node);
+            return Next::Wait(Box::pin(async move {
+                let refusal = block_lists::refusal(&node, &stanza).await;
+                refusal.unwrap_or_else(|| vec![Effect::Route(stanza)])
+            }));
+        }
         let (Some(attempt), Some(from), Some(to)) =
             (contact_attempt_of(node, &stanza), stanza.from(), stanza.to())
         else {
@@ -143,6 +150,11 @@ impl StrangerFilter {
     }
 }
 
+/// Whether a stanza is a message, an invitation or a subscription request that a user of this server would see.
+pub(crate) fn seeks_attention_of_account(node: &NodeContext, stanza: &Stanza) -> bool {
+    contact_attempt_of(node, stanza).is_some_and(|attempt| attempt != ContactAttempt::Join)
+}
+
 fn contact_attempt_of(node: &NodeContext, stanza: &Stanza) -> Option<ContactAttempt> {
     let (to, element) = (stanza.to().filter(|to| to.node().is_some())?, stanza.element());
     let is_account = || node.serves(to.domain().as_str());
@@ -159,6 +171,16 @@ fn contact_attempt_of(node: &NodeContext, stanza: &Stanza) -> Option<ContactAtte
         }
         _ => None,
     }
+}
+
+/// Whether `sender` is neither in the roster of `account`, nor that account, nor its server.
+pub async fn is_stranger(node: &NodeContext, account: &BareJid, sender: &BareJid) -> bool {
+    !is_always_known(account, sender) && !is_in_roster(node, account, sender).await
+}
+
+/// Whether `sender` is `account` or its server.
+pub(crate) fn is_always_known(account: &BareJid, sender: &BareJid) -> bool {
+    sender == account || sender.node().is_none() && sender.domain() == account.domain()
 }
 
 /// Whether `account` has `contact` in its roster. If the store does not answer, the sender counts as a stranger.

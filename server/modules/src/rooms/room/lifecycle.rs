@@ -227,7 +227,14 @@ impl Room {
             // §10.1.3.
             (FormKind::Cancel, Phase::Locked(_)) => self.destroy(Destruction::default()),
             (FormKind::Cancel, _) => {}
-            _ => self.configure(self.settings.options.changed_by(&form)?),
+            _ => {
+                let (options, changes) =
+                    (self.settings.options.changed_by(&form)?, self.staff_changes(&form)?);
+                // Before the options, so that new admins stay in a room that becomes members-only.
+                let actor = self.nicks.get(&sender.jid).cloned();
+                self.change_affiliations(&changes, actor.as_deref())?;
+                self.configure(options);
+            }
         }
         Ok(())
     }
@@ -347,6 +354,7 @@ impl Room {
                     &Cause { reason: reason.as_deref(), ..Cause::default().with(Status::Kicked) },
                 );
             }
+            Change::Moderate { .. } => return Err(bad_request("the messages have to be read first")),
             Change::Destroy { alternative, reason } => {
                 let reason = check_reason(reason)?;
                 self.destroy_on_request(Destruction { alternative, password: None, reason }, None);

@@ -240,8 +240,9 @@ impl Room {
 
     /// An id that no other event of the room has. It depends on the time, since the restore of a backup repeats revisions and numbers.
     pub(super) fn unique_id(&self) -> StanzaId {
-        let place = [self.facts.now.as_millis(), self.head.revision, self.draft.events.len() as u64]
-            .map(u64::to_be_bytes);
+        // A room without occupants has no events for its messages.
+        let in_step = self.draft.events.len() as u64 + self.draft.messages;
+        let place = [self.facts.now.as_millis(), self.head.revision, in_step].map(u64::to_be_bytes);
         StanzaId::derived(&self.settings.secret, &[b"event", place.as_flattened()])
     }
 

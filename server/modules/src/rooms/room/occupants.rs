@@ -143,6 +143,7 @@ impl Room {
 
     /// Takes an occupant out of the room, to change it or for good.
     pub(super) fn take_occupant(&mut self, nick: &str) -> Option<Occupant> {
+        self.remember_occupant(nick);
         let occupant = self.occupants.remove(nick)?;
         occupant.clients().for_each(|client| drop(self.nicks.remove(client)));
         self.take_remote_clients(&occupant);
@@ -153,6 +154,7 @@ impl Room {
 
     pub(super) fn put_occupant(&mut self, occupant: Occupant) {
         let nick = occupant.nick().to_owned();
+        self.remember_occupant(&nick);
         self.nicks.extend(occupant.clients().map(|client| (client.clone(), nick.clone())));
         self.add_remote_clients(&occupant);
         self.shown.extend(occupant.is_shown.then(|| nick.clone()));
@@ -321,6 +323,14 @@ impl Room {
 
     pub(super) fn review_all(&mut self) {
         self.reviews.extend(self.occupants.keys().cloned().map(Review::Occupant));
+    }
+
+    /// Removes the occupants that a block list has just named.
+    pub(super) fn review_outcasts(&mut self) {
+        let outcasts =
+            self.occupants.values().filter(|it| self.affiliation(&it.user) == Affiliation::Outcast);
+        let reviews: Vec<_> = outcasts.map(|occupant| Review::Occupant(occupant.nick().to_owned())).collect();
+        self.reviews.extend(reviews);
     }
 
     /// §7.2.2: shows those who entered while the room was large, once it is small again.

@@ -115,7 +115,7 @@ impl Room {
             (ns::MUC_OWNER, _) => {
                 self.check_owner(sender)?;
                 Element::builder("query", ns::MUC_OWNER)
-                    .append(self.settings.options.form().to_element())
+                    .append(self.configuration_form().to_element())
                     .build()
             }
             (ns::REGISTER, _) => self.describe_registration(sender)?,

@@ -161,8 +161,14 @@ fn items_in(query: &Element) -> Handled<Vec<&Element>> {
 }
 
 impl Room {
-    /// The affiliation of a user. The ban of a domain applies to those who have none of their own (§9.2).
+    /// The affiliation of a user. The ban of a domain applies to those who have none of their own (§9.2), and so does an
+    /// entry of a block list. A registration that nobody has approved does not protect against the list.
     pub(super) fn affiliation(&self, user: &BareJid) -> Affiliation {
+        if self.facts.blocked.contains(user, &self.facts.config)
+            && self.members.get(user).is_none_or(Member::is_unapproved)
+        {
+            return Affiliation::Outcast;
+        }
         let ban = || {
             self.members.get(&BareJid::from_parts(None, user.domain())).filter(|domain| domain.is_banned())
         };
@@ -204,6 +210,7 @@ impl Room {
     }
 
     pub(super) fn take_member(&mut self, user: &BareJid) -> Option<Member> {
+        self.remember_affiliation(user);
         let member = self.members.remove(user)?;
         member.nick.iter().for_each(|nick| drop(self.reserved.remove(nick)));
         self.draft.changed_members.insert(user.clone());
@@ -211,6 +218,7 @@ impl Room {
     }
 
     pub(super) fn put_member(&mut self, member: Member) {
+        self.remember_affiliation(&member.user);
         self.reserved.extend(member.nick.clone().map(|nick| (nick, member.user.clone())));
         self.draft.changed_members.insert(member.user.clone());
         self.members.insert(member.user.clone(), member);

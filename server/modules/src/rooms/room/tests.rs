@@ -41,6 +41,7 @@ fn facts(node: &NodeContext, now: Timestamp) -> Facts {
         now,
         config,
         random: Some([1; 32]),
+        blocked: node.blocked(),
         is_node_full: false,
         is_node_half_full: false,
         is_disk_full: false,
@@ -401,7 +402,7 @@ async fn a_tombstone_outlasts_the_rows_of_its_room_and_then_expires() {
 /// XEP-0045 §16.5, XEP-0313 §4.1 and XEP-0486. Libraries discard a form in which a field has another type than they know.
 #[tokio::test]
 async fn all_fields_of_all_forms_have_their_registered_types() {
-    const TYPES: [(&str, &str); 8] = [
+    const TYPES: [(&str, &str); 9] = [
         ("hidden", "FORM_TYPE"),
         (
             "boolean",
@@ -417,6 +418,7 @@ async fn all_fields_of_all_forms_have_their_registered_types() {
         ("text-private", "roomsecret"),
         ("list-single", "maxusers whois allowpm muc#role"),
         ("list-multi", "presencebroadcast ids"),
+        ("jid-multi", "roomadmins roomowners"),
         ("jid-single", "muc#jid with"),
     ];
     let mut fixture = Fixture::open(|_| ()).await;

@@ -8,6 +8,7 @@ mod list_members;
 mod list_occupants;
 mod list_of_user;
 mod options;
+mod purge;
 mod put;
 mod put_member;
 mod remove_member;
@@ -34,6 +35,7 @@ pub use list_members::ListRoomMembers;
 pub use list_occupants::{ListOccupants, Occupant, OccupantRole};
 pub use list_of_user::ListUserRooms;
 pub use options::{PrivateMessageSenders, RoomOptionChanges, RoomOptions};
+pub use purge::{PurgeRoomMessages, PurgedRoomMessages};
 pub use put::{NewRoomMember, PutRoom, StoredRoom};
 pub use put_member::{PutRoomMember, StoredRoomMember};
 pub use remove_member::RemoveRoomMember;
@@ -48,6 +50,7 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<RemoveRoomMember>(),
     Entry::of::<ListOccupants>(),
     Entry::of::<KickOccupant>(),
+    Entry::of::<PurgeRoomMessages>(),
     Entry::of::<ListUserRooms>(),
 ];
 

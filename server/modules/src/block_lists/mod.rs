@@ -1,0 +1,225 @@
+//! Real-time block lists: publish-subscribe nodes (XEP-0060) whose item ids are the SHA-256 hashes of the addresses of spammers.
+//!
+//! The store has a copy of each list, so it outlasts restarts and outages of its server. One node subscribes and reads the whole
+//! list (`subscription.rs`), any node applies notifications to the copy, and each node reads the copy when it has changed.
+//! This module refuses listed users of this server. Rooms and the streams from other servers check their senders themselves.
+
+mod subscription;
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use tokio::time::sleep;
+use tracing::{debug, warn};
+
+use althing_engine::core::context::NodeContext;
+use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, Pass, Verdict, View};
+use althing_engine::routing::block_lists::{self, BlockLists, Blocked, hash_of};
+use althing_proto::stanza::{Kind, MessageType};
+use althing_proto::xml::Element;
+use althing_proto::{jid, ns};
+use althing_storage::{
+    BlockedHash, ChangeBlockList, GetBlockLists, MAX_BLOCK_LIST_CHANGES, Query, ReadBlockList, StorageError,
+};
+
+use super::{Module, Spec, Stage};
+
+/// The module.
+pub(super) const MODULE: BlockListModule = BlockListModule;
+
+const SPEC: Spec = Spec {
+    name: "block_lists",
+    document: "XEP-0060",
+    version: "1.30.0",
+    title: "Publish-Subscribe, as a subscriber of real-time block lists",
+};
+
+/// Time between two checks whether a list has changed, or has to be read again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type Entries = HashSet<BlockedHash>;
+
+pub(super) struct BlockListModule;
+
+impl Module for BlockListModule {
+    fn spec(&self) -> Spec {
+        SPEC
+    }
+
+    fn interests(&self) -> &'static [Interest] {
+        const { &[Interest::message(At::SERVER)] }
+    }
+
+    fn stages(&self) -> &'static [Stage] {
+        &[Stage::Preprocess]
+    }
+
+    fn preprocess(&self, packet: &Packet, view: &View<'_>) -> Verdict {
+        if packet.pass != Pass::Outbound || !block_lists::is_from_listed_sender(view.node, &packet.stanza) {
+            return Verdict::Pass;
+        }
+        let (node, stanza) = (Arc::clone(view.node), packet.stanza.clone());
+        Verdict::Later(Box::pin(async move {
+            block_lists::refusal(&node, &stanza).await.map_or(Verdict::Pass, Verdict::Block)
+        }))
+    }
+
+    /// Applies a notification (§7.1.2, §7.2.2, §8.4.2, §8.5.2).
+    fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
+        let (stanza, config) = (&packet.stanza, view.node.config());
+        let event = stanza.element().get_child("event", ns::PUBSUB_EVENT);
+        let event = event.filter(|_| stanza.kind() != Kind::Message(MessageType::Error));
+        let (Some(event), Some(from)) = (event.and_then(|event| event.children().next()), stanza.from())
+        else {
+            return Outcome::Pass;
+        };
+        let mut lists = config.moderation.lists();
+        let list = lists
+            .find(|list| list.service.as_str() == from.as_str() && event.attr("node") == Some(&list.node));
+        let Some(list) = list else { return Outcome::Pass };
+        let (added, removed) = (entries_in(event, "item"), entries_in(event, "retract"));
+        let (node, is_emptied) = (Arc::clone(view.node), matches!(event.name(), "purge" | "delete"));
+        Outcome::later(async move {
+            let changed = async {
+                let removed = if is_emptied { read_copy(&node, &list.uri).await? } else { removed };
+                change_copy(&node, &list.uri, added, removed).await
+            };
+            if let Err(error) = changed.await {
+                node.metrics.block_lists.failures.inc();
+                warn!(list = list.uri, %error, "a change of a block list is lost until the list is read again");
+            }
+            Effects::new()
+        })
+    }
+}
+
+/// The entry for an item id: a hash in hexadecimal digits, or a bare JID or a domain as text.
+fn entry_of(id: &str) -> Option<BlockedHash> {
+    if id.len() == 64 && id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return u128::from_str_radix(id.get(..32)?, 16).ok().map(u128::to_be_bytes);
+    }
+    jid::parse(id)
+        .ok()
+        .filter(|address| address.resource().is_none())
+        .map(|address| hash_of(address.as_str()))
+}
+
+/// The entries for the children of `items` with this name.
+fn entries_in(items: &Element, name: &str) -> Entries {
+    items
+        .children()
+        .filter(|child| child.name() == name)
+        .filter_map(|child| entry_of(child.attr("id")?))
+        .collect()
+}
+
+async fn read_copy(node: &NodeContext, list: &str) -> Result<Entries, StorageError> {
+    let (mut entries, mut after) = (Entries::new(), None);
+    loop {
+        let part = node.storage.ask(ReadBlockList { list: list.to_owned(), after }).await?;
+        entries.extend(part.entries);
+        after = part.next;
+        if after.is_none() {
+            return Ok(entries);
+        }
+    }
+}
+
+/// Changes the copy of a list in steps. It exists afterwards, even if it is empty.
+async fn change_copy(
+    node: &NodeContext,
+    list: &str,
+    added: Entries,
+    removed: Entries,
+) -> Result<(), StorageError> {
+    // Sorted entries are in few rows.
+    let [added, removed] = [added, removed].map(|entries| {
+        let mut sorted = Vec::from_iter(entries);
+        sorted.sort_unstable();
+        sorted
+    });
+    let (mut added, mut removed) =
+        (added.chunks(MAX_BLOCK_LIST_CHANGES), removed.chunks(MAX_BLOCK_LIST_CHANGES));
+    let mut refused = 0;
+    for _ in 0..added.len().max(removed.len()).max(1) {
+        let [added, removed] = [added.next(), removed.next()].map(|part| part.unwrap_or_default().to_vec());
+        refused += node.storage.run(ChangeBlockList { list: list.to_owned(), added, removed }).await?;
+    }
+    if refused > 0 {
+        node.metrics.block_lists.failures.inc();
+        warn!(list, left = refused, "a block list is too long: entries are left out");
+    }
+    Ok(())
+}
+
+/// Whether all nodes know block lists.
+fn is_supported(node: &NodeContext) -> bool {
+    node.storage.engine.has_version(Query::from(GetBlockLists).since())
+}
+
+/// Keeps the copies of the lists and the entries of this node current. Never returns.
+pub async fn run(node: Arc<NodeContext>) {
+    join(follow_copies(&node), subscription::maintain(&node)).await;
+}
+
+async fn follow_copies(node: &NodeContext) {
+    let mut revisions = BTreeMap::new();
+    loop {
+        let is_off = node.config().moderation.block_lists.is_empty() && revisions.is_empty();
+        if !is_off
+            && is_supported(node)
+            && let Err(error) = load_if_changed(node, &mut revisions).await
+        {
+            debug!(%error, "the copies of the block lists cannot be read now");
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Replaces the entries of this node, unless they are of the current revisions.
+async fn load_if_changed(node: &NodeContext, loaded: &mut BTreeMap<String, u64>) -> Result<(), StorageError> {
+    let mut revisions = node.storage.ask(GetBlockLists).await?.lists;
+    revisions.retain(|list, _| node.config().moderation.block_lists.contains(list));
+    if revisions == *loaded {
+        return Ok(());
+    }
+    let mut entries = Entries::new();
+    for list in revisions.keys() {
+        entries.extend(read_copy(node, list).await?);
+    }
+    let count = entries.len();
+    node.state::<BlockLists>().0.store(Arc::new(Blocked(entries)));
+    node.metrics.block_lists.entries.set(count as i64);
+    *loaded = revisions;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn an_id_is_a_hash_or_an_address() {
+        let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        for id in [hash, hash.to_uppercase().as_str(), "abc", "ABC"] {
+            assert_eq!(entry_of(id), Some(hash_of("abc")), "{id}");
+        }
+        assert_eq!(["", "@", "a@b/c"].map(entry_of), [None; 3]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn an_address_and_its_hash_are_one_entry(address in "([a-zü]{1,40}@)?[a-z]{1,22}\\.example") {
+            let hash = ring::digest::digest(&ring::digest::SHA256, address.as_bytes());
+            let id = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+            prop_assert_eq!(entry_of(&id), entry_of(&address));
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! PURE: the full lists of owners and admins in the configuration form (§10.1.3, §10.2).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use althing_proto::form::{Field, Form};
+use althing_proto::jid::{self, BareJid};
+use althing_proto::muc::Affiliation;
+use althing_proto::stanza::{StanzaCondition, StanzaError};
+
+use super::rights::{AffiliationChange, MAX_ITEMS};
+use super::{Handled, Room};
+
+const OWNERS: &str = "muc#roomconfig_roomowners";
+const ADMINS: &str = "muc#roomconfig_roomadmins";
+
+/// The users in a field of a submitted form; `None` if it does not have the field.
+fn users_in(form: &Form, var: &str) -> Handled<Option<BTreeSet<BareJid>>> {
+    let Some(field) = form.field(var) else { return Ok(None) };
+    let invalid = |_| {
+        StanzaError::new(StanzaCondition::NotAcceptable, format!("the field {var} has an invalid address"))
+    };
+    let values = field.values.iter().map(|value| value.trim()).filter(|value| !value.is_empty());
+    values.map(|value| Ok(jid::parse(value).map_err(invalid)?.into_bare())).collect::<Handled<_>>().map(Some)
+}
+
+impl Room {
+    /// The configuration form. It lacks the two lists if one request could not change them.
+    pub(super) fn configuration_form(&self) -> Form {
+        let field = |var: &str, label: &str, affiliation| {
+            Field::jids(var)
+                .labelled(label)
+                .all(self.users_with(affiliation).map(|member| member.user.as_str()))
+        };
+        let lists =
+            [field(ADMINS, "Admins", Affiliation::Admin), field(OWNERS, "Owners", Affiliation::Owner)];
+        let mut form = self.settings.options.form();
+        if lists.iter().map(|list| list.values.len()).sum::<usize>() <= MAX_ITEMS {
+            form.fields.extend(lists);
+        }
+        form
+    }
+
+    /// The changes that give the room the owners and admins of a submitted form.
+    pub(super) fn staff_changes(&self, form: &Form) -> Handled<Vec<AffiliationChange>> {
+        // A room needs an owner, so an empty list comes from a client that has not filled in the field.
+        let owners = users_in(form, OWNERS)?.filter(|owners| !owners.is_empty());
+        let admins = users_in(form, ADMINS)?;
+        let mut wanted = BTreeMap::new();
+        if admins.is_some() {
+            wanted.extend(self.users_with(Affiliation::Admin).map(|old| (&old.user, Affiliation::Member)));
+        }
+        if owners.is_some() {
+            // §10.2: a former owner is an admin, unless the form says who the admins are.
+            let former = if admins.is_some() { Affiliation::Member } else { Affiliation::Admin };
+            wanted.extend(self.users_with(Affiliation::Owner).map(|old| (&old.user, former)));
+        }
+        let stays_owner = |user: &BareJid| owners.is_none() && self.affiliation(user) == Affiliation::Owner;
+        wanted.extend(
+            admins.iter().flatten().filter(|user| !stays_owner(user)).map(|user| (user, Affiliation::Admin)),
+        );
+        wanted.extend(owners.iter().flatten().map(|user| (user, Affiliation::Owner)));
+        wanted.retain(|user, new| self.affiliation(user) != *new);
+        if wanted.len() > MAX_ITEMS {
+            let text = format!("a form changes at most {MAX_ITEMS} owners and admins");
+            return Err(StanzaError::new(StanzaCondition::NotAcceptable, text));
+        }
+        Ok(wanted.into_iter().map(|(user, new)| AffiliationChange::new(user.clone(), new)).collect())
+    }
+}

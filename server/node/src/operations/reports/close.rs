@@ -1,0 +1,48 @@
+//! Closes a report.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_storage::RemoveReport;
+
+use super::covered_domains;
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Close a report of abuse
+///
+/// The report is deleted. Nothing happens to the reported address, and the reporter is not told.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CloseReport {
+    /// The id of the report.
+    pub id: String,
+    /// Only if it is a report of this domain.
+    pub domain: Option<String>,
+}
+
+impl Operation for CloseReport {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "close_report",
+        method: Method::Delete,
+        path: "/v1/reports/{id}",
+        scope: Scope::ReportsWrite,
+        errors: &[],
+        is_long: false,
+        example: r#"{"id": "17", "domain": "example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let domains = covered_domains(call, self.domain.as_deref())?;
+        let missing = || Error::not_found(format!("no open report has the id {}", self.id));
+        let number = self.id.parse().map_err(|_| missing())?;
+        if !call.node.storage.run(RemoveReport { number, domains }).await? {
+            return Err(missing());
+        }
+        call.name_target(&self.id);
+        tracing::info!(report = self.id, "report closed by {}", call.caller.role);
+        Ok(Changed { changed: true })
+    }
+}

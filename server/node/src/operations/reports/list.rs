@@ -1,0 +1,121 @@
+//! Lists the open reports.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::{AbuseReport, ReadReports, Reporter};
+
+use super::covered_domains;
+use crate::operations::values::{Limit, Page, Time};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Maximum number of pages of the store that one call examines.
+const MAX_STORE_PAGES: usize = 10;
+
+/// List the open reports of abuse
+///
+/// Users file them when they block somebody, and filter rules when they match a message. The oldest comes first.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListReports {
+    /// Only the reports of this domain.
+    pub domain: Option<String>,
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+/// A report of abuse.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Report {
+    /// Its id, which is never used again.
+    pub id: String,
+    /// When it was filed.
+    pub time: Time,
+    /// The domain of the reporting user. For a rule, that of the receiver if it is on this server, and else that of the sender.
+    pub domain: String,
+    /// The user who has filed it. Null for a rule.
+    pub reporter: Option<String>,
+    /// The filter rule that has filed it. Null for a user.
+    pub rule: Option<String>,
+    /// The reported address.
+    pub about: String,
+    /// The receiver of the message that the rule has matched. Null for a user.
+    pub to: Option<String>,
+    /// `spam`, `abuse`, `rule`, or any other reason that a client has given.
+    pub reason: String,
+    /// The words of the user, or the text that the rule has matched. Up to 2,000 bytes; can be empty.
+    pub text: String,
+    /// The messages that the user has named.
+    pub stanzas: Vec<ReportedStanza>,
+}
+
+/// A message that a report names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ReportedStanza {
+    /// The user or the room whose archive has it, according to the client.
+    pub by: String,
+    /// Its id in that archive.
+    pub id: String,
+}
+
+impl Report {
+    fn new(number: u64, report: AbuseReport) -> Self {
+        let (reporter, rule, to) = match report.reporter {
+            Reporter::User(user) => (Some(user.to_string()), None, None),
+            Reporter::Rule { name, to } => (None, Some(name), Some(to.to_string())),
+        };
+        Report {
+            id: number.to_string(),
+            time: Time(report.at),
+            domain: report.domain,
+            reporter,
+            rule,
+            about: report.about.to_string(),
+            to,
+            reason: report.reason,
+            text: report.text,
+            stanzas: report.stanzas.into_iter().map(|(by, id)| ReportedStanza { by, id }).collect(),
+        }
+    }
+}
+
+impl Operation for ListReports {
+    type Output = Page<Report>;
+
+    const SPEC: Spec = Spec {
+        name: "list_reports",
+        method: Method::Get,
+        path: "/v1/reports",
+        scope: Scope::ReportsRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"domain": "example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<Report>, Error> {
+        let domains = covered_domains(call, self.domain.as_deref())?;
+        let after = self.after.map_or(Ok(0), |after| after.parse::<u64>());
+        let mut after =
+            after.map_err(|_| Error::invalid("`after` is not the value of `next` in a page of this list"))?;
+        let mut items = Vec::new();
+        for _ in 0..MAX_STORE_PAGES {
+            let page = call.node.storage.ask(ReadReports { after }).await?;
+            for (number, report) in page.rows {
+                if items.len() == self.limit.0 {
+                    return Ok(Page { items, next: Some(after.to_string()) });
+                }
+                after = number;
+                if domains.as_ref().is_none_or(|domains| domains.contains(&report.domain)) {
+                    items.push(Report::new(number, report));
+                }
+            }
+            if !page.more {
+                return Ok(Page { items, next: None });
+            }
+        }
+        Ok(Page { items, next: Some(after.to_string()) })
+    }
+}

@@ -1,0 +1,66 @@
+//! Removes all that a user has written in a room.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_modules::rooms::purge::{self, Purge, Purged};
+use althing_proto::muc::Affiliation;
+use althing_proto::stanza_id::StanzaId;
+
+use super::{invalid_cursor, parse_member};
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Remove all messages of a user from a room
+///
+/// Each message becomes a tombstone in the archive, and the room asks the clients to remove it (XEP-0425). The newest come
+/// first. One call works for a few seconds: repeat it with `after` until `next` is null. Ban the user first, or it can go on
+/// writing.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PurgeRoomMessages {
+    /// The address of the room, such as `team@conference.example.org`.
+    pub room: String,
+    /// The real address of the author, on any server.
+    pub user: String,
+    /// The reason, which the occupants see. Up to 1,024 bytes.
+    pub reason: Option<String>,
+    /// The value of `next` in the previous result.
+    pub after: Option<String>,
+}
+
+/// What one call has removed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PurgedRoomMessages {
+    /// The number of messages.
+    pub removed: u64,
+    /// The value of `after` for the next call. Null if the whole archive is searched.
+    pub next: Option<String>,
+}
+
+impl Operation for PurgeRoomMessages {
+    type Output = PurgedRoomMessages;
+
+    const SPEC: Spec = Spec {
+        name: "purge_room_messages",
+        method: Method::Delete,
+        path: "/v1/rooms/{room}/authors/{user}/messages",
+        scope: Scope::RoomsWrite,
+        errors: &[ErrorKind::Conflict, ErrorKind::Full],
+        is_long: false,
+        example: r#"{"room": "team@conference.example.org", "user": "eve@example.net", "reason": "Spam"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<PurgedRoomMessages, Error> {
+        let room = call.room(&self.room)?;
+        let author = parse_member(call, &self.user, Affiliation::Outcast)?;
+        // The archive would take the room's address for that of all occupants.
+        if author == room || author.node().is_none() {
+            return Err(Error::invalid(format!("{author} is not a user: write user@domain")));
+        }
+        let before =
+            self.after.map(|after| after.parse::<StanzaId>()).transpose().map_err(|_| invalid_cursor())?;
+        let request = Purge { room, author, reason: self.reason, before };
+        let Purged { removed, next } = purge::purge(call.node, request, &call.caller.role).await?;
+        Ok(PurgedRoomMessages { removed, next: next.map(|id| id.to_string()) })
+    }
+}

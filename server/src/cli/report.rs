@@ -1,0 +1,81 @@
+//! `althing report`: the open reports of abuse.
+
+use clap::Subcommand;
+use serde_json::json;
+
+use althing_node::operations::reports::{CloseReport, ListReports, Report};
+
+use super::NodeOptions;
+use super::console::{Format, print_line, print_next};
+use super::room::print_json;
+use super::table::table;
+
+/// Maximum number of characters of a user's text in the table.
+const SHOWN_CHARACTERS: usize = 80;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ReportCommand {
+    /// List the open reports, oldest first; --json has the whole texts
+    List {
+        /// Only the reports of this domain
+        #[arg(long)]
+        domain: Option<String>,
+        #[command(flatten)]
+        node_options: NodeOptions,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Close reports, which deletes them
+    Close {
+        /// The ids of the reports
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<String>,
+        #[command(flatten)]
+        node_options: NodeOptions,
+    },
+}
+
+pub(super) fn report(command: ReportCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        match command {
+            ReportCommand::List { domain, node_options, format } => list(domain, &node_options, format).await,
+            ReportCommand::Close { ids, node_options } => {
+                let mut node = node_options.connect().await?;
+                for id in ids {
+                    node.run::<CloseReport>(json!({ "id": id })).await?;
+                    print_line(format_args!("{id}: closed"))?;
+                }
+                Ok(())
+            }
+        }
+    })
+}
+
+async fn list(domain: Option<String>, node_options: &NodeOptions, format: Format) -> anyhow::Result<()> {
+    let (mut node, mut reports, mut after) = (node_options.connect().await?, Vec::new(), None);
+    loop {
+        let page = node.run::<ListReports>(json!({ "domain": domain, "after": after, "limit": 25 })).await?;
+        reports.extend(page.items);
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    if format.json {
+        return reports.iter().try_for_each(print_json);
+    }
+    let short = |text: String| text.chars().take(SHOWN_CHARACTERS).collect::<String>();
+    let row = |report: Report| {
+        let by = report.reporter.or(report.rule).unwrap_or_default();
+        vec![
+            report.id,
+            report.time.0.to_xep0082(),
+            by,
+            report.about,
+            short(report.reason),
+            short(report.text),
+        ]
+    };
+    let head = ["ID", "TIME", "BY", "ABOUT", "REASON", "TEXT"];
+    print_next(table(&head, reports.into_iter().map(row)).trim_end())
+}

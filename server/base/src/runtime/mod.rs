@@ -5,6 +5,7 @@ pub mod connections;
 pub mod http_client;
 pub mod rate_limit;
 pub mod s3;
+pub mod standard_webhooks;
 pub mod throttle;
 pub mod wait;
 pub mod web_body;

@@ -505,6 +505,9 @@ cluster_tasks! {
     /// error of the store.
     135 ReloadBans {} -> Result<u64, String>, since 4, Aside;
 
+    /// Makes the node read the webhooks from the store soon.
+    165 ReloadWebhooks {} -> (), since 5, Aside;
+
     /// Requests those of the account's sessions on the node that belong to a device with tokens (XEP-0484).
     140 FindDeviceSessions {
         /// The account.

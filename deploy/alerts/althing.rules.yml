@@ -387,6 +387,22 @@ groups:
         annotations:
           summary: "Stanzas on {{ $labels.instance }} keep waiting for their rooms"
           runbook: deploy/alerts/README.md#althingroomrequestswait
+      - alert: AlthingWebhookLag
+        # Not by instance: another node may take the webhook over.
+        expr: >-
+          max by (job, namespace) (althing_webhook_lag_seconds{job!=""}) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Events of {{ $labels.job }} have waited for a webhook for more than 5 minutes"
+          runbook: deploy/alerts/README.md#althingwebhooklag
+      - alert: AlthingWebhookGap
+        expr: >-
+          sum by (job, namespace) (increase(althing_webhook_gaps_total{job!=""}[1h])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Events of {{ $labels.job }} were deleted before a webhook got them"
+          runbook: deploy/alerts/README.md#althingwebhookgap
       - alert: AlthingCertificateExpires
         expr: >-
           (althing_tls_certificate_expiry_timestamp_seconds{job!=""} > 0) - time() < 7 * 24 * 3600

@@ -1011,6 +1011,37 @@ tests:
               summary: "Transactions of a keep failing"
               runbook: deploy/alerts/README.md#althingdatabaseretries
 
+  - name: "AlthingWebhookLag: also if another node takes the webhook over"
+    interval: 1m
+    input_series:
+      - { series: 'althing_webhook_lag_seconds{job="althing",namespace="chat",instance="a"}', values: '0+60x8 0x10' }
+      - { series: 'althing_webhook_lag_seconds{job="althing",namespace="chat",instance="b"}', values: '0x8 540+60x5 0x4' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: AlthingWebhookLag, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: AlthingWebhookLag
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "Events of althing have waited for a webhook for more than 5 minutes"
+              runbook: deploy/alerts/README.md#althingwebhooklag
+      - { eval_time: 16m, alertname: AlthingWebhookLag, exp_alerts: [] }
+
+  - name: "AlthingWebhookGap: for an hour"
+    interval: 1m
+    input_series:
+      - { series: 'althing_webhook_gaps_total{job="althing",namespace="chat",instance="a"}', values: '0x5 1x70' }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: AlthingWebhookGap, exp_alerts: [] }
+      - eval_time: 7m
+        alertname: AlthingWebhookGap
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "Events of althing were deleted before a webhook got them"
+              runbook: deploy/alerts/README.md#althingwebhookgap
+      - { eval_time: 70m, alertname: AlthingWebhookGap, exp_alerts: [] }
+
   - name: "AlthingDatabaseConnectionFlapping: not while a node waits for a take-over, and not after it"
     interval: 1m
     input_series:

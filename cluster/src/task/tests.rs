@@ -26,6 +26,7 @@ fn tasks() -> Vec<(&'static str, ClusterTask)> {
         ),
         ("0009", NodeStats {}.into()),
         ("0087", ReloadBans {}.into()),
+        ("00a5", ReloadWebhooks {}.into()),
         ("008c036a4064", FindDeviceSessions { account: jid().to_bare() }.into()),
         ("008d056a40642f7207", EndRevokedSession { jid: jid(), owner }.into()),
         (
@@ -202,6 +203,7 @@ fn replies() -> Vec<(&'static str, TaskReply)> {
         ("006a", TaskReply::FlushServerStreams(())),
         ("006e", TaskReply::ReportReachability(())),
         ("00870007", TaskReply::ReloadBans(Ok(7))),
+        ("00a5", TaskReply::ReloadWebhooks(())),
         ("008c01070101010101010101", TaskReply::FindDeviceSessions(vec![(BindIndex(7), DeviceId([1; 8]))])),
         ("008d00", TaskReply::EndRevokedSession(SessionFound::Done)),
         ("0091", TaskReply::ForwardBoshRequest(())),

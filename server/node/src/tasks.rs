@@ -358,6 +358,10 @@ impl NodeExecutor {
                 let ended = Box::pin(althing_engine::session::bans::reload(node)).await;
                 TaskReply::ReloadBans(ended.map_err(|error| error.to_string()))
             }
+            ClusterTask::ReloadWebhooks(_) => {
+                crate::webhooks::reload_here(node);
+                TaskReply::ReloadWebhooks(())
+            }
             ClusterTask::ProbeSessions(task) => {
                 TaskReply::ProbeSessions(probes::answer(node, source.node, &task))
             }

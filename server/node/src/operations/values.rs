@@ -11,6 +11,21 @@ use althing_proto::time::Timestamp;
 
 use super::Error;
 
+/// Maximum length of the name of a key or a webhook.
+pub(super) const MAX_NAME_BYTES: usize = 64;
+
+/// Checks the name of a key or a webhook, which is a part of paths and of the log.
+pub(super) fn check_name(name: &str) -> Result<(), Error> {
+    let is_word = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if !is_word || name.len() > MAX_NAME_BYTES {
+        return Err(Error::invalid(format!(
+            "a name has up to {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and begins with a letter or digit"
+        )));
+    }
+    Ok(())
+}
+
 /// Gives a type a schema that stands in place of a reference.
 macro_rules! inline_schema {
     ($type:ident, $schema:tt) => {

@@ -190,7 +190,8 @@ impl Senders {
 }
 
 /// The nodes that run senders: those that are up and are not being drained.
-fn hosts(node: &NodeContext) -> Vec<NodeId> {
+#[must_use]
+pub fn hosts(node: &NodeContext) -> Vec<NodeId> {
     let (mut hosts, stopping) = (node.nodes_up(), node.routes.stopping_nodes());
     if !hosts.iter().all(|host| stopping.contains(host)) {
         hosts.retain(|host| !stopping.contains(host));

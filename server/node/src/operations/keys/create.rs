@@ -6,10 +6,8 @@ use serde::{Deserialize, Serialize};
 use althing_storage::{ApiKey, CreateApiKey};
 
 use super::secret::{self, Fingerprint, KEY_BYTES};
-use crate::operations::values::Time;
+use crate::operations::values::{Time, check_name};
 use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
-
-const MAX_NAME_BYTES: usize = 64;
 
 /// Create a key
 ///
@@ -49,14 +47,9 @@ impl Operation for CreateKey {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<NewKey, Error> {
+        call.name_target(&self.name);
         let CreateKey { name, scopes, domains, expires } = self;
-        let is_word = name.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
-        if !is_word || name.len() > MAX_NAME_BYTES {
-            return Err(Error::invalid(format!(
-                "a name has up to {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and begins with a letter or digit"
-            )));
-        }
+        check_name(&name)?;
         let scopes: Vec<_> = Scope::ALL.iter().filter(|scope| scopes.contains(scope)).collect();
         if scopes.is_empty() {
             return Err(Error::invalid("a key needs at least one scope"));

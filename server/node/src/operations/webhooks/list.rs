@@ -1,0 +1,108 @@
+//! Lists the webhooks.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::{EventKinds, GetEventSwitch, Webhook};
+
+use super::{all, waiting};
+use crate::operations::values::{Limit, Page, Time};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// List the webhooks
+///
+/// They are sorted by name. Each has its lag and its last error.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListWebhooks {
+    /// The value of `next` in the previous page.
+    pub after: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+}
+
+/// A webhook, without its secret.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct WebhookStatus {
+    /// Its name.
+    pub name: String,
+    /// Where the events are posted.
+    pub url: String,
+    /// The kinds of events that it gets.
+    pub events: Vec<String>,
+    /// Those of them that are turned off, and so never occur.
+    pub events_off: Vec<String>,
+    /// When it was added.
+    pub created: Time,
+    /// The name of the node that sends to it. Null until one has taken it.
+    pub node: Option<String>,
+    /// The events up to this cursor are delivered or skipped.
+    pub cursor: String,
+    /// The number of events in the log from the oldest one that waits, including those of other kinds.
+    pub lag: u64,
+    /// The time of the oldest event that waits. Null if none does.
+    pub oldest: Option<Time>,
+    /// When the endpoint last accepted events.
+    pub last_delivery: Option<Time>,
+    /// Since when requests fail. Null if the last one has succeeded.
+    pub failing_since: Option<Time>,
+    /// Why the last failed request has failed, also if later ones have succeeded.
+    pub last_error: Option<String>,
+    /// When events were last found to be gone before their delivery.
+    pub last_gap: Option<Time>,
+}
+
+impl Operation for ListWebhooks {
+    type Output = Page<WebhookStatus>;
+
+    const SPEC: Spec = Spec {
+        name: "list_webhooks",
+        method: Method::Get,
+        path: "/v1/webhooks",
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: "{}",
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Page<WebhookStatus>, Error> {
+        let mut webhooks = all(call).await?;
+        webhooks.retain(|webhook| self.after.as_ref().is_none_or(|after| webhook.name > *after));
+        webhooks.sort_by(|a, b| a.name.cmp(&b.name));
+        let has_more = webhooks.len() > self.limit.0;
+        webhooks.truncate(self.limit.0);
+        let next = webhooks.last().filter(|_| has_more).map(|webhook| webhook.name.clone());
+        let (enabled, mut items) = (call.node.storage.ask(GetEventSwitch).await?, Vec::new());
+        for webhook in webhooks {
+            items.push(status_of(call, webhook, enabled).await?);
+        }
+        Ok(Page { items, next })
+    }
+}
+
+async fn status_of(call: &Call<'_>, webhook: Webhook, enabled: EventKinds) -> Result<WebhookStatus, Error> {
+    let batch = waiting(call, &webhook, 1).await?;
+    let names =
+        |kinds: EventKinds| -> Vec<String> { kinds.iter().map(|kind| kind.name().to_owned()).collect() };
+    let Webhook { name, url, kinds, created, holder, progress, .. } = webhook;
+    let node = holder.map(|holder| match holder.node == call.node.node_id {
+        true => call.node.config().node.name.clone(),
+        false => call.node.links.name(holder.node),
+    });
+    Ok(WebhookStatus {
+        name,
+        url,
+        events: names(kinds),
+        events_off: names(kinds.without(enabled)),
+        created: Time(created),
+        node,
+        cursor: progress.cursor.to_string(),
+        lag: batch.lag + batch.events.len() as u64,
+        oldest: batch.events.first().map(|event| event.time),
+        last_delivery: progress.delivered.map(Time),
+        failing_since: progress.failing_since.map(Time),
+        last_error: progress.last_error,
+        last_gap: progress.gap.map(|gap| Time(gap.noticed)),
+    })
+}

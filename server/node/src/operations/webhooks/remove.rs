@@ -1,0 +1,41 @@
+//! Removes a webhook.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::find;
+use crate::operations::values::Changed;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::webhooks::reload_everywhere;
+
+/// Remove a webhook
+///
+/// Its kinds of events stay on. A request that is under way may still arrive.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveWebhook {
+    /// The name of the webhook.
+    pub name: String,
+}
+
+impl Operation for RemoveWebhook {
+    type Output = Changed;
+
+    const SPEC: Spec = Spec {
+        name: "remove_webhook",
+        method: Method::Delete,
+        path: "/v1/webhooks/{name}",
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: r#"{"name": "push"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        let id = find(call, &self.name).await?.id;
+        call.node.storage.run(althing_storage::RemoveWebhook { id }).await?;
+        reload_everywhere(call.node).await;
+        tracing::info!(webhook = self.name, "webhook removed by {}", call.caller.role);
+        Ok(Changed { changed: true })
+    }
+}

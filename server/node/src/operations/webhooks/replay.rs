@@ -1,0 +1,53 @@
+//! Sends events to a webhook again.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_storage::{EventCursor, GetEventLog, WebhookChange};
+
+use super::{WebhookPosition, change, find};
+use crate::events::ReadError;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// Send events to a webhook again
+///
+/// They have the same ids as before. A replay never skips an event that waits.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplayWebhook {
+    /// The name of the webhook.
+    pub name: String,
+    /// The cursor of the last event that is not sent again. Without one, all events that the log has are sent.
+    pub after: Option<String>,
+}
+
+impl Operation for ReplayWebhook {
+    type Output = WebhookPosition;
+
+    const SPEC: Spec = Spec {
+        name: "replay_webhook",
+        method: Method::Post,
+        path: "/v1/webhooks/{name}/replay",
+        scope: Scope::All,
+        errors: &[ErrorKind::Gone],
+        is_long: false,
+        example: r#"{"name": "push"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<WebhookPosition, Error> {
+        let webhook = find(call, &self.name).await?;
+        let log = call.node.storage.ask(GetEventLog).await?;
+        let (first, previous) = (log.start(webhook.kinds), webhook.progress.cursor);
+        let after: EventCursor =
+            self.after.as_deref().map_or(Ok(first), str::parse).map_err(Error::invalid)?;
+        if !log.continues(after, webhook.kinds) {
+            return Err(ReadError::Gap { first }.into());
+        }
+        // A cursor before a gap stays too, so that the endpoint is told of it.
+        let is_earlier = log.continues(previous, webhook.kinds) && after.number < previous.number;
+        let cursor = if is_earlier { after } else { previous };
+        change(call, &webhook, WebhookChange::Move(cursor)).await?;
+        tracing::info!(webhook = self.name, "events of a webhook replayed by {}", call.caller.role);
+        Ok(WebhookPosition { cursor: cursor.to_string(), previous: previous.to_string() })
+    }
+}

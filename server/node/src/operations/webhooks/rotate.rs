@@ -1,0 +1,40 @@
+//! Gives a webhook a new secret.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_storage::{WebhookChange, WebhookSecret};
+
+use super::{NewWebhookSecret, change, find, random};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Give a webhook a new secret
+///
+/// For 24 hours, requests have a second signature with the previous secret. Only this answer has the new one.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RotateWebhookSecret {
+    /// The name of the webhook.
+    pub name: String,
+}
+
+impl Operation for RotateWebhookSecret {
+    type Output = NewWebhookSecret;
+
+    const SPEC: Spec = Spec {
+        name: "rotate_webhook_secret",
+        method: Method::Post,
+        path: "/v1/webhooks/{name}/rotate",
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: r#"{"name": "push"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<NewWebhookSecret, Error> {
+        let (webhook, secret) = (find(call, &self.name).await?, WebhookSecret(random(call)?));
+        change(call, &webhook, WebhookChange::Rotate { secret, at: call.node.now() }).await?;
+        tracing::info!(webhook = self.name, "secret of a webhook changed by {}", call.caller.role);
+        Ok(NewWebhookSecret::new(self.name, secret))
+    }
+}

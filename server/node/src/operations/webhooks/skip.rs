@@ -1,0 +1,50 @@
+//! Skips events that wait for a webhook.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use althing_storage::WebhookChange;
+
+use super::{WebhookPosition, change, find, waiting};
+use crate::events;
+use crate::operations::values::Limit;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Skip events that wait for a webhook
+///
+/// The endpoint is not told. A replay after the previous cursor sends them after all.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SkipWebhookEvents {
+    /// The name of the webhook.
+    pub name: String,
+    /// Skips at most this many of the oldest events. Without a number, all are skipped.
+    #[schemars(range(min = 1, max = Limit::MAX))]
+    pub count: Option<usize>,
+}
+
+impl Operation for SkipWebhookEvents {
+    type Output = WebhookPosition;
+
+    const SPEC: Spec = Spec {
+        name: "skip_webhook_events",
+        method: Method::Post,
+        path: "/v1/webhooks/{name}/skip",
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: r#"{"name": "push", "count": 1}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<WebhookPosition, Error> {
+        let webhook = find(call, &self.name).await?;
+        let cursor = match self.count {
+            Some(count @ 1..=Limit::MAX) => waiting(call, &webhook, count).await?.next,
+            Some(_) => return Err(Error::invalid(format!("the count is from 1 to {}", Limit::MAX))),
+            None => events::bounds(call.node, webhook.kinds).await?.last,
+        };
+        change(call, &webhook, WebhookChange::Move(cursor)).await?;
+        tracing::info!(webhook = self.name, "events of a webhook skipped by {}", call.caller.role);
+        Ok(WebhookPosition { cursor: cursor.to_string(), previous: webhook.progress.cursor.to_string() })
+    }
+}

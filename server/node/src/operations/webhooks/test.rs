@@ -1,0 +1,48 @@
+//! Posts an event to a webhook as a test.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{find, random};
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+use crate::webhooks::endpoint::{Endpoint, own_event};
+
+/// Test a webhook
+///
+/// The node that gets this call posts one event of the kind `webhook.test`, once, and waits up to 15 s for the answer.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TestWebhook {
+    /// The name of the webhook.
+    pub name: String,
+}
+
+/// The result of a test.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub struct WebhookTestResult {
+    /// Why the endpoint has not accepted the event. Null if it has.
+    pub error: Option<String>,
+}
+
+impl Operation for TestWebhook {
+    type Output = WebhookTestResult;
+
+    const SPEC: Spec = Spec {
+        name: "test_webhook",
+        method: Method::Post,
+        path: "/v1/webhooks/{name}/test",
+        scope: Scope::All,
+        errors: &[],
+        is_long: false,
+        example: r#"{"name": "push"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<WebhookTestResult, Error> {
+        let webhook = find(call, &self.name).await?;
+        let id = format!("test_{:x}", u128::from_be_bytes(random(call)?));
+        let body = json!([own_event(&webhook, "webhook.test", &id, call.node.now())]).to_string();
+        let result = Endpoint::load(call.node, &webhook).await?.post(call.node, &id, body.into()).await;
+        Ok(WebhookTestResult { error: result.err().map(|error| error.to_string()) })
+    }
+}

@@ -1,0 +1,163 @@
+//! The delivery of events to webhooks. Each webhook has one holder in the cluster, which keeps it until it stops or fails.
+
+pub(crate) mod endpoint;
+mod pace;
+mod sender;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, OnceCell};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, timeout};
+use tracing::debug;
+
+use althing_base::runtime::http_client::HttpClient;
+use althing_cluster::node_id::NodeId;
+use althing_cluster::routes::NodeState;
+use althing_cluster::task::ReloadWebhooks;
+use althing_engine::core::context::NodeContext;
+use althing_engine::routing::servers::senders::hosts;
+use althing_storage::{ClaimWebhook, ListWebhooks, OutboxHolder, StorageError, Webhook};
+
+use sender::Oldest;
+
+/// Interval between two checks whether nodes have come or gone.
+const HOSTS_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between two reads of the webhooks, for a node that has missed a change.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a change waits until the other nodes know of it.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the webhooks of a node share.
+#[derive(Default)]
+pub(crate) struct Webhooks {
+    changed: Notify,
+    client: OnceCell<HttpClient>,
+}
+
+/// Makes this node read the webhooks soon.
+pub(crate) fn reload_here(node: &NodeContext) {
+    node.state::<Webhooks>().changed.notify_one();
+}
+
+/// Makes all nodes read the webhooks soon.
+pub(crate) async fn reload_everywhere(node: &NodeContext) {
+    let task = ReloadWebhooks {}.into();
+    // A node that does not answer reads them after `RELOAD_INTERVAL`.
+    node.links.ask_each(node.nodes_up(), &task, ANNOUNCE_TIMEOUT).await;
+}
+
+/// The processes that can hold webhooks, sorted by node.
+fn candidates(node: &NodeContext) -> Vec<OutboxHolder> {
+    let process = |host: NodeId| match node.routes.node_state(host) {
+        _ if host == node.node_id => Some(this_process(node)),
+        Some(NodeState::Up(incarnation)) => Some(OutboxHolder { node: host, incarnation }),
+        _ => None,
+    };
+    let mut candidates: Vec<_> = hosts(node).into_iter().filter_map(process).collect();
+    candidates.sort_by_key(|candidate| candidate.node);
+    candidates
+}
+
+fn this_process(node: &NodeContext) -> OutboxHolder {
+    OutboxHolder { node: node.node_id, incarnation: node.links.incarnation() }
+}
+
+/// The process that is to hold a webhook.
+fn holder_of(webhook: &Webhook, candidates: &[OutboxHolder]) -> Option<OutboxHolder> {
+    let position = usize::try_from(webhook.id.checked_rem(candidates.len() as u64)?).ok()?;
+    webhook.holder.filter(|holder| candidates.contains(holder)).or(candidates.get(position).copied())
+}
+
+/// A running sender. It ends when this is dropped.
+struct Held {
+    revision: u64,
+    holder: OutboxHolder,
+    oldest: Oldest,
+    task: AbortHandle,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The senders of this node, by the id of their webhook.
+#[derive(Default)]
+struct Senders {
+    held: HashMap<u64, Held>,
+    tasks: JoinSet<()>,
+}
+
+impl Senders {
+    /// Starts and ends senders. Returns `false` if it has claimed a webhook, and has to be called again.
+    async fn reload(
+        &mut self,
+        node: &Arc<NodeContext>,
+        candidates: &[OutboxHolder],
+    ) -> Result<bool, StorageError> {
+        let (own, mut is_settled) = (this_process(node), true);
+        let mut webhooks = node.storage.ask(ListWebhooks).await?;
+        webhooks.retain(|webhook| holder_of(webhook, candidates) == Some(own));
+        self.held.retain(|id, held| {
+            let webhook =
+                webhooks.iter().find(|webhook| webhook.id == *id && webhook.revision == held.revision);
+            held.holder == own && webhook.is_some_and(|webhook| webhook.holder == Some(own))
+        });
+        for webhook in webhooks {
+            let Webhook { id, revision, holder, .. } = webhook;
+            if holder != Some(own) {
+                // The previous holder may move the cursor until the claim, so the sender starts after the next read.
+                node.storage.run(ClaimWebhook { id, from: holder, to: own }).await?;
+                is_settled = false;
+            } else {
+                self.held.entry(id).or_insert_with(|| {
+                    let oldest = Oldest::default();
+                    let task = self.tasks.spawn(sender::run(Arc::clone(node), webhook, Arc::clone(&oldest)));
+                    Held { revision, holder: own, oldest, task }
+                });
+            }
+        }
+        Ok(is_settled)
+    }
+
+    /// Forgets the senders that have ended by themselves. Returns whether there were any.
+    fn remove_ended(&mut self) -> bool {
+        while self.tasks.try_join_next().is_some() {}
+        let before = self.held.len();
+        self.held.retain(|_, held| !held.task.is_finished());
+        self.held.len() < before
+    }
+
+    fn publish_lag(&self, node: &NodeContext) {
+        let oldest = self.held.values().filter_map(|held| *held.oldest.lock()).min();
+        let lag_s = oldest.map_or(0, |oldest| node.now().since(oldest).as_secs());
+        node.metrics.webhooks.lag.set(i64::try_from(lag_s).unwrap_or(i64::MAX));
+    }
+}
+
+/// Runs the senders of this node, until the task is dropped.
+pub(crate) async fn supervise(node: Arc<NodeContext>) {
+    let (mut senders, mut known, mut next_reload) = (Senders::default(), None, Instant::now());
+    loop {
+        let candidates = candidates(&node);
+        let is_due = senders.remove_ended() || Instant::now() >= next_reload;
+        if is_due || known.as_ref() != Some(&candidates) {
+            known = None;
+            if node.lease.holds() && node.storage.has_events() {
+                match senders.reload(&node, &candidates).await {
+                    Ok(true) => (known, next_reload) = (Some(candidates), Instant::now() + RELOAD_INTERVAL),
+                    Ok(false) => {}
+                    Err(error) => debug!(%error, "the webhooks cannot be read now"),
+                }
+            }
+        }
+        senders.publish_lag(&node);
+        if timeout(HOSTS_INTERVAL, node.state::<Webhooks>().changed.notified()).await.is_ok() {
+            known = None;
+        }
+    }
+}

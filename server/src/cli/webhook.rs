@@ -1,0 +1,149 @@
+//! `althing webhook`: endpoints to which the server posts events.
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use althing_base::runtime::clock;
+use althing_node::operations::values::Time;
+use althing_node::operations::webhooks::{
+    AddWebhook, ListWebhooks, RemoveWebhook, ReplayWebhook, RotateWebhookSecret, SkipWebhookEvents,
+    TestWebhook, WebhookPosition, WebhookStatus,
+};
+use althing_storage::EventKind;
+
+use super::NodeOptions;
+use super::console::{Format, print_line, print_next};
+use super::table::table;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum WebhookCommand {
+    /// Post events to a URL from now on, and print the secret of their signatures; it cannot be shown again
+    Add {
+        /// Where the events are posted
+        url: String,
+        /// Kinds of events, prefixes such as room, or all; they are turned on
+        #[arg(long, value_name = "KIND", required = true, num_args = 1.., value_delimiter = ',')]
+        events: Vec<String>,
+        /// The name of the webhook; without it, the host of the URL
+        #[arg(long)]
+        name: Option<String>,
+        #[command(flatten)]
+        node_options: NodeOptions,
+    },
+    /// List the webhooks, with their lag and their last error
+    List {
+        #[command(flatten)]
+        node_options: NodeOptions,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Post one event of the kind webhook.test; exit code 1 unless the endpoint accepts it
+    Test(NameArgs),
+    /// Skip the events that wait
+    Skip {
+        #[command(flatten)]
+        webhook: NameArgs,
+        /// Only this many of the oldest ones
+        #[arg(long, value_name = "NUMBER")]
+        count: Option<usize>,
+    },
+    /// Send the events that the log still has again
+    Replay {
+        #[command(flatten)]
+        webhook: NameArgs,
+        /// Only those after the event with this cursor
+        #[arg(long, value_name = "CURSOR")]
+        after: Option<String>,
+    },
+    /// Print a new secret; for 24 hours, requests are signed with the previous one too
+    Rotate(NameArgs),
+    /// Remove a webhook; its kinds of events stay on
+    Remove(NameArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NameArgs {
+    /// The name of the webhook
+    name: String,
+    #[command(flatten)]
+    node_options: NodeOptions,
+}
+
+pub(super) fn webhook(command: WebhookCommand) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(Box::pin(perform(command)))
+}
+
+async fn perform(command: WebhookCommand) -> anyhow::Result<()> {
+    let line = match command {
+        WebhookCommand::Add { url, events, name, node_options } => {
+            let input = json!({ "url": url, "events": events, "name": name });
+            node_options.connect().await?.run::<AddWebhook>(input).await?.secret
+        }
+        WebhookCommand::List { node_options, format } => {
+            // One page has all of them.
+            let page = node_options.connect().await?.run::<ListWebhooks>(json!({})).await?;
+            return print_list(page.items, format);
+        }
+        WebhookCommand::Test(NameArgs { name, node_options }) => {
+            match node_options.connect().await?.run::<TestWebhook>(json!({ "name": name })).await?.error {
+                Some(error) => bail!("{name}: {error}"),
+                None => format!("{name}: the endpoint has accepted the event"),
+            }
+        }
+        WebhookCommand::Skip { webhook: NameArgs { name, node_options }, count } => {
+            let input = json!({ "name": name, "count": count });
+            moved(&name, &node_options.connect().await?.run::<SkipWebhookEvents>(input).await?)
+        }
+        WebhookCommand::Replay { webhook: NameArgs { name, node_options }, after } => {
+            let input = json!({ "name": name, "after": after });
+            moved(&name, &node_options.connect().await?.run::<ReplayWebhook>(input).await?)
+        }
+        WebhookCommand::Rotate(NameArgs { name, node_options }) => {
+            node_options.connect().await?.run::<RotateWebhookSecret>(json!({ "name": name })).await?.secret
+        }
+        WebhookCommand::Remove(NameArgs { name, node_options }) => {
+            node_options.connect().await?.run::<RemoveWebhook>(json!({ "name": name })).await?;
+            format!("{name}: removed")
+        }
+    };
+    Ok(print_line(line)?)
+}
+
+fn moved(name: &str, WebhookPosition { cursor, previous }: &WebhookPosition) -> String {
+    format!("{name}: continues after {cursor}, was at {previous}")
+}
+
+fn print_list(webhooks: Vec<WebhookStatus>, format: Format) -> anyhow::Result<()> {
+    if format.json {
+        return webhooks.iter().try_for_each(|webhook| print_next(serde_json::to_string(webhook)?));
+    }
+    let row = |webhook: WebhookStatus| {
+        let is_all = webhook.events.len() == EventKind::ALL.len();
+        let events = if is_all { "all".to_owned() } else { webhook.events.join(",") };
+        let age = webhook.oldest.map(|Time(oldest)| format!(" ({} s)", clock::now().since(oldest).as_secs()));
+        let (lag, state) = (format!("{}{}", webhook.lag, age.unwrap_or_default()), state_of(&webhook));
+        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        vec![
+            webhook.name,
+            webhook.url,
+            events,
+            or_dash(webhook.node),
+            lag,
+            state,
+            or_dash(webhook.last_error),
+        ]
+    };
+    let head = ["NAME", "URL", "EVENTS", "NODE", "LAG", "STATE", "LAST ERROR"];
+    print_next(table(&head, webhooks.into_iter().map(row)).trim_end())
+}
+
+fn state_of(webhook: &WebhookStatus) -> String {
+    let failing = webhook.failing_since.map(|Time(since)| format!("failing since {}", since.to_xep0082()));
+    let mut parts = vec![failing.unwrap_or_else(|| "ok".to_owned())];
+    parts.extend(webhook.last_gap.map(|Time(time)| format!("gap at {}", time.to_xep0082())));
+    if !webhook.events_off.is_empty() {
+        parts.push(format!("turned off: {}", webhook.events_off.join(",")));
+    }
+    parts.join("; ")
+}

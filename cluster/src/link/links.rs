@@ -149,6 +149,12 @@ impl Links {
         TcpListener::from_std(listener)
     }
 
+    /// The cluster of the node; [`ClusterId::NONE`] if it has none.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.context.as_ref().map_or(ClusterId::NONE, |context| context.hello().cluster)
+    }
+
     /// Sets the cluster of a node that was started with [`ClusterId::NONE`]. From now on the node connects to members
     /// of that cluster and accepts them. Call this once the ID is on disk. Existing connections are not affected.
     pub fn set_cluster(&self, cluster: ClusterId) {

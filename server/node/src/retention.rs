@@ -95,8 +95,8 @@ async fn forget_sends(node: &NodeContext, now: Timestamp) -> Result<(), StorageE
     Ok(())
 }
 
-/// Whether this node deletes the expired messages of the cluster.
-fn is_responsible(node: &NodeContext) -> bool {
+/// Whether this node does the periodic work that one node does for the cluster.
+pub(crate) fn is_responsible(node: &NodeContext) -> bool {
     node.lease.holds() && node.routes.first_up() == Some(node.node_id)
 }
 

@@ -24,6 +24,8 @@ pub(crate) enum LockScope {
     Key,
     /// Rows that all changes read, and that are written only while the whole store is locked.
     Store,
+    /// No lock: a row is added once, and deleted once under the lock of another row (`postgres/events.rs`).
+    Queue,
 }
 
 /// A kind of rows.

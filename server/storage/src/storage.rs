@@ -106,9 +106,8 @@ impl Storage {
     /// # Errors
     /// The reason why the change was not made; [`StorageError::Unknown`] if it is unknown whether it was made.
     pub async fn run<C: Change>(&self, change: C) -> Result<C::Outcome, StorageError> {
-        C::Outcome::of_reply(
-            measure(self.meter.as_deref(), Work::Write, self.backend.run(change.into())).await?,
-        )
+        let made = self.backend.run(Command::with_current_cause(change.into()));
+        C::Outcome::of_reply(measure(self.meter.as_deref(), Work::Write, made).await?)
     }
 
     /// Answers a query. The answer never contains half of a change. It may contain a change for which
@@ -196,6 +195,7 @@ impl Storage {
 
     fn submit_message(&self, command: Command, is_durable: bool) -> StoreMessageFuture {
         let (backend, meter) = (Arc::clone(&self.backend), self.meter.clone());
+        let command = command.with_current_cause();
         // Without tokio's cooperative budget: a session handles many messages in one poll. With the budget exhausted
         // the future would yield before the message is queued, and the message would lose its position.
         let mut storing: StoreMessageFuture = Box::pin(unconstrained(async move {
@@ -231,6 +231,12 @@ impl Storage {
     #[must_use]
     pub fn has_push_ledgers(&self) -> bool {
         self.engine.has_version(Query::from(ListPushMarks { after: None }).since())
+    }
+
+    /// Whether all nodes run a release that has the event log.
+    #[must_use]
+    pub fn has_events(&self) -> bool {
+        self.engine.has_version(Query::from(crate::GetEventSwitch).since())
     }
 
     /// Whether all nodes run a release that stores devices. Until then, no device has a token.

@@ -29,7 +29,7 @@ use crate::backup::source::BackupSources;
 use crate::operations::sessions::{Announce, EndSessions, ListSessions};
 use crate::operations::users::{PurgePendingMessages, PutUser};
 use crate::operations::values::{Limit, Password};
-use crate::operations::{self, Caller, Operations};
+use crate::operations::{self, Caller, Operations, audit};
 use crate::telemetry::LogFilter;
 
 /// The size of a test file in bytes.
@@ -301,6 +301,23 @@ impl NodeAdmin {
     }
 }
 
+/// The entry of the audit log for a request that is no operation, and changes or copies data.
+fn audited_action(request: &Request) -> Option<audit::Action> {
+    let operation = match request {
+        Request::DatabaseTakeOver { .. } => "take_over_database",
+        Request::Reload => "reload",
+        Request::BackupBegin { .. } => "backup",
+        Request::RestoreFinish { .. } => "restore",
+        Request::Import { .. } => "import",
+        Request::RenewCertificates { .. } => "renew_certificates",
+        Request::LogFilter { filter: Some(_) } => "set_log_filter",
+        _ => return None,
+    };
+    // An import has many requests.
+    let is_pending = matches!(request, Request::Import { .. });
+    Some(audit::Action { operation, targets: Vec::new(), is_pending, is_forced: false })
+}
+
 fn session_report(jid: &FullJid, route: &Route) -> SessionReport {
     SessionReport {
         jid: jid.to_string(),
@@ -317,7 +334,12 @@ fn session_report(jid: &FullJid, route: &Route) -> SessionReport {
 #[async_trait]
 impl AdminBackend for NodeAdmin {
     async fn answer(&self, request: Request) -> Answer {
-        self.perform(request).await.unwrap_or_else(|error| Answer::Failed { reason: format!("{error:#}") })
+        let action = audited_action(&request);
+        let answer = self.perform(request).await;
+        if let Some(action) = action.filter(|_| answer.is_ok()) {
+            audit::record(&self.context, &Caller::operator(), action).await;
+        }
+        answer.unwrap_or_else(|error| Answer::Failed { reason: format!("{error:#}") })
     }
 
     fn abandon_backup(&self, id: u64) {

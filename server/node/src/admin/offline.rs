@@ -17,7 +17,8 @@ use althing_modules::REGISTRY;
 use althing_storage::Storage;
 
 use super::protocol::{Answer, Request};
-use super::{NodeAdmin, status, users};
+use super::{NodeAdmin, operator, status, users};
+use crate::operations::OPERATOR_NAME;
 use crate::tasks::NodeExecutor;
 use crate::{parts, stop};
 
@@ -67,11 +68,14 @@ impl OfflineAdmin {
     /// The request has failed.
     pub async fn ask(&self, request: Request) -> anyhow::Result<Answer> {
         let operations = &self.0.operations;
-        let answer = match request {
-            // Without a timeout, because nothing would go on with it.
-            Request::UserDelete { jid } => users::delete(operations, jid).await.map_err(Into::into),
-            request => Box::pin(self.0.perform(request)).await,
+        let answering = async {
+            match request {
+                // Without a timeout, because nothing would go on with it.
+                Request::UserDelete { jid } => users::delete(operations, jid).await.map_err(Into::into),
+                request => Box::pin(self.0.perform(request)).await,
+            }
         };
+        let answer = OPERATOR_NAME.scope(operator::own_name().await, answering).await;
         stop::wait_for_background_jobs(&operations.node).await;
         answer
     }

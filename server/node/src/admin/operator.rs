@@ -1,4 +1,6 @@
-//! Names the operator of a connection to the admin socket, for the log.
+//! Names the operator of a connection to the admin socket, for the log and the audit log.
+
+use std::os::unix::fs::MetadataExt as _;
 
 use tokio::fs::read_to_string;
 use tokio::net::UnixStream;
@@ -6,12 +8,22 @@ use tokio::net::UnixStream;
 /// The name of the user of the system who has connected. After `sudo`, it is the user who has logged in, if Linux knows them.
 pub(super) async fn name(stream: &UnixStream) -> String {
     let Ok(peer) = stream.peer_cred() else { return "unknown".to_owned() };
-    let login = match peer.pid() {
+    name_of_process(peer.pid().map(|pid| pid.to_string()), peer.uid()).await
+}
+
+/// The same for this process.
+pub(super) async fn own_name() -> String {
+    let Ok(own) = tokio::fs::metadata("/proc/self").await else { return "unknown".to_owned() };
+    name_of_process(Some("self".to_owned()), own.uid()).await
+}
+
+async fn name_of_process(pid: Option<String>, uid: u32) -> String {
+    let login = match pid {
         Some(pid) => read_to_string(format!("/proc/{pid}/loginuid")).await.unwrap_or_default(),
         None => String::new(),
     };
     // A process that no login has started has the largest number.
-    let uid = login.trim().parse::<u32>().ok().filter(|uid| *uid != u32::MAX).unwrap_or(peer.uid());
+    let uid = login.trim().parse::<u32>().ok().filter(|uid| *uid != u32::MAX).unwrap_or(uid);
     name_in(&read_to_string("/etc/passwd").await.unwrap_or_default(), uid)
 }
 

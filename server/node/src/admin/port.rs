@@ -17,6 +17,7 @@ use althing_net::listener;
 use super::backend::AdminBackend;
 use super::socket::serve_connection;
 use crate::cluster::AdminTls;
+use crate::operations::OPERATOR_NAME;
 
 /// Maximum number of connections on all addresses, including those in the handshake.
 const CONNECTIONS: usize = 32;
@@ -98,6 +99,7 @@ impl Service {
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .inspect_err(|_| self.metrics.handshake(Handshake::Failed, 0.0))?;
         info!(%peer, "operator connected to the admin port");
-        serve_connection(stream, &*self.backend).instrument(info_span!("request", by = %peer)).await
+        let serving = serve_connection(stream, &*self.backend).instrument(info_span!("request", by = %peer));
+        OPERATOR_NAME.scope(peer.to_string(), serving).await
     }
 }

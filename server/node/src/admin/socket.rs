@@ -24,6 +24,7 @@ use super::backend::AdminBackend;
 use super::client::Transport;
 use super::protocol::{Answer, REQUEST_BYTES, Request, SOCKET, UNKNOWN_REQUEST};
 use super::{line, operator};
+use crate::operations::OPERATOR_NAME;
 
 /// Maximum number of connections at the same time.
 const CONNECTIONS: usize = 16;
@@ -105,7 +106,7 @@ async fn accept(listener: UnixListener, backend: Arc<dyn AdminBackend>) {
                     let by = operator::name(&stream).await;
                     let serving =
                         serve_connection(stream, &*backend).instrument(info_span!("request", by = %by));
-                    if let Err(error) = serving.await {
+                    if let Err(error) = OPERATOR_NAME.scope(by, serving).await {
                         tracing::debug!(%error, "a connection to the admin socket ended");
                     }
                 });

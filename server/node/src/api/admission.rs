@@ -42,22 +42,26 @@ const USE_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cost {
     /// Messages share commits, and take turns with those of clients.
-    Message = 1,
+    Message,
     /// Other work waits in the same queues as logins: for the hash of a password, or for a reader of the store.
-    Other = 8,
+    Other,
+    /// A request for events can wait for long, so it has permits of its own.
+    Poll,
 }
 
 impl Cost {
-    pub(super) fn of(spec: &Spec) -> Self {
-        if spec.name == SendMessage::SPEC.name { Cost::Message } else { Cost::Other }
+    pub(super) fn of(scope: Scope) -> Self {
+        match scope {
+            Scope::MessagesSend => Cost::Message,
+            Scope::EventsRead => Cost::Poll,
+            _ => Cost::Other,
+        }
     }
 }
 
 /// A request with a valid key.
 pub(super) struct Admitted {
     pub(super) caller: Caller,
-    /// The name of the key.
-    pub(super) name: String,
     pub(super) permits: OwnedSemaphorePermit,
 }
 
@@ -89,6 +93,7 @@ impl Keys {
 /// The requests of one key on this node.
 struct Usage {
     permits: Arc<Semaphore>,
+    polls: Arc<Semaphore>,
     /// When the admitted requests would be over at the permitted rate.
     due: Mutex<Instant>,
     /// When this node has begun to store a use.
@@ -97,8 +102,8 @@ struct Usage {
 
 impl Usage {
     fn new() -> Self {
-        let permits = Arc::new(Semaphore::new(PERMITS));
-        Usage { permits, due: Mutex::new(Instant::now()), noted: Mutex::default() }
+        let [permits, polls] = [(); 2].map(|()| Arc::new(Semaphore::new(PERMITS)));
+        Usage { permits, polls, due: Mutex::new(Instant::now()), noted: Mutex::default() }
     }
 
     async fn take_turn(&self, per_second: u32, cost: Cost) -> Result<OwnedSemaphorePermit, Error> {
@@ -113,7 +118,12 @@ impl Usage {
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        match timeout(PERMIT_TIMEOUT, Arc::clone(&self.permits).acquire_many_owned(cost as u32)).await {
+        let (permits, count) = match cost {
+            Cost::Message => (&self.permits, 1),
+            Cost::Other => (&self.permits, 8),
+            Cost::Poll => (&self.polls, 1),
+        };
+        match timeout(PERMIT_TIMEOUT, Arc::clone(permits).acquire_many_owned(count)).await {
             Ok(Ok(permits)) => Ok(permits),
             _ => Err(Error::new(ErrorKind::TooManyRequests, "earlier requests of this key are not done yet")),
         }
@@ -199,8 +209,8 @@ pub(super) async fn admit(
         None => usage.take_turn(per_second, cost).await?,
     };
     usage.note(node, &key);
-    let caller = Caller { role: Role::Key { id: key.id }, scopes: scopes_of(&key), domains: key.domains };
-    Ok(Admitted { caller, name: key.name, permits })
+    let caller = Caller { role: Role::Key { id: key.id }, scopes: scopes_of(&key), name: key.name, domains: key.domains };
+    Ok(Admitted { caller, permits })
 }
 
 /// Why a key is not valid.

@@ -114,10 +114,11 @@ async fn read_body(body: Incoming) -> Result<Bytes, Error> {
 /// notifications, and does not get its permits back earlier.
 async fn perform<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(
     node: &NodeContext,
-    Admitted { caller, name, permits }: Admitted,
+    Admitted { caller, permits }: Admitted,
     is_change: bool,
     work: impl FnOnce(Arc<Operations>, Caller) -> F,
 ) -> Result<T, Error> {
+    let span = info_span!("request", by = %caller.name);
     let work = work(Operations::of(node)?, caller);
     let task = async move {
         let result = work.await;
@@ -127,7 +128,7 @@ async fn perform<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send 
         }
         result
     };
-    let task = tokio::spawn(task.instrument(info_span!("request", by = %name)));
+    let task = tokio::spawn(task.instrument(span));
     let kind = if is_change { ErrorKind::Unknown } else { ErrorKind::Unavailable };
     match timeout(OPERATION_TIMEOUT, task).await {
         Ok(Ok(result)) => result,

@@ -1,12 +1,26 @@
 //! One call of an operation: the node, the caller, and the addresses on which the caller may act.
 
+use std::fmt::Display;
 use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use althing_engine::core::context::NodeContext;
 use althing_proto::jid::{BareJid, DomainPart, Jid};
 use althing_storage::{GetAccount, StorageError};
 
-use super::{Caller, Error, Method, Operations, Scope, parse_account, parse_address, parse_domain};
+use super::{Caller, Error, Method, Operations, Role, Scope, parse_account, parse_address, parse_domain};
+
+/// Maximum number of targets in a record of the audit log, and of characters of each.
+const MAX_TARGETS: usize = 32;
+const MAX_TARGET_CHARS: usize = 512;
+
+/// What an operation tells the audit log.
+#[derive(Default)]
+pub(super) struct AuditNotes {
+    pub(super) targets: Vec<String>,
+    pub(super) is_forced: bool,
+}
 
 /// One call of an operation.
 pub struct Call<'a> {
@@ -17,9 +31,28 @@ pub struct Call<'a> {
     /// Who calls.
     pub caller: &'a Caller,
     pub(super) method: Method,
+    pub(super) audit: Mutex<AuditNotes>,
 }
 
 impl Call<'_> {
+    /// Names something that the operation changes, for the audit log. It must be neither a secret nor a user's text. The accounts,
+    /// rooms and domains that the other methods check are named already.
+    pub fn name_target(&self, target: impl Display) {
+        if self.method == Method::Get {
+            return;
+        }
+        let target: String = target.to_string().chars().take(MAX_TARGET_CHARS).collect();
+        let targets = &mut self.audit.lock().targets;
+        if targets.len() < MAX_TARGETS && !targets.contains(&target) {
+            targets.push(target);
+        }
+    }
+
+    /// Has the operation recorded, even if it turns the audit log off.
+    pub(super) fn force_audit(&self) {
+        self.audit.lock().is_forced = true;
+    }
+
     /// Parses the address of an account that the operation reads, changes or acts as. The account need not exist.
     ///
     /// # Errors
@@ -37,8 +70,11 @@ impl Call<'_> {
     /// It may not.
     pub fn need_account(&self, user: &BareJid) -> Result<(), Error> {
         self.caller.need_domain(user.domain().as_str())?;
-        // Whoever controls the address of an administrator can do everything by ad-hoc commands.
-        if self.method != Method::Get && self.node.is_admin(&Jid::from(user.clone())) {
+        self.name_target(user);
+        // Whoever controls the address of an administrator can do everything by ad-hoc commands. Administrators use gateways
+        // too, so `privileges` limits a component to what needs none of their rights.
+        let is_limited = matches!(self.caller.role, Role::Component { .. });
+        if self.method != Method::Get && !is_limited && self.node.is_admin(&Jid::from(user.clone())) {
             let explain = |error: Error| Error::new(error.kind, format!("{user} is in xmpp.admins: {error}"));
             self.caller.need(Scope::All).map_err(explain)?;
         }
@@ -62,7 +98,7 @@ impl Call<'_> {
     /// It is not one of them, or the caller may not act on it.
     pub fn domain(&self, text: &str) -> Result<DomainPart, Error> {
         self.need_domain_of(text)?;
-        parse_domain(text, &self.node.config().xmpp.domains)
+        parse_domain(text, &self.node.config().xmpp.domains).inspect(|domain| self.name_target(domain.as_str()))
     }
 
     /// The domains that a list covers, in the order of `xmpp.domains`: the one that is asked for, or all of the caller.
@@ -89,6 +125,7 @@ impl Call<'_> {
             return Err(Error::invalid(detail));
         };
         self.caller.need_domain(host)?;
+        self.name_target(&room);
         Ok(room.into_bare())
     }
 

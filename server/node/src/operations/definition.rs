@@ -20,6 +20,10 @@ pub trait Operation: DeserializeOwned + JsonSchema + Send + 'static {
     /// How the operation is called.
     const SPEC: Spec;
 
+    /// Whether the audit log records it. Messages have events of their own, which name the key.
+    const IS_AUDITED: bool =
+        !matches!(Self::SPEC.method, Method::Get) && !matches!(Self::SPEC.scope, Scope::MessagesSend);
+
     /// Performs the operation. The scope is checked already. Addresses of this server must be parsed by `call`, which checks
     /// their domains, before anything else is done.
     fn run(self, call: &Call<'_>) -> impl Future<Output = Result<Self::Output, Error>> + Send;

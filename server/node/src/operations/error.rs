@@ -45,6 +45,7 @@ kinds! {
     SlowRequest = "slow-request", 408, "The body has not arrived in time";
     Conflict = "conflict", 409, "The state or the configuration of the server does not permit this";
     Full = "full", 409, "A limit of the account, the room or the server is reached";
+    Gone = "gone", 410, "Events after this cursor are no longer in the log";
     TooLarge = "too-large", 413, "The request is too large";
     Invalid = "invalid", 422, "A value cannot be used";
     KeyReused = "idempotency-key-reused", 422, "The idempotency key was used for another request";

@@ -8,6 +8,7 @@ use althing_proto::sasl::Credentials;
 use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::events::{self, Fact};
 use crate::concern::{Apply, Fault, Lookup, Page, Paginate, ReadRows, Refusal, Rows, Tx};
 pub(crate) use crate::keyspace::ACCOUNTS;
 use crate::keyspace::Keyspace;
@@ -62,6 +63,7 @@ impl Apply for CreateAccount {
         let vacant = !rows.has_account(&self.user)?;
         if vacant {
             rows.put(ACCOUNTS.of(&self.user), &self.account)?;
+            events::record(rows, || Fact::AccountCreated(self.user))?;
         }
         Ok(vacant)
     }
@@ -88,6 +90,7 @@ impl Apply for SetCredentials {
         let Some(account) = rows.read::<Account>(&key)? else { return Ok(false) };
         super::imports::index_keys(rows, &self.user, &self.credentials)?;
         rows.put(key, &Account { credentials: self.credentials, ..account })?;
+        events::record(rows, || Fact::PasswordChanged(self.user))?;
         Ok(true)
     }
 }
@@ -114,10 +117,15 @@ impl Apply for SetDisabled {
             return Ok(false);
         }
         let key = DISABLED.of(&self.user);
+        let was_disabled = rows.get(&key)?.is_some();
         match &self.since {
             Some(since) => rows.put(key, since)?,
             None if rows.get(&BEING_DELETED.of(&self.user))?.is_some() => return Ok(false),
             None => drop(rows.take(key)?),
+        }
+        if was_disabled != self.since.is_some() {
+            let fact = if was_disabled { Fact::AccountEnabled } else { Fact::AccountDisabled };
+            events::record(rows, || fact(self.user))?;
         }
         Ok(true)
     }

@@ -169,6 +169,8 @@ impl ImportEntry {
     }
 
     fn apply(self, rows: &mut Tx<'_, '_>) -> Result<Imported, Refusal> {
+        // Imported data is not news, and would push all other events out of the log.
+        rows.is_silent = true;
         let mark = self.mark_key();
         if let Some(result) = self.result_by_marks(&*rows, mark.as_deref())? {
             return Ok(result);

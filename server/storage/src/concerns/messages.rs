@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::accounts::DISABLED;
 use super::archive::{ArchiveDefault, ArchivePreferences, ArchiveRow, find_archived};
+use super::events::{self, Fact};
 use super::inbox::{AcknowledgeMessages, DeliverySession, InboxAck, InboxRow, InboxSummary, find_waiting};
 use super::privacy::denies_messages;
 use super::retention::SweepRules;
@@ -287,6 +288,9 @@ impl Scope<'_, '_, '_> {
             }
             if let Some(row) = waiting {
                 self.put(INBOXES.numbered(user, seq), &row)?;
+                if !owner.is_sender() {
+                    events::watch_inbox(self, *id, owner, seq)?;
+                }
             }
             if !owner.is_sender() {
                 super::push::owe_message(self, user, seq, *stamp)?;
@@ -297,6 +301,15 @@ impl Scope<'_, '_, '_> {
         if body.owners.len() > known {
             let row = body.join(&key, text)?;
             self.put_bytes(key, row);
+            if let (0, Some(first), Some(last)) = (known, owners.first(), owners.last()) {
+                // An owner knows the resource only of the other party.
+                events::record_at(self, Some(*stamp), || Fact::MessageStored {
+                    id: *id,
+                    from: if last.outgoing { last.owner.clone().into() } else { last.peer.clone() },
+                    to: if first.outgoing { first.peer.clone() } else { first.owner.clone().into() },
+                    users: body.users(),
+                })?;
+            }
         }
         Ok(outcomes)
     }
@@ -372,6 +385,7 @@ impl Apply for RetractMessage {
         }
         body.retracted = true;
         rows.put_bytes(key.clone(), body.join(&key, &self.tombstone)?);
+        events::record(rows, || Fact::MessageRetracted { id: self.id, from: self.sender.clone(), users: body.users() })?;
         // The retraction itself waits in the inbox, so the retracted message need not be delivered any more.
         let messages = body.owners.into_iter().map(|(user, _)| InboxAck { user, id: self.id, device: None });
         AcknowledgeMessages { messages: messages.collect() }.apply(rows).map(|_count| true)
@@ -645,6 +659,10 @@ impl BodyHead {
         let length = u16::try_from(head.len())
             .map_err(|_| Fault::Row("the owners of a message are too many for its row".to_owned()))?;
         Ok([&length.to_be_bytes(), head.as_slice(), text].concat().into())
+    }
+
+    fn users(&self) -> Vec<BareJid> {
+        self.owners.iter().map(|(user, _)| user.clone()).collect()
     }
 
     /// The number of the message for `user`, even if the user has deleted it.

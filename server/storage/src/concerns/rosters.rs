@@ -14,6 +14,7 @@ use althing_proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{ACCOUNTS, Account};
+use super::events::{self, Fact};
 use super::groups;
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tree, Tx, decode};
 use crate::keyspace::{Keyspace, left_out, number_in, push_user, user};
@@ -270,9 +271,15 @@ fn put_item(
     match item {
         Some(item) if old != Some(item) => rows.put(key, item)?,
         None if old.is_some() => rows.remove(key),
-        Some(_) | None => {}
+        Some(_) | None => return Ok(()),
     }
-    Ok(())
+    events::record(rows, || Fact::RosterChanged {
+        user: owner.clone(),
+        contact: contact.clone(),
+        subscription: item.filter(|item| item.listed).map(|item| item.subscription),
+        is_pending_out: item.is_some_and(|item| item.ask),
+        is_pending_in: item.is_some_and(|item| item.pending_in.is_some()),
+    })
 }
 
 /// Adds an item as it is, whatever the limits are. If the roster has one for the contact, it stays and is returned.

@@ -23,12 +23,16 @@ pub struct Tx<'a, 'v> {
     view: &'a mut View<'v>,
     /// The previous writes of the group for each key that the change has written, in order.
     replaced: Vec<(Slice, Option<Option<Slice>>)>,
+    /// The name of the API key that the events of the change name.
+    pub(crate) cause: Option<String>,
+    /// Whether the change writes no events.
+    pub(crate) is_silent: bool,
 }
 
 impl<'a, 'v> Tx<'a, 'v> {
     /// Begins a change without writes.
     pub(crate) fn new(view: &'a mut View<'v>) -> Self {
-        Tx { view, replaced: Vec::with_capacity(12) }
+        Tx { view, replaced: Vec::with_capacity(12), cause: None, is_silent: false }
     }
 
     /// Undoes all writes of the change.

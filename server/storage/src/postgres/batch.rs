@@ -16,6 +16,7 @@ use super::layout::Lock;
 use super::remote::{Remote, Trace};
 use super::tables::Wanted;
 use super::undo;
+use crate::concerns::events::{EVENT_QUEUE_KEY, EVENT_SWITCH_KEY};
 use crate::embedded::batch::Batch as Writes;
 use crate::embedded::keys;
 use crate::embedded::rows::Rows;
@@ -169,7 +170,7 @@ impl<'a> Batch<'a> {
     fn run(&mut self) -> Run {
         let (mut run, mut view, mut bytes) = (Run::default(), View::new(&self.rows), 0);
         // Each change depends on these rows. Since they are missed in the first run, no batch ends without a transaction.
-        let _missed = [keys::RESTORING, undo::MARKER].map(|key| self.remote.get(key));
+        let _missed = [keys::RESTORING, undo::MARKER, EVENT_SWITCH_KEY, EVENT_QUEUE_KEY].map(|key| self.remote.get(key));
         run.wanted = self.remote.take_trace().missed;
         let mut blocked = self.busy.clone();
         for (index, change) in self.changes[..self.end].iter_mut().enumerate() {
@@ -219,7 +220,7 @@ impl<'a> Batch<'a> {
 fn add_locks(change: &mut Waiting, trace: &Trace, slot_count: u64) -> bool {
     change.slots.extend(trace.locks.iter().filter_map(|lock| match lock {
         Lock::Slot(hash) => Some((hash % slot_count) as i64),
-        Lock::OwnRow | Lock::AllRows => None,
+        Lock::OwnRow | Lock::AllRows | Lock::Nothing => None,
     }));
     change.slots.sort_unstable();
     change.slots.dedup();

@@ -111,6 +111,8 @@ pub(super) enum Lock {
     OwnRow,
     /// The rows of all nodes, so that no other transaction runs.
     AllRows,
+    /// See [`LockScope::Queue`].
+    Nothing,
 }
 
 impl Lock {
@@ -119,6 +121,7 @@ impl Lock {
         // The kind is not hashed, so all rows of an account have one slot.
         Lock::Slot(hash(match kind.scope {
             LockScope::Store => return Lock::OwnRow,
+            LockScope::Queue => return Lock::Nothing,
             LockScope::Kind => &key[..1],
             LockScope::Key => &key[1..],
             LockScope::Fields(count) => &key[1..fields_end(key, count).unwrap_or(key.len())],
@@ -129,7 +132,7 @@ impl Lock {
     pub(super) fn of_range(range: &KeyRange) -> Lock {
         let scope_end = kind_of(&range.start).and_then(|kind| match kind.scope {
             LockScope::Store | LockScope::Kind => Some(1),
-            LockScope::Key => None,
+            LockScope::Key | LockScope::Queue => None,
             LockScope::Fields(count) => fields_end(&range.start, count),
         });
         match scope_end {
@@ -170,7 +173,8 @@ mod tests {
         assert_eq!(kinds(|kind| kind.scope == LockScope::Key), "#,<=BNVck");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(1)), "QY");
         assert_eq!(kinds(|kind| kind.scope == LockScope::Fields(2) && !kind.of_users), "068ADEFGHLMOPW");
-        assert_eq!(kinds(|kind| kind.scope == LockScope::Store), "m");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Store), "m{");
+        assert_eq!(kinds(|kind| kind.scope == LockScope::Queue), "}");
         assert_eq!(kinds(|kind| kind.kind() == u8::MAX), "");
         assert_eq!(hash(b"a"), 0xaf63_dc4c_2962_30c0);
     }

@@ -17,6 +17,7 @@
 //! | `split`       | splits a change of many accounts into one for each                   |
 //! | `batch`       | applies changes to the fetched rows, and defers those without slots  |
 //! | `transaction` | the round trips of a batch                                           |
+//! | `events`      | appends the events of a transaction to their queue                   |
 //! | `writer`      | the thread that writes, and connects again after a failure           |
 //! | `writers`     | the row of each node: the result of an interrupted commit, and fences |
 //! | `reader`      | the threads that answer queries                                      |
@@ -33,6 +34,7 @@ mod backup;
 mod batch;
 mod connection;
 mod error;
+mod events;
 mod inspect;
 mod layout;
 mod options;

@@ -49,10 +49,13 @@ fn is_shallow(query: &Query) -> bool {
     match query {
         Query::Together(together) => together.queries.iter().all(is_shallow),
         Query::CheckPeer(_)
+        | Query::FindNewEvents(_)
         | Query::GetAccount(_)
         | Query::GetApiKey(_)
         | Query::GetArchivePreferences(_)
         | Query::GetConfiguredNode(_)
+        | Query::GetEventLog(_)
+        | Query::GetEventSwitch(_)
         | Query::GetInboxSummary(_)
         | Query::GetLastNumber(_)
         | Query::GetLogout(_)

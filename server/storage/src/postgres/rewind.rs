@@ -1,8 +1,8 @@
 //! Repairs a database that has gone back, by a restore with the tools of PostgreSQL or by a failover.
 //!
 //! Clients remember what the database has forgotten. So, as after `althing restore`, each roster gets a version that no client
-//! knows, and the records of streams are deleted, whose counts are too low. No node attaches until that is done, and each node that
-//! wants to attach continues it.
+//! knows, and the records of streams are deleted, whose counts are too low. The event log gets a new epoch. No node attaches until
+//! that is done, and each node that wants to attach continues it.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,7 @@ use super::tables::{self, Scan, Wanted};
 use super::{undo, writers};
 use crate::concern::{Fault, decode};
 use crate::concerns::accounts::{ACCOUNTS, Account};
+use crate::concerns::events::{EVENT_LOG_KEY, event_log_with_epoch};
 use crate::concerns::rosters::{CHANGES, ROSTERS, RosterHead};
 use crate::concerns::streams::STREAMS;
 use crate::embedded::keys;
@@ -123,9 +124,18 @@ fn step(connection: &Connection) -> Result<bool, Failure> {
     connection.round_trip(&calls)?;
     note(connection, last.map(|last| Progress { number, next: successor(last) }).as_ref())?;
     if last.is_none() {
+        renew_event_log(connection, number)?;
         connection.execute(ADMIT)?;
     }
     Ok(last.is_some())
+}
+
+/// Ends the cursors of all readers, because the numbers of lost events are used again.
+fn renew_event_log(connection: &Connection, number: u64) -> Result<(), Failure> {
+    let wanted = Wanted { keys: [EVENT_LOG_KEY.to_vec()].into(), ..Wanted::default() };
+    let Some((_, log)) = tables::fetch(connection, Vec::new(), &wanted)?.rows.pop() else { return Ok(()) };
+    let log = event_log_with_epoch(&log, number).map_err(damaged)?;
+    connection.round_trip(&tables::writes([(EVENT_LOG_KEY, Some(log.as_slice()))].into_iter())).map(drop)
 }
 
 /// The first key after all that begin with `prefix`, which ends with NUL.

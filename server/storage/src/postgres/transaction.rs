@@ -6,7 +6,7 @@ use super::error::Failure;
 use super::schema::LOCK_META;
 use super::store::Shared;
 use super::writers::{LOCK_ALL_WRITERS, Writing};
-use super::{tables, undo};
+use super::{events, tables, undo};
 use crate::embedded::keys;
 
 /// Locking and reading are statements of their own: one statement would read a snapshot from before it got the lock.
@@ -94,8 +94,8 @@ impl Transaction<'_> {
             batch.applied().for_each(|(command, result)| observer(command, result));
         }
         let rows = writes.iter().map(|(key, value)| (&key[..], value.as_deref()));
-        let changed: Vec<_> = rows.filter(|(key, value)| !batch.remote.has(key, *value)).collect();
-        let mut calls = Vec::new();
+        let mut changed: Vec<_> = rows.filter(|(key, value)| !batch.remote.has(key, *value)).collect();
+        let mut calls = Vec::from_iter(events::take_appended(&mut changed, self.writing));
         if !batch.remote.has(undo::MARKER, None) {
             calls.push(undo::count_batch(self.writing));
             calls.extend(tables::saves(changed.iter().map(|(key, _)| *key)));

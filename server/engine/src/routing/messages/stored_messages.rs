@@ -49,7 +49,7 @@ use crate::routing::router::{Origin, service};
 use crate::routing::servers::sending::OutboxTicket;
 use crate::routing::servers::{failures, refusals, sending};
 use crate::session::handle::EndReason;
-use crate::session::stream_management::acknowledgements::{AckGuard, without_delay};
+use crate::session::stream_management::acknowledgements::{AckGuard, as_first_sent};
 
 /// How long a message is retried while the store is unavailable. After that, its sender gets an error.
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -150,7 +150,7 @@ fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<Sta
     if !node.is_remote(message.from()?) || !message.element().has_child("origin-id", ns::STANZA_ID) {
         return None;
     }
-    let first = without_delay(message).map(|first| first.to_standalone());
+    let first = as_first_sent(message).map(|first| first.to_standalone());
     Some(StanzaId::derived(node.stream_secret.get()?, &[b"origin-id", first.as_deref().unwrap_or(xml)]))
 }
 
@@ -158,6 +158,8 @@ fn repeatable_id(node: &NodeContext, message: &Stanza, xml: &[u8]) -> Option<Sta
 #[derive(Debug)]
 pub(super) struct Submitter {
     pub(super) key: Option<SendKey>,
+    /// The name of its API key. Another task repeats the command, so it is kept here.
+    pub(super) cause: Option<String>,
     /// `None` once it has the result.
     pub(super) reply: Option<oneshot::Sender<Result<Vec<OwnerOutcome>, StorageError>>>,
 }
@@ -268,6 +270,19 @@ impl PreparedMessage {
 
     /// Submits the command to the store.
     fn submit(
+        &self,
+        node: &NodeContext,
+        message: StoreMessage,
+        options: StoreOptions,
+    ) -> storage::StoreMessageFuture {
+        let submit = || self.submit_command(node, message, options);
+        match &self.submitter {
+            Some(submitter) => storage::with_cause_now(submitter.cause.clone(), submit),
+            None => submit(),
+        }
+    }
+
+    fn submit_command(
         &self,
         node: &NodeContext,
         message: StoreMessage,

@@ -27,8 +27,10 @@ use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::message_entry::{self, CopyDirection};
 use crate::core::pipeline::{self, Effects, Packet, Pass, View};
+use crate::core::screening::FilterVerdict;
 use crate::routing::components::to_component;
 use crate::routing::deliver::{self, Receiver};
+use crate::routing::filters::{self, Entrance};
 use crate::routing::new_accounts::{self, Lookup};
 use crate::routing::rooms::requests::{self, PostRefusal, Request};
 use crate::routing::router::{self, Origin};
@@ -50,6 +52,8 @@ pub struct Submission {
     pub application: u64,
     /// Identifies the request, if it can be repeated.
     pub key: Option<SendKey>,
+    /// Whether the receiver is a component that has the message already. The sender's account gets it nevertheless.
+    pub is_delivered: bool,
 }
 
 /// A message that is committed.
@@ -90,6 +94,9 @@ pub enum SendError {
     /// The configuration or the room does not permit the message.
     #[error("{}", .0.text.as_deref().unwrap_or(.0.condition.name()))]
     Refused(StanzaError),
+    /// A rule of `[filters]` refuses or drops the message, or its URL does not answer.
+    #[error("a filter has stopped the message: {}", .0.text.as_deref().unwrap_or(.0.condition.name()))]
+    Filtered(StanzaError),
     /// The key belongs to another request.
     #[error("this Idempotency-Key was used for another request: use a new one for each message")]
     KeyReused,
@@ -151,11 +158,30 @@ pub async fn submit(node: &Arc<NodeContext>, mut submission: Submission) -> Resu
         // The modules may change the store, so a message that cannot be sent must not reach them.
         find_destination(node, stanza, to)?;
     }
-    pass_modules(node, stanza).await?;
-    node.metrics.stanza(stanza.kind(), Direction::In);
+    let (from, to) = (from.clone(), to.clone());
+    submission.stanza = pass_filters(node, &submission).await?;
+    pass_modules(node, &submission.stanza).await?;
+    node.metrics.stanza(submission.stanza.kind(), Direction::In);
     match is_for_room {
         true => post(node, &submission, &to.to_bare()).await,
-        false => send(node, &submission, from, to).await,
+        false => send(node, &submission, &from, &to).await,
+    }
+}
+
+/// Returns the message as the operator's filters let it pass. The application is also told if it is dropped.
+async fn pass_filters(node: &Arc<NodeContext>, submission: &Submission) -> Result<Stanza, SendError> {
+    let screening = filters::screen(node, &submission.stanza, Entrance::Application(submission.application));
+    if let Some(verdict) = screening.pending() {
+        verdict.await;
+    }
+    match screening.into_verdict() {
+        FilterVerdict::Pass => Ok(submission.stanza.clone()),
+        FilterVerdict::Rewrite(stanza) => Ok(stanza),
+        FilterVerdict::Refuse(error) => Err(SendError::Filtered(error)),
+        FilterVerdict::Drop => {
+            let condition = althing_proto::stanza::StanzaCondition::PolicyViolation;
+            Err(SendError::Filtered(StanzaError::new(condition, "a rule drops it")))
+        }
     }
 }
 
@@ -274,7 +300,7 @@ async fn send(
     from: &Jid,
     to: &Jid,
 ) -> Result<Sent, SendError> {
-    let Submission { stanza, id, application, key } = submission;
+    let Submission { stanza, id, application, key, is_delivered } = submission;
     let turn = match node.routing().turns.take(Sender::Application(*application), stanza.to_bytes().len()) {
         Ok(turn) => Some(turn),
         Err(granted) => granted.await.ok(),
@@ -291,7 +317,7 @@ async fn send(
     let (reply, committed) = oneshot::channel();
     let message = PreparedMessage::new(node, stanza, policy, account, (None, permit))
         .with_turn(turn)
-        .with_submitter(*id, Submitter { key: *key, reply: Some(reply) });
+        .with_submitter(*id, Submitter { key: *key, cause: althing_storage::current_cause(), reply: Some(reply) });
     let sent = Sent { id: *id, stamp: message.stamp(), is_repeated: false };
     let is_delivered_by_commit = match &destination {
         Destination::Account(_, sessions) if is_stored => {
@@ -316,7 +342,10 @@ async fn send(
         (Err(StorageError::Full { .. }), _) => return Err(SendError::Full),
         (Err(error), _) => return Err(error.into()),
     }
-    if !is_delivered_by_commit && let Err(error) = deliver_unstored(node, stanza, &destination) {
+    if !is_delivered_by_commit
+        && !is_delivered
+        && let Err(error) = deliver_unstored(node, stanza, &destination)
+    {
         if let Some(key) = key {
             node.storage
                 .run(ForgetSends { sends: vec![SendEntry { stamp: sent.stamp, name: key.name }] })

@@ -28,14 +28,14 @@ use althing_proto::ns;
 use althing_proto::stanza::{IqType, Kind, MessageType, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
-use althing_storage::SendKey;
+use althing_storage::{SendKey, current_cause};
 
 use super::{failed_answer, host_of};
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::routing::servers::refusals;
 use crate::session::state::SessionState;
-use crate::session::stream_management::acknowledgements::{AckGuard, without_delay};
+use crate::session::stream_management::acknowledgements::{AckGuard, as_first_sent};
 
 /// With more stanzas of one client that rooms have not handled, the server does not read its socket.
 pub const MAX_UNHANDLED_PER_SESSION: usize = 64;
@@ -90,6 +90,8 @@ pub enum Request {
         /// The key of the record.
         key: SendKey,
     },
+    /// A request of the API key with this name, which its events name. Since version 5.
+    Caused(String, Box<Request>),
 }
 
 /// Why a room has not sent the message of a [`Request::Post`].
@@ -127,6 +129,18 @@ impl PostRefusal {
 }
 
 impl Request {
+    /// The request inside [`Request::Caused`], or else this one.
+    #[must_use]
+    pub fn content(&self) -> &Request {
+        if let Request::Caused(_, request) = self { request } else { self }
+    }
+
+    /// The name of the API key that has made the request.
+    #[must_use]
+    pub fn cause(&self) -> Option<&str> {
+        if let Request::Caused(cause, _) = self { Some(cause) } else { None }
+    }
+
     /// Whether this is a stanza of a user of another server.
     #[must_use]
     pub fn is_from_other_server(&self, node: &NodeContext) -> bool {
@@ -264,7 +278,7 @@ fn fingerprint(
         Some(session) => session.account().clone(),
         None => message.from().filter(|from| node.is_remote(from))?.to_bare(),
     };
-    let first = without_delay(message).as_ref().unwrap_or(message).with_from(author);
+    let first = as_first_sent(message).as_ref().unwrap_or(message).with_from(author);
     Some(StanzaId::derived(b"origin-id", &[&first.to_bytes()]))
 }
 
@@ -290,6 +304,10 @@ pub fn post(node: &Arc<NodeContext>, room: BareJid, request: Request) {
 pub async fn ask(node: &Arc<NodeContext>, room: &BareJid, request: Request) -> Result<(), String> {
     let (caller, result) = oneshot::channel();
     let waiters = Waiters { ack_guard: None, session: None, caller: Some(caller) };
+    let request = match current_cause() {
+        Some(cause) => Request::Caused(cause, Box::new(request)),
+        None => request,
+    };
     enqueue(node, room.clone(), request, waiters).map_err(|error| error.to_string())?;
     result.await.unwrap_or_else(|_| Err("this node has lost the other nodes of its cluster".to_owned()))
 }
@@ -301,10 +319,10 @@ fn enqueue(
     waiters: Waiters,
 ) -> Result<(), StanzaError> {
     let bytes = REQUEST_OVERHEAD_BYTES
-        + match &request {
+        + match request.content() {
             Request::Stanza { stanza, .. } | Request::Post { stanza, .. } => stanza.xml().len(),
             Request::Operator(change) => change.len(),
-            Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) | Request::Left(_) => 0,
+            Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) | Request::Left(_) | Request::Caused(..) => 0,
         };
     // Other servers can fill only half of each limit.
     let divisor = if request.is_from_other_server(node) { 2 } else { 1 };

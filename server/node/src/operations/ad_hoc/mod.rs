@@ -43,10 +43,12 @@ use super::users::{ListUsers, ListedUser, PutUser, UserAction};
 use super::values::{Limit, Page};
 use super::{Caller, Error, ErrorKind, Operation, Operations};
 
-/// All modules of a node, in the order in which each stage of the pipeline calls them: those of the crate of modules, and this one.
+/// All modules of a node, in the order in which each stage of the pipeline calls them: those of the crate of modules, this one,
+/// and last that for privileged components.
 pub const REGISTRY: &[&dyn Module] = &{
     const OTHERS: &[&dyn Module] = althing_modules::REGISTRY;
-    let (mut all, mut at) = ([&Admin as &dyn Module; OTHERS.len() + 1], 0);
+    let (mut all, mut at) = ([&Admin as &dyn Module; OTHERS.len() + 2], 0);
+    all[OTHERS.len() + 1] = &crate::privileges::PrivilegesModule;
     while at < OTHERS.len() {
         all[if at < ADMIN_POSITION { at } else { at + 1 }] = OTHERS[at];
         at += 1;
@@ -147,7 +149,7 @@ fn account(call: &Call, answers: &Answers, var: &str) -> Result<BareJid, StanzaE
 /// Performs an operation for the administrator.
 async fn run<O: Operation>(call: &Call, operation: O) -> Result<O::Output, Error> {
     let operations = Operations::of(&call.node)?;
-    operations.run(&Caller::administrator(), operation).await
+    operations.run(&Caller::administrator(call.asker.to_bare().to_string()), operation).await
 }
 
 /// Disables or enables the accounts in the field `accountjids`.

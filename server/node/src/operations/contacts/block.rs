@@ -36,6 +36,7 @@ impl Operation for BlockAddress {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;
+        call.name_target(&self.address);
         let address = parse_address(&self.address)?;
         let changed = change_blocks(call, &user, PrivacyChange::Block(vec![address.clone()])).await?;
         if changed {

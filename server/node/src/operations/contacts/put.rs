@@ -50,6 +50,7 @@ impl Operation for PutContact {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;
+        call.name_target(&self.contact);
         let PutContact { name, groups, subscription, .. } = self;
         let contact = parse_contact(&self.contact)?;
         let sides = sides(call, &contact, self.one_sided)?;

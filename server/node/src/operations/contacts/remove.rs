@@ -40,6 +40,7 @@ impl Operation for RemoveContact {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;
+        call.name_target(&self.contact);
         let contact = parse_contact(&self.contact)?;
         contacts::remove(call.node, &user, &contact, sides(call, &contact, self.one_sided)?).await?;
         tracing::info!(jid = %user, to = %contact, "contact removed by {}", call.caller.role);

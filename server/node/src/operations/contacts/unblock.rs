@@ -36,6 +36,7 @@ impl Operation for UnblockAddress {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let user = call.account(&self.user)?;
+        call.name_target(&self.address);
         let address = parse_address(&self.address)?;
         if !change_blocks(call, &user, PrivacyChange::Unblock(vec![address.clone()])).await? {
             return Err(Error::not_found(format!("the block list of {user} does not have {address}")));

@@ -44,6 +44,7 @@ impl Operation for AddGroupMember {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<AddedGroupMember, Error> {
+        call.name_target(&self.group);
         let (user, roster_group) = (call.account(&self.user)?, self.group.as_str());
         need_members(call, roster_group).await?;
         let MemberChanged { is_changed, skipped } =

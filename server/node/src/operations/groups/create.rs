@@ -34,6 +34,7 @@ impl Operation for CreateGroup {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        call.name_target(&self.group);
         need_all_domains(call)?;
         check_name(&self.group)?;
         let changed =

@@ -39,6 +39,7 @@ impl Operation for DeleteGroup {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
+        call.name_target(&self.group);
         let (began, roster_group, role) = (Instant::now(), self.group.as_str(), &call.caller.role);
         let members = need_members(call, roster_group).await?;
         for (done, member) in members.iter().enumerate() {

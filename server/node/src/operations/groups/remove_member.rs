@@ -35,6 +35,8 @@ impl Operation for RemoveGroupMember {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        call.name_target(&self.group);
+        call.name_target(&self.user);
         // A member whose domain is not served any more can still be removed.
         let domain = parse_address(&self.user)?.domain().as_str().to_owned();
         let (user, roster_group) = (parse_account(&self.user, &[domain])?, self.group.as_str());

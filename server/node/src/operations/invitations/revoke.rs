@@ -51,6 +51,7 @@ impl Operation for RevokeInvitation {
         if !node.storage.run(DeleteInvitation { hash: invitation.hash }).await? {
             return Err(unknown());
         }
+        call.name_target(id_of(&invitation.hash));
         tracing::info!(invitation = id_of(&invitation.hash), "invitation revoked by {}", call.caller.role);
         Ok(listed(invitation, node.now()))
     }

@@ -32,6 +32,7 @@ impl Operation for RevokeKey {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
+        call.name_target(&self.name);
         if !call.node.storage.run(RemoveApiKey { name: self.name.clone() }).await? {
             return Err(Error::not_found(format!("no key is named {}", self.name)));
         }

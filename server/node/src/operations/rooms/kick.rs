@@ -38,6 +38,7 @@ impl Operation for KickOccupant {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let room = call.room(&self.room)?;
+        call.name_target(&self.nick);
         let change = Change::Kick { nick: self.nick, reason: self.reason };
         operator::change(call.node, &room, &change, &call.caller.role).await?;
         Ok(Changed { changed: true })

@@ -53,6 +53,7 @@ impl Operation for PutRoomMember {
     async fn run(self, call: &Call<'_>) -> Result<StoredRoomMember, Error> {
         let PutRoomMember { room, user, affiliation, reason, invite } = self;
         let (room, user) = (call.room(&room)?, parse_member(call, &user, affiliation.into())?);
+        call.name_target(&user);
         let affiliations = [(user.clone(), affiliation.into())].into();
         let change = Change::Update(Update { affiliations, reason, invites: invite, ..Update::default() });
         operator::change(call.node, &room, &change, &call.caller.role).await?;

@@ -40,6 +40,7 @@ impl Operation for RemoveRoomMember {
 
     async fn run(self, call: &Call<'_>) -> Result<Changed, Error> {
         let room = call.room(&self.room)?;
+        call.name_target(&self.user);
         let affiliations = [(parse_member(call, &self.user, Affiliation::None)?, Affiliation::None)].into();
         let change = Change::Update(Update { affiliations, reason: self.reason, ..Update::default() });
         let changed = match operator::change(call.node, &room, &change, &call.caller.role).await {

@@ -49,6 +49,7 @@ impl Operation for AddBan {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<AddedBan, Error> {
+        call.name_target(&self.network);
         let AddBan { network, duration_s, reason } = self;
         if duration_s == Some(0) {
             let detail = "a ban lasts at least a second; without a duration, it lasts until it is removed";

@@ -39,6 +39,7 @@ impl Operation for RemoveBan {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<RemovedBan, Error> {
+        call.name_target(&self.network);
         let network = canonical(&self.network)?;
         if !call.node.storage.run(althing_storage::RemoveBan { network: network.clone() }).await? {
             let detail = format!("there is no ban of exactly {network}; `althing ban list` shows the bans");

@@ -33,6 +33,7 @@ impl Operation for RemoveNode {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
+        call.name_target(&self.id);
         let id = self.id.as_str();
         let node = u64::from_str_radix(id, 16)
             .map_err(|_| Error::invalid(format!("\"{id}\" is not the id of a node")))?;

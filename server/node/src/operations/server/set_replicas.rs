@@ -34,6 +34,7 @@ impl Operation for SetReplicas {
     };
 
     async fn run(self, call: &Call<'_>) -> Result<Progress, Error> {
+        call.name_target(self.replicas);
         let progress = progress(cluster_of(call)?.request(MemberRequest::Replicas(self.replicas)).await)?;
         if progress.waiting_for.is_none() {
             tracing::info!(voters = self.replicas, "number of replicas set by {}", call.caller.role);

@@ -43,6 +43,8 @@ impl Operation for CheckPassword {
         example: r#"{"user": "ann@example.org", "password": "a long secret"}"#,
     };
 
+    const IS_AUDITED: bool = false;
+
     async fn run(self, call: &Call<'_>) -> Result<CheckedPassword, Error> {
         let user = call.account(&self.user)?;
         let throttled =

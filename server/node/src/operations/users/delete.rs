@@ -58,6 +58,7 @@ impl Operation for DeleteUser {
             }
             removed
         };
+        let deletion = althing_storage::with_cause(call.caller.cause(), deletion);
         // A task, so that the log has the deletion even if nobody waits for it.
         let Ok(removed) = timeout(wait, tokio::spawn(deletion.in_current_span())).await else {
             let waiting_for = Some("the deletion of the user's data".to_owned());

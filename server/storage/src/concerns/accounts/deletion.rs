@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{ACCOUNTS, BEING_DELETED, DELETIONS, DISABLED};
 use crate::concern::{Apply, Fault, Lookup, ReadRows, Refusal, Rows, Tx};
 use crate::concerns::documents;
+use crate::concerns::events::{self, Fact};
 use crate::concerns::groups;
 use crate::concerns::invitations::end_invitation;
 use crate::concerns::keyspaces;
@@ -159,6 +160,7 @@ fn delete(rows: &mut Tx<'_, '_>, user: BareJid) -> Result<bool, Fault> {
         return Ok(false);
     }
     documents::leave_directory(rows, &user)?;
+    events::record(rows, || Fact::AccountDeleted(user.clone()))?;
     if rows.is_remote() {
         // Other nodes could change the user's rows between two transactions.
         while !clear(rows, &user)? {}

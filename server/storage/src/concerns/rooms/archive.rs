@@ -8,10 +8,12 @@ use std::ops::Range;
 use althing_proto::jid::{BareJid, Jid};
 use althing_proto::stanza_id::StanzaId;
 use althing_proto::time::Timestamp;
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{HEADS, MAX_PAGE_BYTES, MESSAGES, RoomHead, numbered_key};
-use crate::concern::{Fault, Lookup, Rows};
+use crate::concern::{Fault, Lookup, ReadRows, Rows, Tree, Tx};
+use crate::concerns::events::{self, Fact};
 use crate::concerns::imports::find_imported_message;
 use crate::{
     ArchivePage, ArchiveQuery, ArchivedMessage, MAX_PAGE, StorageError, UnknownStanzaId, check_query,
@@ -62,6 +64,25 @@ impl RoomMessage {
 
 fn number_in(id: StanzaId) -> u64 {
     (u128::from_be_bytes(*id.as_bytes()) >> 64) as u64
+}
+
+/// Adds a message, or replaces it by its tombstone.
+pub(super) fn put_message(rows: &mut Tx<'_, '_>, room: &BareJid, message: RoomMessage) -> Result<(), Fault> {
+    rows.put(numbered_key(&MESSAGES, room, message.number()), &message)?;
+    let ArchivedMessage { id, stamp, retracted, .. } = message.archived;
+    if retracted {
+        return events::record(rows, || Fact::RoomRetracted { room: room.clone(), id, author: message.author });
+    }
+    events::watch_room(rows, room, &message)?;
+    let RoomMessage { author, nick, .. } = message;
+    events::record_at(rows, Some(stamp), || Fact::RoomMessage { room: room.clone(), id, author, nick })
+}
+
+/// The text of a message, and whether it is a tombstone.
+pub(crate) fn room_text_of(tree: &Tree, room: &BareJid, id: StanzaId) -> Result<Option<(Bytes, bool)>, Fault> {
+    let message = tree.read::<RoomMessage>(&numbered_key(&MESSAGES, room, number_in(id)))?;
+    let archived = message.map(|message| message.archived).filter(|archived| archived.id == id);
+    Ok(archived.map(|archived| (archived.xml, archived.retracted)))
 }
 
 /// A page of the archive of a room.

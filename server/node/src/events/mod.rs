@@ -1,0 +1,217 @@
+//! The event log for applications: reads it on any node, and maintains it on one. `docs/events.md` describes what holds.
+
+mod render;
+mod undelivered;
+mod upkeep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use althing_engine::core::context::NodeContext;
+use althing_storage::{
+    EventCursor, EventKind, EventKinds, EventLog, EventPage, EventText, GetEventLog, MAX_PAGE,
+    ReadEventTexts, ReadEvents, StorageError,
+};
+
+use crate::operations::{Error, ErrorKind};
+
+pub use render::Event;
+pub(crate) use upkeep::run;
+
+/// How often a node asks for the end of the log while readers wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of pages of the store that one batch is collected from.
+const MAX_PAGES: usize = 8;
+
+/// The events that a reader gets.
+#[derive(Debug, Clone)]
+pub struct Filter {
+    /// The kinds.
+    pub kinds: EventKinds,
+    /// Some of `xmpp.domains`, or none for all. The audit log belongs to no domain.
+    pub domains: Vec<String>,
+    /// Whether events have the content of their messages.
+    pub with_texts: bool,
+}
+
+/// Events in the order of the log.
+#[derive(Debug)]
+pub struct Batch {
+    /// The events.
+    pub events: Vec<Event>,
+    /// The place at which the reader goes on. It also passes events that the filter has left out.
+    pub next: EventCursor,
+    /// The number of events of all kinds after `next`.
+    pub lag: u64,
+}
+
+/// Why no events were read.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The cursor has expired, or is from before the store went back.
+    #[error(
+        "events after this cursor have expired, or the store was restored since; the events that are left begin after {first}"
+    )]
+    Gap {
+        /// The place at which reading can go on.
+        first: EventCursor,
+    },
+    /// The store does not answer.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Storage(error) => error.into(),
+            gap @ ReadError::Gap { .. } => Error::new(ErrorKind::Gone, gap),
+        }
+    }
+}
+
+/// The part of the log that can be read.
+#[derive(Debug, Clone, Copy)]
+pub struct Bounds {
+    /// The place before the oldest event.
+    pub first: EventCursor,
+    /// The place after the newest event.
+    pub last: EventCursor,
+}
+
+impl Bounds {
+    /// The number of events of all kinds that a reader at `cursor` has still to pass.
+    #[must_use]
+    pub fn lag(&self, cursor: EventCursor) -> u64 {
+        let passed = if cursor.epoch == self.last.epoch { cursor.number } else { 0 };
+        self.last.number.saturating_sub(passed.max(self.first.number))
+    }
+}
+
+/// The part of the log that has all events of these kinds.
+///
+/// # Errors
+/// The store does not answer.
+pub async fn bounds(node: &NodeContext, kinds: EventKinds) -> Result<Bounds, StorageError> {
+    let log =
+        if node.storage.has_events() { node.storage.ask(GetEventLog).await? } else { EventLog::default() };
+    Ok(Bounds { first: log.start(kinds), last: log.end() })
+}
+
+/// Parses `all`, names of kinds, and the first words of names, such as `room`.
+///
+/// # Errors
+/// A name matches no kind.
+pub fn parse_kinds<S: AsRef<str>>(names: &[S]) -> Result<EventKinds, Error> {
+    let mut kinds = EventKinds::default();
+    for name in names.iter().map(AsRef::as_ref) {
+        let is_named = |kind: &EventKind| kind.name() == name || kind.name().split('.').next() == Some(name);
+        let named =
+            if name == "all" { EventKinds::ALL } else { EventKinds::ALL.iter().filter(is_named).collect() };
+        if named.is_empty() {
+            let all = Vec::from_iter(EventKind::ALL.iter().map(|kind| kind.name())).join(", ");
+            return Err(Error::invalid(format!(
+                "\"{name}\" is no kind of events; use all, or some of {all}"
+            )));
+        }
+        kinds = kinds.with(named);
+    }
+    Ok(kinds)
+}
+
+/// Up to `limit` events after a cursor. Returns as soon as there is one, and without any after `wait`.
+///
+/// # Errors
+/// The log does not continue the cursor, or the store does not answer.
+pub async fn read(
+    node: &Arc<NodeContext>,
+    filter: &Filter,
+    mut after: EventCursor,
+    limit: usize,
+    wait: Duration,
+) -> Result<Batch, ReadError> {
+    let deadline = Instant::now() + wait;
+    loop {
+        let batch = Box::pin(read_now(node, filter, after, limit.clamp(1, MAX_PAGE))).await?;
+        after = batch.next;
+        if !batch.events.is_empty() || Instant::now() >= deadline {
+            return Ok(batch);
+        }
+        if batch.lag == 0 && !Box::pin(wait_for_more(node, after, deadline)).await? {
+            return Ok(batch);
+        }
+    }
+}
+
+async fn read_now(
+    node: &NodeContext,
+    filter: &Filter,
+    mut next: EventCursor,
+    limit: usize,
+) -> Result<Batch, ReadError> {
+    if !node.storage.has_events() {
+        return Ok(Batch { events: Vec::new(), next, lag: 0 });
+    }
+    let (kinds, config) = (filter.visible_kinds(), Arc::clone(&node.config()));
+    let (mut found, mut last) = (Vec::new(), 0);
+    for _ in 0..MAX_PAGES {
+        let wanted = if filter.domains.is_empty() { limit - found.len() } else { MAX_PAGE };
+        let EventPage { events, through, log } =
+            node.storage.ask(ReadEvents { after: next, kinds, limit: wanted as u32 }).await?;
+        if !log.continues(next, kinds) {
+            return Err(ReadError::Gap { first: log.start(kinds) });
+        }
+        found.extend(events.into_iter().filter_map(|event| filter.restrict(&config, event)));
+        (next, last) = (EventCursor { epoch: log.epoch, number: through }, log.last);
+        if found.len() >= limit || through == last {
+            break;
+        }
+    }
+    let texts = found.iter().take(limit).filter(|_| filter.with_texts).filter_map(|event| event.fact.text());
+    let mut texts = read_texts(node, texts.collect()).await?.into_iter();
+    let mut events = Vec::new();
+    for event in found {
+        let has_text = filter.with_texts && event.fact.text().is_some();
+        let text = if has_text { texts.next() } else { Some(None) };
+        let Some(text) = text.filter(|_| events.len() < limit) else {
+            next.number = event.id.number - 1;
+            break;
+        };
+        events.push(Event::new(event, next.epoch, text.as_ref()));
+    }
+    Ok(Batch { events, next, lag: last - next.number })
+}
+
+/// See [`ReadEventTexts`].
+async fn read_texts(node: &NodeContext, texts: Vec<EventText>) -> Result<Vec<Option<Bytes>>, StorageError> {
+    if texts.is_empty() { Ok(Vec::new()) } else { node.storage.ask(ReadEventTexts { texts }).await }
+}
+
+/// The end of the log as this node has read it last, and when. All waiting readers share one query.
+#[derive(Default)]
+pub(crate) struct KnownEnd(Mutex<Option<(EventCursor, Instant)>>);
+
+/// Waits until the log no longer ends at `cursor`. Returns `false` at the deadline.
+async fn wait_for_more(
+    node: &NodeContext,
+    cursor: EventCursor,
+    deadline: Instant,
+) -> Result<bool, StorageError> {
+    loop {
+        sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
+        let mut known = node.state::<KnownEnd>().0.lock().await;
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        if known.is_none_or(|(_, read)| read.elapsed() >= POLL_INTERVAL) {
+            *known = Some((bounds(node, EventKinds::ALL).await?.last, Instant::now()));
+        }
+        if known.is_some_and(|(end, _)| end != cursor) {
+            return Ok(true);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Lists the kinds of events, and turns them on and off.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::{EventKind, EventKinds, GetEventSwitch, SwitchEvents};
+
+use crate::events::parse_kinds;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// A kind of events.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EventKindState {
+    /// Its name, which is the `type` of its events.
+    pub name: String,
+    /// Whether its events are written.
+    pub enabled: bool,
+    /// When such an event is written.
+    pub description: String,
+}
+
+/// The kinds of events.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EventKindList {
+    /// All kinds.
+    pub items: Vec<EventKindState>,
+}
+
+impl From<EventKinds> for EventKindList {
+    fn from(enabled: EventKinds) -> Self {
+        let state = |kind: &EventKind| EventKindState {
+            name: kind.name().to_owned(),
+            enabled: enabled.contains(*kind),
+            description: kind.about().to_owned(),
+        };
+        EventKindList { items: EventKind::ALL.iter().map(state).collect() }
+    }
+}
+
+async fn enabled_kinds(call: &Call<'_>) -> Result<EventKinds, Error> {
+    let storage = &call.node.storage;
+    Ok(if storage.has_events() { storage.ask(GetEventSwitch).await? } else { EventKinds::default() })
+}
+
+/// List the kinds of events
+///
+/// All are off until they are turned on.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListEventKinds {}
+
+impl Operation for ListEventKinds {
+    type Output = EventKindList;
+
+    const SPEC: Spec = Spec {
+        name: "list_event_kinds",
+        method: Method::Get,
+        path: "/v1/event-kinds",
+        scope: Scope::ServerRead,
+        errors: &[],
+        is_long: false,
+        example: "{}",
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<EventKindList, Error> {
+        Ok(enabled_kinds(call).await?.into())
+    }
+}
+
+/// Turn kinds of events on and off
+///
+/// Each change after the answer writes the events that are on, whichever node makes it. A list has names of kinds, their
+/// first words such as `room`, or `all`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SwitchEventKinds {
+    /// The kinds to turn on.
+    #[serde(default)]
+    pub enable: Vec<String>,
+    /// The kinds to turn off, unless `enable` has them. Their events stay until they expire.
+    #[serde(default)]
+    pub disable: Vec<String>,
+}
+
+impl Operation for SwitchEventKinds {
+    type Output = EventKindList;
+
+    const SPEC: Spec = Spec {
+        name: "switch_event_kinds",
+        method: Method::Post,
+        path: "/v1/event-kinds",
+        scope: Scope::All,
+        errors: &[ErrorKind::Conflict],
+        is_long: false,
+        example: r#"{"enable": ["message.stored", "room"]}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<EventKindList, Error> {
+        // Without the kinds of later releases, which would begin while some nodes cannot write them.
+        let enable: EventKinds = parse_kinds(&self.enable)?.iter().collect();
+        let disable = parse_kinds(&self.disable)?;
+        if !call.node.storage.has_events() {
+            return Err(Error::conflict(
+                "a node of the cluster runs an older release: upgrade all nodes first",
+            ));
+        }
+        let before = enabled_kinds(call).await?;
+        call.node.storage.run(SwitchEvents { enable, disable }).await?;
+        if before.contains(EventKind::Audit) {
+            call.force_audit();
+        }
+        self.enable.iter().for_each(|name| call.name_target(format_args!("+{name}")));
+        self.disable.iter().for_each(|name| call.name_target(format_args!("-{name}")));
+        tracing::info!("kinds of events switched by {}", call.caller.role);
+        Ok(before.without(disable).with(enable).into())
+    }
+}

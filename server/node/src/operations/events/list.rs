@@ -1,0 +1,103 @@
+//! Reads the event log.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_storage::{EventKind, EventKinds};
+
+use crate::events::{self, Batch, Event, Filter, ReadError};
+use crate::operations::values::Limit;
+use crate::operations::{Call, Error, ErrorKind, Method, Operation, Scope, Spec};
+
+/// It is less than the timeouts of the API and of the admin socket.
+const MAX_WAIT_S: u64 = 25;
+
+/// Read events
+///
+/// They come in the order of the log, which is the same on all nodes. A key gets the events of its domains. Texts need the scope
+/// `messages:read`, and the audit log needs `server:read`. The status 410 means that events after the cursor are lost.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ListEvents {
+    /// The `next` of the previous answer, the `cursor` of an event, or `now`. The default is the oldest event.
+    pub after: Option<String>,
+    /// Only these kinds: names or their first words, separated by commas.
+    pub kinds: Option<String>,
+    /// Only the events of this domain and its rooms.
+    pub domain: Option<String>,
+    /// The maximum number of items.
+    #[serde(default)]
+    pub limit: Limit,
+    /// The seconds for which the answer waits if there is no event yet.
+    #[serde(default)]
+    #[schemars(range(max = 25))]
+    pub wait: u64,
+}
+
+/// A part of the event log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EventBatch {
+    /// The events. There can be fewer than were asked for, or none, although more follow.
+    pub items: Vec<Event>,
+    /// The value of `after` for the next request. It also changes if there are no items.
+    pub next: String,
+    /// How many events of all kinds and domains follow.
+    pub lag: u64,
+}
+
+impl Operation for ListEvents {
+    type Output = EventBatch;
+
+    const SPEC: Spec = Spec {
+        name: "list_events",
+        method: Method::Get,
+        path: "/v1/events",
+        scope: Scope::EventsRead,
+        errors: &[ErrorKind::Gone],
+        is_long: false,
+        example: r#"{"domain": "example.org", "kinds": "message,room.joined"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<EventBatch, Error> {
+        let filter = self.filter(call)?;
+        if self.wait > MAX_WAIT_S {
+            return Err(Error::invalid(format!("wait is at most {MAX_WAIT_S}")));
+        }
+        let mut after = match self.after.as_deref() {
+            None => events::bounds(call.node, filter.visible_kinds()).await?.first,
+            Some("now") => events::bounds(call.node, filter.kinds).await?.last,
+            Some(cursor) => cursor.parse().map_err(Error::invalid)?,
+        };
+        loop {
+            match events::read(call.node, &filter, after, self.limit.0, Duration::from_secs(self.wait)).await
+            {
+                // The oldest events have expired just now.
+                Err(ReadError::Gap { first }) if self.after.is_none() && first != after => after = first,
+                result => {
+                    let Batch { events, next, lag } = result?;
+                    return Ok(EventBatch { items: events, next: next.to_string(), lag });
+                }
+            }
+        }
+    }
+}
+
+impl ListEvents {
+    fn filter(&self, call: &Call<'_>) -> Result<Filter, Error> {
+        let domains = match &self.domain {
+            Some(domain) => call.domains(Some(domain))?,
+            None => call.caller.domains.clone(),
+        };
+        let mut kinds =
+            events::parse_kinds(&Vec::from_iter(self.kinds.as_deref().unwrap_or("all").split(',')))?;
+        let audit = EventKinds::from(EventKind::Audit);
+        match call.caller.need(Scope::ServerRead) {
+            Err(error) if kinds == audit => return Err(error),
+            Err(_) => kinds = kinds.without(audit),
+            Ok(()) => {}
+        }
+        Ok(Filter { kinds, domains, with_texts: call.caller.need(Scope::MessagesRead).is_ok() })
+    }
+}

@@ -1,0 +1,126 @@
+//! `althing events`: prints the event log, and turns its kinds on and off.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use althing_node::events::Event;
+use althing_node::operations::events::{EventKindState, ListEventKinds, ListEvents, SwitchEventKinds};
+use althing_node::operations::values::Limit;
+
+use super::NodeOptions;
+use super::console::{Format, print_line, print_next};
+use super::table::table;
+
+/// How long each request of `--follow` waits for an event, in seconds.
+const FOLLOW_WAIT_S: u64 = 10;
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(super) struct EventsArgs {
+    #[command(subcommand)]
+    command: Option<EventsCommand>,
+    /// Print new events as they happen; without --after, only those
+    #[arg(long)]
+    follow: bool,
+    /// Begin after this cursor, which --json shows for each event
+    #[arg(long, value_name = "CURSOR")]
+    after: Option<String>,
+    /// Only this kind, or those with this first word, such as audit; can be repeated
+    #[arg(long = "kind", value_name = "KIND", value_delimiter = ',')]
+    kinds: Vec<String>,
+    /// Only the events of this domain and its rooms
+    #[arg(long, value_name = "DOMAIN")]
+    domain: Option<String>,
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
+#[derive(Debug, Subcommand)]
+enum EventsCommand {
+    /// Write events of these kinds from now on, on all nodes
+    Enable(SwitchArgs),
+    /// Write no more events of these kinds
+    Disable(SwitchArgs),
+    /// List the kinds, and whether they are on
+    Kinds(KindsArgs),
+}
+
+#[derive(Debug, Args)]
+struct SwitchArgs {
+    /// Names of kinds, their first words such as room, or all
+    #[arg(value_name = "KIND", required = true, value_delimiter = ',')]
+    kinds: Vec<String>,
+    #[command(flatten)]
+    node_options: NodeOptions,
+}
+
+#[derive(Debug, Args)]
+struct KindsArgs {
+    #[command(flatten)]
+    node_options: NodeOptions,
+    #[command(flatten)]
+    format: Format,
+}
+
+pub(super) fn events(mut args: EventsArgs) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(async {
+        match args.command.take() {
+            Some(EventsCommand::Enable(args)) => {
+                switch(&args.node_options, json!({ "enable": args.kinds })).await
+            }
+            Some(EventsCommand::Disable(args)) => {
+                switch(&args.node_options, json!({ "disable": args.kinds })).await
+            }
+            Some(EventsCommand::Kinds(args)) => list_kinds(args).await,
+            None => print_events(args).await,
+        }
+    })
+}
+
+async fn switch(node_options: &NodeOptions, input: Value) -> anyhow::Result<()> {
+    let kinds = node_options.connect().await?.run::<SwitchEventKinds>(input).await?.items;
+    let enabled = Vec::from_iter(kinds.iter().filter(|kind| kind.enabled).map(|kind| kind.name.as_str()));
+    let names = if enabled.is_empty() { "none".to_owned() } else { enabled.join(" ") };
+    Ok(print_line(format_args!("enabled: {names}"))?)
+}
+
+async fn list_kinds(KindsArgs { node_options, format }: KindsArgs) -> anyhow::Result<()> {
+    let kinds = node_options.connect().await?.run::<ListEventKinds>(json!({})).await?.items;
+    if format.json {
+        return kinds.iter().try_for_each(|kind| print_next(serde_json::to_string(kind)?));
+    }
+    let row = |kind: EventKindState| {
+        vec![kind.name, if kind.enabled { "on" } else { "off" }.to_owned(), kind.description]
+    };
+    print_next(table(&["KIND", "STATE", "WRITTEN WHEN"], kinds.into_iter().map(row)).trim_end())
+}
+
+async fn print_events(args: EventsArgs) -> anyhow::Result<()> {
+    let EventsArgs { follow, after, kinds, domain, node_options, format, .. } = args;
+    let mut node = node_options.connect().await?;
+    let mut after = after.or_else(|| follow.then(|| "now".to_owned()));
+    let (kinds, wait) =
+        ((!kinds.is_empty()).then(|| kinds.join(",")), if follow { FOLLOW_WAIT_S } else { 0 });
+    loop {
+        let input =
+            json!({ "after": after, "kinds": kinds, "domain": domain, "limit": Limit::MAX, "wait": wait });
+        let batch = node.run::<ListEvents>(input).await?;
+        for event in batch.items {
+            print_next(if format.json { serde_json::to_string(&event)? } else { line(event) })?;
+        }
+        if batch.lag == 0 && !follow {
+            return Ok(());
+        }
+        after = Some(batch.next);
+    }
+}
+
+/// An event in one line. The values are JSON, so a user's text cannot begin another line or control the terminal.
+fn line(Event { time, kind, apikey, data, .. }: Event) -> String {
+    let fields = data.into_iter().chain([("apikey".to_owned(), json!(apikey))]);
+    let fields = fields.filter(|(name, value)| name != "xml" && !value.is_null());
+    let fields: String = fields.map(|(name, value)| format!(" {name}={value}")).collect();
+    format!("{} {kind}{}", time.0.to_xep0082(), fields.replace(char::is_control, "\u{fffd}"))
+}

@@ -39,6 +39,8 @@ struct Inner {
     element: Arc<Element>,
     /// The serialized stanza for client streams. It is created at most once for all receivers.
     wire: OnceLock<Bytes>,
+    /// See [`Stanza::original`].
+    original: Option<Stanza>,
 }
 
 impl Stanza {
@@ -98,7 +100,24 @@ impl Stanza {
         element.append_child(child);
         let Inner { kind, from, to, id, .. } = &*self.inner;
         let (kind, from, to, id) = (*kind, from.clone(), to.clone(), id.clone());
-        Stanza { inner: Arc::new(Inner { kind, from, to, id, element: Arc::new(element), wire }) }
+        let element = Arc::new(element);
+        Stanza { inner: Arc::new(Inner { kind, from, to, id, element, wire, original: None }) }
+    }
+
+    /// The same stanza, marked as the result of rewriting `original`.
+    #[must_use]
+    pub fn with_original(&self, original: Stanza) -> Stanza {
+        let Inner { kind, from, to, id, element, wire, .. } = &*self.inner;
+        let (kind, from, to, id) = (*kind, from.clone(), to.clone(), id.clone());
+        let (element, wire, original) = (Arc::clone(element), wire.clone(), Some(original));
+        Stanza { inner: Arc::new(Inner { kind, from, to, id, element, wire, original }) }
+    }
+
+    /// The stanza as its sender wrote it, if a filter has rewritten it. It identifies a message that is sent again, which may
+    /// be rewritten differently. It is never serialized, and other changes of the stanza do not keep it.
+    #[must_use]
+    pub fn original(&self) -> Option<&Stanza> {
+        self.inner.original.as_ref()
     }
 
     fn with_addresses(&self, from: Option<Jid>, to: Option<Jid>) -> Stanza {
@@ -110,6 +129,7 @@ impl Stanza {
                 id: self.inner.id.clone(),
                 element: Arc::clone(&self.inner.element),
                 wire: OnceLock::new(),
+                original: None,
             }),
         }
     }

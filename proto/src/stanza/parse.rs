@@ -61,9 +61,8 @@ impl Stanza {
             return Err(refuse(element, error));
         }
         let id = element.attr("id").map(Box::from);
-        Ok(Stanza {
-            inner: Arc::new(Inner { kind, from, to, id, element: Arc::new(element), wire: OnceLock::new() }),
-        })
+        let (element, wire) = (Arc::new(element), OnceLock::new());
+        Ok(Stanza { inner: Arc::new(Inner { kind, from, to, id, element, wire, original: None }) })
     }
 
     /// Parses an element from the stream of `sender` and sets its `from` (RFC 6120 §8.1.2.1).

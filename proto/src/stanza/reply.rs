@@ -56,6 +56,7 @@ impl Stanza {
                 id,
                 element: std::sync::Arc::new(element),
                 wire: std::sync::OnceLock::new(),
+                original: None,
             }),
         }
     }

@@ -24,7 +24,7 @@ const SPEC: Spec = Spec {
 };
 
 /// §4.1: the node, which has an item for each chat, and the namespace of the payload.
-const DISPLAYED: &str = "urn:xmpp:mds:displayed:0";
+pub(crate) const DISPLAYED: &str = "urn:xmpp:mds:displayed:0";
 /// §4.5.2.
 const ASSIST: &str = "urn:xmpp:mds:server-assist:0";
 
@@ -80,8 +80,14 @@ pub(crate) async fn position(
 /// PURE: the displayed state in a message, and the message without it.
 fn strip(message: &Stanza) -> Option<(Element, Stanza)> {
     let displayed = message.element().get_child("displayed", DISPLAYED)?.clone();
-    let mut element = message.element().clone();
-    while element.remove_child("displayed", DISPLAYED).is_some() {}
-    let (from, to) = (message.from().cloned(), message.to().cloned());
-    Some((displayed, Stanza::from_parts(message.kind(), from, to, element)))
+    let without = |message: &Stanza| {
+        let mut element = message.element().clone();
+        while element.remove_child("displayed", DISPLAYED).is_some() {}
+        Stanza::from_parts(message.kind(), message.from().cloned(), message.to().cloned(), element)
+    };
+    let stripped = match message.original() {
+        Some(original) => without(message).with_original(without(original)),
+        None => without(message),
+    };
+    Some((displayed, stripped))
 }

@@ -212,10 +212,14 @@ fn deliver(packet: &Packet, targets: Vec<Target>, view: &View<'_>) -> Outcome {
     }
     let open = Broadcast::new(rewritten(stanza, None));
     for target in targets {
+        let original = stanza
+            .original()
+            .map(|original| rewritten(original, target.blind.as_ref()).with_to(target.jid.clone()));
         let copy = match &target.blind {
             None => open.copy_for(target.jid),
             Some(blind) => rewritten(stanza, Some(blind)).with_to(target.jid),
         };
+        let copy = original.map(|original| copy.with_original(original)).unwrap_or(copy);
         // Privacy lists and other modules have checked only whether the sender may send to the domain. Check the receiver too.
         let copy = Packet::new(copy, Pass::Outbound);
         match view.session.map(|_| pipeline::preprocess(&view.node.modules, &copy, view)) {

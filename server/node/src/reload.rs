@@ -12,6 +12,7 @@ use althing_base::tls::{ServedCertificate, TlsContext};
 use althing_engine::assembly::{component_config, stream_config};
 use althing_engine::auth::sources::AccountSources;
 use althing_engine::core::context::NodeContext;
+use althing_engine::routing::filters::{ActiveRules, Rules};
 use althing_engine::routing::new_accounts::NewAccounts;
 use althing_engine::routing::servers::incoming::IncomingStreams;
 use althing_modules::REGISTRY;
@@ -107,6 +108,7 @@ impl Reloader {
         let modules = REGISTRY.iter().map(|module| module.reload(&config)).collect::<Result<Vec<_>, _>>()?;
         let authorities = Authorities::load(&config.federation)?;
         let sources = AccountSources::load(&config)?;
+        let rules = Rules::load(&config)?;
         let filter = LogFilter::parse(&config.log.filter)?;
 
         // From here on nothing can fail.
@@ -128,6 +130,7 @@ impl Reloader {
         warnings.extend(tls.iter().flat_map(|tls| tls.warnings(&config, node.now())));
         node.state::<Authorities>().replace(&authorities);
         node.state::<AccountSources>().replace(&sources);
+        node.state::<ActiveRules>().replace(rules, &node.metrics);
         node.state::<NewAccounts>().clear();
         node.state::<Dns>().reset();
         node.state::<ServedCertificate>().set(tls);

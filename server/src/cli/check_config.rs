@@ -11,6 +11,7 @@ use althing_base::config::{Config, ConfigError, Problem};
 use althing_base::tls::TlsContext;
 use althing_engine::assembly::component_config;
 use althing_engine::auth::sources::AccountSources;
+use althing_engine::routing::filters::Rules;
 use althing_modules::REGISTRY;
 use althing_net::servers::trust::Authorities;
 use althing_storage::postgres::Postgres;
@@ -107,6 +108,7 @@ pub(super) fn check(file: &Path) -> anyhow::Result<Vec<String>> {
     }
     component_config(&config)?;
     AccountSources::load(&config)?;
+    Rules::load(&config)?;
     if let Some(options) = config.storage.postgres() {
         // This reads its files, and does not connect.
         drop(Postgres::start(options)?);

@@ -192,7 +192,7 @@ impl Sources {
 /// A mistake in a table, with the allowed values.
 type InvalidSetting = (&'static str, &'static str);
 
-const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";
+pub(super) const WEB_URL: &str = "http:// or https://, a host and a path, without a user name or password";
 
 /// Parses a URL with one of `schemes`, a host, a valid port, and no password that a log could show.
 fn parse_url(url: &str, schemes: [&str; 2]) -> Option<Uri> {
@@ -204,7 +204,7 @@ fn parse_url(url: &str, schemes: [&str; 2]) -> Option<Uri> {
     (has_scheme && has_port && has_host).then_some(uri)
 }
 
-fn is_web_url(url: &str) -> bool {
+pub(super) fn is_web_url(url: &str) -> bool {
     parse_url(url, ["http", "https"]).is_some()
 }
 

@@ -12,4 +12,5 @@ pub mod module;
 pub mod offer;
 pub mod own_requests;
 pub mod pipeline;
+pub mod screening;
 pub mod statistics;

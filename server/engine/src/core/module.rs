@@ -9,7 +9,7 @@ use minidom::Element;
 use althing_base::config::Config;
 use althing_proto::disco::{Identity, Info, Item};
 use althing_proto::form::Form;
-use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_proto::ns;
 use althing_proto::stanza::{Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::ElementExt;
@@ -53,6 +53,19 @@ pub struct RoomText<'a> {
     pub nick: Option<&'a str>,
     /// The message.
     pub message: &'a Stanza,
+}
+
+/// A message that a filter rule reports to the operators.
+#[derive(Debug, Clone)]
+pub struct RuleReport {
+    /// The name of the rule.
+    pub rule: String,
+    /// The sender of the message.
+    pub from: Jid,
+    /// Its receiver.
+    pub to: Jid,
+    /// Its texts, each on a new line.
+    pub text: String,
 }
 
 /// The specification that a module implements, for `docs/specifications.md`, logs and metrics.
@@ -190,6 +203,9 @@ pub trait Module: Send + Sync {
     /// Called for presence from another server to an account or one of its resources, whether or not a session gets it. Privacy
     /// lists are not applied yet.
     fn on_remote_presence(&self, _node: &Arc<NodeContext>, _presence: &Stanza) {}
+
+    /// Called for a message that a filter rule reports. Must be cheap.
+    fn on_rule_report(&self, _node: &Arc<NodeContext>, _report: &RuleReport) {}
 
     /// Called when a session of `user` has ended.
     fn on_session_end(&self, _node: &Arc<NodeContext>, _user: &BareJid) {}

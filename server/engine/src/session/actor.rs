@@ -4,6 +4,7 @@
 
 pub mod background;
 pub mod client;
+mod filters;
 pub mod handlers;
 mod inline;
 mod occupants;
@@ -46,6 +47,7 @@ use crate::core::context::NodeContext;
 use crate::core::effect::{Effect, Later, SessionChange, effects_after_close, stanza_span};
 use crate::core::pipeline;
 use crate::core::pipeline::{Effects, Packet, Pass, View};
+use crate::core::screening::Screening;
 use crate::routing;
 use crate::routing::nodes::account_events;
 use crate::routing::presence::{broadcast, probes};
@@ -229,9 +231,11 @@ impl Session {
             } else if let Some(handled) = work.elements.front().and_then(|next| self.wait_behind_rooms(next))
             {
                 return Progress::Waiting(handled, work);
+            } else if let Some(verdict) = self.wait_for_filters(&mut work) {
+                return Progress::Waiting(verdict, work);
             } else if let Some(element) = work.elements.pop_front() {
                 followed = 0;
-                Next::Effects(self.on_client(element))
+                Next::Effects(self.on_client(element, work.screenings.pop_front().unwrap_or(Screening::PASS)))
             } else {
                 return Progress::Done;
             };

@@ -36,6 +36,7 @@ use super::stream_management::handover::{Claim, TransferError, TransferredSessio
 use crate::core::effect::{Effect, UserEvent};
 use crate::core::message_entry::Entry;
 use crate::core::pipeline::Effects;
+use crate::core::screening::Screening;
 
 /// If about this many bytes of presence wait in a row, that of a contact replaces its previous one.
 const REPLACE_PRESENCE_BYTES: usize = 64 << 10;
@@ -605,6 +606,8 @@ pub struct Work {
     pub effects: VecDeque<Effect>,
     /// Elements from the client, in the order received.
     pub elements: VecDeque<Element>,
+    /// The verdicts of the filters on the first elements.
+    pub screenings: VecDeque<Screening>,
 }
 
 /// The result of processing the work.

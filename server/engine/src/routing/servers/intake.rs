@@ -28,6 +28,9 @@ use crate::core::background::Job;
 use crate::core::context::NodeContext;
 use crate::core::effect::Effect;
 use crate::core::pipeline::Effects;
+use crate::core::screening::Screening;
+use crate::routing::components::privileges::{self, RepeatedCopies};
+use crate::routing::filters::{self, Entrance};
 use crate::routing::router::{Origin, ServerOrigin};
 use crate::routing::{MAX_CHAIN, Next, from_peer, perform};
 use crate::session::stream_management::acknowledgements::{AckGuard, ReceivedStanzas};
@@ -60,6 +63,7 @@ struct Shared {
     progress: Notify,
     /// One permit for each background job of a request.
     request_jobs: Arc<Semaphore>,
+    repeated_copies: RefCell<RepeatedCopies>,
 }
 
 /// A stanza with the effects that remain to be performed for it.
@@ -70,6 +74,8 @@ struct Routing {
     is_started: bool,
     /// Whether the stanza has passed the limits for strangers.
     is_admitted: bool,
+    /// The verdict of the operator's filters, until it is performed.
+    screening: Screening,
     effects: VecDeque<Effect>,
     performed: usize,
 }
@@ -97,6 +103,7 @@ impl Intake {
             lane_bytes: Cell::new(0),
             progress: Notify::new(),
             request_jobs: Arc::new(Semaphore::new(MAX_REQUEST_JOBS)),
+            repeated_copies: RefCell::default(),
         }))
     }
 
@@ -109,6 +116,9 @@ impl Intake {
     /// Routes a stanza whose addresses are checked, now or after the earlier ones of its lane.
     pub fn submit(&self, stanza: Stanza) {
         let (shared, node) = (&self.0, &self.0.node);
+        if shared.stranger_filter.is_none() && shared.repeated_copies.borrow_mut().record(&stanza) {
+            return node.metrics.dropped(Dropped::Rule);
+        }
         let stanza = match (&shared.stranger_filter, stanza.from()) {
             // A component may name itself.
             (None, Some(from)) => {
@@ -122,6 +132,7 @@ impl Intake {
         let lane = lane_of(node, &stanza);
         let (ack_guard, since) = (shared.received.begin(), Instant::now());
         let mut routing = Routing {
+            screening: filters::screen(node, &stanza, Entrance::Peer),
             stanza,
             ack_guard,
             since,
@@ -240,6 +251,14 @@ impl Shared {
             // The stanza itself, also after it has waited, and not an answer to it.
             Effect::Route(stanza) if stanza.from() == routing.stanza.from() => {
                 routing.is_admitted = true;
+                if let Some(verdict) = routing.screening.pending() {
+                    return Next::Wait(verdict.map(|()| vec![Effect::Route(stanza)]).boxed());
+                }
+                let screening = std::mem::replace(&mut routing.screening, Screening::PASS);
+                let stanza = match filters::enforce(&self.node, stanza, screening) {
+                    Ok(stanza) => stanza,
+                    Err(error) => return Next::Effects(error.map(Effect::Route).into_iter().collect()),
+                };
                 let is_braked =
                     self.stranger_filter.is_some() && routing.since.elapsed() < MAX_BACKPRESSURE_DELAY;
                 let origin = ServerOrigin { ack_guard: &routing.ack_guard, is_braked };
@@ -297,11 +316,14 @@ impl Routing {
 }
 
 /// The lane of a stanza: a hash of the bare addresses, so that the stanzas of a room stay in order too. Answers to requests of
-/// this server have a lane of their own, because an earlier stanza may be waiting for them.
+/// this server have a lane of their own, because an earlier stanza may be waiting for them. A message in a user's name
+/// (XEP-0356 §5) has the lane of its receiver's messages to the user, so that both sides of a conversation stay in order.
 fn lane_of(node: &NodeContext, stanza: &Stanza) -> u64 {
     let is_answer = matches!(stanza.kind(), Kind::Iq(IqType::Result | IqType::Error))
         && stanza.to().is_some_and(Jid::is_bare);
-    let [from, to] = [stanza.from(), stanza.to()].map(|jid| jid.map(|jid| (jid.node(), jid.domain())));
+    let conversation = privileges::conversation(stanza);
+    let addresses = conversation.as_ref().map_or([stanza.from(), stanza.to()], |it| it.each_ref().map(Some));
+    let [from, to] = addresses.map(|jid| jid.map(|jid| (jid.node(), jid.domain())));
     node.seen_keys.hash_one((from, to, is_answer))
 }
 

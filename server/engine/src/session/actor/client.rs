@@ -24,8 +24,10 @@ use super::{Session, Shutdown};
 use crate::core::effect::{Effect, SessionChange, stanza_span};
 use crate::core::message_entry::{CopyDirection, copied};
 use crate::core::pipeline::{Effects, Packet, Pass};
+use crate::core::screening::Screening;
 use crate::core::{message_entry, pipeline};
 use crate::routing;
+use crate::routing::filters;
 use crate::routing::messages::inbox::delayed;
 use crate::session::handle::{EndReason, Work};
 use crate::session::outbox::{Entry, Full};
@@ -403,7 +405,7 @@ pub(crate) fn add_delivery_time(left: &mut UnacknowledgedStanza, jid: &FullJid, 
 
 impl Session {
     /// Passes an element from the client through the modules, on behalf of the sender.
-    pub(crate) fn on_client(&mut self, element: Element) -> Effects {
+    pub(crate) fn on_client(&mut self, element: Element, screening: Screening) -> Effects {
         let Some(element) = self.counted(element) else { return Effects::new() };
         let Some(element) = self.legacy_receipt(element) else { return Effects::new() };
         let stanza = match Stanza::received(element, self.state.jid()) {
@@ -421,6 +423,14 @@ impl Session {
         let span = stanza_span(&stanza, Some(self.state.jid()));
         let _in_span = span.enter();
         debug!(stop = "session.actor", pass = "outbound", to = stanza.to().map(tracing::field::display));
+        let stanza = match filters::enforce(&self.node, stanza, screening) {
+            Ok(stanza) => stanza,
+            Err(None) => return Effects::new(),
+            Err(Some(error)) => {
+                error.error_condition().into_iter().for_each(|it| self.node.metrics.stanza_error(it));
+                return vec![Effect::Deliver(error)];
+            }
+        };
         let packet = Packet::new(stanza, Pass::Outbound);
         pipeline::run(&self.node.modules, &packet, &self.view())
     }

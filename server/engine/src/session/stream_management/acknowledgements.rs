@@ -398,18 +398,19 @@ impl AckGuard {
     pub fn stanza_id(&self, secret: &[u8; 32], message: &Stanza, xml: &[u8]) -> Option<StanzaId> {
         let record = self.received.record.get()?;
         let xml =
-            without_delay(message).map_or(Cow::Borrowed(xml), |first| Cow::Owned(first.to_standalone()));
+            as_first_sent(message).map_or(Cow::Borrowed(xml), |first| Cow::Owned(first.to_standalone()));
         let parts = [&record.key.hash[..], &self.number.0.to_be_bytes(), &xml];
         Some(StanzaId::derived(secret, &parts))
     }
 }
 
 /// Restores the message as it was first sent. When a client sends it again, XEP-0198 §5 lets it add the time of the first attempt
-/// (XEP-0203). Returns `None` if the message has no `<delay/>`.
-pub(crate) fn without_delay(message: &Stanza) -> Option<Stanza> {
+/// (XEP-0203), and a filter may rewrite it differently. Returns `None` if the message has no `<delay/>` and is not rewritten.
+pub(crate) fn as_first_sent(received: &Stanza) -> Option<Stanza> {
+    let message = received.original().unwrap_or(received);
     let is_delay = |child: &Element| child.is("delay", ns::DELAY);
     if !message.element().children().any(is_delay) {
-        return None;
+        return received.original().cloned();
     }
     let mut element = message.element().clone();
     for node in element.take_nodes() {

@@ -54,6 +54,10 @@ impl From<SendError> for Error {
             SendError::Full => ErrorKind::Full,
             SendError::KeyReused => ErrorKind::KeyReused,
             SendError::Unavailable(_) => ErrorKind::Unavailable,
+            SendError::Filtered(error) if error.condition == StanzaCondition::PolicyViolation => {
+                ErrorKind::Conflict
+            }
+            SendError::Filtered(_) => ErrorKind::Unavailable,
             SendError::Refused(error) => match error.condition {
                 StanzaCondition::ItemNotFound | StanzaCondition::Gone => ErrorKind::NotFound,
                 StanzaCondition::BadRequest => ErrorKind::Invalid,
@@ -131,7 +135,8 @@ async fn submit(
     stanza: Stanza,
     id: StanzaId,
     key: Option<SendKey>,
+    is_delivered: bool,
 ) -> Result<SentMessage, Error> {
-    let submission = Submission { stanza, id, application: application(call), key };
+    let submission = Submission { stanza, id, application: application(call), key, is_delivered };
     Ok(submission::submit(call.node, submission).await?.into())
 }

@@ -1,0 +1,291 @@
+//! The URL that a rule asks: the request and its answer, the turns of the senders, and what counts as an outage.
+//!
+//! The time limit begins when a question has its turn, so a flood only slows its sender. A sender cannot make the URL count as down
+//! by messages that it is slow to answer, or fails to: that takes failures for several senders, and no answer between them.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use hyper::{StatusCode, Uri};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+use tracing::warn;
+
+use althing_base::config::{FilterKind, FilterOutage, FilterRule, read_text};
+use althing_base::runtime::clock;
+use althing_base::runtime::http_client::{HttpClient, HttpError};
+use althing_base::runtime::standard_webhooks::{InvalidSecret, Payload, SigningKey, signed_post};
+use althing_proto::stanza::Stanza;
+use althing_proto::stanza_id::StanzaId;
+use althing_storage::MAX_MESSAGE_BYTES;
+
+use super::Entrance;
+use super::message::{Message, Receiver, is_xml_text};
+use crate::routing::servers::strangers::site_of;
+
+const DEFAULT_TIMEOUT_MS: u64 = 2_000;
+const DEFAULT_AT_ONCE: usize = 128;
+
+/// One sender gets one of this many parts of `at_once`.
+const SENDER_PARTS: usize = 8;
+/// So do all senders of another server, a component or an application together.
+const ENTRANCE_PARTS: usize = 2;
+
+/// After this many questions in a row without an answer, the URL can count as down.
+const MAX_FAILURES: u32 = 3;
+/// While the URL is down, it gets one question after each pause of this length.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// JSON can take six bytes for one of a text.
+const MAX_ANSWER_BYTES: usize = 6 * MAX_MESSAGE_BYTES;
+const MAX_REASON_BYTES: usize = 1_024;
+
+/// Why the keys of a rule cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoadError {
+    #[error("url or outage is missing")]
+    Incomplete,
+    #[error("secret_file cannot be read: {0}")]
+    SecretFile(io::Error),
+    #[error("secret_file: {0}")]
+    Secret(InvalidSecret),
+    #[error("ca cannot be read: {0}")]
+    Authority(io::Error),
+}
+
+/// Why there is no verdict. No text quotes the answer, which may repeat the message.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HookError {
+    #[error("it has failed to answer, and is not asked for each message")]
+    Down,
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("the request cannot be created")]
+    Request,
+    #[error("the answer is not JSON with the action \"pass\", \"refuse\", or \"rewrite\" and a body")]
+    Malformed,
+    #[error("the body in the answer has a character that XML cannot carry")]
+    Text,
+}
+
+#[derive(Serialize)]
+struct Question<'a> {
+    rule: &'a str,
+    from: &'a str,
+    to: &'a str,
+    kinds: &'a [FilterKind],
+    id: Option<&'a str>,
+    body: Option<String>,
+    text: String,
+    stanza: &'a str,
+}
+
+/// The status alone is no answer: a proxy's default page would pass everything.
+#[derive(Deserialize)]
+#[serde(tag = "action", rename_all = "lowercase")]
+enum Reply {
+    Pass,
+    Refuse { reason: Option<String> },
+    Rewrite { body: String },
+}
+
+/// A valid answer.
+pub(super) enum Answer {
+    Pass,
+    /// With the reason for the sender.
+    Refuse(Option<String>),
+    Rewrite(Stanza),
+}
+
+pub(super) struct Hook {
+    pub(super) outage: FilterOutage,
+    url: Uri,
+    key: Option<SigningKey>,
+    client: HttpClient,
+    timeout: Duration,
+    at_once: usize,
+    /// One permit for each open request. Its queue is fair, and has only a few questions of each sender.
+    requests: Semaphore,
+    /// The permits of each sender and entrance that has questions, by a hash.
+    shares: Mutex<HashMap<u64, Weak<Semaphore>>>,
+    hasher: RandomState,
+    health: Mutex<Health>,
+    last_warning: Mutex<Option<Instant>>,
+}
+
+impl Hook {
+    pub(super) fn load(rule: &FilterRule) -> Result<Self, LoadError> {
+        let secret = rule.secret_file.as_deref().map(read_text).transpose().map_err(LoadError::SecretFile)?;
+        let key = secret.map(|secret| SigningKey::parse(secret.trim())).transpose();
+        let at_once = rule.at_once.unwrap_or(DEFAULT_AT_ONCE);
+        Ok(Hook {
+            outage: rule.outage.ok_or(LoadError::Incomplete)?,
+            url: rule.url.as_deref().and_then(|url| url.parse().ok()).ok_or(LoadError::Incomplete)?,
+            key: key.map_err(LoadError::Secret)?,
+            client: HttpClient::new(rule.ca.as_deref()).map_err(LoadError::Authority)?,
+            timeout: Duration::from_millis(rule.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS)),
+            at_once,
+            requests: Semaphore::new(at_once),
+            shares: Mutex::default(),
+            hasher: RandomState::new(),
+            health: Mutex::default(),
+            last_warning: Mutex::default(),
+        })
+    }
+
+    /// Asks about a message when its sender has the turn.
+    pub(super) async fn ask(
+        &self,
+        rule: &str,
+        message: &Message,
+        receiver: &Receiver,
+        entrance: Entrance,
+    ) -> Result<Answer, HookError> {
+        if self.health.lock().is_down(Instant::now()) {
+            return Err(HookError::Down);
+        }
+        let domain = message.from.domain();
+        let sender = self.hasher.hash_one((message.from.node(), domain));
+        let _of_sender = self.take_share(sender, SENDER_PARTS).await;
+        let group = match entrance {
+            Entrance::Client => None,
+            Entrance::Peer => Some(self.hasher.hash_one(("site", site_of(domain.as_str())))),
+            Entrance::Application(number) => Some(self.hasher.hash_one(("application", number))),
+        };
+        let _of_entrance = match group {
+            Some(group) => self.take_share(group, ENTRANCE_PARTS).await,
+            None => None,
+        };
+        let _request = self.requests.acquire().await;
+        if !self.health.lock().admit(Instant::now(), self.timeout) {
+            return Err(HookError::Down);
+        }
+        let answer = self.exchange(rule, message, receiver).await;
+        self.health.lock().record(sender, answer.as_ref().err(), Instant::now());
+        if let Err(error) = &answer {
+            self.warn(rule, error);
+        }
+        answer
+    }
+
+    /// The semaphores are never closed, so there is always a permit.
+    async fn take_share(&self, holder: u64, parts: usize) -> Option<OwnedSemaphorePermit> {
+        let share = {
+            let mut shares = self.shares.lock();
+            shares.get(&holder).and_then(Weak::upgrade).unwrap_or_else(|| {
+                if shares.len() == shares.capacity() {
+                    shares.retain(|_, share| share.strong_count() > 0);
+                }
+                let share = Arc::new(Semaphore::new(self.at_once.div_ceil(parts)));
+                shares.insert(holder, Arc::downgrade(&share));
+                share
+            })
+        };
+        share.acquire_owned().await.ok()
+    }
+
+    async fn exchange(
+        &self,
+        rule: &str,
+        message: &Message,
+        receiver: &Receiver,
+    ) -> Result<Answer, HookError> {
+        let xml = message.stanza.to_standalone();
+        let question = Question {
+            rule,
+            from: message.from.as_str(),
+            to: receiver.address.as_str(),
+            kinds: receiver.kinds,
+            id: message.stanza.id(),
+            body: message.main_text(),
+            text: message.texts.join("\n"),
+            stanza: str::from_utf8(&xml).map_err(|_| HookError::Request)?,
+        };
+        let body = serde_json::to_vec(&question).map_err(|_| HookError::Request)?.into();
+        let random =
+            ring::rand::generate(&ring::rand::SystemRandom::new()).map_err(|_| HookError::Request)?;
+        let id = StanzaId::from_bytes(random.expose()).to_string();
+        let payload = Payload { id: &id, content_type: "application/json", body };
+        let request = signed_post(&self.url, self.key.as_slice(), payload, clock::now())?;
+        let response = self.client.fetch(request, self.timeout, MAX_ANSWER_BYTES).await?;
+        if response.status() != StatusCode::OK {
+            return Err(HttpError::Status(response.status()).into());
+        }
+        match serde_json::from_slice(response.body()).map_err(|_| HookError::Malformed)? {
+            Reply::Pass => Ok(Answer::Pass),
+            // The refusal holds even if its reason cannot be sent.
+            Reply::Refuse { reason } => Ok(Answer::Refuse(
+                reason.filter(|reason| reason.len() <= MAX_REASON_BYTES && is_xml_text(reason)),
+            )),
+            Reply::Rewrite { body } if !is_xml_text(&body) => Err(HookError::Text),
+            Reply::Rewrite { body } => {
+                let rewritten = message.rewrite(&body);
+                // A larger message would not be stored. As an outage, it could pass without the rewrite.
+                Ok(match rewritten.to_standalone().len() <= MAX_MESSAGE_BYTES.max(xml.len()) {
+                    true => Answer::Rewrite(rewritten),
+                    false => Answer::Refuse(Some("the message is too long".to_owned())),
+                })
+            }
+        }
+    }
+
+    fn warn(&self, rule: &str, error: &HookError) {
+        let (mut last, now) = (self.last_warning.lock(), Instant::now());
+        if last.is_none_or(|last| now >= last + WARNING_INTERVAL) {
+            *last = Some(now);
+            warn!(rule, %error, "the URL of a filter rule has given no verdict");
+        }
+    }
+}
+
+/// PURE: whether the URL is down.
+#[derive(Debug, Default)]
+struct Health {
+    /// The questions without an answer since the last answer, and the sender of the first.
+    failures: u32,
+    first_sender: Option<u64>,
+    /// Whether these failures cannot be the work of one sender.
+    is_general: bool,
+    next_attempt: Option<Instant>,
+}
+
+impl Health {
+    fn is_down(&self, now: Instant) -> bool {
+        self.next_attempt.is_some_and(|next| now < next)
+    }
+
+    /// Whether a question that takes at most `timeout` may be sent. During an outage, it is the only one.
+    fn admit(&mut self, now: Instant, timeout: Duration) -> bool {
+        if self.is_down(now) {
+            return false;
+        }
+        self.next_attempt = self.next_attempt.map(|_| now + timeout + RETRY_DELAY);
+        true
+    }
+
+    fn record(&mut self, sender: u64, error: Option<&HookError>, now: Instant) {
+        let is_unreachable = match error {
+            Some(HookError::Http(HttpError::Connect { .. } | HttpError::Tls { .. })) => true,
+            Some(HookError::Http(HttpError::Timeout(_) | HttpError::Http(_))) => false,
+            // A proxy answers in place of the service.
+            Some(HookError::Http(HttpError::Status(status))) if (502..=504).contains(&status.as_u16()) => {
+                false
+            }
+            _ => {
+                *self = Health::default();
+                return;
+            }
+        };
+        self.failures = self.failures.saturating_add(1);
+        self.is_general |= is_unreachable || *self.first_sender.get_or_insert(sender) != sender;
+        if self.is_general && self.failures >= MAX_FAILURES {
+            self.next_attempt = Some(now + RETRY_DELAY);
+        }
+    }
+}

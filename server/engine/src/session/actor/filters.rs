@@ -1,0 +1,43 @@
+//! Holds the next stanza of the client back until the operator's filters have a verdict on it.
+//!
+//! The stanza is not counted meanwhile (XEP-0198). So it is not acknowledged, its session can move at once, and the client sends it
+//! again if the stream is resumed.
+
+use futures_util::future::{BoxFuture, FutureExt};
+use minidom::Element;
+
+use althing_proto::stanza::Stanza;
+
+use super::Session;
+use crate::core::pipeline::Effects;
+use crate::core::screening::Screening;
+use crate::routing::filters::{self, Entrance};
+use crate::session::handle::Work;
+
+/// While a stanza waits for its verdict, this many elements of the client are screened side by side.
+const MAX_SCREENED_ELEMENTS: usize = 64;
+
+impl Session {
+    /// Screens the next element. Returns a future if it has to wait for the verdict.
+    pub(super) fn wait_for_filters(&self, work: &mut Work) -> Option<BoxFuture<'static, Effects>> {
+        if work.screenings.is_empty() {
+            let next = work.elements.front().filter(|_| filters::has_rules(&self.node))?;
+            work.screenings.push_back(self.screen(next));
+        }
+        let verdict = work.screenings.front()?.pending()?;
+        for element in work.elements.iter().take(MAX_SCREENED_ELEMENTS).skip(work.screenings.len()) {
+            work.screenings.push_back(self.screen(element));
+        }
+        Some(verdict.map(|()| Effects::new()).boxed())
+    }
+
+    fn screen(&self, element: &Element) -> Screening {
+        if element.name() != "message" && element.attr("type") != Some("subscribe") {
+            return Screening::PASS;
+        }
+        // An invalid stanza is refused when it has its turn.
+        let Ok(stanza) = Stanza::received(element.clone(), self.state.jid()) else { return Screening::PASS };
+        let stanza = stanza.without_forgeries(|domain| self.node.serves(domain));
+        filters::screen(&self.node, &stanza, Entrance::Client)
+    }
+}

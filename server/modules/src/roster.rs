@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use althing_base::config::Config;
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, Later, RosterChanged, SessionChange, UserEvent};
 use althing_engine::core::pipeline::{At, Effects, Interest, Outcome, Packet, View, refusal};
 use althing_engine::routing::nodes::account_events;
 use althing_engine::session::state::roster_pushes::{item_element, missed_pushes, push};
 use althing_proto::jid::BareJid;
-use althing_proto::roster::{RosterChange, RosterError, SubscriptionKind};
+use althing_proto::roster::{RosterChange, RosterError, RosterItem, SubscriptionKind};
 use althing_proto::stanza::{IqType, Kind, PresenceType, Stanza, StanzaCondition, StanzaError};
 use althing_proto::xml::build::BuilderExt;
 use althing_proto::xml::{Element, name};
@@ -56,6 +57,9 @@ impl Module for RosterModule {
 
     fn process(&self, packet: &Packet, view: &View<'_>) -> Outcome {
         let Some(owner) = packet.account().filter(|account| packet.is_from_account(account)) else {
+            if privileged_component(packet, &view.node.config()).is_some() {
+                return Outcome::Pass;
+            }
             // §2.1.5, §2.3.3: users can access only their own roster.
             return Outcome::refuse(packet, StanzaCondition::Forbidden);
         };
@@ -70,6 +74,15 @@ impl Module for RosterModule {
             _ => Outcome::refuse(packet, StanzaCondition::BadRequest),
         }
     }
+}
+
+/// The sender of a request to an account, if it is a component that may access the account's roster (XEP-0356 §4.3). The module
+/// `privileges` answers it.
+#[must_use]
+pub fn privileged_component<'a>(packet: &'a Packet, config: &Config) -> Option<&'a str> {
+    let sender = packet.stanza.from()?.as_str();
+    let privileges = config.privileges_of(sender)?;
+    (privileges.roster && privileges.has_domain(packet.account()?.domain().as_str())).then_some(sender)
 }
 
 /// §2.2: answers with the roster. From then on, the session gets pushes. If the client names the version that it has
@@ -95,11 +108,7 @@ fn get(packet: &Packet, owner: &BareJid, version: Option<&str>, view: &View<'_>)
         };
         match news {
             Ok(RosterUpdates::Whole(roster)) => {
-                let items = roster.items.iter().filter(|item| item.listed).map(item_element);
-                let query = Element::builder("query", ns::ROSTER)
-                    .set(name!("ver"), roster.version.to_string())
-                    .append_all(items)
-                    .build();
+                let query = roster_element(&roster.items, roster.version);
                 vec![
                     Effect::Route(packet.stanza.result(Some(query))),
                     // This comes after the result. The client would treat a push that arrives earlier as older than the result.
@@ -115,6 +124,13 @@ fn get(packet: &Packet, owner: &BareJid, version: Option<&str>, view: &View<'_>)
             Err(error) => storage_failed(&packet, &error),
         }
     })
+}
+
+/// §2.1.4: the payload of the answer with a whole roster.
+#[must_use]
+pub fn roster_element(items: &[RosterItem], version: u64) -> Element {
+    let items = items.iter().filter(|item| item.listed).map(item_element);
+    Element::builder("query", ns::ROSTER).set(name!("ver"), version.to_string()).append_all(items).build()
 }
 
 /// §2.3 to §2.5: adds, updates or removes one item.
@@ -157,7 +173,10 @@ fn is_too_long(name: Option<&String>, groups: &[String]) -> bool {
 }
 
 /// Reads a roster set. It has exactly one item (§2.1.3).
-fn requested(query: &Element) -> Result<(BareJid, RosterChange), StanzaError> {
+///
+/// # Errors
+/// The error for the sender.
+pub fn requested(query: &Element) -> Result<(BareJid, RosterChange), StanzaError> {
     let bad = |text: &str| StanzaError::new(StanzaCondition::BadRequest, text);
     let mut items = query.children().filter(|child| child.is("item", ns::ROSTER));
     let (Some(item), None) = (items.next(), items.next()) else {
@@ -268,7 +287,6 @@ mod tests {
     use althing_engine::core::pipeline::Pass;
     use althing_engine::session::state::SessionState;
     use althing_proto::jid::FullJid;
-    use althing_proto::roster::RosterItem;
 
     use super::*;
 

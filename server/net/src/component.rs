@@ -19,11 +19,12 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use althing_base::config::Config;
+use althing_base::config::{Config, Privileges};
 use althing_base::metrics::{Attachment, Direction, Dropped, Listener};
 use althing_engine::core::context::NodeContext;
 use althing_engine::core::pipeline::Effects;
 use althing_engine::routing::components::attach::{attach, cut_off, detach};
+use althing_engine::routing::components::privileges::advertisements;
 use althing_engine::routing::components::registry::{Changed, Origin};
 use althing_engine::routing::components::{Component, ComponentHandle, Ending, QueuedStanza, host};
 use althing_engine::routing::servers::intake::Intake;
@@ -78,9 +79,10 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
         buffer: vec![0; READ_BYTES],
         handle: None,
         early: VecDeque::new(),
+        privileges: Privileges::default(),
     };
     let result = opening.shake_hands().await;
-    let Opening { node, shown, machine, mut socket, buffer, handle, mut early, .. } = opening;
+    let Opening { node, shown, machine, mut socket, buffer, handle, mut early, privileges, .. } = opening;
     let Some(handle) = handle else {
         result?;
         timeout(CLOSE_TIMEOUT, socket.shutdown()).await??;
@@ -102,7 +104,7 @@ async fn run(node: Arc<NodeContext>, tcp: TcpStream, peer: IpAddr, listener: Lis
         reading.handle.end(Ending::Gone(Bytes::new()));
     }
     let reading = actix_rt::spawn(reading.run(early));
-    let external = External::new(&node, &handle, shown, writer);
+    let external = External::new(&node, &handle, shown, privileges, writer);
     host::run(node, handle, external).await;
     // The reader ends by itself: it is notified, and all its waits are limited.
     let _ = reading.await;
@@ -122,6 +124,8 @@ struct Opening {
     handle: Option<Arc<ComponentHandle>>,
     /// Elements that arrived right after the handshake.
     early: VecDeque<Element>,
+    /// The privileges that were advertised to the component.
+    privileges: Privileges,
 }
 
 impl Opening {
@@ -163,6 +167,9 @@ impl Opening {
                     let mut more = Vec::new();
                     let answer = ComponentInput::Attached(attached);
                     self.machine.handle(answer, self.node.now(), &mut more);
+                    if let Some(ComponentAction::Send(accepted)) = more.first_mut() {
+                        self.append_privileges(accepted);
+                    }
                     actions.extend(more);
                 }
                 ComponentAction::Element(element) => self.early.push_back(element),
@@ -172,6 +179,18 @@ impl Opening {
             }
         }
         Ok(())
+    }
+
+    /// Advertises the privileges of an attached component (XEP-0356 §4.2) in one write with the end of its handshake. Slidge looks
+    /// at them as soon as it has read that.
+    fn append_privileges(&mut self, accepted: &mut Bytes) {
+        let Some(handle) = &self.handle else { return };
+        self.privileges = self.node.config().privileges_of(handle.domain()).cloned().unwrap_or_default();
+        let mut bytes = accepted.to_vec();
+        for message in advertisements(handle.lanes().bare(), &self.privileges, &Privileges::default()) {
+            bytes.extend_from_slice(&message.to_bytes());
+        }
+        *accepted = bytes.into();
     }
 
     async fn attach(&mut self, domain: &DomainPart) -> Result<(), StreamError> {
@@ -373,6 +392,8 @@ struct External<W> {
     handle: Arc<ComponentHandle>,
     /// The configuration with which the component has authenticated.
     shown: Arc<ComponentConfig>,
+    /// The privileges that were advertised last.
+    privileges: Privileges,
     writer: W,
     buffer: Vec<u8>,
     written: usize,
@@ -387,12 +408,14 @@ impl<W: AsyncWrite + Send + Unpin + 'static> External<W> {
         node: &Arc<NodeContext>,
         handle: &Arc<ComponentHandle>,
         shown: Arc<ComponentConfig>,
+        privileges: Privileges,
         writer: W,
     ) -> Self {
         External {
             node: Arc::clone(node),
             handle: Arc::clone(handle),
             shown,
+            privileges,
             writer,
             buffer: Vec::new(),
             written: 0,
@@ -411,6 +434,20 @@ impl<W: AsyncWrite + Send + Unpin + 'static> External<W> {
         }
         self.written += count;
         Ok(())
+    }
+
+    /// Advertises the privileges again if `config` has other ones.
+    fn update_privileges(&mut self, config: &Config) {
+        let Some(now) = config.privileges_of(self.handle.domain()).filter(|now| **now != self.privileges)
+        else {
+            return;
+        };
+        for message in advertisements(self.handle.lanes().bare(), now, &self.privileges) {
+            if self.handle.put(0, message).is_err() {
+                self.node.metrics.dropped(Dropped::InboxFull);
+            }
+        }
+        self.privileges = now.clone();
     }
 
     fn broken(&self, error: &io::Error) -> Ending {
@@ -478,6 +515,7 @@ impl<W: AsyncWrite + Send + Sync + Unpin + 'static> Component for External<W> {
     fn configure(&mut self, config: &Config) -> Result<(), Ending> {
         self.stall = Duration::from_secs(config.limits.outbox_stall_s);
         self.keepalive = Duration::from_secs(config.components.keepalive_s);
+        self.update_privileges(config);
         let error = match self.node.components().changed_since(&self.shown, self.handle.domain()) {
             None => return Ok(()),
             Some(Changed::Removed) => {

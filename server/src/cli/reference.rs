@@ -148,6 +148,7 @@ fn specifications() -> String {
         let spec = module.spec();
         let place = match spec.name {
             "admin" => "server/node/src/operations/ad_hoc".to_owned(),
+            "privileges" => "server/node/src/privileges".to_owned(),
             name => format!("server/modules/src/{name}"),
         };
         (spec.document, spec.version, spec.title, place)

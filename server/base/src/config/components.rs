@@ -27,8 +27,10 @@ section! {
         /// `secret_file` (a file that contains the secret) or `secret` (at least 16 characters). The key `name` is
         /// optional; service discovery shows it. With `exclusive = true`, a second connection of the domain is refused with
         /// `conflict`. Otherwise, all connections of a domain share its users, even if they are on different nodes. With
-        /// `upload = true`, the component can upload files (XEP-0363), as gateways do with attachments. If a
-        /// reload removes a component or changes its secret, its connections are closed with `host-gone` or `reset`.
+        /// `upload = true`, the component can upload files (XEP-0363), as gateways do with attachments. The table
+        /// `privileges` lets it act for users (XEP-0356): `domains` lists those of `xmpp.domains` for which it does and in whose
+        /// room services it can create rooms; `roster`, `roster_pushes` and `message` are `true` or `false`; `iq` lists the
+        /// namespaces of the requests that it can send in a user's name. If a reload removes a component or changes its secret, its connections are closed with `host-gone` or `reset`.
         external: Vec<External> = Vec::new();
         /// Maximum number of connections of components, on all listeners together. Further ones are closed immediately.
         connections: usize = 100, in 1..=100000;
@@ -66,14 +68,53 @@ pub struct External {
     /// Whether it gets upload slots (XEP-0363).
     #[serde(default)]
     pub upload: bool,
+    /// What it may do for users.
+    #[serde(default, skip_serializing_if = "Privileges::is_empty")]
+    pub privileges: Privileges,
+}
+
+/// What a component may do for users (XEP-0356).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Privileges {
+    /// The domains for whose users it acts, and in whose room services it can create rooms.
+    pub domains: Vec<String>,
+    /// Whether it reads rosters, and changes the contacts of its own domain in them.
+    pub roster: bool,
+    /// Whether it gets a push for each change of a roster.
+    pub roster_pushes: bool,
+    /// Whether it sends messages in the name of users.
+    pub message: bool,
+    /// The namespaces of the requests that it sends in the name of users.
+    pub iq: Vec<String>,
+}
+
+impl Privileges {
+    /// Whether they apply to `domain`.
+    #[must_use]
+    pub fn has_domain(&self, domain: &str) -> bool {
+        self.domains.iter().any(|own| own == domain)
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Privileges::default()
+    }
 }
 
 impl Described for Vec<External> {
-    const KIND: Kind =
-        Kind::Tables("`domain`, and `secret_file` or `secret`; optionally `name`, `exclusive` and `upload`");
+    const KIND: Kind = Kind::Tables(
+        "`domain`, and `secret_file` or `secret`; optionally `name`, `exclusive`, `upload` and `privileges`",
+    );
 }
 
 impl Config {
+    /// The privileges of the component with this domain, if it is configured.
+    #[must_use]
+    pub fn privileges_of(&self, component: &str) -> Option<&Privileges> {
+        let external = self.components.external.iter().find(|external| external.domain == component)?;
+        Some(&external.privileges)
+    }
+
     pub(super) fn check_components(&self, found: &mut Vec<Finding>) {
         const KEY: &str = "components.external";
         let components = &self.components;
@@ -92,7 +133,7 @@ impl Config {
             ));
         }
         let mut seen = BTreeSet::new();
-        for External { domain, secret, secret_file, .. } in &components.external {
+        for External { domain, secret, secret_file, privileges, .. } in &components.external {
             let mut refuse = |what: &str, allowed: &str| {
                 found.push(finding(KEY, format!("\"{domain}\" {what}"), allowed));
             };
@@ -114,6 +155,19 @@ impl Config {
                     refuse("has a secret that can be guessed", "at least 16 characters, drawn at random");
                 }
                 _ => {}
+            }
+            if privileges.domains.is_empty() && !privileges.is_empty() {
+                refuse("has privileges, but no privileges.domains", "one or more of xmpp.domains");
+            }
+            for other in privileges.domains.iter().filter(|other| !self.xmpp.domains.contains(other)) {
+                refuse(&format!("has \"{other}\" in privileges.domains"), "domains of xmpp.domains");
+            }
+            if privileges.roster_pushes && !privileges.roster {
+                refuse("has privileges.roster_pushes without privileges.roster", "both, or no pushes");
+            }
+            if privileges.iq.iter().any(|name| !name.contains(':') || name.contains(char::is_control)) {
+                let allowed = "namespaces, such as \"http://jabber.org/protocol/pubsub\"";
+                refuse("has an entry in privileges.iq that is no namespace", allowed);
             }
         }
     }

@@ -409,6 +409,8 @@ pub(super) fn account_config(name: Option<&str>) -> NodeConfig {
     match name {
         // XEP-0402 §3: not all clients say that others must not read them.
         Some(bookmarks::NODE) => publish::private_node(),
+        // XEP-0490 §4.2: Slidge creates it without a configuration.
+        Some(crate::displayed::DISPLAYED) => publish::private_node(),
         _ => name.and_then(vcard4::node_config).unwrap_or_else(NodeConfig::of_account),
     }
 }

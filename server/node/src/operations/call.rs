@@ -98,7 +98,8 @@ impl Call<'_> {
     /// It is not one of them, or the caller may not act on it.
     pub fn domain(&self, text: &str) -> Result<DomainPart, Error> {
         self.need_domain_of(text)?;
-        parse_domain(text, &self.node.config().xmpp.domains).inspect(|domain| self.name_target(domain.as_str()))
+        parse_domain(text, &self.node.config().xmpp.domains)
+            .inspect(|domain| self.name_target(domain.as_str()))
     }
 
     /// The domains that a list covers, in the order of `xmpp.domains`: the one that is asked for, or all of the caller.

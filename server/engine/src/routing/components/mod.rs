@@ -8,6 +8,7 @@
 //! | `seen.rs`     | PURE: whose presence a component has received                          |
 //! | `attach.rs`   | adds a component to the route table and removes it                     |
 //! | `host.rs`     | the task that runs a component                                         |
+//! | `privileges.rs` | the stanzas of privileged components (XEP-0356)                      |
 //!
 //! A component is attached as the full JID `domain/RANDOM` in the route table, so every node finds all connections of a domain
 //! with one look-up. `server/engine/src/routing/components/to_component.rs` routes stanzas to components. A connection over the network (XEP-0114)
@@ -17,6 +18,7 @@ pub mod attach;
 pub mod balance;
 pub mod host;
 pub mod inbox;
+pub mod privileges;
 pub mod registry;
 pub mod seen;
 pub mod to_component;

@@ -315,9 +315,11 @@ async fn send(
         _ => None,
     };
     let (reply, committed) = oneshot::channel();
-    let message = PreparedMessage::new(node, stanza, policy, account, (None, permit))
-        .with_turn(turn)
-        .with_submitter(*id, Submitter { key: *key, cause: althing_storage::current_cause(), reply: Some(reply) });
+    let message =
+        PreparedMessage::new(node, stanza, policy, account, (None, permit)).with_turn(turn).with_submitter(
+            *id,
+            Submitter { key: *key, cause: althing_storage::current_cause(), reply: Some(reply) },
+        );
     let sent = Sent { id: *id, stamp: message.stamp(), is_repeated: false };
     let is_delivered_by_commit = match &destination {
         Destination::Account(_, sessions) if is_stored => {

@@ -32,6 +32,7 @@ use althing_proto::xml::{Element, name};
 
 use crate::core::context::NodeContext;
 use crate::core::effect::{Audience, RosterChanged, UserEvent};
+use crate::routing::components::privileges;
 use crate::routing::deliver;
 
 /// How long [`notify_and_wait`] waits for the sessions of one node.
@@ -39,6 +40,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Notifies all sessions of `account` of an event. `routing/nodes/overflow.rs` handles full links.
 pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
+    notify_components(node, account, event);
     let (mut here, mut elsewhere) = (Vec::new(), BTreeSet::<NodeId>::new());
     node.routes.visit_account(account, &mut |_, route| {
         if route.node == node.node_id {
@@ -65,6 +67,7 @@ pub fn notify(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
 /// As [`notify`], and waits until the sessions have sent everything that follows from the event, so that later stanzas arrive
 /// after it. Sessions that do not answer in time are skipped.
 pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
+    notify_components(node, account, event);
     let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<NodeId, Vec<FullJid>>::new());
     node.routes.visit_account(account, &mut |jid, route| {
         if route.node == node.node_id {
@@ -82,6 +85,12 @@ pub async fn notify_and_wait(node: &Arc<NodeContext>, account: &BareJid, event: 
         Err(problem) => cannot_send(node, account, &problem),
     });
     let _in_time = join(timeout(ANSWER_TIMEOUT, here), join_all(elsewhere)).await;
+}
+
+fn notify_components(node: &Arc<NodeContext>, account: &BareJid, event: &UserEvent) {
+    if let UserEvent::Roster(RosterChanged { push: Some(push), .. }) = event {
+        privileges::push_roster(node, account, push);
+    }
 }
 
 async fn send_and_wait(node: &Arc<NodeContext>, target: NodeId, task: ClusterTask, sessions: Vec<FullJid>) {

@@ -76,7 +76,8 @@ impl Operation for RetractMessage {
         } else {
             retraction(MessageType::Groupchat, &name, &retracted.to_string())
         };
-        submit(call, Stanza::from_parts(kind, Some(from), Some(to), element), new_id(call)?, key).await
+        let retraction = Stanza::from_parts(kind, Some(from), Some(to), element);
+        submit(call, retraction, new_id(call)?, key, false).await
     }
 }
 

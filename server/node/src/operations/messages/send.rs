@@ -51,6 +51,9 @@ pub struct SendMessage {
     /// A unique text of up to 255 characters, such as a UUID. For 24 hours, a request with the same text and the same API key
     /// sends nothing and gets the first result, on any node.
     pub idempotency_key: Option<String>,
+    /// Whether the receiver is a component that has the message already. Only components can set it.
+    #[serde(skip)]
+    pub is_delivered: bool,
 }
 
 /// The type of a message. A `headline` reaches only sessions that are online, and is not archived.
@@ -112,7 +115,8 @@ impl Operation for SendMessage {
         check_text(&name)?;
         message.set(name!("id"), name);
         message.set(name!("type"), kind.name());
-        submit(call, Stanza::from_parts(Kind::Message(kind), Some(from), Some(to), message), id, key).await
+        let message = Stanza::from_parts(Kind::Message(kind), Some(from), Some(to), message);
+        submit(call, message, id, key, self.is_delivered).await
     }
 }
 

@@ -2,6 +2,7 @@
 
 .DEFAULT_GOAL := help
 .PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-api bench-postgres bench-peers bench-day bench-age bench-floods bench-sleepers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
+.PHONY: help build run test test-cluster test-federation test-postgres test-check verify lints scripts fix wire rows fuzz nemesis nemesis-federation nemesis-proof journey bench bench-federation bench-logins bench-postgres bench-peers bench-day bench-events bench-age bench-floods bench-sleepers bench-soak tidy clients moving-test ops image image-test kubernetes-test references third-party
 
 CARGO ?= cargo
 PYTHON ?= python3
@@ -191,6 +192,11 @@ bench-day: $(VENV)/.installed ## compare Althing with ejabberd in the busiest ho
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
 	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop:tests/benches $(VENV)/bin/python tests/benches/day/run.py \
 		$(call option,servers,SERVERS) $(call option,seconds,SECONDS) $(call option,users,USERS) $(call option,cache,CACHE) $(OPTIONS)
+
+bench-events: $(VENV)/.installed ## compare the CPU time of a message without events, with a webhook and with filters (root); SECONDS, BASELINE
+	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing
+	ALTHING_BIN=$${ALTHING_BIN:-$(CURDIR)/target/release/althing} PYTHONPATH=tests/python:tests/interop $(VENV)/bin/python tests/benches/events.py \
+		$(call option,baseline,BASELINE) $(call option,seconds,SECONDS) $(OPTIONS)
 
 bench-floods: $(VENV)/.installed ## measure the latency of quiet users beside accounts that flood (root); ONLY, NODES, SECONDS, BASELINE
 	test -n "$$ALTHING_BIN" || $(CARGO) build --release -p althing-server --bin althing

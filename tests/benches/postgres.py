@@ -5,6 +5,7 @@
 
 import collections
 import dataclasses
+import functools
 import os
 import statistics
 import sys
@@ -13,7 +14,7 @@ import time
 from harness.wait import TIMEOUT_S
 from lab import POLL_S, Server
 from load import Crowd, Load
-from servers import DATABASE_PACKAGES, BenchLab, Database, enter_lab, metric, report, stop
+from servers import DATABASE_PACKAGES, BenchLab, Database, administer, enter_lab, metric, report, stop
 from sessions import register
 from usage import cpu_s
 
@@ -105,9 +106,9 @@ def new_crowd(server: Server, accounts: int) -> Crowd:
     return crowd
 
 
-def measure_cost(subject: Subject, load: Load) -> Cost:
+def measure_cost(subject: Subject, load: Load, seconds: float = SECONDS) -> Cost:
     before = (*subject.cpu_s(), time.process_time())
-    result = subject.crowd.run(load, SECONDS)
+    result = subject.crowd.run(load, seconds)
     subject.finish()
     after = (*subject.cpu_s(), time.process_time())
     server, database, generator = ((end - start) * 1e6 / result.messages for start, end in zip(before, after))
@@ -152,12 +153,14 @@ def compare_costs(lab: BenchLab, postgres: Database) -> None:
     print("  aim: Althing on PostgreSQL needs at most 0.50 of ejabberd's time", flush=True)
 
 
-def measure_nodes(lab: BenchLab, postgres: Database, nodes: int) -> tuple[float, str]:
+def measure_nodes(lab: BenchLab, postgres: Database, nodes: int, has_events: bool) -> tuple[float, str]:
     """Messages a second, and the other columns."""
     report(f"nodes: {nodes}; {ACCOUNTS} clients log in")
-    database = postgres.create_another(f"nodes{nodes}")
+    database = postgres.create_another(f"{'events' if has_events else 'nodes'}{nodes}")
     server = lab.start_althing(nodes, database)
     subject = Subject(server, new_crowd(server, ACCOUNTS), database)
+    if has_events:
+        administer(server, "events enable", "all")
     database.sql(DELAY_COMMITS)
 
     def counts() -> list[float]:
@@ -175,11 +178,12 @@ def measure_nodes(lab: BenchLab, postgres: Database, nodes: int) -> tuple[float,
     )
 
 
-def compare_nodes(lab: BenchLab, postgres: Database) -> None:
-    figures = {nodes: measure_nodes(lab, postgres, nodes) for nodes in (1, 4)}
+def compare_nodes(lab: BenchLab, postgres: Database, has_events: bool = False) -> None:
+    figures = {nodes: measure_nodes(lab, postgres, nodes, has_events) for nodes in (1, 4)}
     print(
         f"Stored messages with {DELAY_S * 1000:g} ms for each commit; {ACCOUNTS} clients with {SCALING_LOAD.in_flight}"
         f" messages on their way, in bursts of {SCALING_LOAD.burst}; {SCALING_S:g} s"
+        f"; events {'on' if has_events else 'off'}"
     )
     print("  nodes  messages/s  ratio  limit  changes/commit  deferrals/change  lock waits/commit  pending  cores")
     for nodes, (per_second, others) in figures.items():
@@ -192,10 +196,14 @@ def compare_nodes(lab: BenchLab, postgres: Database) -> None:
 
 def main() -> None:
     enter_lab(DATABASE_PACKAGES)
-    parts = {"costs": compare_costs, "nodes": compare_nodes}
+    parts = {
+        "costs": compare_costs,
+        "nodes": compare_nodes,
+        "events": functools.partial(compare_nodes, has_events=True),
+    }
     with BenchLab.open("certs") as lab, lab.start_postgres() as postgres:
         try:
-            for name in sys.argv[1:] or parts:
+            for name in sys.argv[1:] or ("costs", "nodes"):
                 parts[name](lab, postgres)
         except (AssertionError, OSError):
             print(lab.log_ends(), file=sys.stderr)

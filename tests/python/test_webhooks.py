@@ -250,8 +250,10 @@ def test_a_gap_by_retention_is_told_to_the_endpoint_and_the_operator(tmp_path):
 def test_a_restored_server_sends_only_after_a_rotation(tmp_path):
     with Node(tmp_path / "old", CONFIG) as old:
         chat = Chat(old)
-        chat.send("one")
-        chat.until_status(lambda status: status["lag"] > 0)
+        with chat.receiver:
+            chat.send("one")
+            chat.expect("one")
+        chat.receiver.requests.clear()
         old.run("backup", tmp_path / "backup")
     with Node(tmp_path / "new", CONFIG) as new, chat.receiver as receiver:
         new.run("restore", tmp_path / "backup")
@@ -260,6 +262,7 @@ def test_a_restored_server_sends_only_after_a_rotation(tmp_path):
         assert not receiver.requests
         chat.command("rotate")
         chat.expect("one")
+        assert [event["type"] for event in receiver.events()] == ["webhook.gap", "message.stored"]
 
 
 def test_another_node_continues_when_the_holder_stops(tmp_path):

@@ -1,6 +1,7 @@
 """An endpoint for webhooks."""
 
 import base64
+import functools
 import hmac
 import http.server
 import json
@@ -35,7 +36,7 @@ class Request:
     peer: tuple[str, int]
     is_accepted: bool = False
 
-    @property
+    @functools.cached_property
     def events(self) -> list[Event]:
         return json.loads(self.body)
 

@@ -48,6 +48,7 @@ pub(crate) async fn begin(node: &NodeContext, id: u64, head: &Head) -> anyhow::R
 pub(crate) async fn finish(node: &NodeContext, id: u64) -> anyhow::Result<Answer> {
     let done = step(node, FinishRestore { id }).await?;
     tracing::info!("a backup was restored");
+    crate::webhooks::reload_everywhere(node).await;
     Ok(done)
 }
 

@@ -112,13 +112,25 @@ fn has_content(message: &RoomMessage) -> bool {
     })
 }
 
-/// Those of the first [`MAX_MODERATED`] messages that the room still has, and has not retracted.
+/// Those of the first [`MAX_MODERATED`] messages that the room still has, and has not retracted. Both lists begin with the newest.
 pub(super) async fn read_unretracted(
     node: &NodeContext,
     room: &BareJid,
     ids: &[StanzaId],
 ) -> Result<Vec<RoomMessage>, StorageError> {
-    let found =
-        try_join_all(ids.iter().take(MAX_MODERATED).map(|id| stored::message(node, room, *id))).await?;
-    Ok(found.into_iter().flatten().filter(|message| !message.archived.retracted).collect())
+    let ids: Vec<_> = ids.iter().copied().take(MAX_MODERATED).collect();
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let query = ArchiveQuery { ids: ids.clone(), limit: MAX_PAGE as u32, ..ArchiveQuery::default() };
+    let mut found: Vec<_> = match node.storage.ask(ReadRoomArchive { room: room.clone(), query }).await? {
+        Ok(page) if page.complete => page.messages.into_iter().rev().collect(),
+        // One of them is deleted, or they are too large for one page.
+        _ => {
+            let each = try_join_all(ids.iter().map(|id| stored::message(node, room, *id))).await?;
+            each.into_iter().flatten().collect()
+        }
+    };
+    found.retain(|message| !message.archived.retracted);
+    Ok(found)
 }

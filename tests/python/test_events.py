@@ -311,6 +311,16 @@ def test_the_command_line_follows_the_log_and_it_goes_on_without_a_node(cluster,
     assert subjects[-4:] == users
 
 
+def test_a_change_without_a_majority_is_made_and_recorded_later(cluster, api):
+    reader, (*others, node) = Reader(api, kinds="audit"), cluster.nodes
+    for other in others:
+        other.end()
+    node.run("log-level", "info")
+    cluster.start()
+    until(lambda: api.request("GET", "/v1/event-kinds").status == 200)
+    assert reader.until("audit.action", operation="set_log_filter")["data"]["node"] == "node-2"
+
+
 def subjects(node, *options):
     return [event["subject"] for event in node.rows("events", "--kind", "account", *options)]
 

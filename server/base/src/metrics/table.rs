@@ -96,10 +96,27 @@ pub const METRICS: &[Metric] = &[
         &["operation", "outcome"],
         "Calls by the HTTP API, the command line and ad-hoc commands. The outcome is `ok` or the kind of the error.",
     ),
-    histogram("althing_operation_duration_seconds", WAITING, &["operation"], "Time that these calls have taken."),
-    counter("althing_events_total", &[], "Events that this node has added to the event log. One node at a time does that."),
-    gauge("althing_event_log_bytes", &[], "Size of the event log with the audit log, on that node; 0 on the others."),
-    counter("althing_audit_failures_total", &[], "Changes that may be missing in the audit log, because the store did not answer."),
+    histogram(
+        "althing_operation_duration_seconds",
+        WAITING,
+        &["operation"],
+        "Time that these calls have taken.",
+    ),
+    counter(
+        "althing_events_total",
+        &[],
+        "Events that this node has added to the event log. One node at a time does that.",
+    ),
+    gauge(
+        "althing_event_log_bytes",
+        &[],
+        "Size of the event log with the audit log, on that node; 0 on the others.",
+    ),
+    counter(
+        "althing_audit_failures_total",
+        &[],
+        "Changes that may be missing in the audit log, because the store did not answer.",
+    ),
     counter(
         "althing_filter_matches_total",
         &["rule", "result"],
@@ -117,7 +134,11 @@ pub const METRICS: &[Metric] = &[
         "Age of the oldest event that waits for one of the webhooks that this node holds. 0 if none waits.",
     ),
     counter("althing_webhook_events_total", &[], "Events that the endpoints of webhooks have accepted."),
-    counter("althing_webhook_failures_total", &[], "Requests to webhooks that have failed, and are repeated."),
+    counter(
+        "althing_webhook_failures_total",
+        &[],
+        "Requests to webhooks that have failed, and are repeated.",
+    ),
     counter(
         "althing_webhook_gaps_total",
         &[],

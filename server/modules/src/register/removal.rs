@@ -9,7 +9,7 @@ use althing_engine::core::context::NodeContext;
 use althing_engine::core::effect::{Effect, UserEvent};
 use althing_engine::routing;
 use althing_proto::jid::BareJid;
-use althing_storage::{GetAccount, LoadRoster, StorageError};
+use althing_storage::{GetAccount, LoadRoster, StorageError, current_cause, with_cause};
 
 use crate::groups;
 use crate::pubsub::remove_user;
@@ -29,7 +29,7 @@ const NOTIFY_CONTACTS_TIMEOUT: Duration = Duration::from_secs(15);
 /// [`StorageError`]. The account then still exists, or its state is unknown.
 pub async fn remove_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<bool, StorageError> {
     let (node, user) = (Arc::clone(node), user.clone());
-    let removal = tokio::spawn(async move {
+    let removal = tokio::spawn(with_cause(current_cause(), async move {
         routing::drive(&node, vec![sessions_end(&user)]).await;
         let removed = remove(&node, &user).await;
         if matches!(removed, Ok(true)) {
@@ -37,7 +37,7 @@ pub async fn remove_account(node: &Arc<NodeContext>, user: &BareJid) -> Result<b
             routing::drive(&node, vec![sessions_end(&user)]).await;
         }
         removed
-    });
+    }));
     removal.await.unwrap_or(Err(StorageError::Closed))
 }
 

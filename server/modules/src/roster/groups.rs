@@ -13,7 +13,7 @@ use althing_proto::jid::BareJid;
 use althing_storage::{
     ChangeGroupMember, CreateGroup, GetGroupMembers, GroupMemberOutcome, GroupRostersUpdated,
     MAX_GROUP_MEMBERS, MAX_GROUP_NAME_BYTES, MAX_GROUPS_OF_USER, Query, StorageError, SummarizeAccounts,
-    UpdateGroupRosters,
+    UpdateGroupRosters, current_cause, with_cause,
 };
 
 use super::event;
@@ -102,7 +102,7 @@ pub async fn change_member(
 ) -> Result<MemberChanged, GroupError> {
     check_name(group)?;
     let change = ChangeGroupMember { name: group.to_owned(), user: user.clone(), is_member };
-    let changed = tokio::spawn(perform(Arc::clone(node), change)).await;
+    let changed = tokio::spawn(with_cause(current_cause(), perform(Arc::clone(node), change))).await;
     changed.unwrap_or(Err(GroupError::Storage(StorageError::Closed)))
 }
 

@@ -209,7 +209,12 @@ pub(super) async fn admit(
         None => usage.take_turn(per_second, cost).await?,
     };
     usage.note(node, &key);
-    let caller = Caller { role: Role::Key { id: key.id }, scopes: scopes_of(&key), name: key.name, domains: key.domains };
+    let caller = Caller {
+        role: Role::Key { id: key.id },
+        scopes: scopes_of(&key),
+        name: key.name,
+        domains: key.domains,
+    };
     Ok(Admitted { caller, permits })
 }
 

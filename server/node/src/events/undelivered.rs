@@ -1,12 +1,17 @@
 //! Writes `message.undelivered`: for a message that is still in its inbox, and for the absent members of a room.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem::take;
 use std::ops::Range;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 
 use althing_base::rules::{alerts, own_xml};
+use althing_cluster::node_id::NodeId;
+use althing_cluster::routes::BindIndex;
+use althing_cluster::task::{DescribeSessions, TaskReply};
 use althing_engine::core::context::NodeContext;
 use althing_modules::archive::json_payload;
 use althing_modules::rooms::operator::{self, RoomError};
@@ -25,6 +30,8 @@ const USERS_PER_EVENT: usize = 100;
 const CHANGE_BYTES: usize = 256 << 10;
 /// How many rooms are read at the same time.
 const CONCURRENT_ROOMS: usize = 8;
+/// How long a node has to tell which of its sessions are connected.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the oldest messages that were stored before a time. Returns whether there were any.
 pub(super) async fn check(node: &NodeContext, before: Timestamp) -> Result<bool, StorageError> {
@@ -98,20 +105,38 @@ async fn absent_members(node: &NodeContext, room: BareJid) -> Result<Vec<BareJid
             break;
         }
     }
-    let (mut present, mut has_more) = (HashSet::new(), !members.is_empty());
+    let mut sessions = HashMap::<NodeId, HashMap<BindIndex, BareJid>>::new();
+    let mut has_more = !members.is_empty();
     while has_more {
         let page = operator::occupants(node, &room, after, usize::MAX).await?;
         let clients = page.entries.iter().flat_map(|occupant| &occupant.clients);
-        let is_connected =
-            |jid: &FullJid| node.routes.locate(jid).is_some_and(|route| route.resumable_until.is_none());
-        present.extend(
-            clients.filter_map(|jid| FullJid::new(jid).ok()).filter(is_connected).map(|jid| jid.to_bare()),
-        );
+        for jid in clients.filter_map(|jid| FullJid::new(jid).ok()) {
+            if let Some(route) = node.routes.locate(&jid) {
+                sessions.entry(route.node).or_default().insert(route.index, jid.to_bare());
+            }
+        }
         has_more = page.next.is_some();
         after = page.next;
     }
+    let asked = sessions.into_iter().map(|(owner, sessions)| connected_users(node, owner, sessions));
+    let present: HashSet<BareJid> = join_all(asked).await.into_iter().flatten().collect();
     members.retain(|user| !present.contains(user));
     Ok(members)
+}
+
+/// The users of those sessions of a node that have a connection. None if the node does not answer.
+async fn connected_users(
+    node: &NodeContext,
+    owner: NodeId,
+    mut sessions: HashMap<BindIndex, BareJid>,
+) -> Vec<BareJid> {
+    let task = DescribeSessions { sessions: sessions.keys().copied().collect() };
+    let Ok(TaskReply::DescribeSessions(found)) = node.links.ask(owner, task.into(), ANSWER_TIMEOUT).await
+    else {
+        return Vec::new();
+    };
+    let connected = found.into_iter().filter(|session| session.address.is_some());
+    connected.filter_map(|session| sessions.remove(&session.owner)).collect()
 }
 
 /// Collects events into changes of the store.

@@ -116,7 +116,13 @@ impl Operations {
     /// The caller lacks the scope, or the operation has failed.
     pub async fn run<O: Operation>(&self, caller: &Caller, operation: O) -> Result<O::Output, Error> {
         let began = Instant::now();
-        let call = Call { node: &self.node, operations: self, caller, method: O::SPEC.method, audit: Default::default() };
+        let call = Call {
+            node: &self.node,
+            operations: self,
+            caller,
+            method: O::SPEC.method,
+            audit: Default::default(),
+        };
         let result = match caller.need(O::SPEC.scope) {
             // Boxed, so that adapters which call many operations have small futures.
             Ok(()) => with_cause(caller.cause(), Box::pin(operation.run(&call))).await,

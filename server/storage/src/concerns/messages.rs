@@ -385,7 +385,11 @@ impl Apply for RetractMessage {
         }
         body.retracted = true;
         rows.put_bytes(key.clone(), body.join(&key, &self.tombstone)?);
-        events::record(rows, || Fact::MessageRetracted { id: self.id, from: self.sender.clone(), users: body.users() })?;
+        events::record(rows, || Fact::MessageRetracted {
+            id: self.id,
+            from: self.sender.clone(),
+            users: body.users(),
+        })?;
         // The retraction itself waits in the inbox, so the retracted message need not be delivered any more.
         let messages = body.owners.into_iter().map(|(user, _)| InboxAck { user, id: self.id, device: None });
         AcknowledgeMessages { messages: messages.collect() }.apply(rows).map(|_count| true)

@@ -317,7 +317,11 @@ pub(crate) fn end_membership(rows: &mut Tx<'_, '_>, user: &BareJid, key: &[u8]) 
         rows.take(pair_key(&FOLLOWERS, &room, user))?;
         // The next commit of the room's node fails, so it reads the rows again.
         rows.put(HEADS.of(&room), &RoomHead { revision: head.revision + 1, is_active: true, ..head })?;
-        events::record(rows, || Fact::RoomAffiliation { room, user: user.clone(), affiliation: Affiliation::None })?;
+        events::record(rows, || Fact::RoomAffiliation {
+            room,
+            user: user.clone(),
+            affiliation: Affiliation::None,
+        })?;
     }
     Ok(true)
 }

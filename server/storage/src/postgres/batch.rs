@@ -170,7 +170,8 @@ impl<'a> Batch<'a> {
     fn run(&mut self) -> Run {
         let (mut run, mut view, mut bytes) = (Run::default(), View::new(&self.rows), 0);
         // Each change depends on these rows. Since they are missed in the first run, no batch ends without a transaction.
-        let _missed = [keys::RESTORING, undo::MARKER, EVENT_SWITCH_KEY, EVENT_QUEUE_KEY].map(|key| self.remote.get(key));
+        let _missed = [keys::RESTORING, undo::MARKER, EVENT_SWITCH_KEY, EVENT_QUEUE_KEY]
+            .map(|key| self.remote.get(key));
         run.wanted = self.remote.take_trace().missed;
         let mut blocked = self.busy.clone();
         for (index, change) in self.changes[..self.end].iter_mut().enumerate() {

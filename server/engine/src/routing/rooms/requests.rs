@@ -322,7 +322,11 @@ fn enqueue(
         + match request.content() {
             Request::Stanza { stanza, .. } | Request::Post { stanza, .. } => stanza.xml().len(),
             Request::Operator(change) => change.len(),
-            Request::Attendance { .. } | Request::Refresh | Request::DomainLost(_) | Request::Left(_) | Request::Caused(..) => 0,
+            Request::Attendance { .. }
+            | Request::Refresh
+            | Request::DomainLost(_)
+            | Request::Left(_)
+            | Request::Caused(..) => 0,
         };
     // Other servers can fill only half of each limit.
     let divisor = if request.is_from_other_server(node) { 2 } else { 1 };

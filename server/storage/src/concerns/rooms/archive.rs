@@ -71,7 +71,11 @@ pub(super) fn put_message(rows: &mut Tx<'_, '_>, room: &BareJid, message: RoomMe
     rows.put(numbered_key(&MESSAGES, room, message.number()), &message)?;
     let ArchivedMessage { id, stamp, retracted, .. } = message.archived;
     if retracted {
-        return events::record(rows, || Fact::RoomRetracted { room: room.clone(), id, author: message.author });
+        return events::record(rows, || Fact::RoomRetracted {
+            room: room.clone(),
+            id,
+            author: message.author,
+        });
     }
     events::watch_room(rows, room, &message)?;
     let RoomMessage { author, nick, .. } = message;
@@ -79,7 +83,11 @@ pub(super) fn put_message(rows: &mut Tx<'_, '_>, room: &BareJid, message: RoomMe
 }
 
 /// The text of a message, and whether it is a tombstone.
-pub(crate) fn room_text_of(tree: &Tree, room: &BareJid, id: StanzaId) -> Result<Option<(Bytes, bool)>, Fault> {
+pub(crate) fn room_text_of(
+    tree: &Tree,
+    room: &BareJid,
+    id: StanzaId,
+) -> Result<Option<(Bytes, bool)>, Fault> {
     let message = tree.read::<RoomMessage>(&numbered_key(&MESSAGES, room, number_in(id)))?;
     let archived = message.map(|message| message.archived).filter(|archived| archived.id == id);
     Ok(archived.map(|archived| (archived.xml, archived.retracted)))

@@ -10,6 +10,7 @@ import os
 import statistics
 import sys
 import time
+from collections.abc import Callable
 
 from harness.wait import TIMEOUT_S
 from lab import POLL_S, Server
@@ -196,7 +197,7 @@ def compare_nodes(lab: BenchLab, postgres: Database, has_events: bool = False) -
 
 def main() -> None:
     enter_lab(DATABASE_PACKAGES)
-    parts = {
+    parts: dict[str, Callable[[BenchLab, Database], None]] = {
         "costs": compare_costs,
         "nodes": compare_nodes,
         "events": functools.partial(compare_nodes, has_events=True),

@@ -23,7 +23,7 @@ use althing_storage::{ApiKey, GetApiKey, MAX_API_KEYS, NoteApiKeyUse};
 use crate::operations::keys::scopes_of;
 use crate::operations::keys::secret::Fingerprint;
 use crate::operations::messages::SendMessage;
-use crate::operations::{Caller, Error, ErrorKind, Operation as _, Role, Spec};
+use crate::operations::{Caller, Error, ErrorKind, Operation as _, Role, Scope, Spec};
 
 /// The permits of each key. See [`Cost`].
 const PERMITS: usize = 64;
@@ -50,9 +50,9 @@ pub(super) enum Cost {
 }
 
 impl Cost {
-    pub(super) fn of(scope: Scope) -> Self {
-        match scope {
-            Scope::MessagesSend => Cost::Message,
+    pub(super) fn of(spec: &Spec) -> Self {
+        match spec.scope {
+            _ if spec.name == SendMessage::SPEC.name => Cost::Message,
             Scope::EventsRead => Cost::Poll,
             _ => Cost::Other,
         }

@@ -190,6 +190,10 @@ def test_no_form_of_a_message_gets_around_a_word(node):
     room, to, before = room_of(node, ann, ben), ben.bare, count(node, "words", "refuse")
     stanzas = [
         chat(to, "A CASINO!"),
+        chat(to, "cas\u180bi\u3164no"),
+        chat(to, "hello", f"<x xmlns='jabber:x:conference' jid='{room}' reason='data:image/ casino'/>"),
+        f"<message to='{room}'><x xmlns='http://jabber.org/protocol/muc#user'><invite to='{to}'>"
+        "<reason xmlns='urn:xmpp:bob'>casino</reason></invite></x></message>",
         chat(to, "ca\u200bsi\u00adno für dich"),
         chat(to, "\uff43\uff41\uff53\uff49\uff4e\uff4f"),
         chat(to, "ca<i xmlns='urn:x'>si</i>no"),

@@ -7,14 +7,13 @@ use serde_json::{Map, Value, json};
 
 use althing_base::config::Config;
 use althing_base::rules::own_xml;
-use althing_modules::archive::json_payload;
 use althing_proto::jid::BareJid;
 use althing_proto::ns;
 use althing_proto::xml::Element;
 use althing_storage::{AuditedAction, EventCursor, EventKind, EventKinds, Fact, LoggedEvent};
 
 use super::Filter;
-use crate::operations::values::Time;
+use crate::operations::values::{Time, payload_of};
 
 /// An event, in the JSON format of CloudEvents 1.0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -72,12 +71,10 @@ impl Event {
 fn content(xml: &Bytes) -> Value {
     let stanza = own_xml::read_stanza(xml);
     let element = stanza.as_ref().map(|stanza| stanza.element());
-    let payload =
-        element.and_then(json_payload).and_then(|json| serde_json::from_str::<Value>(&json.text()).ok());
     json!({
         "type": element.and_then(|element| element.attr("type")).unwrap_or("normal"),
         "body": element.and_then(|element| element.get_child("body", ns::CLIENT)).map(Element::text),
-        "json": payload,
+        "json": element.and_then(payload_of),
         "xml": String::from_utf8_lossy(xml),
     })
 }

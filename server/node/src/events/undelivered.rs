@@ -19,7 +19,8 @@ use althing_proto::jid::{BareJid, FullJid};
 use althing_proto::muc::Affiliation;
 use althing_proto::time::Timestamp;
 use althing_storage::{
-    EventText, FindWaitingMessages, RecordUndelivered, StorageError, WaitingMessage, WaitingMessages,
+    EventText, FindWaitingMessages, GetAccountStatus, RecordUndelivered, StorageError, WaitingMessage,
+    WaitingMessages,
 };
 
 use super::read_texts;
@@ -121,7 +122,14 @@ async fn absent_members(node: &NodeContext, room: BareJid) -> Result<Vec<BareJid
     let asked = sessions.into_iter().map(|(owner, sessions)| connected_users(node, owner, sessions));
     let present: HashSet<BareJid> = join_all(asked).await.into_iter().flatten().collect();
     members.retain(|user| !present.contains(user));
-    Ok(members)
+    // An owner can make any address a member, and could fill the log with invented ones.
+    let mut accounts = Vec::new();
+    for page in members.chunks(USERS_PER_EVENT) {
+        let queries = Vec::from_iter(page.iter().map(|user| GetAccountStatus { user: user.clone() }));
+        let found = node.storage.ask(queries).await.map_err(RoomError::Storage)?;
+        accounts.extend(page.iter().zip(found).filter_map(|(user, status)| status.map(|_| user.clone())));
+    }
+    Ok(accounts)
 }
 
 /// The users of those sessions of a node that have a connection. None if the node does not answer.

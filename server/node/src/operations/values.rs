@@ -5,9 +5,12 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 
+use althing_modules::archive::json_payload;
 use althing_proto::sasl::Secret;
 use althing_proto::time::Timestamp;
+use althing_proto::xml::Element;
 
 use super::Error;
 
@@ -71,6 +74,19 @@ pub(crate) fn check_text(text: &str) -> Result<(), Error> {
         Some(c) => Err(Error::invalid(format!("XML cannot carry the character U+{:04X}", u32::from(c)))),
         None => Ok(()),
     }
+}
+
+/// The JSON of a message (XEP-0335), unless it is invalid or so deep that a reader's parser could refuse the whole answer.
+pub(crate) fn payload_of(message: &Element) -> Option<Value> {
+    const MAX_DEPTH: usize = 32;
+    fn depth(value: &Value) -> usize {
+        match value {
+            Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+            Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+            _ => 0,
+        }
+    }
+    serde_json::from_str(&json_payload(message)?.text()).ok().filter(|json| depth(json) <= MAX_DEPTH)
 }
 
 /// A password. It is never shown.

@@ -274,11 +274,17 @@ fn collect_texts(element: &Element, texts: &mut Vec<String>) {
         if !element.is_ns(XHTML) && element.children().next().is_some() {
             push_text(texts, &element.text());
         }
-    } else if !element.is("password", ns::MUC_USER) && !ENCODED.iter().any(|encoded| element.is_ns(encoded)) {
+    } else if is_readable(element) {
         collect_attributes(element, texts);
         push_text(texts, &element.text());
         element.children().for_each(|child| collect_texts(child, texts));
     }
+}
+
+fn is_readable(element: &Element) -> bool {
+    // A room passes these on whatever their namespace is.
+    matches!(element.name(), "invite" | "decline" | "reason")
+        || !element.is("password", ns::MUC_USER) && !ENCODED.iter().any(|encoded| element.is_ns(encoded))
 }
 
 /// Appends the text of an element to `whole` as it is shown, so that markup within a word does not divide it.
@@ -297,7 +303,8 @@ fn flatten(element: &Element, whole: &mut String, texts: &mut Vec<String>) {
 
 fn collect_attributes(element: &Element, texts: &mut Vec<String>) {
     for ((_, name), value) in element.attrs() {
-        if SHOWN_ATTRIBUTES.contains(&name.as_str()) && !value.starts_with("data:image/") {
+        let is_image = matches!(name.as_str(), "src" | "uri") && value.starts_with("data:image/");
+        if SHOWN_ATTRIBUTES.contains(&name.as_str()) && !is_image {
             push_text(texts, value);
         }
     }

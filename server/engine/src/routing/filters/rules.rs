@@ -124,9 +124,10 @@ fn as_it_looks(text: &str) -> Option<String> {
         return None;
     }
     let is_invisible = |c: char| {
-        // The grapheme joiner and the variation selectors are marks.
-        let is_mark = matches!(c, '\u{34f}' | '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}');
-        is_mark || !c.is_ascii() && c.general_category() == GeneralCategory::Format
+        // The grapheme joiner, the variation selectors and the fillers have other categories.
+        let is_mark = matches!(c, '\u{34f}' | '\u{17b4}' | '\u{17b5}' | '\u{180b}'..='\u{180f}' | '\u{fe00}'..='\u{fe0f}' | '\u{e0100}'..='\u{e01ef}');
+        let is_filler = matches!(c, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}');
+        is_mark || is_filler || !c.is_ascii() && c.general_category() == GeneralCategory::Format
     };
     let plain: String = text.chars().filter(|c| !is_invisible(*c)).nfkc().collect();
     (plain != text).then_some(plain)

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use althing_base::rules::own_xml;
-use althing_modules::archive::json_payload;
 use althing_modules::archived_id;
 use althing_proto::jid::Jid;
 use althing_proto::ns;
@@ -18,7 +17,7 @@ use althing_proto::stanza_id::StanzaId;
 use althing_proto::xml::Element;
 use althing_storage::{ArchiveQuery, ConversationMessage, UnknownStanzaId};
 
-use super::values::{Limit, Page, Time};
+use super::values::{Limit, Page, Time, payload_of};
 use super::{Entry, Error, parse_address};
 
 pub use conversations::{Conversation, ConversationPage, ListConversations};
@@ -77,7 +76,7 @@ impl From<ConversationMessage> for ArchivedMessage {
             author: author.map(|author| author.to_string()),
             kind: element.and_then(|element| element.attr("type")).unwrap_or("normal").to_owned(),
             body: element.and_then(|element| element.get_child("body", ns::CLIENT)).map(Element::text),
-            json: element.and_then(json_payload).and_then(|json| serde_json::from_str(&json.text()).ok()),
+            json: element.and_then(payload_of),
             retracted: archived.retracted,
             xml: String::from_utf8_lossy(&archived.xml).into_owned(),
         }

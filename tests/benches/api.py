@@ -20,7 +20,7 @@ from harness.wait import TIMEOUT_S
 from lab import Server
 from servers import DATABASE_PACKAGES, BenchLab, Database, administer, enter_lab, report, stop
 from sessions import PASSWORD, Session, in_parallel
-from usage import cpu_s
+from usage import Process, cpu_s
 
 # Requests at the same time, each on a connection that stays open.
 CONNECTIONS = 8
@@ -102,7 +102,7 @@ class Subject:
 
     def cpu_us(self, count: int, work: Callable[[Commands, int], None]) -> float:
         """The processor time for one of `count` numbers."""
-        processes = [*self.server.processes, *([self.database.server] if self.database else [])]
+        processes: list[Process] = [*self.server.processes, *([self.database.server] if self.database else [])]
         self.spread(int(count * WARM_UP_SHARE), work, first=count)
         before = cpu_s(processes)
         self.spread(count, work)

@@ -32,6 +32,8 @@ def test_schemathesis_finds_no_fault(api, tmp_path):
     options += ["--max-examples", os.environ.get("ALTHING_API_EXAMPLES", "25"), "--generation-database", "none"]
     # A drain would end the node, and requests without a key are slow on purpose.
     options += ["--exclude-path-regex", "drain", "--exclude-checks", "ignored_auth", "--suppress-health-check", "all"]
+    # The deletions in schemathesis.toml have fixed targets, not what the run has just created.
+    options += ["--exclude-checks", "ensure_resource_availability"]
     # The node would post to the URLs that schemathesis makes up.
     options += ["--exclude-operation-id", "add_webhook"]
     done = subprocess.run([*command, DESCRIPTION, *options], cwd=tmp_path, capture_output=True, text=True, timeout=900)

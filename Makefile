@@ -11,6 +11,7 @@ STORE ?= $(or $(ALTHING_TEST_STORE),embedded)
 FUZZ_TARGETS := xml_reader own_xml socks5 stream_machine bosh jid server_outgoing server_incoming foreign_lua foreign_erlang foreign_xml stun oauth_bearer token_message log_record
 VENV := .venv
 ALTHING := target/debug/althing
+MDBOOK ?= target/mdbook-0.5.2/bin/mdbook
 REFERENCES := config:docs/reference/config.md metrics:docs/reference/metrics.md log-fields:docs/reference/log-fields.md \
               api:docs/reference/api.md openapi:docs/reference/openapi.json \
               queues:docs/reference/queues.md single:deploy/config/single.toml cluster:deploy/config/cluster.toml
@@ -26,7 +27,7 @@ OTHER_TESTS = --beside python='$(VENV)/bin/python -m pytest tests/python -q -rfE
 MODULES = $(shell find server/modules/src -name '*.rs')
 
 # Python that is no test, and all shell scripts.
-TOOLS := tests/ops/live.py tests/image
+TOOLS := deploy/book tests/ops/live.py tests/image
 SHELL_SCRIPTS = $(shell git grep -lE '^\#!.*(bash|/sh)')
 
 # Tables between marks in pages that are written by hand.
@@ -71,6 +72,8 @@ lints:
 scripts: $(VENV)/.lint ## check Python and shell scripts with ruff, mypy and shellcheck
 	$(VENV)/bin/ruff check tests
 	$(VENV)/bin/ruff format --check tests
+	$(VENV)/bin/ruff check --config tests/ruff.toml deploy/book
+	$(VENV)/bin/ruff format --check --config tests/ruff.toml deploy/book
 	$(VENV)/bin/mypy --disallow-untyped-defs tests/python/harness
 	MYPYPATH=tests/python $(VENV)/bin/mypy $(TOOLS)
 	MYPYPATH=tests/python $(VENV)/bin/mypy tests/interop
@@ -100,6 +103,16 @@ references: $(ALTHING)
 			index($$0, "<!-- Made by `althing reference " name "`") { inside = 1; while ((getline row < table) > 0) print row }' \
 			$${pair#*:} > $${pair#*:}.new && mv $${pair#*:}.new $${pair#*:} && rm $${pair#*:}.table || exit 1; \
 	done
+	@$(PYTHON) tests/python/test_doap.py
+
+.PHONY: book
+book: $(MDBOOK) ## build the manual as a site in target/book, and check its links
+	$(PYTHON) deploy/book/build.py $(MDBOOK)
+
+# conda-forge has it built. Compiling it takes some minutes.
+target/mdbook-%/bin/mdbook:
+	if command -v micromamba >/dev/null; then micromamba create -q -y -p $(CURDIR)/target/mdbook-$* -c conda-forge mdbook=$*; \
+	else $(CARGO) install --locked --root target/mdbook-$* --version $* mdbook; fi
 
 # What is linked into the binary on Linux. The text above the table is written by hand.
 third-party: ## regenerate the list of libraries in deploy/THIRD-PARTY.md

@@ -1,12 +1,15 @@
-"""The manual is true: its links lead somewhere, and its example of a log filter selects lines."""
+"""The manual is true: its links lead somewhere, each page can be found, and its example of a log filter works."""
 
 import os
 import re
+import runpy
 import subprocess
 
 from harness.endpoint import Account
 from harness.node import ROOT, binary
 from harness.slix import SlixClient
+
+BOOK = runpy.run_path(str(ROOT / "deploy/book/build.py"))
 
 
 def pages():
@@ -37,10 +40,16 @@ def test_links_lead_to_existing_files_and_headings():
     assert broken == []
 
 
-def test_the_readme_links_every_page():
-    readme = (ROOT / "README.md").read_text()
-    names = [str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")]
-    assert [name for name in names if f"]({name})" not in readme] == []
+def test_each_page_is_in_the_navigation_once():
+    names = [str(page.relative_to(ROOT)) for page in pages()]
+    assert sorted(BOOK["navigation"]()) == sorted(names), 'see "Documentation" in README.md'
+
+
+def test_the_site_is_checked_for_missing_files_and_anchors(tmp_path):
+    links = ("b.html#here", "#top", "https://example.org/x", "b.html#gone", "c.html")
+    (tmp_path / "a.html").write_text("<h1 id='top'></h1>" + "".join(f"<a href='{link}'></a>" for link in links))
+    (tmp_path / "b.html").write_text("<h2 id='here'></h2><img src='gone.png'>")
+    assert BOOK["broken_links"](tmp_path, ["a.md", "b.md"]) == ["a.md: b.html#gone", "a.md: c.html", "b.md: gone.png"]
 
 
 def test_the_example_of_a_log_filter_selects_lines(own_node, run_async):

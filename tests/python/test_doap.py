@@ -1,4 +1,4 @@
-"""docs/althing.doap (XEP-0453) agrees with the table of specifications. `make references` runs this file to write it."""
+"""docs/althing.doap (XEP-0453) agrees with the table of specifications. `make references` runs this to write it."""
 
 import pathlib
 import re

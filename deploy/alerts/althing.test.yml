@@ -18,7 +18,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "The Raft group routes of althing has no leader"
-              runbook: deploy/alerts/README.md#althingraftnoleader
+              description: "Nobody can log in or change anything. Usually most replicas are down or cannot reach each other."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnoleader
 
   - name: "AlthingRaftNodeWithoutLeader: one node of three is alone"
     interval: 1m
@@ -34,7 +35,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, group: routes }
             exp_annotations:
               summary: "a has no contact with the leader of the Raft group routes"
-              runbook: deploy/alerts/README.md#althingraftnodewithoutleader
+              description: "This node is cut off and serves nobody, while the others continue. Check its network, its clock and its certificate (althing check-config)."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnodewithoutleader
 
   - name: "AlthingRaftTwoLeaders: a change of leader that overlaps in two scrapes is none; two for longer are"
     interval: 1m
@@ -50,7 +52,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "The Raft group routes of althing has two leaders"
-              runbook: deploy/alerts/README.md#althingrafttwoleaders
+              description: "One leader is cut off, or the nodes are two clusters. Compare althing cluster status on both."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrafttwoleaders
 
   - name: "AlthingRaftQuorumLost: three voters, one of them is left"
     interval: 1m
@@ -68,7 +71,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing has lost the majority of its replicas"
-              runbook: deploy/alerts/README.md#althingraftquorumlost
+              description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
 
   - name: "AlthingRaftNoFaultTolerance: three voters, two of them are left"
     interval: 1m
@@ -87,7 +91,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing stops if one more replica fails"
-              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
+              description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
 
   - name: "All replicas answer Prometheus, but first one and then all are cut off from the others"
     interval: 1m
@@ -106,7 +111,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing stops if one more replica fails"
-              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
+              description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
       - { eval_time: 19m, alertname: AlthingRaftQuorumLost, exp_alerts: [] }
       - eval_time: 23m
         alertname: AlthingRaftQuorumLost
@@ -114,7 +120,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing has lost the majority of its replicas"
-              runbook: deploy/alerts/README.md#althingraftquorumlost
+              description: "The service is down, because no node reaches a majority of the replicas. Start the missing ones."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftquorumlost
 
   - name: "The majority is not lost if only Prometheus cannot reach it"
     interval: 1m
@@ -147,7 +154,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing stops if one more replica fails"
-              runbook: deploy/alerts/README.md#althingraftnofaulttolerance
+              description: "A replica has been down, drained or cut off for ten minutes. Bring it back before any other maintenance, or add a node that can replace it."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftnofaulttolerance
 
   - name: "AlthingRaftLeaderFlapping: a change of leader every two minutes"
     interval: 1m
@@ -162,7 +170,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "The leader of the Raft group routes changed at least 4 times in 15 minutes"
-              runbook: deploy/alerts/README.md#althingraftleaderflapping
+              description: "Heartbeats arrive too late. Look for a CPU limit (there should be none), a stalling disk (AlthingStorageSlow) or packet loss (AlthingLinkFlapping)."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftleaderflapping
 
   - name: "AlthingRaftFollowerLag: a follower that stands still while the log grows by 2000 entries a minute"
     interval: 1m
@@ -179,7 +188,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: b, group: routes }
             exp_annotations:
               summary: "b is more than 10,000 entries behind in the Raft group routes"
-              runbook: deploy/alerts/README.md#althingraftfollowerlag
+              description: "Wait if the lag shrinks. Otherwise the node's disk, CPU or link is too slow."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftfollowerlag
 
   - name: "AlthingRaftProposalSlow: half of the proposals take more than a second"
     interval: 1m
@@ -195,7 +205,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, group: routes }
             exp_annotations:
               summary: "1% of the commits in the Raft group routes take more than 0.5 s"
-              runbook: deploy/alerts/README.md#althingraftproposalslow
+              description: "Logins (routes) or writes (store) are slow. Commits wait for the slowest disk or link of a majority: compare the panels 'Store time' and 'Link queues' of the replicas."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingraftproposalslow
 
   - name: "AlthingMemberMissing: five members, scaled down to three pods"
     interval: 1m
@@ -215,7 +226,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing has more members than Prometheus has targets"
-              runbook: deploy/alerts/README.md#althingmembermissing
+              description: "A member has been missing from Prometheus for more than 15 minutes. The leader removes it after cluster.remove_after_s, but never goes below the number of replicas."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmembermissing
 
   - name: "AlthingNobodyServes: the last node loses its lease"
     interval: 1m
@@ -231,7 +243,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "No node of althing serves clients"
-              runbook: deploy/alerts/README.md#althingnobodyserves
+              description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
 
   - name: "AlthingNobodyServes: a new cluster gets five minutes to form"
     interval: 1m
@@ -247,7 +260,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "No node of althing serves clients"
-              runbook: deploy/alerts/README.md#althingnobodyserves
+              description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
 
   - name: "AlthingNobodyServes: a cluster that has served gets no time after a restart"
     interval: 1m
@@ -263,7 +277,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "No node of althing serves clients"
-              runbook: deploy/alerts/README.md#althingnobodyserves
+              description: "The service is down: see AlthingRaftNoLeader. If there is a leader, its log says why it grants no leases."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnobodyserves
 
   - name: "AlthingNodeNotServing: a node without a lease"
     interval: 1m
@@ -279,7 +294,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a does not serve clients"
-              runbook: deploy/alerts/README.md#althingnodenotserving
+              description: "The node has no lease from the leader. It is cut off, has not joined within five minutes, or was drained or removed and still runs."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodenotserving
 
   - name: "AlthingNodeSuspendedOften: three suspensions in six minutes"
     interval: 1m
@@ -293,7 +309,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a lost contact with the cluster at least 3 times in 15 minutes"
-              runbook: deploy/alerts/README.md#althingnodesuspendedoften
+              description: "The node's lease keeps expiring. Look for short network outages, a machine that stalls (swapping, live migration) or an overloaded leader."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesuspendedoften
 
   - name: "AlthingNodesDown: a node fails, and ten minutes later one under another leader"
     interval: 1m
@@ -308,7 +325,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "Nodes of althing failed at least twice in 30 minutes"
-              runbook: deploy/alerts/README.md#althingnodesdown
+              description: "Nodes crashed or were cut off, and their sessions ended. A node that stops in order does not count."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodesdown
 
   - name: "AlthingLinkDown: one lane to a running peer stays down; another peer was scaled away"
     interval: 1m
@@ -325,7 +343,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b }
             exp_annotations:
               summary: "a cannot connect to b"
-              runbook: deploy/alerts/README.md#althinglinkdown
+              description: "Both nodes run, but one cannot connect to the other; its log says why."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkdown
 
   - name: "AlthingLinkFlapping: a link that is made anew every minute; six connects at the start are none"
     interval: 1m
@@ -340,7 +359,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b, lane: tasks }
             exp_annotations:
               summary: "a keeps reconnecting to b (lane tasks)"
-              runbook: deploy/alerts/README.md#althinglinkflapping
+              description: "The connection breaks about once a minute. Nothing is lost, but stanzas are late."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkflapping
 
   - name: "AlthingLinkCongested: a peer that takes nothing any more"
     interval: 1m
@@ -355,7 +375,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, peer: b, lane: tasks }
             exp_annotations:
               summary: "More than 8 MiB wait on a to be sent to b (lane tasks)"
-              runbook: deploy/alerts/README.md#althinglinkcongested
+              description: "The peer is stuck or overloaded, or the network is full. At 16 MiB, senders get errors."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althinglinkcongested
 
   - name: "AlthingTasksRefused: one task in twenty is refused"
     interval: 1m
@@ -370,7 +391,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "The nodes of althing refuse more than 1% of the tasks from other nodes"
-              runbook: deploy/alerts/README.md#althingtasksrefused
+              description: "A node is paused (AlthingNodeNotServing) or far behind (AlthingRaftFollowerLag)."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingtasksrefused
 
   - name: "AlthingRoutesDiffer: a table that lost half of its sessions"
     interval: 1m
@@ -386,7 +408,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The route tables of the nodes of althing differ"
-              runbook: deploy/alerts/README.md#althingroutesdiffer
+              description: "A node does not apply the Raft log (AlthingRaftFollowerLag), or this is a bug."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroutesdiffer
 
   - name: "AlthingAbsent: one of two clusters is gone"
     interval: 1m
@@ -401,7 +424,8 @@ tests:
           - exp_labels: { severity: critical, job: xmpp, namespace: chat }
             exp_annotations:
               summary: "No node of xmpp answers Prometheus any more"
-              runbook: deploy/alerts/README.md#althingabsent
+              description: "All nodes of this cluster are down, or Prometheus cannot reach them. If the cluster was deleted or its job renamed, the alert ends after six hours."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingabsent
 
   - name: "AlthingNotScraped: Prometheus has the rules, but never finds a node"
     interval: 1m
@@ -416,7 +440,8 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: "Prometheus has no metrics of Althing"
-              runbook: deploy/alerts/README.md#althingnotscraped
+              description: "No node has answered for 15 minutes. After an installation, check that the pods run, that Prometheus lists them as targets, and that the NetworkPolicy admits the namespace of Prometheus."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnotscraped
 
   - name: "AlthingNodeUnreachable: one of two nodes does not answer"
     interval: 1m
@@ -431,7 +456,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a does not answer Prometheus"
-              runbook: deploy/alerts/README.md#althingnodeunreachable
+              description: "The process is down or crashes while it starts, or the network to it has failed."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
 
   - name: "AlthingNodeUnreachable: a node in a job with any name, but not another program in that job"
     interval: 1m
@@ -447,7 +473,8 @@ tests:
           - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
             exp_annotations:
               summary: "a does not answer Prometheus"
-              runbook: deploy/alerts/README.md#althingnodeunreachable
+              description: "The process is down or crashes while it starts, or the network to it has failed."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
 
   - name: "AlthingNodeUnreachable: a pod that crashes before its first answer"
     interval: 1m
@@ -461,7 +488,8 @@ tests:
           - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
             exp_annotations:
               summary: "a does not answer Prometheus"
-              runbook: deploy/alerts/README.md#althingnodeunreachable
+              description: "The process is down or crashes while it starts, or the network to it has failed."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodeunreachable
 
   - name: "AlthingRestartsOften: a crash loop, but not that of another program"
     interval: 1m
@@ -479,7 +507,8 @@ tests:
           - exp_labels: { severity: warning, job: xmpp, namespace: chat, instance: a }
             exp_annotations:
               summary: "a restarted at least 3 times in 30 minutes"
-              runbook: deploy/alerts/README.md#althingrestartsoften
+              description: "The process keeps crashing. See kubectl logs --previous, and look for 'OOMKilled' and failed probes in kubectl describe pod."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingrestartsoften
 
   - name: "AlthingVersionSkew: a rollout that stopped half way"
     interval: 1m
@@ -494,7 +523,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "The nodes of althing have run different versions for an hour"
-              runbook: deploy/alerts/README.md#althingversionskew
+              description: "An upgrade has stopped halfway. kubectl rollout status shows what it waits for."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingversionskew
 
   - name: "AlthingReloadFailed: a file with a wrong key"
     interval: 1m
@@ -509,7 +539,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a refused its new configuration and uses the old one"
-              runbook: deploy/alerts/README.md#althingreloadfailed
+              description: "The node still works, but a restart would fail. althing check-config and the log name the error."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingreloadfailed
       - { eval_time: 30m, alertname: AlthingReloadFailed, exp_alerts: [] }
 
   - name: "AlthingConfigurationsDiffer: one of two was not told"
@@ -526,7 +557,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "The nodes of althing have had different configurations for 30 minutes"
-              runbook: deploy/alerts/README.md#althingconfigurationsdiffer
+              description: "A file was changed or reloaded on some nodes only. Compare the files, and run althing reload on each node."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconfigurationsdiffer
 
   - name: "AlthingSessionsFell: half of the sessions are gone at once"
     interval: 1m
@@ -542,7 +574,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing lost more than 30% of its sessions in 10 minutes"
-              runbook: deploy/alerts/README.md#althingsessionsfell
+              description: "Many clients have lost their connections and have not come back."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsfell
 
   - name: "AlthingLoginsFail: three logins in four fail, four a second"
     interval: 1m
@@ -557,7 +590,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "More than half of the logins to althing fail"
-              runbook: deploy/alerts/README.md#althingloginsfail
+              description: "Somebody guesses passwords, or a client keeps trying an old one. The log has the account and address of each attempt (login failed)."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsfail
 
   - name: "AlthingLoginsUnavailable: every second login cannot be checked"
     interval: 1m
@@ -571,7 +605,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "althing cannot check logins"
-              runbook: deploy/alerts/README.md#althingloginsunavailable
+              description: "The store fails (AlthingStorageErrors, AlthingDatabaseUnavailable) or has no leader (AlthingRaftNoLeader), or a source of accounts fails (AlthingAccountSourceFails)."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingloginsunavailable
 
   - name: "AlthingAccountSourceFails: one request to the directory fails each minute"
     interval: 1m
@@ -585,7 +620,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, source: ldap }
             exp_annotations:
               summary: "A source of accounts (ldap) of althing fails"
-              runbook: deploy/alerts/README.md#althingaccountsourcefails
+              description: "A directory, issuer or web service gives no usable answer. The log has the domain and the error (a source of accounts fails), and althing check login USER says what to do."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingaccountsourcefails
 
   - name: "AlthingSessionSetupSlow: one login in ten takes more than five seconds"
     interval: 1m
@@ -602,7 +638,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "1% of the logins to althing take more than 2.5 s"
-              runbook: deploy/alerts/README.md#althingsessionsetupslow
+              description: "This ends by itself if many clients are reconnecting. Otherwise check the CPU, AlthingRaftProposalSlow and AlthingStorageSlow."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingsessionsetupslow
 
   - name: "AlthingMessagesSlow: half of the messages are late on one node, and few on the other"
     interval: 1m
@@ -621,7 +658,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "10% of the messages of ordinary users on a wait more than 0.5 s"
-              runbook: deploy/alerts/README.md#althingmessagesslow
+              description: "Even users who send one message at a time wait for the store. Run althing stats --top on each node."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmessagesslow
 
   - name: "AlthingConnectionChurn: a thousand connections, two hundred new ones a second"
     interval: 1m
@@ -636,7 +674,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "More than 10% of the connections to althing are replaced each second"
-              runbook: deploy/alerts/README.md#althingconnectionchurn
+              description: "Clients keep reconnecting. Often the idle timeout of a load balancer is shorter than the interval between pings."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionchurn
 
   - name: "AlthingConnectionsRejected: a full node, but not a banned client"
     interval: 1m
@@ -651,7 +690,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, reason: limit }
             exp_annotations:
               summary: "a rejects connections (limit)"
-              runbook: deploy/alerts/README.md#althingconnectionsrejected
+              description: "New clients cannot connect, because a limit is reached or a PROXY header is missing."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingconnectionsrejected
 
   - name: "AlthingStanzasDropped: presences that meet full mailboxes; what the rules ask to drop is no matter"
     interval: 1m
@@ -666,7 +706,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a, reason: mailbox_full }
             exp_annotations:
               summary: "a drops stanzas (mailbox_full)"
-              runbook: deploy/alerts/README.md#althingstanzasdropped
+              description: "Stanzas do not reach their receivers, because sessions cannot keep up or answers form a loop."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstanzasdropped
 
   - name: "AlthingMailboxesFull: four stanzas a second meet full mailboxes"
     interval: 1m
@@ -680,7 +721,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "Mailboxes of sessions on a are full"
-              runbook: deploy/alerts/README.md#althingmailboxesfull
+              description: "Senders are told that the receiver cannot take more. One account is being flooded, or the node is short of CPU."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmailboxesfull
 
   - name: "AlthingSlowConsumers: a hundred of a thousand clients within five minutes"
     interval: 1m
@@ -695,7 +737,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a disconnected more than 1% of its clients in 15 minutes, because they read too slowly"
-              runbook: deploy/alerts/README.md#althingslowconsumers
+              description: "A few such clients are phones with bad reception. Many at once mean that the server's outgoing network is full."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingslowconsumers
 
   - name: "AlthingRoomRequestsWait: a lasting queue, but not a takeover, a busy node or an idle server"
     interval: 1m
@@ -715,7 +758,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "Stanzas on a keep waiting for their rooms"
-              runbook: deploy/alerts/README.md#althingroomrequestswait
+              description: "Users of this node enter rooms and see their messages late. After about a minute, a waiting stanza returns as an error."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingroomrequestswait
 
   - name: "AlthingCertificateExpires: a certificate for six days more; a node without one shows 0"
     interval: 1m
@@ -731,7 +775,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The certificate for clients on a has less than 7 days left"
-              runbook: deploy/alerts/README.md#althingcertificateexpires
+              description: "Clients and other servers will refuse to connect when it expires. Its renewal has failed or is due."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingcertificateexpires
 
   - name: "AlthingClusterCertificateExpires: a certificate for 13 days more, and one for 15"
     interval: 1m
@@ -746,7 +791,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The certificate for other nodes on a has less than 14 days left"
-              runbook: deploy/alerts/README.md#althingclustercertificateexpires
+              description: "Other nodes will refuse this one. Run althing cert cluster again with the same --dir and names: it replaces certificates that expire within 30 days."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingclustercertificateexpires
 
   - name: "AlthingStorageErrors: one failed write"
     interval: 1m
@@ -760,7 +806,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "Reads or writes of the store fail on a"
-              runbook: deploy/alerts/README.md#althingstorageerrors
+              description: "The disk has failed, data is damaged, or the store's queue is full; the log says which."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageerrors
 
   - name: "AlthingStorageUnavailable: lasting timeouts, but not those of a start or of a database that is away"
     interval: 1m
@@ -777,7 +824,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a gets no answers from the store"
-              runbook: deploy/alerts/README.md#althingstorageunavailable
+              description: "Reads and writes of this node keep timing out. See AlthingLinkDown, AlthingRaftFollowerLag and AlthingStorageFull."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageunavailable
 
   - name: "AlthingStorageFull: the reserve is reached, and given back"
     interval: 1m
@@ -791,7 +839,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The disk of a is nearly full"
-              runbook: deploy/alerts/README.md#althingstoragefull
+              description: "Less than storage.reserve_mib is free. Enlarge the volume; never delete files of the data directory."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefull
       - { eval_time: 15m, alertname: AlthingStorageFull, exp_alerts: [] }
 
   - name: "AlthingStorageFillsUp: a tenth of what is free goes each hour; a node without a disk is no matter"
@@ -808,7 +857,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The disk of a will be full within a day"
-              runbook: deploy/alerts/README.md#althingstoragefillsup
+              description: "At the rate of the last six hours, the store will soon refuse new data. Enlarge the volume."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragefillsup
 
   - name: "AlthingStorageSlow: one write in ten takes more than a second; reads are no matter"
     interval: 1m
@@ -825,7 +875,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "1% of the writes on a take more than 0.5 s"
-              runbook: deploy/alerts/README.md#althingstorageslow
+              description: "Most of the time of a write is the flush to the disk. Give the node a disk of its own, preferably one whose cache is protected against power loss."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstorageslow
 
   - name: "AlthingStorageQueueLong: a disk that stands still"
     interval: 1m
@@ -840,7 +891,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "The write queue of a is half full"
-              runbook: deploy/alerts/README.md#althingstoragequeuelong
+              description: "The disk cannot keep up (AlthingStorageSlow). When the queue is full, requests are refused with resource-constraint."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingstoragequeuelong
 
   - name: "AlthingFileCopiesMissing: a replica that is stuck, but not one that catches up"
     interval: 1m
@@ -855,7 +907,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a lacks copies of uploaded files and does not catch up"
-              runbook: deploy/alerts/README.md#althingfilecopiesmissing
+              description: "Some uploaded files have fewer copies than they should. Check this replica's links, its log and its free space: copies need twice storage.reserve_mib."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilecopiesmissing
 
   - name: "AlthingFilesUnavailable: the only node with some files restarts, and later fails"
     interval: 1m
@@ -869,7 +922,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "No running node of althing has some of the uploaded files"
-              runbook: deploy/alerts/README.md#althingfilesunavailable
+              description: "These files cannot be downloaded, because only nodes that are down have them."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfilesunavailable
 
   - name: "AlthingFileDescriptorsNearLimit: nine in ten descriptors are open"
     interval: 1m
@@ -886,7 +940,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a uses more than 80% of its file descriptors"
-              runbook: deploy/alerts/README.md#althingfiledescriptorsnearlimit
+              description: "Each connection needs one. Raise the hard limit of open files (for containers, in the runtime), or add nodes."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingfiledescriptorsnearlimit
 
   - name: "AlthingDatabaseUnavailable: not a failover, and not one node"
     interval: 1m
@@ -903,7 +958,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "No node of althing can use its database"
-              runbook: deploy/alerts/README.md#althingdatabaseunavailable
+              description: "Nobody can log in, and no message is stored. The log of each node says why."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
       - { eval_time: 16m, alertname: AlthingDatabaseUnavailable, exp_alerts: [] }
 
   - name: "AlthingDatabaseUnavailable: a new cluster gets five minutes"
@@ -921,7 +977,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "No node of althing can use its database"
-              runbook: deploy/alerts/README.md#althingdatabaseunavailable
+              description: "Nobody can log in, and no message is stored. The log of each node says why."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseunavailable
 
   - name: "AlthingNodeWithoutDatabase: one node, but not all of them"
     interval: 1m
@@ -936,7 +993,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a cannot use the database, but other nodes can"
-              runbook: deploy/alerts/README.md#althingnodewithoutdatabase
+              description: "This node is not ready, and its connected clients get errors. Check its network, its password file and pg_hba.conf, and whether the database has reached max_connections."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingnodewithoutdatabase
       - { eval_time: 15m, alertname: AlthingNodeWithoutDatabase, exp_alerts: [] }
 
   - name: "AlthingDatabaseFull: one node notices it now and then"
@@ -952,7 +1010,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The disk of the database of althing is full"
-              runbook: deploy/alerts/README.md#althingdatabasefull
+              description: "New messages, accounts and contacts are refused. Enlarge the disk of the database; never delete files of pg_wal."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasefull
       - { eval_time: 15m, alertname: AlthingDatabaseFull, exp_alerts: [] }
 
   - name: "AlthingDatabaseLostCommits: a failover to a standby that was behind"
@@ -968,14 +1027,16 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The database of althing has lost acknowledged data"
-              runbook: deploy/alerts/README.md#althingdatabaselostcommits
+              description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
       - eval_time: 1h
         alertname: AlthingDatabaseLostCommits
         exp_alerts:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "The database of althing has lost acknowledged data"
-              runbook: deploy/alerts/README.md#althingdatabaselostcommits
+              description: "The database came back without changes that it had confirmed: a standby that was behind was promoted, a backup was restored, or it crashed without having flushed."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaselostcommits
       - { eval_time: 70m, alertname: AlthingDatabaseLostCommits, exp_alerts: [] }
 
   - name: "AlthingDatabaseNotDurable: for long, but not just after a failover"
@@ -992,7 +1053,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "A crash or a failover of the database of althing can lose acknowledged data"
-              runbook: deploy/alerts/README.md#althingdatabasenotdurable
+              description: "Nothing is lost yet. fsync or synchronous_commit is off, or there are standbys but commits wait for none; the log says which."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabasenotdurable
 
   - name: "AlthingDatabaseRetries: all the time, but not in one failover"
     interval: 1m
@@ -1009,7 +1071,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "Transactions of a keep failing"
-              runbook: deploy/alerts/README.md#althingdatabaseretries
+              description: "Messages are late, and may end with an error. Usually locks time out. Look in pg_stat_activity for a long transaction, VACUUM FULL or REINDEX on the tables althing_*, and for commits that wait for a standby."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseretries
 
   - name: "AlthingWebhookLag: also if another node takes the webhook over"
     interval: 1m
@@ -1024,7 +1087,8 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat }
             exp_annotations:
               summary: "Events of althing have waited for a webhook for more than 5 minutes"
-              runbook: deploy/alerts/README.md#althingwebhooklag
+              description: "Nothing is lost yet. althing webhook list names the webhook and its last error; without an error, the endpoint is too slow, or a replay is under way."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhooklag
       - { eval_time: 16m, alertname: AlthingWebhookLag, exp_alerts: [] }
 
   - name: "AlthingWebhookGap: for an hour"
@@ -1039,7 +1103,8 @@ tests:
           - exp_labels: { severity: critical, job: althing, namespace: chat }
             exp_annotations:
               summary: "Events of althing were deleted before a webhook got them"
-              runbook: deploy/alerts/README.md#althingwebhookgap
+              description: "An application has missed events; althing webhook list shows which one."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingwebhookgap
       - { eval_time: 70m, alertname: AlthingWebhookGap, exp_alerts: [] }
 
   - name: "AlthingDatabaseConnectionFlapping: not while a node waits for a take-over, and not after it"
@@ -1057,18 +1122,144 @@ tests:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a keeps reconnecting to the database"
-              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
+              description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
       - eval_time: 19m
         alertname: AlthingDatabaseConnectionFlapping
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a keeps reconnecting to the database"
-              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
+              description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
       - eval_time: 28m
         alertname: AlthingDatabaseConnectionFlapping
         exp_alerts:
           - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
             exp_annotations:
               summary: "a keeps reconnecting to the database"
-              runbook: deploy/alerts/README.md#althingdatabaseconnectionflapping
+              description: "The connection for changes breaks about once a minute or more often. Nothing is lost, but messages are late."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdatabaseconnectionflapping
+
+  - name: "AlthingServiceFlapping: no node serves in every second scrape, and no other critical alert notices"
+    interval: 1m
+    input_series:
+      - { series: 'althing_build_info{job="althing",namespace="chat",instance="a"}', values: '1x80' }
+      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '1x80' }
+      - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1x80' }
+      - { series: 'althing_cluster_serving{job="althing",namespace="chat",instance="a"}', values: '1 1 1 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 1x60' }
+      - { series: 'althing_cluster_serving{job="althing",namespace="chat",instance="b"}', values: '1 1 1 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 1x60' }
+    promql_expr_test:
+      - expr: group by (alertname) (count_over_time(ALERTS{severity="critical", alertstate="firing"}[1h]))
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="AlthingServiceFlapping"}', value: 1 }]
+    alert_rule_test:
+      - { eval_time: 7m, alertname: AlthingServiceFlapping, exp_alerts: [] }
+      - { eval_time: 35m, alertname: AlthingServiceFlapping, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: AlthingServiceFlapping
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "althing was down at least 3 times in 10 minutes"
+              description: "The service keeps failing and coming back, so clients keep losing their connections."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingserviceflapping
+
+  - name: "AlthingServiceFlapping: nodes that fail in turn are no outage; a crashing last node is"
+    interval: 1m
+    input_series:
+      - { series: 'up{job="althing",namespace="chat",instance="a"}', values: '0 1 0 1 0 1 0 1 0x20' }
+      - { series: 'up{job="althing",namespace="chat",instance="b"}', values: '1 0 1 0 1 0 1 0 1 1 0 1 0 1 0 1x9' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: AlthingServiceFlapping, exp_alerts: [] }
+      - eval_time: 14m
+        alertname: AlthingServiceFlapping
+        exp_alerts:
+          - exp_labels: { severity: critical, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "althing was down at least 3 times in 10 minutes"
+              description: "The service keeps failing and coming back, so clients keep losing their connections."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingserviceflapping
+
+  - name: "AlthingDrainWaits: b waits for three minutes, a for ever"
+    interval: 1m
+    input_series:
+      - { series: 'althing_drain_deferrals_total{job="althing",namespace="chat",instance="a"}', values: '0+300x20' }
+      - { series: 'althing_drain_deferrals_total{job="althing",namespace="chat",instance="b"}', values: '0+300x3 900x20' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: AlthingDrainWaits, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: AlthingDrainWaits
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a has waited for 10 minutes to be drained"
+              description: "The cluster cannot spare this node, usually because another replica is down or behind."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingdrainwaits
+
+  - name: "AlthingOutboxNearlyFull: the outbox moves to another node"
+    interval: 1m
+    input_series:
+      - { series: 'althing_s2s_outbox_usage_ratio{job="althing",namespace="chat",instance="a"}', values: '0.5x5 0.9x2 0x20' }
+      - { series: 'althing_s2s_outbox_usage_ratio{job="althing",namespace="chat",instance="b"}', values: '0x8 0.9x20' }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: AlthingOutboxNearlyFull, exp_alerts: [] }
+      - eval_time: 12m
+        alertname: AlthingOutboxNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "An outbox of althing for another server is more than 80% full"
+              description: "Messages to this server will soon return as errors. althing servers names it, and althing check domain DOMAIN says why it cannot be reached."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxnearlyfull
+
+  - name: "AlthingOutboxesStuck: other servers accept stanzas, then none does"
+    interval: 1m
+    input_series:
+      - { series: 'althing_s2s_outbox_messages{job="althing",namespace="chat",instance="a"}', values: '150x90' }
+      - { series: 'althing_s2s_outgoing_stanzas_total{job="althing",namespace="chat",instance="a",outcome="sent"}', values: '0+1x40 40x50' }
+    alert_rule_test:
+      - { eval_time: 60m, alertname: AlthingOutboxesStuck, exp_alerts: [] }
+      - eval_time: 80m
+        alertname: AlthingOutboxesStuck
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "Messages of althing wait for other servers, and none has been sent for 30 minutes"
+              description: "At least 100 messages wait, and no other server accepts anything. The cause is probably here: check DNS, outgoing connections to port 5269, and the certificate, with althing check."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingoutboxesstuck
+
+  - name: "AlthingBackupOld: none for an hour, then one that only a knows"
+    interval: 5m
+    input_series:
+      - { series: 'althing_last_backup_timestamp_seconds{job="althing",namespace="chat",instance="a"}', values: '0x11 3600x600' }
+      - { series: 'althing_last_backup_timestamp_seconds{job="althing",namespace="chat",instance="b"}', values: '0x612' }
+    alert_rule_test:
+      - { eval_time: 30m, alertname: AlthingBackupOld, exp_alerts: [] }
+      - { eval_time: 2930m, alertname: AlthingBackupOld, exp_alerts: [] }
+      - eval_time: 2960m
+        alertname: AlthingBackupOld
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat }
+            exp_annotations:
+              summary: "The last backup of althing is more than 2 days old"
+              description: "althing backup has not succeeded for two days. Read the log of its timer or CronJob, and run it by hand."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingbackupold
+
+  - name: "AlthingMemoryNearLimit: b knows no limit"
+    interval: 1m
+    input_series:
+      - { series: 'process_resident_memory_bytes{job="althing",namespace="chat",instance="a"}', values: '800x10 900x20' }
+      - { series: 'althing_memory_limit_bytes{job="althing",namespace="chat",instance="a"}', values: '1000x30' }
+      - { series: 'process_resident_memory_bytes{job="althing",namespace="chat",instance="b"}', values: '900x30' }
+      - { series: 'althing_memory_limit_bytes{job="althing",namespace="chat",instance="b"}', values: '0x30' }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: AlthingMemoryNearLimit, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: AlthingMemoryNearLimit
+        exp_alerts:
+          - exp_labels: { severity: warning, job: althing, namespace: chat, instance: a }
+            exp_annotations:
+              summary: "a uses more than 85% of its memory"
+              description: "At the limit, the kernel kills the node and its sessions end. Give it more memory, add nodes, or lower limits.connections."
+              runbook_url: https://example.invalid/althing/deploy/alerts/README.html#althingmemorynearlimit

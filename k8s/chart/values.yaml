@@ -221,6 +221,8 @@ monitoring:
   # The labels by which your Prometheus selects PodMonitors and rules.
   labels: {}
   interval: 15s
+  # The address of the page deploy/alerts/README.md, to which each alert links.
+  runbookUrl: https://example.invalid/althing/deploy/alerts/README.html
   # The labels by which Grafana finds dashboards.
   dashboardLabels:
     grafana_dashboard: "1"

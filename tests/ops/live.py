@@ -22,17 +22,16 @@ import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 VARIABLES = {"$__rate_interval": "10s", "$job": "althing", "$namespace": ".*", "$instance": ".*"}
-OF_THE_CLUSTER = {"Cluster", "Balance", "Links and tasks"}
+OF_THE_CLUSTER = {"Cluster", "Balance", "Links and tasks", "Replicas that may fail"}
 WAIT_S = 60
 
 
 def panels():
     """Row, title and expression of each target."""
-    row = None
-    for panel in json.loads((ROOT / "deploy/grafana/althing.json").read_text())["panels"]:
-        if panel["type"] == "row":
-            row = panel["title"]
-        for target in panel.get("targets", []):
+    tops = json.loads((ROOT / "deploy/grafana/althing.json").read_text())["panels"]
+    # A figure at the top is its own row.
+    for row, panel in [(top["title"], one) for top in tops for one in top.get("panels", [top])]:
+        for target in panel["targets"]:
             expression = target["expr"]
             for name, value in VARIABLES.items():
                 expression = expression.replace(name, value)

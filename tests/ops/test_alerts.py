@@ -7,6 +7,7 @@ import yaml
 from conftest import ROOT, run
 
 ALERTS = ROOT / "deploy/alerts"
+RUNBOOK = "https://example.invalid/althing/deploy/alerts/README.html"
 
 
 def test_rules_and_scrape_configuration_are_read_by_prometheus():
@@ -30,8 +31,8 @@ def test_each_alert_has_a_runbook_and_each_runbook_an_alert(rules):
     sections = re.findall(r"^### (\w+)\n\n(\S+)", (ALERTS / "README.md").read_text(), re.MULTILINE)
     assert [name for name, _ in sections] == list(rules)
     for name, rule in rules.items():
-        assert rule["annotations"]["runbook"] == f"deploy/alerts/README.md#{name.lower()}"
-        assert rule["annotations"]["summary"]
+        assert rule["annotations"]["runbook_url"] == f"{RUNBOOK}#{name.lower()}"
+        assert rule["annotations"]["summary"] and rule["annotations"]["description"].endswith(".")
         assert rule["labels"]["severity"] in ("critical", "warning")
 
 

@@ -8,7 +8,10 @@ import pytest
 from conftest import ROOT, run
 
 DASHBOARD = json.loads((ROOT / "deploy/grafana/althing.json").read_text())
-PANELS = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
+FIGURES = [panel for panel in DASHBOARD["panels"] if panel["type"] != "row"]
+ROWS = [panel for panel in DASHBOARD["panels"] if panel["type"] == "row"]
+PANELS = FIGURES + [panel for row in ROWS for panel in row["panels"]]
+CLUSTER = 'job=~"$job", namespace=~"$namespace"'
 SELECTOR = 'job=~"$job", namespace=~"$namespace", instance=~"$instance"'
 # What Grafana puts in place of its variables.
 VARIABLES = {"$__rate_interval": "1m", "$job": "althing", "$namespace": ".*", "$instance": ".*"}
@@ -18,9 +21,15 @@ def expressions():
     return [(panel["title"], target["expr"]) for panel in PANELS for target in panel["targets"]]
 
 
-def test_each_row_has_panels():
-    rows = [panel["title"] for panel in DASHBOARD["panels"] if panel["type"] == "row"]
-    assert rows == [
+def test_one_line_of_figures_with_thresholds_is_at_the_top():
+    assert len(FIGURES) == 6
+    for panel in FIGURES:
+        assert panel["type"] == "stat" and panel["gridPos"]["y"] == 0
+        assert len(panel["fieldConfig"]["defaults"]["thresholds"]["steps"]) > 1
+
+
+def test_each_row_is_folded_and_has_panels():
+    assert [row["title"] for row in ROWS] == [
         "Service",
         "Cluster",
         "Balance",
@@ -30,17 +39,23 @@ def test_each_row_has_panels():
         "Rooms",
         "Uploads",
         "Other servers",
+        "API",
+        "Events and webhooks",
+        "Filters",
         "System",
     ]
-    kinds = [panel["type"] == "row" for panel in DASHBOARD["panels"]]
-    assert kinds[0] and not kinds[-1] and (True, True) not in zip(kinds, kinds[1:])
+    assert all(row["collapsed"] and row["panels"] for row in ROWS)
 
 
-def test_ids_and_places_are_unique():
-    ids = [panel["id"] for panel in DASHBOARD["panels"]]
+def test_ids_are_unique():
+    ids = [panel["id"] for panel in PANELS + ROWS]
     assert len(ids) == len(set(ids))
+
+
+@pytest.mark.parametrize("panels", [DASHBOARD["panels"], *(row["panels"] for row in ROWS)])
+def test_places_are_unique(panels):
     cells = set()
-    for panel in DASHBOARD["panels"]:
+    for panel in panels:
         grid = panel["gridPos"]
         assert grid["x"] + grid["w"] <= 24, panel["title"]
         own = {(x, y) for x in range(grid["x"], grid["x"] + grid["w"]) for y in range(grid["y"], grid["y"] + grid["h"])}
@@ -58,7 +73,7 @@ def test_each_panel_explains_itself(panel):
     for target in panel["targets"]:
         assert target["legendFormat"]
         # Each series is chosen by the variables at the top, rates fit the width of the panel.
-        assert target["expr"].count("{") == target["expr"].count(SELECTOR)
+        assert target["expr"].count("{") == target["expr"].count(CLUSTER if panel in FIGURES else SELECTOR)
         assert not re.search(r"rate\([^[]*\[(?!\$__rate_interval)", target["expr"])
 
 

@@ -46,6 +46,12 @@ def test_the_rules_of_a_release_read_only_its_own_series(chat: dict) -> None:
         assert all(one.startswith('{job="talk/chat-althing", namespace="talk"') for one in selectors), expression
 
 
+def test_alerts_link_to_the_configured_runbook() -> None:
+    groups = render("chat", "monitoring.runbookUrl=https://example.org/alerts")["PrometheusRule"]["spec"]["groups"]
+    for rule in [rule for group in groups for rule in group["rules"] if "alert" in rule]:
+        assert rule["annotations"]["runbook_url"] == f"https://example.org/alerts#{rule['alert'].lower()}"
+
+
 def test_the_operator_and_grafana_find_the_objects(chat: dict) -> None:
     assert chat["PodMonitor"]["metadata"]["labels"]["release"] == "stack"
     assert chat["PrometheusRule"]["metadata"]["labels"]["release"] == "stack"
@@ -118,6 +124,19 @@ def planned_operations() -> list[dict]:
         return " ".join(str(values.get(step, "stale" if step - 1 in values else "_")) for step in range(END))
 
     return [{"series": name, "values": text(values)} for name, values in series.items()]
+
+
+def test_an_outage_that_flaps_within_seconds_pages_in_two_minutes(tmp_path) -> None:
+    """No node serves for 30 s of each 45 s, which is too short for AlthingNobodyServes."""
+    values = {"up": "1x30", "althing_cluster_serving": "1 1 1 1 " + "0 0 1 " * 8}
+    series = [{"series": f'{name}{{job="althing",instance="a"}}', "values": text} for name, text in values.items()]
+    paged = 'group by (alertname) (count_over_time(ALERTS{severity="critical",alertstate="firing"}[1h]))'
+    only = [{"labels": '{alertname="AlthingServiceFlapping"}', "value": 1}]
+    checks = [{"expr": paged, "eval_time": time, "exp_samples": only} for time in ("3m", "6m")]
+    test = {"interval": "15s", "input_series": series, "promql_expr_test": checks}
+    path = tmp_path / "test.yml"
+    path.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "15s", "tests": [test]}))
+    run("promtool", "test", "rules", path)
 
 
 def test_no_alert_fires_during_planned_operations(chat: dict, tmp_path) -> None:

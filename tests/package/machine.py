@@ -56,9 +56,9 @@ def until(what: str, is_reached: Callable[[], object]) -> None:
         time.sleep(POLL_S)
 
 
-def prepare() -> None:
+def prepare(programs: dict[str, str] = PROGRAMS) -> None:
     """Installs the missing tools, and makes the Debian root once."""
-    if missing := [package for program, package in PROGRAMS.items() if shutil.which(program) is None]:
+    if missing := [package for program, package in programs.items() if shutil.which(program) is None]:
         print("installing", *missing, flush=True)
         run("apt-get", "update")
         run("env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "--no-install-recommends", *missing)

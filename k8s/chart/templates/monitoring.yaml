@@ -42,7 +42,10 @@ metadata:
 spec:
   {{- /* Each release has its own rules. They read only its series, so that no alert is reported twice. */}}
   {{- $scope := printf "job=%q, namespace=%q" $job .Release.Namespace }}
-  {{- .Files.Get "files/althing.rules.yml" | replace `job!=""` $scope | fromYaml | toYaml | nindent 2 }}
+  {{- /* `helm upgrade --reuse-values` from an older chart has no runbookUrl. */}}
+  {{- $runbook := "https://example.invalid/althing/deploy/alerts/README.html" }}
+  {{- $rules := .Files.Get "files/althing.rules.yml" | replace $runbook (.Values.monitoring.runbookUrl | default $runbook) }}
+  {{- $rules | replace `job!=""` $scope | fromYaml | toYaml | nindent 2 }}
 ---
 {{- /* Grafana needs another ID and file name for the dashboard of each release. */}}
 {{- $dashboard := .Files.Get "files/althing.json" | mustFromJson }}

@@ -106,7 +106,9 @@ pub async fn of_node(node: &NodeContext) -> Vec<NodeFigure> {
         figure("bandwidth/packets-out", "packets", sum("stanzas/out/")),
     ];
     let others = all.iter().map(|one| figure(&one.name, one.units, one.value));
-    core.into_iter().chain(others).collect()
+    let filters = node.metrics.filters.counts().into_iter();
+    let filters = filters.map(|(name, count)| figure(&format!("filters/{name}"), "messages", count));
+    core.into_iter().chain(others).chain(filters).collect()
 }
 
 /// Collects the values of all nodes.

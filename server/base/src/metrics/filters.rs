@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prometheus::core::Collector;
 use prometheus::{Histogram, IntCounterVec, Result};
 
 use super::MetricFactory;
@@ -27,6 +28,20 @@ impl FilterMetrics {
     /// Counts messages that a rule has matched. A count of 0 creates the series.
     pub fn count(&self, rule: &str, result: &'static str, messages: u64) {
         self.matches.with_label_values(&[rule, result]).inc_by(messages);
+    }
+
+    /// The counts that are not 0, each with the name `RULE/RESULT`.
+    #[must_use]
+    pub fn counts(&self) -> Vec<(String, u64)> {
+        let mut counts = Vec::new();
+        for series in self.matches.collect().iter().flat_map(|family| family.get_metric()) {
+            // Labels are sorted by name.
+            let [result, rule] = series.get_label() else { continue };
+            let (rule, result) = (rule.value(), result.value());
+            let count = self.matches.with_label_values(&[rule, result]).get();
+            counts.extend((count > 0).then(|| (format!("{rule}/{result}"), count)));
+        }
+        counts
     }
 
     /// Records how long a message has waited for a URL.

@@ -51,6 +51,7 @@ use registrations::{end_earlier_session, has_registered, settle};
 
 pub(crate) use althing_base::rules::alerts::is_alert;
 pub use owed::supervise;
+pub use registrations::{PushState, states};
 pub(crate) use room_texts::{AbsentDevices, Setting};
 
 const PUSH: &str = PUSH_REGISTRATIONS;

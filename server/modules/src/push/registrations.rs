@@ -12,7 +12,7 @@ use althing_cluster::wire;
 use althing_engine::core::context::NodeContext;
 use althing_engine::session::ending::{Ending, end_session};
 use althing_engine::session::overview::describe_here;
-use althing_proto::jid::{BareJid, FullJid};
+use althing_proto::jid::{BareJid, FullJid, Jid};
 use althing_storage::{
     GetPushLedger, ListPrivate, PushOutcome, PushPosition, PushRecord, PushResult, PushServiceId,
     SettlePushes, StorageError,
@@ -67,6 +67,30 @@ async fn is_connected(node: &NodeContext, route: Route) -> bool {
 pub(super) async fn has_registered(node: &NodeContext, session: &FullJid) -> Result<bool, StorageError> {
     let services = Registrations::read(node, &session.to_bare()).await?.services;
     Ok(services.iter().any(|it| it.registration.resource.as_deref() == Some(session.resource().as_str())))
+}
+
+/// What operators see of a registration. Its node and its options are secrets.
+#[derive(Debug)]
+pub struct PushState {
+    /// The address of the service.
+    pub service: Jid,
+    /// The resource that has registered.
+    pub resource: Option<String>,
+    /// What is owed to the service, if the ledger has it.
+    pub record: Option<PushRecord>,
+}
+
+/// The registrations of an account.
+///
+/// # Errors
+/// The store has failed.
+pub async fn states(node: &NodeContext, account: &BareJid) -> Result<Vec<PushState>, StorageError> {
+    let state = |it: Registered| PushState {
+        service: it.service.jid,
+        resource: it.registration.resource,
+        record: it.record,
+    };
+    Ok(Registrations::read(node, account).await?.services.into_iter().map(state).collect())
 }
 
 /// Ends the session under which a device has registered before, if that sleeps: nobody will resume it.

@@ -80,7 +80,13 @@ pub(super) async fn list(
     after: Option<String>,
     disabled: bool,
 ) -> Result<Answer, Error> {
-    let list = ListUsers { domain: None, disabled: disabled.then_some(true), after, limit: Limit(USERS) };
+    let list = ListUsers {
+        domain: None,
+        prefix: None,
+        disabled: disabled.then_some(true),
+        after,
+        limit: Limit(USERS),
+    };
     let page = operations.run(&Caller::operator(), list).await?;
     Ok(Answer::Users {
         users: page.items.into_iter().map(|item| item.user).collect(),

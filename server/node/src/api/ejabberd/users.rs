@@ -47,7 +47,8 @@ pub(super) async fn unregister(context: &Context, arguments: Arguments) -> Answe
 
 pub(super) async fn registered_users(context: &Context, arguments: Arguments) -> Answer {
     let [host] = arguments.texts(["host"])?;
-    let page = |after| ListUsers { domain: Some(host.clone()), disabled: None, after, limit: PAGE };
+    let page =
+        |after| ListUsers { domain: Some(host.clone()), prefix: None, disabled: None, after, limit: PAGE };
     let mut names =
         context.list(page, |listed| listed.user.split('@').next().unwrap_or_default().to_owned()).await?;
     names.sort_unstable();

@@ -174,7 +174,7 @@ async fn users(
     most: usize,
 ) -> Result<Page<ListedUser>, Error> {
     let (domain, disabled) = (Some(call.domain.as_str().to_owned()), is_disabled.then_some(true));
-    run(call, ListUsers { domain, disabled, after, limit: Limit(most) }).await
+    run(call, ListUsers { domain, prefix: None, disabled, after, limit: Limit(most) }).await
 }
 
 /// Loads an account. If there is no such account, the error is `item-not-found`.

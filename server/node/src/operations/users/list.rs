@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use althing_proto::jid::BareJid;
-use althing_storage::{ListAccounts, ListDisabled};
+use althing_proto::jid::{self, BareJid};
+use althing_storage::{GetAccountStatus, ListAccounts, ListDisabled};
 
 use crate::operations::values::{Limit, Page};
 use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
@@ -19,6 +19,9 @@ use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
 pub struct ListUsers {
     /// Only the users of this domain.
     pub domain: Option<String>,
+    /// Only the users whose name, the part before the `@`, begins with this. Case does not matter. Names with characters
+    /// that stringprep (RFC 3454) does not know are found only in full.
+    pub prefix: Option<String>,
     /// Only the users who are disabled, or only those who are not.
     pub disabled: Option<bool>,
     /// The value of `next` in the previous page.
@@ -37,6 +40,16 @@ pub struct ListedUser {
     pub disabled: bool,
     /// The number of sessions on all nodes.
     pub sessions: usize,
+}
+
+/// `None` if no account can have this name.
+fn account_named(name: &str, domain: &str) -> Option<BareJid> {
+    let address = jid::parse(&format!("{name}@{domain}")).ok()?;
+    (address.is_bare() && address.domain().as_str() == domain).then(|| address.into_bare())
+}
+
+fn name_of(user: &BareJid) -> &str {
+    user.node().map_or("", |node| node.as_str())
 }
 
 impl Operation for ListUsers {
@@ -62,14 +75,31 @@ impl Operation for ListUsers {
         let first = first.ok_or_else(|| Error::invalid("after belongs to the list of another domain"))?;
         let (mut users, mut disabled) = (Vec::new(), HashSet::new());
         for domain in domains.iter().skip(first) {
+            let (mut start, mut prefix) = (after.take(), String::new());
+            if let Some(text) = self.prefix.as_deref().filter(|text| !text.is_empty()) {
+                // Names are sorted bytewise, so those with a prefix follow the name that equals it.
+                let Some(least) = account_named(text, domain) else { continue };
+                prefix = name_of(&least).to_owned();
+                if start.as_ref().is_none_or(|start| name_of(start) < prefix.as_str()) {
+                    if let Some(status) = storage.ask(GetAccountStatus { user: least.clone() }).await? {
+                        disabled.extend(status.disabled.map(|_| least.clone()));
+                        users.push(least.clone());
+                    }
+                    start = Some(least);
+                }
+            }
+            if users.len() > self.limit.0 {
+                break;
+            }
             // One more than the page has shows whether another page follows.
-            let list = ListAccounts::of(domain, after.take().as_ref(), self.limit.0 + 1 - users.len());
+            let list = ListAccounts::of(domain, start.as_ref(), self.limit.0 + 1 - users.len());
             // The disabled users of this page are among as many disabled ones from the same place.
             let some_disabled = storage.list(ListDisabled { list: list.clone() }).await?;
-            users.extend(match self.disabled {
+            let found = match self.disabled {
                 Some(true) => some_disabled.clone(),
                 _ => storage.list(list).await?,
-            });
+            };
+            users.extend(found.into_iter().take_while(|user| name_of(user).starts_with(&prefix)));
             disabled.extend(some_disabled);
             if users.len() > self.limit.0 {
                 break;

@@ -1,9 +1,11 @@
 //! Accounts, their passwords and their devices.
 
 mod check_password;
+mod create_reset_link;
 mod create_token;
 mod delete;
 mod get;
+mod get_delivery;
 mod get_usage;
 mod list;
 mod list_devices;
@@ -16,9 +18,11 @@ use althing_proto::jid::BareJid;
 use super::{Entry, Error};
 
 pub use check_password::{CheckPassword, CheckedPassword};
+pub use create_reset_link::{CreateResetLink, ResetLink};
 pub use create_token::{CreateLoginToken, LoginToken};
 pub use delete::{DeleteUser, UserDeletion};
 pub use get::{GetUser, User};
+pub use get_delivery::{GetDelivery, PushRegistration, UserDelivery, WaitingMessage};
 pub use get_usage::{GetUsage, StoredData, UserUsage};
 pub use list::{ListUsers, ListedUser};
 pub use list_devices::{Device, DeviceConnection, ListDevices, UserDevices};
@@ -32,9 +36,11 @@ pub(super) const TABLE: &[Entry] = &[
     Entry::of::<GetUser>(),
     Entry::of::<DeleteUser>(),
     Entry::of::<CreateLoginToken>(),
+    Entry::of::<CreateResetLink>(),
     Entry::of::<CheckPassword>(),
     Entry::of::<ListDevices>(),
     Entry::of::<RevokeDevices>(),
+    Entry::of::<GetDelivery>(),
     Entry::of::<GetUsage>(),
     Entry::of::<PurgePendingMessages>(),
 ];

@@ -1,0 +1,125 @@
+//! Shows what waits for an account, and the state of its push notifications.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use althing_modules::push::{self, PushState};
+use althing_storage::{GetInboxSummary, InboxEntry, ListInbox};
+
+use crate::operations::values::Time;
+use crate::operations::{Call, Error, Method, Operation, Scope, Spec};
+
+/// Maximum number of messages that are described.
+const MAX_MESSAGES: u32 = 100;
+
+/// Show which messages wait for a user, and whether push works
+///
+/// The answer has no texts. A message waits until a client acknowledges it, or until it expires.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GetDelivery {
+    /// The address: `name@domain`.
+    pub user: String,
+}
+
+/// The state of the delivery to a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UserDelivery {
+    /// The number of messages that wait.
+    pub waiting: u32,
+    /// Their size.
+    pub waiting_bytes: u64,
+    /// The oldest 100 of them.
+    pub messages: Vec<WaitingMessage>,
+    /// Whether the server sends push notifications at all.
+    pub push_enabled: bool,
+    /// The registrations for push notifications.
+    pub push: Vec<PushRegistration>,
+}
+
+/// A message that waits, without its text.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WaitingMessage {
+    /// The sender.
+    pub from: String,
+    /// When the server has received it.
+    pub time: Time,
+    /// When it is deleted unless a client has acknowledged it.
+    pub expires: Time,
+    /// Its size.
+    pub bytes: u32,
+    /// The number of the user's present sessions that have it, and have not acknowledged it.
+    pub sessions: usize,
+    /// The number of devices that still lack it. 0 if it waits for whichever comes first.
+    pub devices: usize,
+}
+
+/// A registration for push notifications.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PushRegistration {
+    /// The address of the push service.
+    pub service: String,
+    /// The resource of the session that has registered.
+    pub resource: Option<String>,
+    /// Since when a notification is due. Null if none is.
+    pub owed_since: Option<Time>,
+    /// Since when notifications fail. Null if the last one has succeeded, or none was sent.
+    pub failing_since: Option<Time>,
+    /// The number of failures since then.
+    pub failures: u32,
+    /// When the failed notification is repeated.
+    pub retry_at: Option<Time>,
+}
+
+impl From<PushState> for PushRegistration {
+    fn from(PushState { service, resource, record }: PushState) -> Self {
+        let failure = record.as_ref().and_then(|record| record.failure);
+        PushRegistration {
+            service: service.to_string(),
+            resource,
+            owed_since: record.and_then(|record| record.owed_since).map(Time),
+            failing_since: failure.map(|failure| Time(failure.since)),
+            failures: failure.map_or(0, |failure| failure.attempts),
+            retry_at: failure.map(|failure| Time(failure.retry_at)),
+        }
+    }
+}
+
+impl Operation for GetDelivery {
+    type Output = UserDelivery;
+
+    const SPEC: Spec = Spec {
+        name: "get_delivery",
+        method: Method::Get,
+        path: "/v1/users/{user}/delivery",
+        scope: Scope::UsersRead,
+        errors: &[],
+        is_long: false,
+        example: r#"{"user": "ann@example.org"}"#,
+    };
+
+    async fn run(self, call: &Call<'_>) -> Result<UserDelivery, Error> {
+        let (user, node) = (call.account(&self.user)?, call.node);
+        call.need_existing(&user).await?;
+        let summary = node.storage.ask(GetInboxSummary { user: user.clone() }).await?;
+        let list = ListInbox { user: user.clone(), device: None, after: None, limit: MAX_MESSAGES };
+        let entries = node.storage.ask(list).await?;
+        let push = push::states(node, &user).await?;
+        let live: Vec<_> = node.routes.locate_account(&user).iter().map(|route| route.index).collect();
+        let describe = |entry: InboxEntry| WaitingMessage {
+            from: entry.from.to_string(),
+            time: Time(entry.stamp),
+            expires: Time(entry.expires),
+            bytes: entry.size,
+            sessions: entry.sessions.iter().filter(|session| live.contains(&session.bind)).count(),
+            devices: entry.devices.len(),
+        };
+        Ok(UserDelivery {
+            waiting: summary.messages,
+            waiting_bytes: summary.bytes,
+            messages: entries.into_iter().map(describe).collect(),
+            push_enabled: node.config().push.enabled,
+            push: push.into_iter().map(PushRegistration::from).collect(),
+        })
+    }
+}

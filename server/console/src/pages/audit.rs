@@ -1,0 +1,101 @@
+//! The audit log, the newest change first.
+
+use serde_json::Value;
+
+use althing_storage::{EventCursor, EventKind};
+
+use althing_node::events::{self, Bounds, Event};
+use althing_node::operations::events::{ListEventKinds, ListEvents, SwitchEventKinds};
+
+use super::parts::{hint, listing, more, post_form, time, unknown_action};
+use crate::prelude::*;
+
+pub(super) const SECTION: Section = Section {
+    title: "Audit log",
+    path: "/console/audit",
+    needs_all: false,
+    routes: &[get!("/console/audit", show), post!("/console/audit", act)],
+};
+
+const PAGE_ROWS: usize = 50;
+/// Maximum number of reads for one page.
+const MAX_READS: usize = 24;
+
+/// The log is read forwards, and has events of other kinds too. This reads ever larger ranges before `end`, and smaller ones if
+/// a range has too many records. Returns the records, the newest first, and the number before which it has not looked.
+async fn read_before(visit: &Visit, bounds: Bounds, mut end: u64) -> Result<(Vec<Event>, u64), Error> {
+    let (mut found, mut width) = (Vec::new(), PAGE_ROWS as u64);
+    for _ in 0..MAX_READS {
+        if found.len() >= PAGE_ROWS || end <= bounds.first.number {
+            break;
+        }
+        let start = end.saturating_sub(width).max(bounds.first.number);
+        let after = Some(EventCursor { number: start, ..bounds.last }.to_string());
+        let kinds = Some(EventKind::Audit.name().to_owned());
+        let batch =
+            visit.read(ListEvents { after, kinds, domain: None, limit: Limit(Limit::MAX), wait: 0 }).await?;
+        if number_of(&batch.next) < end {
+            width = ((end - start) / 2).max(1);
+            continue;
+        }
+        found.extend(batch.items.into_iter().rev().filter(|event| number_of(&event.cursor) <= end));
+        (end, width) = (start, width.saturating_mul(8));
+    }
+    if let Some(next) = found.get(PAGE_ROWS) {
+        end = number_of(&next.cursor);
+        found.truncate(PAGE_ROWS);
+    }
+    Ok((found, end))
+}
+
+fn number_of(cursor: &str) -> u64 {
+    cursor.parse::<EventCursor>().map_or(0, |cursor| cursor.number)
+}
+
+async fn show(visit: Visit) -> Answer {
+    let visit = &visit;
+    let kinds = visit.read(ListEventKinds {}).await?.items;
+    let is_on = kinds.iter().any(|kind| kind.enabled && kind.name == EventKind::Audit.name());
+    let bounds = events::bounds(&visit.node, EventKind::Audit.into()).await?;
+    let end = visit.number("end")?.unwrap_or(u64::MAX).min(bounds.last.number);
+    let (records, end) = read_before(visit, bounds, end).await?;
+    let rows = records.iter().map(|event| {
+        let text = |name: &str| event.data.get(name).and_then(Value::as_str).unwrap_or_default();
+        let targets = event.data.get("targets").and_then(Value::as_array).into_iter().flatten();
+        html! {
+            td { (time(Some(event.time))) }
+            td { (text("caller")) " " small { (text("role")) } }
+            td { code { (text("operation")) } }
+            td { @for target in targets.filter_map(Value::as_str) { div { (target) } } }
+            td { (text("node")) }
+        }
+    });
+    let older = (end > bounds.first.number).then(|| end.to_string());
+    let enable = post_form("/console/audit", "enable", "Turn on").command("althing events enable audit");
+    Ok(Reply::page(
+        SECTION.title,
+        html! {
+            @if !is_on {
+                (ui::card("The audit log is off", html! {
+                    (hint("It records who has changed what, by the console, the API and the command line."))
+                    (enable.button(visit))
+                }))
+            }
+            (ui::card("Changes", html! {
+                (listing(&["Time", "Who", "Operation", "Targets", "Node"], rows, "No change is recorded."))
+                (more(visit, "/console/audit", &[], "end", older.as_deref()))
+            }))
+        },
+    ))
+}
+
+async fn act(visit: Visit) -> Answer {
+    let visit = &visit;
+    if visit.field("task") != "enable" {
+        return Err(unknown_action());
+    }
+    visit
+        .run(SwitchEventKinds { enable: vec![EventKind::Audit.name().to_owned()], disable: Vec::new() })
+        .await?;
+    Ok(Reply::done(url("/console/audit", &[]), "The audit log is on."))
+}

@@ -1,0 +1,98 @@
+//! Invitations, and the link and QR code of a new one.
+
+use althing_node::operations::invitations::{
+    CreateInvitation, ListInvitations, ListedInvitation, RevokeInvitation,
+};
+
+use super::parts::{
+    domain_field, hint, listing, more, post_form, shared_link, shown_once, text_time, unknown_action,
+    user_link,
+};
+use crate::prelude::*;
+
+pub(super) const SECTION: Section = Section {
+    title: "Invitations",
+    path: "/console/invitations",
+    needs_all: false,
+    routes: &[get!("/console/invitations", show), post!("/console/invitations", act)],
+};
+
+async fn show(visit: Visit) -> Answer {
+    let visit = &visit;
+    let list = ListInvitations { domain: None, after: visit.optional("after"), limit: Limit(50) };
+    let invitations = visit.read(list).await?;
+    let durations = [("", "The usual time"), ("3600", "1 hour"), ("86400", "1 day"), ("2592000", "30 days")];
+    let create = post_form("/console/invitations", "create", "Create invitation")
+        .fields(html! {
+            (ui::input("Name of the account (optional)", "user", "text", "")) (hint("Without one, the invitee chooses it."))
+            (domain_field(visit))
+            (ui::input("First contact (optional)", "contact", "text", "")) (hint("The address of a user."))
+            (ui::input("Shared group (optional)", "group", "text", ""))
+            (ui::select("Valid for", "valid_s", &durations, ""))
+        })
+        .command("althing invite [--user NAME] [--contact USER] [--group GROUP]");
+    let rows = invitations.items.iter().map(|invitation| row(visit, invitation));
+    Ok(Reply::page(
+        SECTION.title,
+        html! {
+            @if visit.node.config().invitations.enabled { @if visit.may_change() { (ui::card("New invitation", create.inline(visit))) } }
+            @else { (hint("Invitations are off. Set invitations.enabled = true in the configuration.")) }
+            (ui::card("All invitations", html! {
+                (listing(&["Id", "State", "Account", "Invited by", "Groups", "Expires", ""], rows, "There are no invitations. With one, a person creates an account and chooses its password."))
+                (more(visit, "/console/invitations", &[], "after", invitations.next.as_deref()))
+            }))
+        },
+    ))
+}
+
+fn row(visit: &Visit, invitation: &ListedInvitation) -> Markup {
+    let is_open = invitation.state == "open";
+    let revoke = post_form("/console/invitations", "revoke", "Revoke")
+        .hidden("id", &invitation.id)
+        .confirm("Revoke this invitation? Its link stops working.")
+        .command("althing invite revoke {id}");
+    html! {
+        td { code { (invitation.id) } }
+        td { (ui::badge(if is_open { Tone::Good } else { Tone::Plain }, &invitation.state)) }
+        td {
+            @if let Some(user) = &invitation.used_by { (user_link(visit, user)) }
+            @else if let Some(user) = &invitation.user { (user) }
+            @else if invitation.creates_account { "any name at " (invitation.domain) }
+            @else { "none, only a contact" }
+        }
+        td { @if let Some(creator) = &invitation.creator { (user_link(visit, creator)) } @else { "an operator" } }
+        td { (invitation.groups.join(", ")) }
+        td { (text_time(Some(&invitation.expires))) }
+        td { @if is_open { (revoke.dialog(visit)) } }
+    }
+}
+
+async fn act(visit: Visit) -> Answer {
+    let visit = &visit;
+    let here = url("/console/invitations", &[]);
+    match visit.field("task").as_str() {
+        "create" => {
+            let user = visit.optional("user");
+            let create = CreateInvitation {
+                domain: visit
+                    .optional("domain")
+                    .filter(|_| !user.as_ref().is_some_and(|user| user.contains('@'))),
+                user,
+                contact: visit.optional("contact"),
+                groups: Vec::from_iter(visit.optional("group")),
+                valid_s: visit.number("valid_s")?,
+            };
+            let new = visit.run(create).await?;
+            let about = html! {
+                "Send this link, or let the invitee scan the code. It works once, until "
+                (text_time(Some(&new.invitation.expires))) "."
+            };
+            Ok(shown_once("New invitation", &shared_link(&about, &new.url.unwrap_or(new.uri)), &here))
+        }
+        "revoke" => {
+            visit.run(RevokeInvitation { id: visit.field("id"), domain: None }).await?;
+            Ok(Reply::done(here, "The invitation is revoked."))
+        }
+        _ => Err(unknown_action()),
+    }
+}

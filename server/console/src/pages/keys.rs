@@ -1,0 +1,82 @@
+//! The keys of the HTTP API.
+
+use std::time::Duration;
+
+use althing_node::operations::Scope;
+use althing_node::operations::keys::{CreateKey, ListKeys, RevokeKey};
+use althing_node::operations::values::Time;
+
+use super::parts::{hint, listing, more, post_form, secret, shown_once, time, unknown_action, words};
+use crate::prelude::*;
+
+pub(super) const SECTION: Section = Section {
+    title: "API keys",
+    path: "/console/keys",
+    needs_all: true,
+    routes: &[get!("/console/keys", show), post!("/console/keys", act)],
+};
+
+async fn show(visit: Visit) -> Answer {
+    let visit = &visit;
+    let keys = visit.read(ListKeys { after: visit.optional("after"), limit: Limit(50) }).await?;
+    let rows = keys.items.iter().map(|key| {
+        let revoke = post_form("/console/keys", "revoke", "Revoke")
+            .hidden("name", &key.name)
+            .confirm(format!("Revoke {}? Applications with this key stop working.", key.name))
+            .command("althing api-key revoke {name}");
+        html! {
+            td { (key.name) }
+            td { @for scope in &key.scopes { code { (scope.name()) } " " } }
+            td { @if key.domains.is_empty() { "all" } @else { (key.domains.join(", ")) } }
+            td { (time(key.last_used)) }
+            td { (time(key.expires)) }
+            td { (revoke.dialog(visit)) }
+        }
+    });
+    let durations =
+        [("", "Until it is revoked"), ("86400", "1 day"), ("2592000", "30 days"), ("31536000", "365 days")];
+    let create = post_form("/console/keys", "create", "Create key")
+        .fields(html! {
+            (ui::required("Name", "name", "text")) (hint("The audit log shows it."))
+            (ui::input("Domains (optional)", "domains", "text", "")) (hint("Separated by spaces. Without any, the key is for all."))
+            (ui::select("Valid for", "valid_s", &durations, ""))
+            @for scope in Scope::ALL {
+                (ui::checkbox(&format!("{}: {}", scope.name(), scope.about().replace('`', "")), scope.name(), "on", false))
+            }
+        })
+        .command("althing api-key create {name} --scope SCOPE");
+    Ok(Reply::page(
+        SECTION.title,
+        html! {
+            (ui::card("Keys", html! {
+                (listing(&["Name", "Scopes", "Domains", "Last used", "Expires", ""], rows, "There are no keys. An application needs one to call the API."))
+                (more(visit, "/console/keys", &[], "after", keys.next.as_deref()))
+            }))
+            @if visit.may_change() { (ui::card("New key", create.inline(visit))) }
+        },
+    ))
+}
+
+async fn act(visit: Visit) -> Answer {
+    let visit = &visit;
+    let (name, here) = (visit.field("name"), url("/console/keys", &[]));
+    match visit.field("task").as_str() {
+        "create" => {
+            let valid_s: Option<u32> = visit.number("valid_s")?;
+            let create = CreateKey {
+                name,
+                scopes: Scope::ALL.iter().copied().filter(|scope| visit.flag(scope.name())).collect(),
+                domains: words(visit, "domains"),
+                expires: valid_s
+                    .map(|valid_s| Time(visit.node.now().after(Duration::from_secs(valid_s.into())))),
+            };
+            let about = html! { "Applications send this key after " code { "Authorization: Bearer" } "." };
+            Ok(shown_once("New key", &secret(&about, &visit.run(create).await?.key), &here))
+        }
+        "revoke" => {
+            visit.run(RevokeKey { name }).await?;
+            Ok(Reply::done(here, "The key is revoked."))
+        }
+        _ => Err(unknown_action()),
+    }
+}

@@ -1,0 +1,39 @@
+//! The pages. Each file has one section of the navigation.
+
+mod audit;
+mod check;
+mod cluster;
+mod configuration;
+mod groups;
+mod invitations;
+mod keys;
+mod moderation;
+mod overview;
+mod parts;
+mod reference;
+mod room;
+mod rooms;
+mod servers;
+mod user;
+mod users;
+mod webhooks;
+
+use crate::router::Section;
+
+/// The sections, in the order of the navigation.
+pub(crate) const SECTIONS: &[Section] = &[
+    overview::SECTION,
+    users::SECTION,
+    rooms::SECTION,
+    invitations::SECTION,
+    groups::SECTION,
+    moderation::SECTION,
+    keys::SECTION,
+    webhooks::SECTION,
+    audit::SECTION,
+    reference::SECTION,
+    cluster::SECTION,
+    servers::SECTION,
+    check::SECTION,
+    configuration::SECTION,
+];

@@ -1,0 +1,155 @@
+//! Reports of abuse, bans of networks, and the filter rules with their counters.
+
+use std::collections::BTreeMap;
+
+use althing_base::config::FilterRule;
+
+use althing_node::operations::reports::{CloseReport, ListReports, Report};
+use althing_node::operations::server::{AddBan, GetStatistics, ListBans, RemoveBan, StatisticsReport};
+
+use super::parts::{hint, listing, more, post_form, text_time, time, unknown_action, user_link, word};
+use crate::prelude::*;
+
+pub(super) const SECTION: Section = Section {
+    title: "Moderation",
+    path: "/console/moderation",
+    needs_all: false,
+    routes: &[get!("/console/moderation", show), post!("/console/moderation", act)],
+};
+
+const LIMIT: Limit = Limit(50);
+
+async fn show(visit: Visit) -> Answer {
+    let visit = &visit;
+    let (reports, bans, filters) = tokio::try_join!(
+        visit.read(ListReports { domain: None, after: visit.optional("reports"), limit: LIMIT }),
+        visit.read(ListBans { after: visit.optional("bans"), limit: LIMIT }),
+        filters(visit),
+    )?;
+    let ban_rows = bans.items.iter().map(|ban| {
+        let lift = post_form("/console/moderation", "unban", "Lift ban").hidden("network", &ban.network);
+        html! {
+            td { (ban.network) }
+            td { (text_time(Some(&ban.since))) }
+            td { (text_time(ban.until.as_deref())) }
+            td { (ban.reason.as_deref().unwrap_or_default()) }
+            td { (lift.command("althing ban remove {network}").dialog(visit)) }
+        }
+    });
+    let durations =
+        [("3600", "1 hour"), ("86400", "1 day"), ("604800", "7 days"), ("", "Until it is lifted")];
+    let ban = post_form("/console/moderation", "ban", "Ban")
+        .fields(html! {
+            (ui::required("IP address or network", "network", "text")) (hint("Such as 192.0.2.0/24"))
+            (ui::select("Duration", "duration_s", &durations, "86400"))
+            (ui::input("Note (optional)", "reason", "text", "")) (hint("Clients do not see it."))
+        })
+        .confirm("Ban this address or network? All its sessions end.")
+        .command("althing ban add {network} [--for TIME]");
+    Ok(Reply::page(
+        SECTION.title,
+        html! {
+            (ui::card("Reports", html! {
+                (listing(&["Time", "About", "Reported by", "Reason", ""], reports.items.iter().map(|it| report_row(visit, it)), "No report is open. Users file them when they block somebody, and filter rules when they match."))
+                (more(visit, "/console/moderation", &[], "reports", reports.next.as_deref()))
+            }))
+            (ui::card("Filters", filters))
+            (ui::card("Bans", html! {
+                (listing(&["Network", "Since", "Ends", "Note", ""], ban_rows, "No network is banned. To keep one user out, disable the account."))
+                (more(visit, "/console/moderation", &[], "bans", bans.next.as_deref()))
+            }))
+            @if visit.may_change() { (ui::card("New ban", ban.inline(visit))) }
+        },
+    ))
+}
+
+fn report_row(visit: &Visit, report: &Report) -> Markup {
+    let close = post_form("/console/moderation", "close", "Close")
+        .hidden("id", &report.id)
+        .confirm("Close this report? It is deleted.")
+        .command("althing report close {id}");
+    html! {
+        td { (time(Some(report.time))) }
+        td { (user_link(visit, &report.about)) @if let Some(to) = &report.to { div { "to " (to) } } }
+        td {
+            @if let Some(reporter) = &report.reporter { (user_link(visit, reporter)) }
+            @if let Some(rule) = &report.rule { "the rule " code { (rule) } }
+        }
+        td { (ui::badge(Tone::Warning, &report.reason)) " " (report.text) }
+        td { (close.dialog(visit)) }
+    }
+}
+
+async fn filters(visit: &Visit) -> Result<Markup, Error> {
+    let config = visit.node.config().clone();
+    let rules = &config.filters.rules;
+    let statistics = if rules.is_empty() { None } else { Some(visit.read(GetStatistics {}).await?) };
+    let rows = rules.iter().map(|rule| {
+        let counts = statistics.as_ref().map(|statistics| counts(statistics, &rule.name)).unwrap_or_default();
+        html! {
+            td { (rule.name) }
+            td { (conditions(rule)) }
+            td { (word(&rule.action)) }
+            td { @if counts.is_empty() { "none" } @for (result, count) in &counts { div { (result) ": " (count) } } }
+        }
+    });
+    let hint =
+        "There are no rules. Add [[filters.rules]] to the configuration to refuse, drop or report messages.";
+    Ok(html! {
+        (listing(&["Rule", "Conditions", "Action", "Matches"], rows, hint))
+        @if let Some(statistics) = &statistics {
+            p { small {
+                "Each node counts since its start."
+                @for node in statistics.nodes.iter().filter(|node| node.figures.is_none()) { " " (node.node) " does not answer." }
+            } }
+        }
+    })
+}
+
+/// The matches of a rule on all nodes, by result.
+fn counts<'a>(statistics: &'a StatisticsReport, rule: &str) -> BTreeMap<&'a str, u64> {
+    let (prefix, mut counts) = (format!("filters/{rule}/"), BTreeMap::new());
+    for (name, count) in statistics.nodes.iter().filter_map(|node| node.figures.as_ref()).flatten() {
+        if let Some(result) = name.strip_prefix(&prefix) {
+            *counts.entry(result).or_default() += count;
+        }
+    }
+    counts
+}
+
+/// Without the URL, which can have a secret.
+fn conditions(rule: &FilterRule) -> Markup {
+    let conditions = [
+        ("from", rule.from.as_ref().map(|from| from.join(", "))),
+        ("to", rule.to.as_ref().map(|to| to.join(", "))),
+        ("kinds", rule.kinds.as_ref().map(|kinds| Vec::from_iter(kinds.iter().map(word)).join(", "))),
+        ("relation", rule.relation.as_ref().map(word)),
+        ("text", rule.text.clone()),
+    ];
+    html! {
+        @if conditions.iter().all(|(_, value)| value.is_none()) { "all messages" }
+        @for (name, value) in &conditions { @if let Some(value) = value { div { (name) " " code { (value) } } } }
+    }
+}
+
+async fn act(visit: Visit) -> Answer {
+    let visit = &visit;
+    let network = visit.field("network");
+    let notice = match visit.field("task").as_str() {
+        "close" => {
+            visit.run(CloseReport { id: visit.field("id"), domain: None }).await?;
+            "The report is closed."
+        }
+        "ban" => {
+            let (duration_s, reason) = (visit.number("duration_s")?, visit.optional("reason"));
+            visit.run(AddBan { network, duration_s, reason }).await?;
+            "The network is banned."
+        }
+        "unban" => {
+            visit.run(RemoveBan { network }).await?;
+            "The ban is lifted."
+        }
+        _ => return Err(unknown_action()),
+    };
+    Ok(Reply::done(url("/console/moderation", &[]), notice))
+}

@@ -1,0 +1,122 @@
+//! The parts that the pages on users, rooms and integrations share.
+
+use maud::PreEscaped;
+use qrcode::QrCode;
+use qrcode::render::svg;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use althing_node::operations::ErrorKind;
+use althing_node::operations::values::Time;
+use althing_proto::jid::{self, Jid};
+use althing_proto::time::Timestamp;
+
+use crate::prelude::*;
+
+/// An address, with a link if it is that of an account of this server.
+pub(super) fn user_link(visit: &Visit, address: &str) -> Markup {
+    let config = visit.node.config();
+    let is_local = |user: &Jid| {
+        user.node().is_some() && config.xmpp.domains.iter().any(|it| it == user.domain().as_str())
+    };
+    match jid::parse(address).ok().filter(is_local) {
+        Some(user) => {
+            html! { a href=(url("/console/user", &[("user", user.into_bare().as_str())])) { (address) } }
+        }
+        None => html! { (address) },
+    }
+}
+
+pub(super) fn room_link(room: &str) -> Markup {
+    html! { a href=(url("/console/room", &[("room", room)])) { (room) } }
+}
+
+/// The links that page through one of several lists. `cursor` is its parameter, and `kept` are the others that stay.
+pub(super) fn more(visit: &Visit, path: &str, kept: &[&str], cursor: &str, next: Option<&str>) -> Markup {
+    let values = Vec::from_iter(kept.iter().map(|name| visit.field(name)));
+    let kept = Vec::from_iter(kept.iter().copied().zip(values.iter().map(String::as_str)));
+    let is_first = visit.optional(cursor).is_none();
+    html! {
+        @if next.is_some() || !is_first {
+            p.actions {
+                @if !is_first { a href=(url(path, &kept)) { "First page" } }
+                @if let Some(next) = next { a href=(url(path, &[&kept[..], &[(cursor, next)]].concat())) { "Next page" } }
+            }
+        }
+    }
+}
+
+/// A table with a row for each group of cells, or the text if there is none.
+pub(super) fn listing(columns: &[&str], rows: impl Iterator<Item = Markup>, if_empty: &str) -> Markup {
+    ui::table(columns, rows, hint(if_empty))
+}
+
+pub(super) fn hint(text: &str) -> Markup {
+    html! { p.muted { (text) } }
+}
+
+/// The word that the API has for a value.
+pub(super) fn word(value: &impl Serialize) -> String {
+    serde_json::to_value(value).ok().and_then(|word| word.as_str().map(str::to_owned)).unwrap_or_default()
+}
+
+pub(super) fn time(time: Option<Time>) -> Markup {
+    time.map_or_else(|| html! { span.muted { "never" } }, |Time(time)| ui::time(time))
+}
+
+/// A time that an operation has written as text.
+pub(super) fn text_time(text: Option<&str>) -> Markup {
+    time(text.and_then(Timestamp::from_xep0082).map(Time))
+}
+
+/// The result of a form, with a link back.
+pub(super) fn shown_once(title: &str, content: &Markup, back: &str) -> Reply {
+    Reply::page(title, html! { (content) p { a href=(back) { "Back" } } })
+}
+
+pub(super) fn secret(about: &Markup, secret: &str) -> Markup {
+    html! { p { (about) " Copy it now: it is not shown again." } (ui::secret(secret)) }
+}
+
+/// A secret link with its QR code.
+pub(super) fn shared_link(about: &Markup, link: &str) -> Markup {
+    let image = QrCode::new(link).ok().map(|code| code.render::<svg::Color<'_>>().build());
+    // HTML has no XML declaration.
+    let image = image.as_deref().and_then(|image| image.get(image.find("<svg")?..));
+    html! {
+        (secret(about, link))
+        @if let Some(image) = image { .qr role="img" aria-label="The link as a QR code" { (PreEscaped(image)) } }
+    }
+}
+
+/// One of the forms of a page, which tells them apart by the field `task`.
+pub(super) fn post_form(path: &'static str, action: &str, label: &str) -> Form {
+    Form::new(path, label).hidden("task", action)
+}
+
+pub(super) fn unknown_action() -> Error {
+    Error::new(ErrorKind::Malformed, "the page has no such form")
+}
+
+/// The field `domain`, which is shown only if there is a choice.
+pub(super) fn domain_field(visit: &Visit) -> Markup {
+    match visit.node.config().xmpp.domains.as_slice() {
+        [only] => html! { input type="hidden" name="domain" value=(only); },
+        all => ui::select(
+            "Domain",
+            "domain",
+            &Vec::from_iter(all.iter().map(|it| (it.as_str(), it.as_str()))),
+            "",
+        ),
+    }
+}
+
+/// The value that a field names by its word in the API.
+pub(super) fn choice<T: DeserializeOwned>(visit: &Visit, name: &str) -> Result<T, Error> {
+    serde_json::from_value(visit.field(name).into()).map_err(Error::invalid)
+}
+
+/// The words of a field, which spaces or commas separate.
+pub(super) fn words(visit: &Visit, name: &str) -> Vec<String> {
+    visit.field(name).split([' ', ',']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+}

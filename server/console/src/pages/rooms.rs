@@ -1,0 +1,79 @@
+//! The list of rooms, and the form for a new one.
+
+use althing_node::operations::rooms::{
+    ListRooms, NewRoomMember, PutRoom, RoomAffiliation, RoomOptionChanges,
+};
+
+use super::parts::{hint, listing, more, post_form, room_link, unknown_action};
+use crate::prelude::*;
+
+pub(super) const SECTION: Section = Section {
+    title: "Rooms",
+    path: "/console/rooms",
+    needs_all: false,
+    routes: &[
+        get!("/console/rooms", show),
+        post!("/console/rooms", act),
+        get!("/console/room", super::room::show),
+        post!("/console/room", super::room::act),
+    ],
+};
+
+async fn show(visit: Visit) -> Answer {
+    let visit = &visit;
+    let rooms =
+        visit.read(ListRooms { domain: None, after: visit.optional("after"), limit: Limit(50) }).await?;
+    let rows = rooms.items.iter().map(|room| {
+        html! {
+            td { (room_link(&room.room)) }
+            td { (room.name) }
+            td { @if room.public { "public" } @else { "private" } @if !room.persistent { ", temporary" } }
+            td { (room.occupants) }
+            td { (room.messages) }
+        }
+    });
+    let list = html! {
+        form.search method="get" action=(url("/console/room", &[])) role="search" {
+            input type="search" name="room" required aria-label="Address of a room" placeholder="Address of a room";
+            button { "Open" }
+        }
+        (listing(&["Room", "Name", "Kind", "Occupants", "Messages"], rows, "There are no rooms yet. Users create them in their apps, or you create one below."))
+        (more(visit, "/console/rooms", &[], "after", rooms.next.as_deref()))
+    };
+    let example = format!(
+        "Such as team@conference.{}",
+        visit.node.config().xmpp.domains.first().map_or("", String::as_str)
+    );
+    let create = post_form("/console/rooms", "create", "Create room")
+        .fields(html! {
+            (ui::required("Address", "room", "text")) (hint(&example))
+            (ui::input("Name (optional)", "name", "text", ""))
+            (ui::input("Owner (optional)", "owner", "text", "")) (hint("The address of a user, who gets an invitation."))
+            (ui::checkbox("Public: everybody can find and enter it", "public", "on", false))
+        })
+        .command("althing room create {room} --owner {owner} roomname={name}");
+    Ok(Reply::page(
+        SECTION.title,
+        html! { (ui::card("All rooms", list)) @if visit.may_change() { (ui::card("New room", create.inline(visit))) } },
+    ))
+}
+
+async fn act(visit: Visit) -> Answer {
+    let visit = &visit;
+    if visit.field("task") != "create" {
+        return Err(unknown_action());
+    }
+    let is_public = visit.flag("public");
+    let options = RoomOptionChanges {
+        name: visit.optional("name"),
+        public: Some(is_public),
+        members_only: Some(!is_public),
+        shows_addresses: Some(!is_public),
+        ..RoomOptionChanges::default()
+    };
+    let owner =
+        visit.optional("owner").map(|user| NewRoomMember { user, affiliation: RoomAffiliation::Owner });
+    let (room, members) = (visit.field("room"), Vec::from_iter(owner));
+    let stored = visit.run(PutRoom { room, options, members, invite: true, only_create: true }).await?;
+    Ok(Reply::done(url("/console/room", &[("room", &stored.room)]), "The room is created."))
+}

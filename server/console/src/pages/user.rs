@@ -1,0 +1,281 @@
+//! One user: the account, what waits for it, and its sessions, devices and contacts.
+
+use althing_node::operations::contacts::{Contact, ContactSubscription, ListBlocks, ListContacts};
+use althing_node::operations::rooms::ListUserRooms;
+use althing_node::operations::sessions::{Availability, EndSessions, ListSessions, Session};
+use althing_node::operations::users::{
+    CreateResetLink, DeleteUser, GetDelivery, GetUser, ListDevices, PutUser, RevokeDevices, User, UserAction,
+    UserDelivery,
+};
+use althing_node::operations::values::Time;
+
+use super::parts::{
+    hint, listing, more, post_form, room_link, shared_link, shown_once, time, unknown_action, user_link, word,
+};
+use crate::prelude::*;
+
+const LIMIT: Limit = Limit(50);
+
+pub(super) fn state(is_disabled: bool, sessions: usize) -> Markup {
+    match (is_disabled, sessions) {
+        (true, _) => ui::badge(Tone::Bad, "disabled"),
+        (false, 0) => ui::badge(Tone::Plain, "offline"),
+        (false, _) => ui::badge(Tone::Good, "online"),
+    }
+}
+
+fn form(user: &str, action: &'static str, label: &str) -> Form {
+    post_form("/console/user", action, label).hidden("user", user)
+}
+
+pub(super) async fn show(visit: Visit) -> Answer {
+    let visit = &visit;
+    let account = visit.read(GetUser { user: visit.field("user") }).await?;
+    let (user, after) = (|| account.user.clone(), |name| visit.optional(name));
+    let (delivery, sessions, devices, contacts, blocks, rooms) = tokio::try_join!(
+        visit.read(GetDelivery { user: user() }),
+        visit.read(ListSessions { domain: None, user: Some(user()), after: None, limit: Limit(Limit::MAX) }),
+        visit.read(ListDevices { user: user() }),
+        visit.read(ListContacts { user: user(), after: after("contacts"), limit: LIMIT }),
+        visit.read(ListBlocks { user: user(), after: after("blocks"), limit: LIMIT }),
+        visit.read(ListUserRooms { user: user(), after: after("rooms"), limit: LIMIT }),
+    )?;
+    let user = account.user.as_str();
+    let next = |list, next: &Option<String>| more(visit, "/console/user", &["user"], list, next.as_deref());
+    let device_rows = devices.items.iter().map(|device| {
+        let revoke = form(user, "revoke", "Revoke")
+            .hidden("device", &device.id)
+            .confirm("Revoke this device? It will need the password again.")
+            .command("althing user revoke {user} {device}");
+        html! {
+            td { (device.name.as_deref().unwrap_or(&device.id)) }
+            td { (device.software.as_deref().unwrap_or_default()) }
+            td { (word(&device.state)) }
+            td { (time(device.last_login)) }
+            td { (revoke.dialog(visit)) }
+        }
+    });
+    let contact_rows = contacts.items.iter().map(|contact| {
+        html! {
+            td { (user_link(visit, &contact.contact)) }
+            td { (contact.name.as_deref().unwrap_or_default()) }
+            td { (contact.groups.join(", ")) }
+            td { (subscription(contact)) }
+        }
+    });
+    let room_rows =
+        rooms.items.iter().map(|room| html! { td { (room_link(&room.room)) } td { (room.name) } });
+    let block_rows = blocks.items.iter().map(|block| html! { td { (block.address) } });
+    let session_rows = sessions.items.iter().map(|session| session_row(visit, session));
+    Ok(Reply::page(
+        user,
+        html! {
+            (ui::card("Account", summary(visit, &account)))
+            (ui::card("Delivery", html! {
+                ul { @for finding in findings(&account, &sessions.items, &delivery, !blocks.items.is_empty()) { li { (finding) } } }
+                (waiting(&delivery))
+            }))
+            (ui::card("Push notifications", push(&delivery)))
+            (ui::card("Sessions", listing(&["Resource", "Presence", "Connection", "Node", "Since", ""], session_rows, "The user is not connected.")))
+            (ui::card("Devices", listing(&["Device", "Program", "State", "Last login", ""], device_rows, "No client has a login token. Clients that log in with the password have only sessions.")))
+            (ui::card("Contacts", html! {
+                (listing(&["Contact", "Name", "Groups", "Presence"], contact_rows, "The user has no contacts. Members of a shared group get each other as contacts."))
+                (next("contacts", &contacts.next))
+            }))
+            @if !blocks.items.is_empty() {
+                (ui::card("Blocked by the user", html! {
+                    (listing(&["Address"], block_rows, "")) (next("blocks", &blocks.next))
+                }))
+            }
+            (ui::card("Rooms", html! {
+                (listing(&["Room", "Name"], room_rows, "The user is no member of a room of this server."))
+                (next("rooms", &rooms.next))
+            }))
+        },
+    ))
+}
+
+fn summary(visit: &Visit, account: &User) -> Markup {
+    let user = account.user.as_str();
+    let groups = html! {
+        @if account.groups.is_empty() { "none" }
+        @for group in &account.groups { a href=(url("/console/groups", &[("group", group)])) { (group) } " " }
+    };
+    let switch = match account.disabled {
+        true => form(user, "enable", "Enable").command("althing user enable {user}"),
+        false => form(user, "disable", "Disable")
+            .confirm(format!("Disable {user}? All sessions end. The data stays."))
+            .command("althing user disable {user}"),
+    };
+    let delete = form(user, "delete", "Delete")
+        .confirm(format!("Delete {user} with all contacts and messages? This cannot be undone."))
+        .command("althing user delete {user}");
+    html! {
+        (ui::facts(vec![
+            ("State", state(account.disabled, account.sessions)),
+            ("Created", time(Some(account.created))),
+            ("Last login", time(account.last_login)),
+            ("Groups", groups),
+        ]))
+        .actions {
+            @if !account.disabled {
+                (form(user, "reset", "Create a password link").command("althing user reset-link {user}").dialog(visit))
+            }
+            (switch.dialog(visit))
+            (delete.dialog(visit))
+        }
+    }
+}
+
+/// PURE: the reasons why a message may not have arrived.
+fn findings(
+    account: &User,
+    sessions: &[Session],
+    delivery: &UserDelivery,
+    has_blocks: bool,
+) -> Vec<&'static str> {
+    let connected = || sessions.iter().filter(|session| session.detached != Some(true));
+    let is_connected = connected().next().is_some();
+    // RFC 6121 §8.5.2.1.1: a session with a negative priority gets no messages to the account.
+    let is_receiving = connected().any(|session| session.priority.is_some_and(|priority| priority >= 0));
+    let is_push_failing = delivery.push.iter().any(|push| push.failing_since.is_some());
+    let cases = [
+        (account.disabled, "The account is disabled, so no client can log in."),
+        (account.last_login.is_none() && sessions.is_empty(), "The user has never logged in."),
+        (is_receiving, "A client is connected, and gets new messages at once."),
+        (
+            is_connected && !is_receiving,
+            "A client is connected, but has sent no presence or a negative priority. It gets only what is sent to its full address.",
+        ),
+        (!is_connected, "No client is connected. New messages wait for the next connection."),
+        (
+            !is_connected && (!delivery.push_enabled || delivery.push.is_empty()),
+            "No push notification tells the user of them.",
+        ),
+        (is_push_failing, "Push notifications fail, so a sleeping phone is not woken."),
+        (has_blocks, "The user blocks some addresses. Their messages are refused."),
+        (
+            delivery.waiting == 0,
+            "No message waits. One that is missing was acknowledged by a client, has expired, or was stopped by a block or a filter.",
+        ),
+    ];
+    cases.into_iter().filter_map(|(is_true, text)| is_true.then_some(text)).collect()
+}
+
+fn waiting(delivery: &UserDelivery) -> Markup {
+    let rows = delivery.messages.iter().map(|message| {
+        html! {
+                td { (message.from) }
+                td { (time(Some(message.time))) }
+                td {
+                    @match (message.sessions, message.devices) {
+                        (0, 0) => "the next client",
+                        (0, 1) => "one device",
+                        (0, devices) => { (devices) " devices" },
+                        _ => "the acknowledgement of a client",
+                    }
+                }
+                td { (time(Some(message.expires))) }
+        }
+    });
+    html! {
+        @if !delivery.messages.is_empty() {
+            h3 { "Waiting messages: " (delivery.waiting) }
+            (listing(&["From", "Received", "Waits for", "Expires"], rows, ""))
+            @if delivery.messages.len() < delivery.waiting as usize { p { "These are the oldest " (delivery.messages.len()) "." } }
+        }
+    }
+}
+
+fn push(delivery: &UserDelivery) -> Markup {
+    if !delivery.push_enabled {
+        return hint("Push notifications are off. Set push.enabled to wake sleeping phones.");
+    }
+    let rows = delivery.push.iter().map(|push| {
+        html! {
+            td { (push.service) }
+            td { (push.resource.as_deref().unwrap_or_default()) }
+            td {
+                @if push.failing_since.is_some() {
+                    (ui::badge(Tone::Bad, "failing")) " since " (time(push.failing_since))
+                    ". Attempts: " (push.failures) ". Next: " (time(push.retry_at))
+                } @else if push.owed_since.is_some() {
+                    (ui::badge(Tone::Warning, "due")) " since " (time(push.owed_since))
+                } @else { (ui::badge(Tone::Good, "no failure")) }
+            }
+        }
+    });
+    let hint = "No app has registered for push. The user turns it on in the app.";
+    listing(&["Service", "Registered by", "State"], rows, hint)
+}
+
+fn session_row(visit: &Visit, session: &Session) -> Markup {
+    let kick = form(&session.user, "kick", "Kick")
+        .hidden("resource", &session.resource)
+        .confirm("End this session? The client can log in again.")
+        .command("althing session kick {user}/{resource}");
+    let tone = if session.show == Availability::Unavailable { Tone::Plain } else { Tone::Good };
+    html! {
+        td { (session.resource) }
+        td { (ui::badge(tone, word(&session.show))) " " (session.status.as_deref().unwrap_or_default()) }
+        td {
+            @match session.detached {
+                None => (ui::badge(Tone::Warning, "its node does not answer")),
+                Some(true) => (ui::badge(Tone::Warning, "waits to be resumed")),
+                Some(false) => { (session.ip.as_deref().unwrap_or_default()) " " (word(&session.transport)) },
+            }
+        }
+        td { (session.node) }
+        td { @if session.since.is_some() { (time(session.since)) } }
+        td { (kick.dialog(visit)) }
+    }
+}
+
+fn subscription(contact: &Contact) -> &'static str {
+    match contact.subscription {
+        _ if contact.pending_in => "waits for the user's approval",
+        _ if contact.pending_out => "waits for the contact's approval",
+        ContactSubscription::Both => "both see each other",
+        ContactSubscription::To => "the user sees the contact",
+        ContactSubscription::From => "the contact sees the user",
+        ContactSubscription::None => "not shared",
+    }
+}
+
+pub(super) async fn reset_link(visit: &Visit, user: String) -> Answer {
+    let link = visit.run(CreateResetLink { user, valid_s: None }).await?;
+    let expires = althing_proto::time::Timestamp::from_xep0082(&link.expires).map(Time);
+    let about = html! { "With this link, " (link.user) " chooses a password. It works once, until " (time(expires)) "." };
+    let content = shared_link(&about, &link.url.or(link.uri).unwrap_or_default());
+    Ok(shown_once("Password link", &content, &url("/console/user", &[("user", &link.user)])))
+}
+
+pub(super) async fn act(visit: Visit) -> Answer {
+    let visit = &visit;
+    let user = visit.field("user");
+    let here = url("/console/user", &[("user", &user)]);
+    let silent = || Error::unavailable("a node does not answer, so a session may be left: try again");
+    let notice = match visit.field("task").as_str() {
+        "reset" => return reset_link(visit, user).await,
+        "delete" => {
+            visit.run(DeleteUser { user }).await?;
+            return Ok(Reply::done(url("/console/users", &[]), "The user is deleted."));
+        }
+        action @ ("disable" | "enable") => {
+            let (disabled, only) = (action == "disable", Some(UserAction::Change));
+            visit.run(PutUser { user, disabled: Some(disabled), only, ..PutUser::default() }).await?;
+            if disabled { "The user is disabled." } else { "The user is enabled." }
+        }
+        "kick" => {
+            let resource = Some(visit.raw("resource"));
+            let reached = visit.run(EndSessions { user, resource, reason: None }).await?;
+            (reached.unanswered == 0).then_some("The session has ended.").ok_or_else(silent)?
+        }
+        "revoke" => {
+            let revoked = visit.run(RevokeDevices { user, device: Some(visit.field("device")) }).await?;
+            (revoked.unanswered == 0).then_some("The device is revoked.").ok_or_else(silent)?
+        }
+        _ => return Err(unknown_action()),
+    };
+    Ok(Reply::done(here, notice))
+}
